@@ -1,6 +1,6 @@
 //! The `quorate` command line, with one file per command or family of commands.
 //!
-//! * `kv.rs`: put, append, cas, del, incr, get; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
+//! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
 //!   lease; `lock.rs`: lock.
 //! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim.
 //! * `mr/`: mr.

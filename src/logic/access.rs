@@ -120,14 +120,10 @@ impl Access {
     pub fn check_op(&self, op: &Op) -> Result<(), String> {
         match op {
             _ if self.admin => Ok(()),
-            Op::Get { key } => self.check_key(key),
             Op::Range(range) => self.check_range(&range.start, &range.end),
-            Op::Put { key, .. } | Op::Append { key, .. } | Op::Delete { key } | Op::Incr { key, .. } => {
-                match begins_with_any(key, &self.write) {
-                    true => Ok(()),
-                    false => Err(format!("write {}", quoted(key))),
-                }
-            }
+            _ if op.is_read() => self.check_key(op.key()),
+            _ if begins_with_any(op.key(), &self.write) => Ok(()),
+            _ => Err(format!("write {}", quoted(op.key()))),
         }
     }
 

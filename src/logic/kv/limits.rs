@@ -67,9 +67,6 @@ pub mod caps {
     }
 }
 
-/// The length of the longest number that an increment can store.
-pub(super) const NUMBER_BYTES: usize = 20;
-
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Minimum TTL of a lease in milliseconds. A shorter one is raised, and the reply contains the actual TTL. Renewals are
@@ -182,34 +179,22 @@ impl Limits {
         at_most("max_key_bytes", "key size", self.max_key_bytes, key.len() as u64)
     }
 
-    /// Checks a value. Returns its size in bytes.
-    fn check_value(&self, value: &[u8]) -> Result<u64, KvError> {
-        let bytes = value.len() as u64;
-        at_most("max_value_bytes", "value size", self.max_value_bytes, bytes).map(|()| bytes)
-    }
-
     /// Checks an operation. Returns the maximum growth of the store.
     fn check_op(&self, op: &mut Op) -> Result<u64, KvError> {
         self.check_key(op.key())?;
-        let value_bytes = match op {
-            Op::Get { .. } | Op::Delete { .. } => return Ok(0),
-            Op::Range(range) => {
-                // The end of a range that contains a single key is one byte longer than the key.
-                self.check_key(range.end.strip_suffix(b"\0").unwrap_or(&range.end))?;
-                let most = u32::try_from(self.max_reply_bytes).unwrap_or(u32::MAX);
-                range.max_bytes = if range.max_bytes == 0 { most } else { range.max_bytes.min(most) };
-                return Ok(0);
-            }
-            Op::Put { value, lifetime, .. } => {
-                if let Lifetime::Ttl(ttl_ms) = lifetime {
-                    at_most("max_key_ttl_ms", "key TTL", MAX_KEY_TTL_MS, *ttl_ms)?;
-                }
-                self.check_value(value)?
-            }
-            Op::Append { value, .. } => self.check_value(value)?,
-            Op::Incr { .. } => NUMBER_BYTES as u64,
-        };
-        Ok(op.key().len() as u64 + value_bytes + RECORD_OVERHEAD)
+        if let Op::Range(range) = op {
+            // The end of a range that contains a single key is one byte longer than the key.
+            self.check_key(range.end.strip_suffix(b"\0").unwrap_or(&range.end))?;
+            let most = u32::try_from(self.max_reply_bytes).unwrap_or(u32::MAX);
+            range.max_bytes = if range.max_bytes == 0 { most } else { range.max_bytes.min(most) };
+        }
+        if let Some(Lifetime::Ttl(ttl_ms)) = op.lifetime() {
+            at_most("max_key_ttl_ms", "key TTL", MAX_KEY_TTL_MS, ttl_ms)?;
+        }
+        if let Some(value) = op.value() {
+            at_most("max_value_bytes", "value size", self.max_value_bytes, value.len() as u64)?;
+        }
+        Ok(op.stored_bytes().map_or(0, |bytes| (op.key().len() + bytes) as u64 + RECORD_OVERHEAD))
     }
 
     /// Like [`check_op`](Self::check_op). Only one of the two lists of operations is executed.

@@ -18,6 +18,9 @@ use crate::logic::ids::ShardId;
 use crate::logic::is_default;
 use crate::logic::messagepack;
 
+/// The length of the longest number that an increment can store.
+pub(super) const NUMBER_BYTES: usize = 20;
+
 /// The version of a key: 1 after the first put, and one more after each change; 0 if the key does not exist.
 pub type Version = u64;
 
@@ -193,6 +196,8 @@ fn end_of_prefix(prefix: &[u8]) -> Bytes {
     end.into()
 }
 
+// Permissions, limits and routing follow from these methods, and treat every operation except `Range` as one on a
+// single key. The matches list all variants, so that the compiler reports each one that a new operation needs.
 impl Op {
     /// Creates a put without a limited lifetime.
     pub fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Op {
@@ -213,6 +218,23 @@ impl Op {
         match self {
             Op::Put { value, .. } | Op::Append { value, .. } => Some(value),
             Op::Get { .. } | Op::Range(_) | Op::Delete { .. } | Op::Incr { .. } => None,
+        }
+    }
+
+    /// Returns the lifetime that the operation gives its key, if any.
+    pub(super) fn lifetime(&self) -> Option<Lifetime> {
+        match self {
+            Op::Put { lifetime, .. } => Some(*lifetime),
+            Op::Get { .. } | Op::Range(_) | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
+        }
+    }
+
+    /// Returns the maximum number of bytes that the operation adds to a value; `None` if it stores nothing.
+    pub(super) fn stored_bytes(&self) -> Option<usize> {
+        match self {
+            Op::Put { value, .. } | Op::Append { value, .. } => Some(value.len()),
+            Op::Incr { .. } => Some(NUMBER_BYTES),
+            Op::Get { .. } | Op::Range(_) | Op::Delete { .. } => None,
         }
     }
 

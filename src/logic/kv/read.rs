@@ -23,9 +23,7 @@ impl Machine {
         let result = match op {
             Op::Get { key } => self.get(key),
             Op::Range(range) => read_range(self.rows.map(), self.time_ms, range),
-            Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => {
-                return Err(KvError::Malformed("the operation is not a read".to_owned()));
-            }
+            _ => return Err(KvError::Malformed("the operation is not a read".to_owned())),
         };
         Ok(Reply { revision: self.revision, result })
     }

@@ -6,8 +6,7 @@ use thiserror::Error;
 
 use super::blob;
 use super::key::quoted;
-use super::limits::NUMBER_BYTES;
-use super::op::{LeaseId, Lifetime, Revision, Version};
+use super::op::{LeaseId, Lifetime, NUMBER_BYTES, Revision, Version};
 use crate::logic::is_default;
 
 /// A key with its value and metadata.

@@ -73,10 +73,9 @@ impl Sharding {
             return Err(KvError::CrossSlot { first: first.clone(), second: second.clone() });
         }
         for op in command.ops() {
-            if let Op::Put { key, lifetime: Lifetime::Lease(LeaseId { shard: granted, .. }), .. } = op
-                && *granted != shard
+            if matches!(op.lifetime(), Some(Lifetime::Lease(LeaseId { shard: granted, .. })) if granted != shard)
             {
-                return Err(KvError::ForeignLease { key: key.clone() });
+                return Err(KvError::ForeignLease { key: op.key().clone() });
             }
         }
         Ok(Some(shard))
@@ -93,8 +92,7 @@ impl Op {
     fn slot(&self) -> Option<u16> {
         match self {
             Op::Range(Range { start, end, .. }) => slot_between(start, end),
-            Op::Get { key } | Op::Put { key, .. } | Op::Append { key, .. } => Some(slot_of(key)),
-            Op::Delete { key } | Op::Incr { key, .. } => Some(slot_of(key)),
+            _ => Some(slot_of(self.key())),
         }
     }
 }
