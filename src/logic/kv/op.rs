@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::blob;
+use super::limits::caps;
 pub use super::reply::{KvError, OpResult, Outcome, Record, Reply};
 use crate::logic::features::{self, Level};
 use crate::logic::ids::ShardId;
@@ -342,7 +343,10 @@ impl Compare {
 
     /// Applies the condition to every key with the prefix `key`.
     pub fn every(self) -> Compare {
-        Compare { range_end: end_of_prefix(&self.key), ..self }
+        // A condition cannot have an open end, because an empty one means a single key.
+        let after_all_keys = || vec![0xff; caps::KEY_BYTES as usize + 1].into();
+        let end = Some(end_of_prefix(&self.key)).filter(|end| !end.is_empty());
+        Compare { range_end: end.unwrap_or_else(after_all_keys), ..self }
     }
 
     /// Returns the size of the keys and values in bytes.

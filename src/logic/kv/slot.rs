@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::key::quoted;
 use super::op::{Command, Compare, KvError, LeaseId, Lifetime, Op, Range};
 use crate::logic::ids::ShardId;
 
@@ -54,7 +55,7 @@ impl Sharding {
     /// Returns the shard of a command, or `None` if the command contains neither keys nor leases.
     ///
     /// # Errors
-    /// If its keys have different slots, or its lease belongs to another shard.
+    /// If its keys or ranges are not all in one slot, or its lease belongs to another shard.
     pub fn shard_of_command(self, command: &Command) -> Result<Option<ShardId>, KvError> {
         match command {
             Command::Renew { lease } | Command::Revoke { lease } => return Ok(Some(lease.shard)),
@@ -69,8 +70,17 @@ impl Sharding {
         if self.is_single() {
             return Ok(Some(shard));
         }
-        if let Some((second, _)) = named.find(|(_, other)| other.is_none() || *other != slot) {
-            return Err(KvError::CrossSlot { first: first.clone(), second: second.clone() });
+        for (key, other) in [(first, slot)].into_iter().chain(named) {
+            if other.is_none() {
+                return Err(KvError::Malformed(format!(
+                    "the range from {} spans several slots; in a transaction, use a prefix that includes a part in \
+                     braces, such as {{user7}}/",
+                    quoted(key)
+                )));
+            }
+            if other != slot {
+                return Err(KvError::CrossSlot { first: first.clone(), second: key.clone() });
+            }
         }
         for op in command.ops() {
             if matches!(op.lifetime(), Some(Lifetime::Lease(LeaseId { shard: granted, .. })) if granted != shard)
@@ -196,6 +206,20 @@ mod tests {
         let guard = Command::Txn(Txn { compare, ..Txn::default() });
         assert!(sharding.shard_of_command(&guard).is_err());
         assert_eq!(Sharding::new(1).shard_of_command(&guard), Ok(Some(ShardId(1))));
+    }
+
+    /// A single shard would answer from its own keys alone.
+    #[test]
+    fn a_transaction_cannot_read_or_compare_a_range_of_several_slots() {
+        let read = |prefix| Txn { then: vec![Op::Range(Range::prefix(prefix))], ..Txn::default() };
+        let compare = |prefix| Txn { compare: vec![Compare::version(prefix, 0).every()], ..Txn::default() };
+        let shard = |shards, txn| Sharding::new(shards).shard_of_command(&Command::Txn(txn));
+        for txn in [read("a"), read(""), compare("a"), compare("")] {
+            assert_eq!(shard(1, txn.clone()), Ok(Some(ShardId(1))));
+            let error = shard(16, txn).expect_err("the range has no tag");
+            assert!(error.to_string().contains("spans several slots"), "{error}");
+        }
+        assert!(shard(16, read("{a}/")).is_ok() && shard(16, compare("{a}/")).is_ok());
     }
 
     #[test]

@@ -344,3 +344,13 @@ fn unknown_entries_are_rejected() {
     }
     assert!(decode(&[]).is_err() && decode(b"?").is_err());
 }
+
+#[test]
+fn a_condition_on_the_empty_prefix_applies_to_all_keys() {
+    let mut rig = Rig::new();
+    let is_empty = || vec![Compare::version("", 0).every()];
+    let result = |succeeded| Ok(OpResult::Txn { succeeded, results: Vec::new() });
+    assert_eq!(rig.txn(is_empty(), Vec::new()), result(true));
+    rig.op(Op::put([0xff; 3], "v")).expect("a put");
+    assert_eq!(rig.txn(is_empty(), Vec::new()), result(false));
+}
