@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::support::{Embedded, HOSTS, NODES, wait_for};
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{Compare, Op, OpResult, Txn};
-use quorate::node::client::LockGuard;
+use quorate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Range, Record, Txn};
+use quorate::node::client::{Fence, LockGuard};
 use quorate::{Client, Error};
 use tokio::task::LocalSet;
 
@@ -163,11 +163,56 @@ async fn fenced_operations_return_the_same_results_as_unfenced_ones() {
             panic!("the batch fails or has other results");
         };
         assert_eq!(&found.value[..], b"v");
-        let txn =
-            Txn { compare: vec![Compare::version("a", 7)], then: ops, or_else: vec![Op::put("b", "v")] };
-        assert_eq!(fenced.txn(txn).await, Ok((false, vec![OpResult::Version(1)])));
+        let txn = Txn {
+            compare: vec![Compare::version("a", 7)],
+            then: ops,
+            or_else: vec![Op::Get { key: "b".into() }],
+        };
+        assert_eq!(fenced.txn(txn).await, Ok((false, vec![OpResult::Record(None)])));
         guard.release().await.expect("still held");
         assert_eq!(fenced.put("k", "4").await, Err(lost()));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_former_holder_cannot_write_in_the_else_branch() {
+    with_cluster(async |cluster| {
+        let client = client(&cluster, "client").await;
+        let guard = acquire(&client, "l", LONG).await;
+        let fenced = client.fenced(guard.fence());
+        guard.release().await.expect("still held");
+        let result = fenced.txn(Txn { or_else: vec![Op::put("k", "too late")], ..Txn::default() }).await;
+        assert_eq!(client.get("k").await, Ok(None));
+        assert!(matches!(result, Err(Error::Invalid(_))), "{result:?}");
+    })
+    .await;
+}
+
+/// Returns the entry of the client that has joined the queue of the lock `l` last.
+async fn newest_entry(client: &Client) -> Record {
+    let entries = client.range(Range::prefix("l//")).await.expect("the read succeeds").records;
+    entries.into_iter().max_by_key(|entry| entry.created).expect("the queue is not empty")
+}
+
+#[tokio::test]
+async fn a_waiter_whose_lease_was_revoked_joins_the_queue_again() {
+    with_cluster(async |cluster| {
+        let client = client(&cluster, "client").await;
+        let first = acquire(&client, "l", LONG).await;
+        let waiter = client.clone();
+        let second = tokio::task::spawn_local(async move { acquire(&waiter, "l", LONG).await });
+        wait_for_queue(&client, "l", 1).await;
+        let entry = newest_entry(&client).await;
+        let too_early = client.fenced(Fence { place: entry.key, token: entry.created });
+        assert_eq!(too_early.put_if("k", "v", 0).await, Err(lost()));
+
+        let Lifetime::Lease(lease) = entry.lifetime else { panic!("an entry has a lease") };
+        client.revoke_lease(lease).await.expect("the lease exists");
+        first.release().await.expect("still held");
+        let second = second.await.expect("no panic");
+        let holder = client.lock_status("l").await.expect("lock status").holder;
+        assert_eq!(holder.map(|holder| holder.token), Some(second.token()));
     })
     .await;
 }

@@ -105,7 +105,8 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`]; [`Operation`](ClerkError::Operation) names the operation that failed. Nothing was changed
-    /// in that case.
+    /// in that case. [`Invalid`](ClerkError::Invalid) if the client is [fenced](Self::fenced) and `or_else` changes
+    /// keys.
     ///
     /// # Examples
     ///
@@ -124,6 +125,11 @@ impl Client {
     /// ```
     pub async fn txn(&self, mut txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
         let Some(fence) = &self.fence else { return outcome(self.write(Command::Txn(txn)).await?) };
+        if !txn.or_else.iter().all(Op::is_read) {
+            let text = "a fenced transaction cannot change keys in `or_else`, which also runs when the lock is lost; \
+                        make these changes in a second transaction";
+            return Err(ClerkError::Invalid(text.to_owned()));
+        }
         let has_conditions = !txn.compare.is_empty();
         txn.compare.extend(fence.conditions());
         // Shows whether the fence was the condition that failed.
@@ -165,7 +171,7 @@ impl Client {
         }
         for (Compare { key, target, .. }, found) in compare.into_iter().zip(results) {
             let (Target::Version(expected), OpResult::Records { records, .. }) = (target, found) else {
-                break;
+                return Err(ClerkError::Invalid("a condition of the batch does not hold".to_owned()));
             };
             match records.first().map(|record| record.version) {
                 None if expected > 0 => return Err(ClerkError::NotFound { key }),
@@ -175,7 +181,8 @@ impl Client {
                 _ => {}
             }
         }
-        Err(unexpected_response())
+        // All versions are as expected, so the entry of the fence is not the first in its queue.
+        Err(self.fence.as_ref().map_or_else(unexpected_response, |fence| fence.lost()))
     }
 
     /// Executes one operation.

@@ -10,7 +10,6 @@ use super::{Fence, Lock};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::op::{Command, Compare, LeaseId, Lifetime, Op, OpResult, Record, Target, Txn};
 use crate::messages::client::Consistency;
-use crate::node::client::reply;
 
 /// How long the server waits for the previous entry to be deleted before the request is repeated.
 const SERVER_WAIT_MS: u32 = 10_000;
@@ -133,6 +132,7 @@ impl Keeper {
                 },
                 held = &mut acquired, if entry.fence.is_none() => match held {
                     Ok(Some(fence)) => entry.fence = Some(fence),
+                    Ok(None) if self.wait => return true,
                     not_acquired => {
                         let _ = self.leave(&entry).await;
                         self.end(not_acquired.map(drop));
@@ -163,8 +163,8 @@ impl Keeper {
         }
     }
 
-    /// Enters the queue and waits until the entry holds the lock. Returns `None` if another client holds the lock and
-    /// the caller does not want to wait. If the lease ends in the meantime, `renew` notices it.
+    /// Enters the queue and waits until the entry holds the lock. Returns `None` if the entry is gone, or if
+    /// another client holds the lock and the caller does not want to wait.
     async fn acquire(&self, lease: LeaseId, key: Bytes) -> Result<Option<Fence>, ClerkError> {
         let put =
             Op::Put { key: key.clone(), value: self.lock.owner.clone(), lifetime: Lifetime::Lease(lease) };
@@ -189,22 +189,20 @@ impl Keeper {
         loop {
             let entries = self.lock.entries().await?;
             let Some(at) = entries.iter().position(|entry| entry.key == key) else {
-                return if self.wait { std::future::pending().await } else { Ok(None) };
+                return Ok(None);
             };
             let fence = Fence { place: key.clone(), token: entries[at].created };
             let Some(ahead) = entries[..at].last() else { return Ok(Some(fence)) };
             if !self.wait {
                 return Ok(None);
             }
-            // No entry can be inserted in between, so if the previous one held the lock, this one is next.
-            if self.wait_until_deleted(ahead).await && at == 1 {
-                return Ok(Some(fence));
-            }
+            // The queue is read again even if this entry is next, because its lease may be revoked in the meantime.
+            self.wait_until_deleted(ahead).await;
         }
     }
 
-    /// Waits until an entry is deleted, at most for [`SERVER_WAIT_MS`]. Returns whether it is deleted.
-    async fn wait_until_deleted(&self, entry: &Record) -> bool {
+    /// Waits until an entry is deleted, at most for [`SERVER_WAIT_MS`].
+    async fn wait_until_deleted(&self, entry: &Record) {
         let client = self.lock.client.with_deadline(None);
         // Limits the number of waiting reads, so that other requests can still be sent.
         let _permit = client.runtime.waits.acquire().await;
@@ -214,12 +212,8 @@ impl Keeper {
             wait_ms: SERVER_WAIT_MS,
             node: None,
         };
-        match client.call(read).await.and_then(reply) {
-            Ok(reply) => reply.result == OpResult::Record(None),
-            Err(_) => {
-                tokio::time::sleep(RETRY_DELAY).await;
-                false
-            }
+        if client.call(read).await.is_err() {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
