@@ -21,7 +21,7 @@ fn main() {
     let mut machine = Machine::new(SHARD);
     let mut random = fastrand::Rng::with_seed(1);
     let open = Command::Grant { ttl_ms: 60_000, window: 64 };
-    let open = LogCommand { time_ms: 0, stamp: None, max_value_bytes: None, command: open };
+    let open = LogCommand::new(0, None, open);
     machine.apply(1, open).expect("a session");
 
     // Every key once, in a scattered order.
@@ -130,5 +130,5 @@ fn stamp(seq: u64) -> Stamp {
 fn encoded_put(key: u64, stamp: Option<Stamp>) -> Bytes {
     static VALUE: [u8; 256] = [7; 256];
     let put = Op::put(name(key), Bytes::from_static(&VALUE));
-    LogCommand { time_ms: 1, stamp, max_value_bytes: None, command: Command::Do(put) }.encode()
+    LogCommand::new(1, stamp, Command::Do(put)).encode()
 }

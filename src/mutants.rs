@@ -78,6 +78,8 @@ mutants! {
     RepliesPileUp: "acknowledged replies are never dropped";
     SnapshotWithoutSessions: "snapshots do not contain sessions";
     SnapshotWithoutReplies: "snapshots do not contain the replies of sessions";
+    SnapshotWithoutOwners: "snapshots do not contain the owners of leases";
+    IgnoresOwners: "a user can use the leases and sessions of other users";
     DeadSessionsServe: "expired sessions are accepted";
     TxnByHalves: "a failed transaction keeps the changes of the operations before the failure";
     DeleteLeavesTheKey: "a deleted key remains, with an empty value";

@@ -144,7 +144,7 @@ impl Applier {
 
     fn read(&self, encoded: &[u8]) -> Result<LogCommand, String> {
         let command = LogCommand::decode(encoded).map_err(|error| error.to_string())?;
-        let (needed, supported) = (command.command.level(), self.replica.router.me().level);
+        let (needed, supported) = (command.level(), self.replica.router.me().level);
         if needed > supported {
             return Err(format!("it needs feature level {needed}, but this program supports {supported}"));
         }
@@ -375,7 +375,7 @@ mod tests {
     fn put(index: Index) -> Entry {
         let (key, value) = (Bytes::from(format!("{index:08}")), Bytes::from_static(b"v"));
         let command = Command::Do(Op::put(key, value));
-        let command = LogCommand { time_ms: 0, stamp: None, max_value_bytes: None, command };
+        let command = LogCommand::new(0, None, command);
         Entry { index, term: 1, payload: Payload::Command(command.encode()) }
     }
 

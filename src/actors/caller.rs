@@ -97,6 +97,11 @@ impl Caller {
         self
     }
 
+    /// See [`Responder::user`].
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.reply.as_ref()?.user()
+    }
+
     pub(crate) fn kind(&self) -> Kind {
         self.kind
     }

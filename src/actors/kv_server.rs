@@ -15,6 +15,7 @@ use actix::prelude::*;
 use super::caller::{Caller, Incoming, Kind};
 use super::replica::Replica;
 use super::timings::Timings;
+use crate::logic::features::OWNERS;
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{Command, KvError, LogCommand, Outcome, Stamp};
 use crate::logic::kv::{Limits, Sharding, Stats};
@@ -26,6 +27,7 @@ use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 use crate::messages::shard::{
     Applied, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ServerMessage,
 };
+use crate::net::LogLimiter;
 use crate::net::router::Ask;
 use quota::Quota;
 use reading::ReadBatch;
@@ -87,6 +89,7 @@ pub struct KvServer {
     /// Callers that wait for the deletion of a key.
     waits: Waits<Caller>,
     redirects: Redirects,
+    rejections: LogLimiter,
     flushing: bool,
     /// The time of the next check for requests that have waited too long; `None`: no request waits.
     next_check: Option<Duration>,
@@ -121,6 +124,7 @@ impl KvServer {
             confirming: 0,
             waits: Waits::default(),
             redirects: Redirects::default(),
+            rejections: LogLimiter::default(),
             flushing: false,
             next_check: None,
         }
@@ -169,8 +173,9 @@ impl KvServer {
             );
             return caller.answer(Err(ServerError::Invalid(text)));
         }
+        let user = (used >= OWNERS).then(|| caller.user().unwrap_or_default().to_owned());
         match self.spec.limits.admit(command, &self.expected_stats()) {
-            Ok(command) => self.propose(caller, stamp, command),
+            Ok(command) => self.propose(caller, user, stamp, command),
             Err(error) => self.reject(caller, error),
         }
     }
@@ -193,10 +198,10 @@ impl KvServer {
         }
     }
 
-    fn propose(&mut self, caller: Caller, stamp: Option<Stamp>, command: Command) {
+    fn propose(&mut self, caller: Caller, user: Option<String>, stamp: Option<Stamp>, command: Command) {
         let time_ms = self.log_clock.read(self.replica.clock.now());
         let max_value_bytes = command.appends().then_some(self.spec.limits.max_value_bytes);
-        let encoded = LogCommand { time_ms, stamp, max_value_bytes, command }.encode();
+        let encoded = LogCommand { time_ms, stamp, max_value_bytes, command, user }.encode();
         match self.pending.admit(caller, encoded.len()) {
             Ok(id) => {
                 self.waiting_bytes += encoded.len();
@@ -224,7 +229,7 @@ impl KvServer {
             return;
         }
         self.advancing = true;
-        self.propose(Caller::none(), None, Command::Advance);
+        self.propose(Caller::none(), None, None, Command::Advance);
     }
 
     fn flush_later(&mut self, ctx: &mut Context<Self>) {
@@ -332,11 +337,22 @@ impl KvServer {
     fn complete(&mut self, outcomes: Vec<(LogPosition, Outcome)>) {
         for (position, outcome) in outcomes {
             match self.pending.apply(position) {
-                Some(Fate::Applied(caller)) => caller.answer(to_result(outcome)),
+                Some(Fate::Applied(caller)) => self.answer_write(caller, outcome),
                 Some(Fate::Overwritten(caller)) => self.redirect(caller),
                 None => {}
             }
         }
+    }
+
+    fn answer_write(&self, caller: Caller, outcome: Outcome) {
+        let Err(error @ KvError::NotOwner { user, .. }) = &outcome else {
+            return caller.answer(to_result(outcome));
+        };
+        let text = error.to_string();
+        if let Some(repeats) = self.rejections.admit(&text) {
+            tracing::warn!(%user, repeats, "rejected request: {text}");
+        }
+        caller.answer(Err(ServerError::PermissionDenied(text)));
     }
 
     /// Answers callers whose entries can never be committed. Their commands were not executed.

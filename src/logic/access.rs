@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::hex;
-use super::kv::op::{Command, Compare, Op, OpResult, Range, Record};
+use super::kv::op::{Command, Compare, Op, Range};
 use super::kv::quoted;
 
 /// The users of a cluster, by name.
@@ -127,17 +127,6 @@ impl Access {
         }
     }
 
-    /// Whether the user may read all records in a result.
-    pub fn covers(&self, result: &OpResult) -> bool {
-        let may_read = |record: &Record| self.admin || self.check_key(&record.key).is_ok();
-        match result {
-            OpResult::Record(record) => record.iter().all(may_read),
-            OpResult::Records { records, .. } => records.iter().all(may_read),
-            OpResult::Txn { results, .. } => results.iter().all(|result| self.covers(result)),
-            OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => true,
-        }
-    }
-
     fn check_compare(&self, compare: &Compare) -> Result<(), String> {
         match compare.range_end.is_empty() {
             true => self.check_key(&compare.key),
@@ -233,26 +222,6 @@ mod tests {
         assert!(app.check_command(&Command::Txn(txn)).is_err());
         assert!(access(&["app/"], &[]).check_command(&Command::Grant { ttl_ms: 1, window: 1 }).is_err());
         assert!(app.check_command(&Command::RaiseRevision { to: 1 }).is_err());
-    }
-
-    #[test]
-    fn every_record_in_a_result_must_be_readable() {
-        let app = access(&["config/"], &["app/"]);
-        let record = |key: &'static str| Record { key: key.into(), ..Record::default() };
-        let found = |key| OpResult::Record(Some(record(key)));
-        let txn = |results| OpResult::Txn { succeeded: true, results };
-        let listed = |keys: &[&'static str]| {
-            let records = keys.iter().map(|key| record(key)).collect();
-            OpResult::Records { records, next: "".into() }
-        };
-        for allowed in
-            [found("app/a"), OpResult::Record(None), txn(vec![OpResult::Done, listed(&["config/a"])])]
-        {
-            assert!(app.covers(&allowed), "{allowed:?}");
-        }
-        for denied in [found("x"), listed(&["app/a", "x"]), txn(vec![OpResult::Done, found("x")])] {
-            assert!(!app.covers(&denied), "{denied:?}");
-        }
     }
 
     #[test]

@@ -17,5 +17,7 @@ pub const INCR: Level = 2;
 pub const USERS: Level = 3;
 /// Adds [`Command::RaiseRevision`](super::kv::op::Command::RaiseRevision).
 pub const REVISIONS: Level = 4;
+/// Adds [`LogCommand::user`](super::kv::op::LogCommand::user), which gives leases and sessions an owner.
+pub const OWNERS: Level = 5;
 /// The highest level that this program supports.
-pub const NEWEST: Level = REVISIONS;
+pub const NEWEST: Level = OWNERS;

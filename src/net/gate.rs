@@ -33,9 +33,9 @@ pub struct Gate<'a> {
 /// The user of a connection.
 #[derive(Debug)]
 struct Login {
-    name: String,
+    name: Arc<str>,
     /// The user's token and access rights, as of the last lookup.
-    user: Arc<User>,
+    user: User,
     users: watch::Receiver<Arc<Users>>,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Gate<'a> {
             // A user without an entry was removed a moment ago: the first request fails.
             let known = users.borrow().get(&name).cloned();
             let user = known.unwrap_or_else(|| User { token: String::new(), access: Access::default() });
-            Login { name, user: Arc::new(user), users }
+            Login { name: name.into(), user, users }
         });
         Gate { router, peer, login, log, outbound, max_in_flight, in_flight: Arc::default() }
     }
@@ -118,10 +118,10 @@ impl<'a> Gate<'a> {
             let _ = self.outbound.try_send(Response { id: request.id, result: Err(error) });
             return None;
         }
-        let is_of_session = matches!(request.body, RequestBody::Write { stamp: Some(_), .. });
-        let reader = self.login.as_ref().filter(|_| is_of_session).map(|login| login.user.clone());
+        let user =
+            self.login.as_ref().filter(|login| !login.user.access.admin).map(|login| login.name.clone());
         let (outbound, open) = (self.outbound.clone(), self.in_flight.clone());
-        Some(Ask { request, reply: Responder::Remote { outbound, open, reader } })
+        Some(Ask { request, reply: Responder::Remote { outbound, open, user } })
     }
 
     /// Checks that the user has access to what the request needs.
@@ -145,9 +145,9 @@ impl Login {
     /// Applies changes to the user's access rights.
     fn refresh(&mut self) -> Result<(), String> {
         if self.users.has_changed().unwrap_or(false) {
-            let known = self.users.borrow_and_update().get(&self.name).cloned();
+            let known = self.users.borrow_and_update().get(&*self.name).cloned();
             let known = known.filter(|known| known.token == self.user.token);
-            self.user = Arc::new(known.ok_or_else(|| format!("the user {} was removed", self.name))?);
+            self.user = known.ok_or_else(|| format!("the user {} was removed", self.name))?;
         }
         Ok(())
     }

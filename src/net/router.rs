@@ -9,13 +9,13 @@ use tokio::sync::{Notify, watch};
 
 use super::handshake::{HandshakeError, Identity, Peer};
 use super::outbound::{Outbound, SendError};
-use crate::logic::access::{User, Users};
+use crate::logic::access::Users;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::features::{FIRST, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
-use crate::messages::client::{Answer, Request, RequestBody, Response, ServerError};
+use crate::messages::client::{Request, RequestBody, Response, ServerError};
 use crate::messages::wire::Packet;
 
 /// Delivers messages to an actor of this process, in order and without blocking.
@@ -32,9 +32,8 @@ pub enum Responder {
         outbound: Outbound,
         /// The counter of its open requests.
         open: Arc<()>,
-        /// The user, if the response must be checked again: sessions have no owner, so it may be the stored reply to a
-        /// command of another user.
-        reader: Option<Arc<User>>,
+        /// The name of the user; `None` for a client that may do everything.
+        user: Option<Arc<str>>,
     },
 }
 
@@ -46,17 +45,13 @@ impl Responder {
     pub fn tell(&self, response: Response) -> Result<(), SendError> {
         match self {
             Responder::Local(client) => client.send(response).map_err(|_| SendError::Closed),
-            Responder::Remote { outbound, reader, .. } => {
-                let mut response = response;
-                if let (Ok(Answer::Kv(reply)), Some(user)) = (&response.result, reader)
-                    && !user.access.covers(&reply.result)
-                {
-                    let text = "this session belongs to another user".to_owned();
-                    response.result = Err(ServerError::PermissionDenied(text));
-                }
-                outbound.try_send(response)
-            }
+            Responder::Remote { outbound, .. } => outbound.try_send(response),
         }
+    }
+
+    /// Returns the name of the user; `None` for a client that may do everything.
+    pub fn user(&self) -> Option<&str> {
+        if let Responder::Remote { user, .. } = self { user.as_deref() } else { None }
     }
 }
 
@@ -520,37 +515,7 @@ impl std::fmt::Debug for Router {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
-
     use super::*;
-    use crate::logic::access::Access;
-    use crate::logic::kv::op::{OpResult, Record, Reply};
-    use crate::net::NetSettings;
-
-    #[tokio::test]
-    async fn a_stored_reply_to_another_user_is_withheld() {
-        let outbound = Outbound::new(&NetSettings::default(), true);
-        let access = Access { write: ["app/".to_owned()].into(), ..Access::default() };
-        let user = User { token: String::new(), access };
-        let reply = Responder::Remote {
-            outbound: outbound.clone(),
-            open: Arc::default(),
-            reader: Some(Arc::new(user)),
-        };
-        let found = |key: &'static str| {
-            let result = OpResult::Record(Some(Record { key: key.into(), ..Record::default() }));
-            Ok(Answer::Kv(Reply { revision: 1, result }))
-        };
-        for (id, key) in [(1, "app/a"), (2, "secret")] {
-            reply.tell(Response { id, result: found(key) }).expect("the queue has space");
-        }
-        let mut sent = VecDeque::new();
-        outbound.next_batch(&mut sent).await;
-        let sent: Vec<Packet> = sent.into_iter().map(|(packet, _)| packet).collect();
-        let denied = ServerError::PermissionDenied("this session belongs to another user".to_owned());
-        let expected = [Response { id: 1, result: found("app/a") }, Response { id: 2, result: Err(denied) }];
-        assert_eq!(sent, expected.map(Packet::Response));
-    }
 
     #[test]
     fn a_node_that_may_have_moved_is_tried_at_each_address_until_it_announces_one() {

@@ -139,7 +139,7 @@ impl Recovery {
         let mut payloads = vec![Payload::Membership(membership)];
         if self.map.level >= REVISIONS {
             let command = Command::RaiseRevision { to: unused_revision() };
-            let command = LogCommand { time_ms: 0, stamp: None, command, max_value_bytes: None };
+            let command = LogCommand::new(0, None, command);
             payloads.push(Payload::Command(command.encode()));
         }
         let entries = (shard.last().index + 1..).zip(payloads);

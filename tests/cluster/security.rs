@@ -255,7 +255,15 @@ async fn a_user_can_do_only_what_the_role_allows() {
     user.range(Range::prefix("app/")).await.expect("the role allows it");
     let remove = ClusterChange::RemoveUser { name: "backend".to_owned() };
     let whole = Range::default();
+    let ttl = Duration::from_secs(3600);
+    let own = user.grant_lease(ttl).await.expect("the role allows it").id;
+    let foreign = admin.grant_lease(ttl).await.expect("administrators may grant leases").id;
+    user.renew_lease(own).await.expect("the user owns the lease");
+    let other =
+        Client::connect(options(&add("other", &["--write", "app/"]))).await.expect("the client starts");
     let refusals = [
+        (other.revoke_lease(own).await.err(), "the user other may not use the lease"),
+        (user.revoke_lease(foreign).await.err(), "the user backend may not use the lease"),
         (user.put("config/a", "2").await.err(), "the user backend may not write \"config/a\""),
         (user.get("other").await.err(), "may not read \"other\""),
         (user.range(whole.clone()).await.err(), "may not read all keys"),
@@ -267,10 +275,13 @@ async fn a_user_can_do_only_what_the_role_allows() {
         let Some(ClerkError::PermissionDenied(text)) = refused else { panic!("{expected}: {refused:?}") };
         assert!(text.contains(expected), "{text}");
     }
+    let operator = Client::connect(options(&add("operator", &["--admin"]))).await.expect("the client starts");
+    operator.revoke_lease(own).await.expect("administrators may revoke all leases");
     let reserved = user.put("_quorate/x", "2").await;
     assert!(matches!(&reserved, Err(ClerkError::Invalid(text)) if text.contains("reserved")), "{reserved:?}");
     let log = cluster.log();
     assert!(log.contains("the user backend may not write"), "{}", tail(&log, 40));
+    assert!(log.contains("the user other may not use the lease"), "{}", tail(&log, 40));
 
     // The token does not allow the user to act as a node.
     let hello = encode(&Packet::Hello(Hello { token, ..client_hello("") }));

@@ -86,7 +86,7 @@ fn frame(rng: &mut Rng) -> Vec<u8> {
 
 fn log_command(rng: &mut Rng) -> LogCommand {
     let command = crate::any_packet::command(rng);
-    LogCommand { time_ms: rng.u64(..), stamp: None, max_value_bytes: None, command }
+    LogCommand::new(rng.u64(..), None, command)
 }
 
 fn lines(rng: &mut Rng, lines: &[&str], max: usize) -> Vec<u8> {
@@ -176,8 +176,7 @@ fn store_chunks(rng: &mut Rng) -> Vec<Vec<u8>> {
             1 => Command::Grant { ttl_ms: 1000, window: 0 },
             _ => Command::Do(Op::put(format!("k{}", rng.u8(0..5)), format!("v{index}"))),
         };
-        let _ =
-            machine.apply(index, LogCommand { time_ms: index, stamp: None, max_value_bytes: None, command });
+        let _ = machine.apply(index, LogCommand::new(index, None, command));
     }
     machine.freeze().chunks(if rng.bool() { 40 } else { 1 << 20 }).collect()
 }

@@ -70,7 +70,7 @@ impl Store {
         let result = match body {
             RequestBody::Read { op, .. } => machine.read(&op),
             RequestBody::Write { command, stamp } => {
-                let command = LogCommand { time_ms: 0, stamp, command, max_value_bytes: None };
+                let command = LogCommand::new(0, stamp, command);
                 // The log copies the command, so the store shares no memory with the coordinator.
                 let command = LogCommand::decode(&command.encode()).expect("a valid command");
                 let index = machine.applied() + 1;

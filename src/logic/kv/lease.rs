@@ -16,6 +16,8 @@ use super::op::{KvError, LeaseId, Outcome};
 /// A lease.
 #[derive(Clone, Debug)]
 pub(super) struct Lease {
+    /// The [user](super::op::LogCommand::user) of the grant. `None`: all users can use the lease.
+    pub(super) owner: Option<String>,
     pub(super) ttl_ms: u64,
     /// The log time of the grant, the last renewal, or the last command of the session.
     pub(super) renewed_ms: u64,
@@ -31,7 +33,8 @@ pub(super) struct Lease {
 
 impl Lease {
     pub(super) fn new(ttl_ms: u64, window: u32, now_ms: u64) -> Lease {
-        Lease { ttl_ms, renewed_ms: now_ms, window, acked_below: 1, replies: BTreeMap::new(), bytes: 0 }
+        let replies = BTreeMap::new();
+        Lease { owner: None, ttl_ms, renewed_ms: now_ms, window, acked_below: 1, replies, bytes: 0 }
     }
 
     /// Stores the outcome of a command for retries.

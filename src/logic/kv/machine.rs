@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::key::Key;
 use super::lease::{Lease, Leases};
 use super::limits::{at_most, caps};
-use super::op::{Command, KvError, LeaseId, LogCommand, OpResult, Outcome, Record, Reply, Revision, Stamp};
+use super::op::{
+    Command, KvError, LeaseId, Lifetime, LogCommand, OpResult, Outcome, Record, Reply, Revision, Stamp,
+};
 use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
 use super::state_hash::StateHash;
@@ -25,6 +27,8 @@ pub struct Machine {
     pub(super) leases: Leases,
     /// The maximum size of a value after an append, as stored in the current entry.
     pub(super) max_value_bytes: u64,
+    /// The user of the current entry.
+    user: Option<String>,
     /// The keys that the last entry deleted; see [`deleted`](Self::deleted).
     pub(super) deleted: Vec<Key>,
     /// The cost of the last entry; see [`effort`](Self::effort).
@@ -71,6 +75,7 @@ impl Machine {
             rows: Rows::default(),
             leases: Leases::default(),
             max_value_bytes: caps::VALUE_BYTES,
+            user: None,
             deleted: Vec::new(),
             effort: 0,
         }
@@ -84,6 +89,7 @@ impl Machine {
         self.skip(index);
         self.time_ms = self.time_ms.max(command.time_ms);
         self.max_value_bytes = command.max_value_bytes.unwrap_or(u64::MAX).min(caps::VALUE_BYTES);
+        self.user = command.user;
         match command.stamp {
             None => self.execute(command.command),
             Some(stamp) => self.execute_once(stamp, command.command),
@@ -208,7 +214,18 @@ impl Machine {
         count
     }
 
+    /// Checks that the user of the current entry may use a lease, if it exists.
+    fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
+        let Some(user) = self.user.as_ref().filter(|user| !user.is_empty()) else { return Ok(()) };
+        let owner = self.leases.table().get(&lease).and_then(|found| found.owner.as_ref());
+        if owner.is_some_and(|owner| owner != user) && !mutant!(IgnoresOwners) {
+            return Err(KvError::NotOwner { user: user.clone(), lease });
+        }
+        Ok(())
+    }
+
     fn execute_once(&mut self, stamp: Stamp, command: Command) -> Outcome {
+        self.check_owner(stamp.session)?;
         let is_session = self.leases.table().get(&stamp.session).is_some_and(|lease| lease.window > 0);
         if !is_session {
             return Err(KvError::SessionExpired);
@@ -228,6 +245,14 @@ impl Machine {
     }
 
     fn execute(&mut self, command: Command) -> Outcome {
+        if let Command::Renew { lease } | Command::Revoke { lease } = command {
+            self.check_owner(lease)?;
+        }
+        for op in command.ops() {
+            if let Some(Lifetime::Lease(lease)) = op.lifetime() {
+                self.check_owner(lease)?;
+            }
+        }
         let result = match command {
             Command::Do(op) => self.execute_op(&op, None)?,
             Command::Txn(txn) => self.txn(&txn)?,
@@ -261,7 +286,9 @@ impl Machine {
         at_most("max_leases", "number of leases", caps::LEASES, asked)?;
         let lease = LeaseId { shard: self.shard, revision: self.revision };
         let window = window.min(caps::SESSION_WINDOW);
-        self.leases.add(lease, Lease::new(ttl_ms, window, self.time_ms));
+        let mut granted = Lease::new(ttl_ms, window, self.time_ms);
+        granted.owner = self.user.clone();
+        self.leases.add(lease, granted);
         Ok(OpResult::Lease { lease, ttl_ms, window })
     }
 }

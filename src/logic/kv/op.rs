@@ -480,11 +480,25 @@ pub struct LogCommand {
     pub command: Command,
     /// The maximum size of a value after an append, as configured at the server that proposed the command. It is
     /// stored in the log so that all replicas use the same limit. `None`: the command contains no append.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub max_value_bytes: Option<u64>,
+    /// The name of the user, who owns the lease that the command grants, and cannot use those of others. It is empty
+    /// for administrators and nodes, which can use all leases. `None` below level [`OWNERS`](features::OWNERS).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
 }
 
 impl LogCommand {
+    /// Creates a command without a user and without a configured limit.
+    pub fn new(time_ms: u64, stamp: Option<Stamp>, command: Command) -> LogCommand {
+        LogCommand { time_ms, stamp, command, max_value_bytes: None, user: None }
+    }
+
+    /// Returns the feature level that a program needs to apply the command.
+    pub fn level(&self) -> Level {
+        self.command.level().max(if self.user.is_some() { features::OWNERS } else { features::FIRST })
+    }
+
     /// Encodes the command for a log entry.
     pub fn encode(&self) -> Bytes {
         let ops = self.command.ops().count();

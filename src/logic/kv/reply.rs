@@ -186,6 +186,16 @@ pub enum KvError {
         #[serde(with = "blob")]
         key: Bytes,
     },
+    /// The lease or session was granted to another user. Clients receive this as `PermissionDenied`.
+    #[error(
+        "the user {user} may not use the lease {lease} of another user; ask its owner or an administrator"
+    )]
+    NotOwner {
+        /// The user that sent the command.
+        user: String,
+        /// The lease.
+        lease: LeaseId,
+    },
     /// The command is invalid.
     #[error("malformed command: {0}")]
     Malformed(String),
@@ -199,7 +209,7 @@ impl KvError {
             KvError::Limit { limit, what, .. } => limit.len() + what.len(),
             KvError::CrossSlot { first, second } => first.len() + second.len(),
             KvError::ForeignLease { key } | KvError::NotANumber { key } => key.len(),
-            KvError::Malformed(text) => text.len(),
+            KvError::Malformed(text) | KvError::NotOwner { user: text, .. } => text.len(),
             KvError::SessionExpired | KvError::Duplicate | KvError::LeaseExpired => 0,
         }
     }

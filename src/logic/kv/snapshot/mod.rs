@@ -7,7 +7,8 @@
 //! chunk    := checksum(u64, xxh3 of the rest) number(u32: 0, 1, ...) item ...
 //! item     := tag(u8) length(u32) body
 //! 1 HEADER := MAGIC(4) format(u32) shard(u32) applied(u64) time_ms(u64) [revision(u64)]         once, first
-//! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)  in order of IDs
+//! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)
+//!             [owner(MessagePack)]                                                             in order of IDs
 //! 3 REPLY  := seq(u64) outcome(MessagePack)                          of the preceding lease, in order of seq
 //! 4 RECORD := see `row.rs`, without the digest                                                 in order of keys
 //! 5 END    := state hash(16)                                                                   once, last

@@ -119,6 +119,10 @@ impl Restorer {
                 let (ttl_ms, renewed_ms) = (body.u64()?, body.u64()?);
                 let mut lease = Lease::new(ttl_ms, body.u32()?, renewed_ms);
                 lease.acked_below = body.u64()?;
+                if !body.0.is_empty() {
+                    let owner = messagepack::from_slice(std::mem::take(&mut body.0));
+                    lease.owner = Some(owner.map_err(|_| "an invalid owner")?);
+                }
                 machine.leases.add(id, lease);
                 Previous::Lease(id, None)
             }

@@ -104,8 +104,16 @@ fn stamp() -> impl Strategy<Value = Stamp> {
 pub(in crate::logic::kv) fn log_command() -> impl Strategy<Value = LogCommand> {
     // Never reached by these commands, because the model has no limits.
     let max = proptest::option::of(10_000..1_000_000u64);
-    (0..200u64, proptest::option::of(stamp()), max, command()).prop_map(
-        |(time_ms, stamp, max_value_bytes, command)| LogCommand { time_ms, stamp, command, max_value_bytes },
+    let user =
+        proptest::option::of(proptest::sample::select(&["", "", "ann", "bob"][..]).prop_map(String::from));
+    (0..200u64, proptest::option::of(stamp()), max, command(), user).prop_map(
+        |(time_ms, stamp, max_value_bytes, command, user)| LogCommand {
+            time_ms,
+            stamp,
+            command,
+            max_value_bytes,
+            user,
+        },
     )
 }
 

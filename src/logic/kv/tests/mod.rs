@@ -16,10 +16,11 @@ use crate::logic::ids::ShardId;
 
 pub(super) const SHARD: ShardId = ShardId(7);
 
-/// A machine, and the time of the next command.
+/// A machine, and the time and user of the next command.
 pub(super) struct Rig {
     pub(super) machine: Machine,
     pub(super) now_ms: u64,
+    pub(super) user: Option<&'static str>,
 }
 
 /// The result of a command, without its revision.
@@ -27,12 +28,13 @@ pub(super) type CommandResult = Result<OpResult, KvError>;
 
 impl Rig {
     pub(super) fn new() -> Rig {
-        Rig { machine: Machine::new(SHARD), now_ms: 1000 }
+        Rig { machine: Machine::new(SHARD), now_ms: 1000, user: None }
     }
 
     /// Applies a command after encoding and decoding it, as the log does.
     pub(super) fn log(&mut self, stamp: Option<Stamp>, command: Command) -> CommandResult {
-        let encoded = LogCommand { time_ms: self.now_ms, stamp, max_value_bytes: None, command }.encode();
+        let user = self.user.map(String::from);
+        let encoded = LogCommand { user, ..LogCommand::new(self.now_ms, stamp, command) }.encode();
         let command = LogCommand::decode(&encoded).expect("the command was just encoded");
         self.machine.apply(self.machine.applied() + 1, command).map(|reply| reply.result)
     }

@@ -52,7 +52,7 @@ proptest! {
         }
         let index = machine.applied() + 1;
         let mut other = restored(&machine, 1 << 20);
-        let log = |command| LogCommand { time_ms: 0, stamp: None, max_value_bytes: None, command };
+        let log = |command| LogCommand::new(0, None, command);
         machine.apply(index, log(Command::Advance)).unwrap();
         other.apply(index, log(Command::Do(put("a", "something that no random command puts")))).unwrap();
         prop_assert_ne!(machine.hash(), other.hash());

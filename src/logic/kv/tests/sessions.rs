@@ -209,3 +209,34 @@ fn a_session_with_too_many_stored_bytes_rejects_new_commands() {
     assert!(matches!(get(4, 1), Err(KvError::Limit { limit, .. }) if limit == "session_window"));
     assert_eq!((get(3, 1), get(4, 2)), (Ok(()), Ok(())));
 }
+
+#[test]
+fn a_user_can_neither_read_nor_disturb_the_session_of_another() {
+    for owner in ["ann", ""] {
+        let mut rig = Rig { user: Some(owner), ..Rig::new() };
+        let lease = rig.grant(1000, 8);
+        assert_eq!(rig.log(stamp(lease, 1, 1), add("a")), version(1));
+        rig.restart_from_snapshot(100);
+        rig.user = Some("bob");
+        for (stamp, command) in [
+            (stamp(lease, 1, 1), add("would get the stored reply")),
+            (stamp(lease, 2, 9), add("would use up sequence numbers")),
+            (None, Command::Renew { lease }),
+            (None, Command::Revoke { lease }),
+            (None, Command::Do(put_for("other", "v", Lifetime::Lease(lease)))),
+        ] {
+            assert_eq!(rig.log(stamp, command), Err(KvError::NotOwner { user: "bob".into(), lease }));
+        }
+        rig.user = Some(owner);
+        assert_eq!(rig.log(stamp(lease, 2, 1), add("b")), version(2));
+        assert_eq!(rig.get("k"), value("ab", 2));
+    }
+}
+
+#[test]
+fn a_session_from_before_an_upgrade_stays_usable() {
+    let mut rig = Rig::new();
+    let session = rig.grant(1000, 8);
+    rig.user = Some("ann");
+    assert_eq!(rig.log(stamp(session, 1, 1), add("a")), version(1));
+}

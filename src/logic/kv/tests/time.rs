@@ -148,7 +148,7 @@ fn a_restored_copy_removes_expired_keys_in_the_same_order() {
         rig.op(put_for(&format!("l{n}"), "v", Lifetime::Lease(leases[n as usize % 2]))).unwrap();
     }
     rig.now_ms += 100;
-    let mut copy = Rig { machine: restored(&rig.machine, 500), now_ms: rig.now_ms };
+    let mut copy = Rig { machine: restored(&rig.machine, 500), ..rig };
     let mut rounds = 0;
     while rig.machine.next_deadline().is_some() {
         rig.advance(0);

@@ -161,7 +161,8 @@ fn an_append_respects_the_limit_in_its_log_entry() {
     let mut rig = Rig::new();
     rig.op(put("k", "12345")).unwrap();
     let mut run = |max, command| {
-        let command = LogCommand { time_ms: 1000, stamp: None, max_value_bytes: Some(max), command };
+        let command =
+            LogCommand { time_ms: 1000, stamp: None, max_value_bytes: Some(max), command, user: None };
         rig.machine.apply(rig.machine.applied() + 1, command).map(|reply| reply.result)
     };
     let one = |text| Command::Do(append("k", text));
@@ -323,6 +324,7 @@ fn operations_have_one_json_format() {
         stamp: Some(stamp),
         command: Command::Do(Op::put("key", "value")),
         max_value_bytes: None,
+        user: Some(String::new()),
     };
     // The overhead besides the key and value is small.
     assert!(command.encode().len() <= 8 + 32, "{}", command.encode().len());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{
-    Command, KvError, LeaseId, Lifetime, LogCommand, OpResult, Outcome, Reply, Stamp,
+    Command, KvError, LeaseId, Lifetime, LogCommand, Op, OpResult, Outcome, Reply, Stamp,
 };
 use crate::logic::verify::Model;
 
@@ -13,10 +13,13 @@ pub(crate) struct StoreModel {
     shard: ShardId,
     pub model: Model,
     leases: BTreeMap<LeaseId, Lease>,
+    /// The user of the current command.
+    user: Option<String>,
 }
 
 /// A lease, or a session.
 struct Lease {
+    owner: Option<String>,
     ttl_ms: u64,
     deadline_ms: u64,
     window: u32,
@@ -27,11 +30,12 @@ struct Lease {
 impl StoreModel {
     /// Creates an empty store.
     pub fn new(shard: ShardId) -> StoreModel {
-        StoreModel { shard, model: Model::default(), leases: BTreeMap::new() }
+        StoreModel { shard, model: Model::default(), leases: BTreeMap::new(), user: None }
     }
 
     /// Applies the next command of a log.
-    pub fn apply(&mut self, LogCommand { time_ms, stamp, command, .. }: &LogCommand) -> Outcome {
+    pub fn apply(&mut self, LogCommand { time_ms, stamp, command, user, .. }: &LogCommand) -> Outcome {
+        self.user = user.clone();
         self.model.revision += 1;
         self.model.now_ms = self.model.now_ms.max(*time_ms);
         match stamp {
@@ -40,7 +44,16 @@ impl StoreModel {
         }
     }
 
+    fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
+        match (self.user.as_deref(), self.leases.get(&lease).and_then(|lease| lease.owner.as_deref())) {
+            (None | Some(""), _) | (_, None) => Ok(()),
+            (Some(user), Some(owner)) if user == owner => Ok(()),
+            (Some(user), _) => Err(KvError::NotOwner { user: user.to_owned(), lease }),
+        }
+    }
+
     fn execute_once(&mut self, stamp: &Stamp, command: &Command) -> Outcome {
+        self.check_owner(stamp.session)?;
         let session = self.leases.get_mut(&stamp.session).filter(|lease| lease.window > 0);
         let session = session.ok_or(KvError::SessionExpired)?;
         session.deadline_ms = self.model.now_ms + session.ttl_ms;
@@ -72,6 +85,13 @@ impl StoreModel {
 
     /// Executes a command at the current revision.
     pub fn execute(&mut self, command: &Command) -> Outcome {
+        match command {
+            Command::Renew { lease } | Command::Revoke { lease } => self.check_owner(*lease)?,
+            _ => command.ops().try_for_each(|op| match op {
+                Op::Put { lifetime: Lifetime::Lease(lease), .. } => self.check_owner(*lease),
+                _ => Ok(()),
+            })?,
+        }
         let Model { revision, now_ms, records, leases: alive } = &mut self.model;
         let now = *now_ms;
         let result = match command {
@@ -80,7 +100,14 @@ impl StoreModel {
                 let (ttl_ms, window) = (*ttl_ms, *window);
                 let lease = LeaseId { shard: self.shard, revision: *revision };
                 let deadline_ms = now + ttl_ms;
-                let granted = Lease { ttl_ms, deadline_ms, window, acked_below: 1, replies: BTreeMap::new() };
+                let granted = Lease {
+                    owner: self.user.clone(),
+                    ttl_ms,
+                    deadline_ms,
+                    window,
+                    acked_below: 1,
+                    replies: BTreeMap::new(),
+                };
                 self.leases.insert(lease, granted);
                 alive.insert(lease);
                 OpResult::Lease { lease, ttl_ms, window }
