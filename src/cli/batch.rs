@@ -1,20 +1,37 @@
 //! batch: applies several operations atomically. Each is written like a command.
 
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use clap::{CommandFactory, FromArgMatches};
+use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
+use tokio::sync::mpsc;
 
 use super::input;
 use super::kv::{ChangeCommand, KeyArgs, OnCluster};
 use super::output::Output;
+use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Compare, Op, Record, Txn, Version};
-use crate::node::exit::Failure;
+use crate::node::client::Client;
+use crate::node::exit::{Failure, no_thread};
+
+/// The maximum number of lines that `--no-atomic` applies concurrently.
+const WINDOW_LINES: usize = 256;
+/// The size of keys and values after which it adds no more lines, so that all are answered within the timeout.
+const WINDOW_BYTES: usize = 4 << 20;
+
+/// The number of a line, and its operation with its condition, or why it is invalid.
+type Parsed = (usize, Result<Txn, String>);
 
 /// Apply several operations atomically: all of them or none.
 ///
 /// Reads one operation per line from a file or standard input, and prints the results. All versions are checked before
 /// anything changes. Apart from that, each operation sees the effects of those before it.
+///
+/// A batch has at most 1,024 operations by default, and with several shards its keys need a common hash tag. To import
+/// more or other keys, use --no-atomic.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "A line is a command that reads or changes one key, without `quorate`, and quoted as in a shell:
@@ -32,11 +49,14 @@ an object printed by `quorate range --json`, to put the key with its value and l
 Examples:
   quorate batch transfer.txt
   printf 'check lock 3\\nput log \"one more\"\\ndel tmp\\n' | quorate batch
-  quorate range --prefix user: --json | quorate batch --endpoints other:7101"
+  quorate range --prefix user: --json | quorate batch --no-atomic --endpoints other:7101"
 )]
 pub(super) struct Args {
     /// File with the operations [default: standard input]
     file: Option<PathBuf>,
+    /// Apply each line separately, and stop at the first error; only lines with the same key keep their order
+    #[arg(long)]
+    no_atomic: bool,
     #[command(flatten)]
     common: OnCluster,
 }
@@ -57,6 +77,14 @@ enum Line {
 
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
+        if self.no_atomic {
+            let (_, input) = input::open(self.file.as_deref())?;
+            let (sender, lines) = mpsc::channel(WINDOW_LINES);
+            // The client must keep its session alive while the input blocks.
+            std::thread::Builder::new().spawn(move || read_lines(input, &sender)).map_err(no_thread)?;
+            let out = Output::new(self.common.cluster.json);
+            return self.common.run(async |client| apply_lines(client, lines, out).await);
+        }
         let text = String::from_utf8(input::read(self.file.as_deref())?);
         let text = text.map_err(|error| Failure::usage(format!("the input is not text: {error}")))?;
         let txn = parse(&text).map_err(|problems| Failure::usage(problems.join("\n")))?;
@@ -76,6 +104,75 @@ impl Args {
     }
 }
 
+/// Parses each line as a transaction of its own, until the input ends or the receiver is dropped.
+fn read_lines(input: impl Read, lines: &mpsc::Sender<Parsed>) {
+    let (mut input, mut command) = (BufReader::new(input), Line::command());
+    for number in 1.. {
+        let (mut line, mut txn) = (String::new(), Txn::default());
+        let parsed = match input.by_ref().take(input::MAX_BYTES).read_line(&mut line) {
+            Ok(0) => return,
+            Ok(bytes) if bytes as u64 == input::MAX_BYTES => Err("the line is too long".to_owned()),
+            Ok(_) => parse_line(&mut command, &line, &mut txn),
+            Err(error) => Err(error.to_string()),
+        };
+        let parsed = match parsed {
+            Ok(()) if txn.is_empty() => continue,
+            Ok(()) if txn.then.is_empty() => Err("`check` needs an atomic batch; use --version".to_owned()),
+            parsed => parsed.map(|()| txn),
+        };
+        if lines.blocking_send((number, parsed)).is_err() {
+            return;
+        }
+    }
+}
+
+/// Applies lines as they arrive, and prints their results in order.
+async fn apply_lines(
+    client: &Client,
+    mut lines: mpsc::Receiver<Parsed>,
+    mut out: Output,
+) -> Result<u8, Failure> {
+    let mut next = lines.recv().await;
+    while let Some((first, parsed)) = &next {
+        if let Err(problem) = parsed {
+            return Err(at_line(*first, *first, Failure::usage(problem)));
+        }
+        // Concurrent commands can take effect in any order, so a key may occur only once among them.
+        let (mut window, mut keys, mut bytes, mut last) = (Vec::new(), BTreeSet::new(), 0, *first);
+        let mut has_new_key = |txn: &Txn| txn.ops().all(|op| keys.insert(op.key().clone()));
+        while window.len() < WINDOW_LINES
+            && bytes < WINDOW_BYTES
+            && let Some((number, Ok(txn))) = next.take_if(|(_, txn)| txn.as_ref().is_ok_and(&mut has_new_key))
+        {
+            (bytes, last) = (bytes + txn.payload(), number);
+            window.push(async move { (number, client.batch_if(txn.compare, txn.then).await) });
+            next = lines.try_recv().ok();
+        }
+        for (number, results) in join_all(window).await {
+            let results = results.map_err(|error| match error {
+                ClerkError::Operation { error, .. } => at_line(number, last, Failure::from(*error)),
+                error => at_line(number, last, error.into()),
+            });
+            results?.iter().try_for_each(|result| out.result(result))?;
+        }
+        out.flush()?;
+        if next.is_none() {
+            next = lines.recv().await;
+        }
+    }
+    out.finish()
+}
+
+/// Adds to the failure of a line what happened to the others. `last` is the last line that was sent.
+fn at_line(number: usize, last: usize, Failure { code, message }: Failure) -> Failure {
+    let later = if last > number {
+        format!("later ones up to line {last} may have been")
+    } else {
+        "no later one".to_owned()
+    };
+    Failure::new(code, format!("line {number}: {message}\nall earlier lines were applied, and {later}"))
+}
+
 /// Parses operations in the format that `quorate batch --help` describes, one per line.
 ///
 /// # Errors
@@ -85,19 +182,21 @@ pub fn parse(text: &str) -> Result<Txn, Vec<String>> {
     let mut problems = Vec::new();
     let mut command = Line::command();
     for (number, line) in text.lines().enumerate() {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let parsed = match line.starts_with('{') {
-            true => parse_json(line).map(|op| txn.then.push(op)),
-            false => parse_command(&mut command, line, &mut txn),
-        };
-        if let Err(problem) = parsed {
+        if let Err(problem) = parse_line(&mut command, line, &mut txn) {
             problems.push(format!("line {}: {problem}", number + 1));
         }
     }
     if problems.is_empty() { Ok(txn) } else { Err(problems) }
+}
+
+/// Parses a line and adds it to the transaction.
+fn parse_line(command: &mut clap::Command, line: &str, txn: &mut Txn) -> Result<(), String> {
+    let line = line.trim();
+    match line.chars().next() {
+        None | Some('#') => Ok(()),
+        Some('{') => parse_json(line).map(|op| txn.then.push(op)),
+        Some(_) => parse_command(command, line, txn),
+    }
 }
 
 /// Parses an operation, or a record as `quorate range --json` prints it, which becomes a put.

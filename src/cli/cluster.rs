@@ -252,6 +252,8 @@ fn limit_remedy(limit: &str, max: u64) -> String {
         format!("delete keys, or give {node} more {what}")
     } else if max == caps::of(limit) || !Config::has_key(&format!("limits.{limit}")) {
         "this limit cannot be changed".to_owned()
+    } else if matches!(limit, "max_txn_ops" | "max_txn_bytes") {
+        format!("use `quorate batch --no-atomic`, or raise limits.{limit} in the nodes' configuration")
     } else if limit == "max_value_bytes" {
         format!("use several keys, or raise limits.{limit} in the nodes' configuration")
     } else {

@@ -7,10 +7,10 @@ use std::path::Path;
 use crate::node::exit::Failure;
 
 /// The longest input that is read as a whole. The limits of the nodes are lower.
-const MAX_BYTES: u64 = 64 << 20;
+pub(super) const MAX_BYTES: u64 = 64 << 20;
 
 /// Opens a file, or standard input if there is none or it is `-`. Also returns its name for messages.
-pub(super) fn open(file: Option<&Path>) -> Result<(String, Box<dyn Read>), Failure> {
+pub(super) fn open(file: Option<&Path>) -> Result<(String, Box<dyn Read + Send>), Failure> {
     let Some(path) = file.filter(|path| *path != Path::new("-")) else {
         return Ok(("standard input".to_owned(), Box::new(io::stdin())));
     };

@@ -23,7 +23,7 @@ use crate::node::exit::{self, Failure};
   quorate range user:a user:n         from user:a up to, but not including, user:n
   quorate range --prefix user: --limit 10
   quorate range --prefix user: --keys-only | wc -l
-  quorate range --prefix user: --json > users.jsonl")]
+  quorate range --prefix user: --json > users.jsonl    `quorate batch --no-atomic` imports this file")]
 pub(super) struct Args {
     /// First key to list
     #[arg(conflicts_with = "prefix")]

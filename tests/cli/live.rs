@@ -119,6 +119,7 @@ fn the_commands_of_a_sharded_cluster() {
     listings(&shell);
     json_shapes(&shell);
     common_slots(&shell);
+    export_and_import(&shell);
     benchmark(&shell);
     job(&shell);
 }
@@ -149,6 +150,39 @@ fn common_slots(shell: &Shell<'_>) {
     );
     assert_eq!(locked("{t}lock", "{t}key").stdout, b"version 1\n");
     shell.prints(&["lock", "{t}lock", "--status"], "free\n");
+}
+
+/// Uses more keys than a transaction may have, in all shards.
+fn export_and_import(shell: &Shell<'_>) {
+    let import = |input: &[u8]| shell.with_input(&["batch", "--no-atomic"], input);
+    let lines = |line: fn(u32) -> String| (0..1500).map(line).collect::<String>().into_bytes();
+    let list = || shell.records(&["range", "--prefix", "i/"]);
+    let run = import(&lines(|n| format!("put i/{n} v{n} {}\n", if n % 2 == 0 { "--ttl 1h" } else { "" })));
+    assert_eq!(run, Run { code: Some(0), stdout: b"version 1\n".repeat(1500), stderr: String::new() });
+    let before = list();
+    let exported = shell.run(&["range", "--prefix", "i/", "--json"]).stdout;
+    assert_eq!(import(&lines(|n| format!("del i/{n}\n"))).stdout, b"deleted\n".repeat(1500));
+    assert_eq!(import(&exported).code, Some(0));
+    let after = list();
+    assert_eq!((before.len(), after.len()), (1500, 1500));
+    for (before, after) in before.iter().zip(&after) {
+        assert_eq!((&before["key"], &before["value"]), (&after["key"], &after["value"]));
+        let [old, new] = [before, after].map(|record| record["lifetime"]["ttl_ms"].as_u64());
+        assert_eq!(old.is_some(), new.is_some(), "{before} {after}");
+        assert!(new.is_none_or(|left| (3_000_000..=3_600_000).contains(&left)), "{after}");
+    }
+    assert_eq!(after.iter().filter(|record| record["lifetime"].is_object()).count(), 750);
+
+    for (input, code, problem) in [
+        ("cas i/1 9 x\n", 1, "\"i/1\" has version 1, not 9; read the key and retry"),
+        ("check i/1 9\n", 2, "`check` needs an atomic batch; use --version"),
+    ] {
+        let run = import(format!("get i/1\n# a comment\n{input}del i/1\n").as_bytes());
+        let stderr =
+            format!("quorate: line 3: {problem}\nall earlier lines were applied, and no later one\n");
+        assert_eq!(run, Run { code: Some(code), stdout: b"v1\n".to_vec(), stderr });
+        shell.prints(&["get", "i/1"], "v1");
+    }
 }
 
 fn benchmark(shell: &Shell<'_>) {
