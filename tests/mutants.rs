@@ -1,14 +1,15 @@
 //! Mutation tests: enables each bug of `src/mutants.rs`, one at a time, and runs the suites that should detect it. A
 //! mutant that survives reveals a gap in the tests.
 //!
-//! `cargo test --features mutants --test mutants -- --nocapture` prints which test killed which mutant, with the seed
-//! and the virtual time of the failure. `QUORATE_MUTANTS=VotesTwice,ForgetsTerm` selects mutants. Each suite runs in
-//! its own process, because an environment variable selects the mutant.
+//! `cargo test --features mutants --test mutants -- --nocapture` prints the first test that kills each mutant.
+//! `QUORATE_MUTANTS=VotesTwice,ForgetsTerm` selects mutants. Each suite runs in its own process, because an environment
+//! variable selects the mutant.
 
 #[path = "common/profile.rs"]
 mod profile;
 
 use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
@@ -46,10 +47,10 @@ const SERVER: Suite = suite("KV server", "quorate", "actors::kv_server");
 const PAGES: Suite = suite("pages", "quorate", "node::client::pages");
 const LOG: Suite = suite("histories of the log", "storage", "histories::acknowledged");
 
-/// The suites that may detect a mutant. An entry also applies to the mutants that follow it in [`Mutant`], up to the
-/// next entry.
+/// The suites that may detect a mutant, in the order in which they run. An entry also applies to the mutants that
+/// follow it in [`Mutant`], up to the next entry.
 const SUITES: &[(Mutant, &[Suite])] = &[
-    (Mutant::VotesTwice, &[GOLDEN, RANDOM, LAB, CORE]),
+    (Mutant::VotesTwice, &[GOLDEN, CORE, RANDOM, LAB]),
     (Mutant::FoundsAlone, &[FOUNDING]),
     (Mutant::RetriesAgain, &[STORE]),
     (Mutant::TimeFromLocalClock, &[PENDING]),
@@ -97,61 +98,35 @@ fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Opt
         .stderr(Stdio::null())
         .spawn()
         .expect("the test program runs");
-    let mut stdout = child.stdout.take().expect("it is piped");
+    let stdout = BufReader::new(child.stdout.take().expect("it is piped"));
+    // The reader ends at the first failure, because later tests may hang until the timeout.
     let reader = std::thread::spawn(move || {
-        let mut bytes = Vec::new();
-        std::io::Read::read_to_end(&mut stdout, &mut bytes).expect("a pipe can be read");
-        String::from_utf8_lossy(&bytes).into_owned()
+        let mut output = String::new();
+        for line in stdout.split(b'\n') {
+            output += &String::from_utf8_lossy(&line.expect("a pipe can be read"));
+            if output.ends_with(" ... FAILED") {
+                break;
+            }
+            output.push('\n');
+        }
+        output
     });
     let began = Instant::now();
-    let status = loop {
-        if let Some(status) = child.try_wait().expect("a child can be waited for") {
-            break Some(status);
-        }
-        if began.elapsed() > TIMEOUT {
-            child.kill().expect("a child can be killed");
-            child.wait().expect("a child can be waited for");
-            break None;
-        }
+    while !reader.is_finished() && began.elapsed() < TIMEOUT {
         std::thread::sleep(Duration::from_millis(20));
-    };
+    }
+    let timed_out = !reader.is_finished();
+    child.kill().expect("a child can be killed");
+    child.wait().expect("a child can be waited for");
     let output = reader.join().expect("the reader does not panic");
     assert!(!output.contains("running 0 tests"), "{}: no test matches the filter", suite.name);
-    match status {
-        Some(status) if status.success() => None,
-        Some(_) => Some(describe(&output)),
-        None => Some(format!("timed out after {} s", TIMEOUT.as_secs())),
+    let failed = output.lines().find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+    match failed {
+        Some(test) => Some(format!("`{test}`")),
+        None if output.contains("test result: ok") => None,
+        None if timed_out => Some(format!("timed out after {} s", TIMEOUT.as_secs())),
+        None => Some("the process crashed".to_owned()),
     }
-}
-
-/// Names the first failed test and the number of failures, with the seed and the virtual time if the test printed them.
-fn describe(output: &str) -> String {
-    let failed: Vec<&str> = output
-        .lines()
-        .filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"))
-        .map(|name| name.rsplit("::").next().unwrap_or(name))
-        .collect();
-    let Some(first) = failed.first() else { return "the process crashed".into() };
-    let mut text = format!("`{first}`");
-    if let Some(script) = after(output, "SCRIPT ") {
-        text = format!("`{script}`");
-    }
-    if let Some(seed) = after(output, "_SEED=").or_else(|| after(output, "seed ")) {
-        let seed = seed.trim_end_matches(',');
-        text += &format!(", seed {}", seed.trim_end_matches(':'));
-    }
-    if let Some(time) = after(output, "failed after ") {
-        text += &format!(", {time} s");
-    }
-    match failed.len() {
-        1 => text,
-        count => text + &format!(" (and {} more)", count - 1),
-    }
-}
-
-/// Returns the word that follows the first occurrence of `mark`.
-fn after<'a>(text: &'a str, mark: &str) -> Option<&'a str> {
-    text.split_once(mark)?.1.split_whitespace().next()
 }
 
 #[test]
@@ -168,28 +143,23 @@ fn every_mutant_is_killed() {
     let is_chosen = |name: &str| chosen.is_empty() || chosen.contains(&name);
     let mutants: Vec<_> = ALL.iter().filter(|(_, name, _)| is_chosen(name)).collect();
     let next = AtomicUsize::new(0);
-    let rows = Mutex::new(BTreeMap::new());
+    let survivors = Mutex::new(Vec::new());
+    println!("\n| mutant | bug | killed by |\n|---|---|---|");
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 while let Some((mutant, name, what)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let mut kills = Vec::new();
-                    for suite in suites(*mutant) {
-                        let failure = run(&programs, suite, name);
-                        kills.extend(failure.map(|failure| format!("{}: {failure}", suite.name)));
+                    let kill = suites(*mutant).iter().find_map(|suite| {
+                        run(&programs, suite, name).map(|failure| format!("{}: {failure}", suite.name))
+                    });
+                    println!("| {name} | {what} | {} |", kill.as_deref().unwrap_or("SURVIVED"));
+                    if kill.is_none() {
+                        survivors.lock().expect("no thread panics").push(name);
                     }
-                    println!("| {name} | {what} | {} |", kills.join("; "));
-                    rows.lock().expect("no thread panics").insert(*mutant as usize, (*name, *what, kills));
                 }
             });
         }
     });
-    let rows = rows.into_inner().expect("no thread panics");
-    println!("\n| mutant | bug | killed by |\n|---|---|---|");
-    for (name, what, kills) in rows.values() {
-        println!("| {name} | {what} | {} |", kills.join("; "));
-    }
-    let survivors: Vec<_> =
-        rows.values().filter(|(.., kills)| kills.is_empty()).map(|(name, ..)| name).collect();
-    assert!(survivors.is_empty(), "{} of {} mutants survived: {survivors:?}", survivors.len(), rows.len());
+    let survivors = survivors.into_inner().expect("no thread panics");
+    assert!(survivors.is_empty(), "{} of {} mutants survived: {survivors:?}", survivors.len(), mutants.len());
 }
