@@ -409,7 +409,15 @@ impl KvServer {
         let Some(mut callers) = self.at_applier.remove(&id) else {
             return;
         };
-        for outcome in outcomes {
+        // The store knows only the time of its last entry, which may be long ago.
+        let idle_ms = match self.leadership.leads {
+            true => self.log_clock.read(self.replica.clock.now()).saturating_sub(self.store_time_ms),
+            false => 0,
+        };
+        for mut outcome in outcomes {
+            if let Ok(reply) = &mut outcome {
+                reply.result.age_by(idle_ms);
+            }
             let caller = callers.next().expect("every read has one answer");
             self.answer_read(caller, outcome);
             self.reading -= 1;

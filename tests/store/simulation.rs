@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate::ClientOptions;
+use quorate::logic::kv::op::{Lifetime, Range};
 use quorate::sim::{Cluster, ClusterOptions, Fault, Faults, Outcome, RunPlan, run, simulate, timeline};
 
 /// Runs a cluster whose leader loses power while a client writes. Returns the hash and the number of steps of the run.
@@ -222,4 +223,22 @@ fn data_loss_on_disks_that_ignore_syncs_is_detected() {
     });
     let violation = violation.expect("a seed loses an acknowledged write");
     assert_eq!(violation.rule, "durability", "{violation}");
+}
+
+#[test]
+fn the_remaining_time_to_live_decreases_without_writes() {
+    simulate(async || {
+        let cluster = Cluster::start(ClusterOptions::new(1, 3));
+        cluster.wait_for_leader(Duration::from_secs(10)).await.expect("a leader is elected");
+        // The renewals of a session would be writes.
+        let client =
+            cluster.client("client", |options| options.stateless = true).await.expect("the client starts");
+        client.put_for("k", "v", Lifetime::Ttl(60_000)).await.expect("the put succeeds");
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let found = client.get("k").await.expect("the read succeeds").expect("the key exists");
+        let listed = client.range(Range::prefix("k")).await.expect("the read succeeds").records;
+        for lifetime in [found.lifetime, listed[0].lifetime] {
+            assert!(matches!(lifetime, Lifetime::Ttl(39_000..=40_000)), "{lifetime:?}");
+        }
+    });
 }

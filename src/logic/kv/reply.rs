@@ -106,6 +106,20 @@ impl OpResult {
         }
     }
 
+    /// Shortens the remaining time to live of the records of a read.
+    pub fn age_by(&mut self, elapsed_ms: u64) {
+        let records = match self {
+            OpResult::Record(record) => record.as_mut_slice(),
+            OpResult::Records { records, .. } => records,
+            _ => return,
+        };
+        for record in records {
+            if let Lifetime::Ttl(ttl_ms) = &mut record.lifetime {
+                *ttl_ms = ttl_ms.saturating_sub(elapsed_ms);
+            }
+        }
+    }
+
     /// Returns the number of contained records and results, including itself.
     pub fn parts(&self) -> usize {
         match self {
