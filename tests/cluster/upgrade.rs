@@ -83,8 +83,14 @@ async fn new_features_wait_for_the_last_node_and_then_old_releases_are_refused()
     let client = cluster.client().await;
     random_faults::assert_linearizable("an upgrade", &run, recorder.finish(&client).await);
 
-    // From now on an old release must not start, even if this node has not stored the new level yet.
+    // From now on an old release must neither join nor start, even if this node has not stored the new level yet.
     assert_eq!(client.cluster().await.expect("the cluster answers").level, NEWEST);
+    let level = FIRST.to_string();
+    let mut join =
+        crate::common::quorate(&cluster.addresses, &["node", "--join", &endpoints, "--level", &level]);
+    let (code, _, stderr) = crate::common::run(join.arg("--data").arg(cluster.data_dir(NodeId(4))));
+    assert!(code == Some(2) && stderr.contains("supports only level 1"), "{code:?} {stderr}");
+    assert_eq!(client.cluster().await.expect("the cluster answers").nodes.len(), 3);
     cluster.level.store(FIRST, std::sync::atomic::Ordering::Relaxed);
     cluster.kill_node(nodes[0]);
     cluster.start_node(nodes[0]);
