@@ -36,6 +36,10 @@ use redirect::Redirects;
 /// How often the leader checks for expired data in the store.
 const EXPIRY_TICK: Duration = Duration::from_millis(50);
 
+/// The longest time without a log entry while keys or leases can expire. The next leader continues from the time of
+/// the last entry, so this limits by how much a change of the leader extends their lives.
+const MAX_IDLE_MS: u64 = 60_000;
+
 /// When no command could be proposed for this time, waiting commands are refused, so that clients learn the reason.
 const MAX_HOLD_TIME: Duration = Duration::from_secs(1);
 
@@ -63,6 +67,7 @@ pub struct KvServer {
     leadership: Leadership,
     log_clock: LogClock,
     store_time_ms: u64,
+    /// The log time at which to propose `Advance`.
     next_deadline: Option<u64>,
     /// Whether an `Advance` command is proposed whose outcome is not known yet.
     advancing: bool,
@@ -221,7 +226,7 @@ impl KvServer {
         }
     }
 
-    /// Proposes `Advance` if something in the store has expired and no other command has moved the clock.
+    /// Proposes `Advance` if something in the store has expired, or after [`MAX_IDLE_MS`].
     fn advance(&mut self) {
         let now = self.log_clock.read(self.replica.clock.now());
         let due = self.next_deadline.is_some_and(|due| due <= now);
@@ -394,7 +399,8 @@ impl KvServer {
         self.store_time_ms = applied.stats.time_ms;
         self.log_clock.observe(self.store_time_ms, self.replica.clock.now());
         self.flush_writes();
-        self.next_deadline = applied.next_deadline;
+        let latest = self.store_time_ms.saturating_add(MAX_IDLE_MS);
+        self.next_deadline = applied.next_deadline.map(|due| due.min(latest));
         self.advancing = false;
         self.stats = applied.stats;
         self.note_deleted(&applied.deleted, self.stats.revision);

@@ -242,3 +242,19 @@ fn the_remaining_time_to_live_decreases_without_writes() {
         }
     });
 }
+
+#[test]
+fn a_new_leader_of_an_idle_shard_does_not_restart_the_time_to_live() {
+    simulate(async || {
+        let cluster = Cluster::start(ClusterOptions::new(1, 3));
+        let client =
+            cluster.client("client", |options| options.stateless = true).await.expect("the client starts");
+        let leader = cluster.wait_for_leader(Duration::from_secs(10)).await.expect("a leader is elected");
+        client.put_for("k", "v", Lifetime::Ttl(150_000)).await.expect("the put succeeds");
+        tokio::time::sleep(Duration::from_secs(145)).await;
+        assert!(client.get("k").await.expect("the read succeeds").is_some());
+        cluster.isolate(leader, true);
+        tokio::time::sleep(Duration::from_secs(70)).await;
+        assert_eq!(client.get("k").await, Ok(None));
+    });
+}
