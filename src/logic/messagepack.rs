@@ -23,6 +23,7 @@ const MAX_MESSAGE: usize = 512;
 pub struct DecodeError(String);
 
 impl DecodeError {
+    #[cold]
     fn new(text: &str) -> Self {
         DecodeError(text.to_owned())
     }
@@ -141,6 +142,16 @@ impl<'de> Decoder<'de> {
         })
     }
 
+    /// Reads the name of a field or variant. Names are half of all tokens, and are only compared with known ones, so
+    /// short ones bypass the general parser and the check for UTF-8.
+    fn name(&mut self) -> Result<&'de [u8], DecodeError> {
+        if let [marker @ 0xa0..=0xbf, rest @ ..] = self.rest {
+            self.rest = rest;
+            return self.take(usize::from(marker & 0x1f));
+        }
+        Ok(self.next()?.text()?.as_bytes())
+    }
+
     /// Skips the next value.
     fn skip(&mut self) -> Result<(), DecodeError> {
         // Every value takes at least one byte, so the sum cannot overflow before the input ends.
@@ -205,7 +216,7 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        visitor.visit_borrowed_str(self.next()?.text()?)
+        visitor.visit_borrowed_bytes(self.name()?)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {

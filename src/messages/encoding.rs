@@ -1,7 +1,9 @@
 //! The MessagePack encoding of packets, and their size without encoding them. Structs are encoded as maps from field
 //! names, so that fields can be added.
 
-use bytes::{BufMut, BytesMut};
+use std::io;
+
+use bytes::BytesMut;
 use serde::Serialize;
 
 use super::client::{Answer, Request, RequestBody, Response};
@@ -18,8 +20,27 @@ pub fn write(packet: &Packet, out: &mut BytesMut) {
 }
 
 fn append(value: &impl Serialize, out: &mut BytesMut) {
-    let mut serializer = rmp_serde::Serializer::new(out.writer()).with_struct_map();
+    let mut serializer = rmp_serde::Serializer::new(Appender(out)).with_struct_map();
     value.serialize(&mut serializer).expect("plain data can be written to memory");
+}
+
+/// Like [`bytes::BufMut::writer`], but inlined: most writes are single bytes, which are not worth a call.
+struct Appender<'a>(&'a mut BytesMut);
+
+impl io::Write for Appender<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Decodes a packet from all of `bytes`.

@@ -126,7 +126,7 @@ pub struct Clerk {
     pub(super) sharding: Option<Sharding>,
     pub(super) shards: BTreeMap<ShardId, Shard>,
     /// The calls in progress, by serial number, that is, in the order in which they were made.
-    pub(super) pending: BTreeMap<u64, Pending>,
+    pub(super) pending: BTreeMap<u64, Box<Pending>>,
     pub(super) next_serial: u64,
     /// No timeout is due before this time. It may be too early, but never too late.
     pub(super) wake: Option<Duration>,

@@ -67,7 +67,7 @@ impl Clerk {
     fn admit(&mut self, pending: Pending) -> u64 {
         let serial = self.next_serial;
         self.next_serial += 1;
-        self.pending.insert(serial, pending);
+        self.pending.insert(serial, Box::new(pending));
         serial
     }
 
@@ -277,7 +277,7 @@ impl Clerk {
     }
 
     /// Removes a call from all tables.
-    pub(super) fn remove(&mut self, serial: u64) -> Option<Pending> {
+    pub(super) fn remove(&mut self, serial: u64) -> Option<Box<Pending>> {
         let pending = self.pending.remove(&serial)?;
         if let State::Sent { to, .. } = pending.state {
             self.endpoints.request_finished(to);

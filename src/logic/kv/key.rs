@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// Maximum length of an inline key, which makes [`Key`] three words long.
-const INLINE: usize = 22;
+pub(super) const INLINE: usize = 22;
 
 /// A key. Short keys are stored inline in the nodes of the map, so a lookup stays within the node, and copying a
 /// shared node changes no reference counts. With a million keys this was twice as fast as `Bytes`.
@@ -61,8 +61,20 @@ impl PartialOrd for Key {
 }
 
 impl Ord for Key {
+    /// Compares inline keys as numbers, which saves a call of `memcmp`. They are padded with zeros, so if all bytes are
+    /// equal, the shorter key is a prefix of the other.
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.as_slice().cmp(other.as_slice())
+        let numbers = |bytes: &[u8; INLINE], length: u8| {
+            let [head @ .., a, b, c, d, e, f] = *bytes;
+            (u128::from_be_bytes(head), u64::from_be_bytes([a, b, c, d, e, f, 0, length]))
+        };
+        match (self, other) {
+            (Key::Inline { length, bytes }, Key::Inline { length: other_length, bytes: other_bytes }) => {
+                numbers(bytes, *length).cmp(&numbers(other_bytes, *other_length))
+            }
+            _ => self.as_slice().cmp(other.as_slice()),
+        }
     }
 }
 
@@ -75,6 +87,22 @@ mod tests {
         assert_eq!(quoted(b""), "\"\"");
         assert_eq!(quoted(b"a\n"), "\"a\\n\"");
         assert_eq!(quoted(&[b'a'; 65]), format!("\"{}\"...", "a".repeat(64)));
+    }
+
+    #[test]
+    fn keys_that_differ_in_one_byte_or_in_trailing_zeros_are_ordered() {
+        let mut keys = vec![Vec::new()];
+        for length in 1..=INLINE + 1 {
+            for (position, byte) in (0..length).flat_map(|position| [0, 1, 0xff].map(|byte| (position, byte)))
+            {
+                keys.push((0..length).map(|at| if at == position { byte } else { 0 }).collect());
+            }
+        }
+        for one in &keys {
+            for other in &keys {
+                assert_eq!(Key::new(one).cmp(&Key::new(other)), one.cmp(other), "{one:?} {other:?}");
+            }
+        }
     }
 
     #[test]

@@ -222,6 +222,7 @@ pub(super) fn at_position(position: usize, error: KvError) -> KvError {
 }
 
 /// Returns [`KvError::Limit`] if `asked` exceeds `max`.
+#[inline]
 pub(super) fn at_most(limit: &str, what: &str, max: u64, asked: u64) -> Result<(), KvError> {
     if asked <= max {
         return Ok(());

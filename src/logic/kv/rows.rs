@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use imbl::OrdMap;
 
-use super::key::Key;
+use super::key::{INLINE, Key};
 use super::op::{LeaseId, Revision, Version};
 use super::row::{Expiry, Row};
 
@@ -22,7 +22,8 @@ pub(super) struct Rows {
 
 impl Rows {
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
-        self.map.get(key)
+        // Inline keys are faster to compare than slices, but a longer key would have to be allocated.
+        if key.len() <= INLINE { self.map.get(&Key::new(key)) } else { self.map.get(key) }
     }
 
     pub(super) fn map(&self) -> &OrdMap<Key, Row> {
@@ -58,7 +59,7 @@ impl Rows {
         }
         let old = match row {
             Some(row) => self.map.insert(key.clone(), row),
-            None => self.map.remove(key.as_slice()),
+            None => self.map.remove(&key),
         };
         if let Some(old) = &old {
             self.digest = self.digest.wrapping_sub(old.digest());

@@ -60,6 +60,7 @@ impl Sharding {
         match command {
             Command::Renew { lease } | Command::Revoke { lease } => return Ok(Some(lease.shard)),
             Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
+            Command::Do(_) if self.is_single() => return Ok(Some(ShardId(1))),
             Command::Do(_) | Command::Txn(_) => {}
         }
         let compared = if let Command::Txn(txn) = command { &txn.compare[..] } else { &[] };
