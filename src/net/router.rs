@@ -267,7 +267,7 @@ impl Router {
 
     /// Returns the feature level that the cluster uses.
     pub fn level(&self) -> Level {
-        self.map().map_or(FIRST, |map| map.level)
+        if let Announcement::Founded(map) = &*self.announcements.borrow() { map.level } else { FIRST }
     }
 
     /// Returns the highest feature level that all nodes of the cluster support; `None` unless all are connected.

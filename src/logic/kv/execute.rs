@@ -117,13 +117,15 @@ impl Machine {
         at_most("max_value_bytes", "value size", caps::VALUE_BYTES, value.len() as u64)?;
         self.spend(value.len())?;
         let now = self.revision;
-        let (before, created) = self.rows.get(key).map_or((0, now), |row| (row.version(), row.created()));
-        let meta = Meta { version: before + 1, created, modified: now, expiry };
-        let row = Row::new(key, meta, value);
-        let key = Key::new(key);
-        match undo {
-            None => drop(self.rows.replace(key, Some(row))),
-            Some(undo) => undo.push((key.clone(), self.rows.replace(key, Some(row)))),
+        let mut meta = Meta { version: 1, created: now, modified: now, expiry };
+        let old = self.rows.put(Key::new(key), |old| {
+            if let Some(old) = old {
+                (meta.version, meta.created) = (old.version() + 1, old.created());
+            }
+            Row::new(key, meta, value)
+        });
+        if let Some(undo) = undo {
+            undo.push((Key::new(key), old));
         }
         Ok(OpResult::Version(meta.version))
     }

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::op::{LeaseId, Lifetime, Record, Revision, Version};
@@ -199,9 +199,9 @@ impl Row {
         let (key, value) = if keys_only {
             (Bytes::copy_from_slice(self.key()), Bytes::new())
         } else {
-            let bytes = Bytes::from_owner(Shared(self.clone()));
-            let value = value_start(self.bytes());
-            (bytes.slice(HEADER..value), bytes.slice(value..))
+            let mut bytes = Bytes::from_owner(Shared(self.clone()));
+            bytes.advance(HEADER);
+            (bytes.split_to(self.key().len()), bytes)
         };
         Record {
             key,

@@ -52,27 +52,45 @@ impl Rows {
     /// Replaces or removes a record, and returns the old one. `row` must have the key `key`. Replacing it again with
     /// the returned one undoes the change.
     pub(super) fn replace(&mut self, key: Key, row: Option<Row>) -> Option<Row> {
-        let expiry = row.as_ref().map_or(Expiry::Never, Row::expiry);
-        if let Some(row) = &row {
-            self.digest = self.digest.wrapping_add(row.digest());
-            self.bytes += row.footprint();
+        match row {
+            Some(row) => self.put(key, |_| row),
+            None => {
+                let old = self.map.remove(&key);
+                self.note_replaced(key, old.as_ref(), Expiry::Never);
+                old
+            }
         }
-        let old = match row {
-            Some(row) => self.map.insert(key.clone(), row),
-            None => self.map.remove(&key),
+    }
+
+    /// Stores the record that `make` creates from the old one, and returns the old one. An existing key is looked up
+    /// only once.
+    pub(super) fn put(&mut self, key: Key, make: impl FnOnce(Option<&Row>) -> Row) -> Option<Row> {
+        let found = self.map.get_mut(&key);
+        let row = make(found.as_deref());
+        let expiry = row.expiry();
+        self.digest = self.digest.wrapping_add(row.digest());
+        self.bytes += row.footprint();
+        let old = match found {
+            Some(old) => Some(std::mem::replace(old, row)),
+            None => self.map.insert(key.clone(), row),
         };
-        if let Some(old) = &old {
+        self.note_replaced(key, old.as_ref(), expiry);
+        old
+    }
+
+    /// Removes an old record from the derived data, and notes when its key expires now.
+    fn note_replaced(&mut self, key: Key, old: Option<&Row>, expiry: Expiry) {
+        if let Some(old) = old {
             self.digest = self.digest.wrapping_sub(old.digest());
             self.bytes -= old.footprint();
         }
-        let old_expiry = old.as_ref().map_or(Expiry::Never, Row::expiry);
+        let old_expiry = old.map_or(Expiry::Never, Row::expiry);
         if old_expiry != expiry {
             self.by_expiry.remove(&(old_expiry, key.clone()));
             if expiry != Expiry::Never {
                 self.by_expiry.insert((expiry, key));
             }
         }
-        old
     }
 
     /// Returns the earliest deadline and its record.
