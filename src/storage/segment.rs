@@ -266,10 +266,8 @@ impl Log {
         if !mutant!(ReusesBeforeSync) {
             self.disk.sync_dir().map_err(|error| self.fail("sync", "the log directory", &error))?;
         }
-        // Other programs would use the space that is freed on a full disk.
-        let is_wanted = self.lacks_spares() || self.spares.disk_is_full;
         // The configured segment size may have grown since this segment was created.
-        if is_wanted && segment.bytes >= self.options.segment_bytes {
+        if segment.bytes >= self.options.segment_bytes {
             self.spares.ready.push(Spare { name: spare, bytes: segment.bytes });
         } else {
             self.spares.discard.push(spare);
@@ -284,8 +282,11 @@ impl Log {
 
     /// Returns work to run in parallel to appends. Report the result of each with [`Log::finish`].
     pub(super) fn file_tasks(&mut self) -> Vec<FileTask> {
+        // Other programs would use the space that is freed on a full disk.
         if !self.spares.disk_is_full {
-            let surplus = self.spares.ready.len().saturating_sub(self.options.spares);
+            // A spare is replaced as soon as it is used. So unless one more is kept, every released segment would be
+            // deleted, and every new one filled with zeros, which doubles the bytes written.
+            let surplus = self.spares.ready.len().saturating_sub(self.options.spares + 1);
             self.spares.discard.extend(self.spares.ready.drain(..surplus).map(|spare| spare.name));
         }
         let discards = self.spares.discard.drain(..).map(|name| FileTask::Discard { name });

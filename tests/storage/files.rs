@@ -219,6 +219,24 @@ fn disk_usage_is_bounded_while_an_idle_shard_keeps_its_log() {
 }
 
 #[test]
+fn a_log_that_is_compacted_regularly_reuses_its_files() {
+    let (mut log, _) = Log::open(Arc::new(SimDisk::new(1)), options()).expect("a new log");
+    let shard = ShardId(1);
+    let mut sizes = Vec::new();
+    for index in 1..=1000 {
+        log.append(&[Batch { entries: vec![entry(index, 200)], ..Batch::new(shard) }]).expect("enough space");
+        if index % 10 == 0 {
+            log.append(&[compacted(shard, index - 5)]).expect("enough space");
+        }
+        log.maintain().expect("healthy");
+        sizes.push(log.disk_bytes() / options().segment_bytes);
+    }
+    // The size would change with each file that is created or deleted.
+    sizes.dedup();
+    assert_eq!(sizes, [3, 4]);
+}
+
+#[test]
 fn a_shard_that_never_compacts_is_reported_as_heavy() {
     let (mut log, _) = Log::open(Arc::new(SimDisk::new(1)), options()).expect("a new log");
     let shard = ShardId(5);
