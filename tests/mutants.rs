@@ -67,12 +67,11 @@ fn suites(mutant: Mutant) -> &'static [Suite] {
 
 /// Builds the test programs with mutants enabled. Returns their paths by target name.
 fn build() -> BTreeMap<String, PathBuf> {
-    let mut command = Command::new(env!("CARGO"));
-    command.args(["test", "--no-run", "--features", "mutants", "--message-format", "json", "--lib"]);
+    let mut command = profile::cargo("test");
+    command.args(["--no-run", "--features", "mutants", "--message-format", "json", "--lib"]);
     for target in ["consensus", "storage", "store"] {
         command.args(["--test", target]);
     }
-    command.args(profile::arguments());
     let built = command.stderr(Stdio::inherit()).output().expect("cargo runs");
     assert!(built.status.success(), "cannot build the test programs");
     let lines = String::from_utf8(built.stdout).expect("cargo writes UTF-8");
@@ -92,6 +91,7 @@ fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Opt
         .env("QUORATE_LAB_SEEDS", "2")
         .env("QUORATE_RAFT_SCHEDULES", "2000")
         .env("QUORATE_HISTORIES", "3000")
+        .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
         .env("RUST_TEST_THREADS", "1")
         .env("RUST_BACKTRACE", "0")
         .stdout(Stdio::piped())

@@ -10,9 +10,8 @@ use crate::common::{Cluster, project_file, run};
 /// Builds an example with the profile of the binary, and returns its path.
 pub(super) fn example(name: &str) -> std::path::PathBuf {
     let folder = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().expect("it is in a folder");
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--locked", "--example", name]).args(crate::common::profile::arguments());
+    let mut build = crate::common::profile::cargo("build");
+    build.args(["--quiet", "--locked", "--example", name]);
     let (code, _, stderr) = run(build.current_dir(env!("CARGO_MANIFEST_DIR")));
     assert_eq!(code, Some(0), "{stderr}");
     folder.join("examples").join(name)

@@ -1,10 +1,20 @@
-//! The cargo profile of the running test, for tests that call `cargo build`.
+//! Runs cargo from a test, in the profile of that test.
 
 use std::path::Path;
+use std::process::Command;
 
-/// The arguments by which cargo builds in the profile of this test, so that it can reuse the dependencies.
-pub fn arguments() -> [String; 2] {
+/// Returns a cargo command that reuses the dependencies of this test.
+pub fn cargo(subcommand: &str) -> Command {
     let folder = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().expect("the path has a parent");
     let name = folder.file_name().expect("the folder has a name").to_string_lossy();
-    ["--profile".to_owned(), if name == "debug" { "dev".to_owned() } else { name.into_owned() }]
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.args([subcommand, "--profile", if name == "debug" { "dev" } else { &name }]);
+    // Cargo sets these for tests. The build script of ring depends on them, so it would be built again.
+    for (variable, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|start| variable.to_string_lossy().starts_with(start))
+        {
+            cargo.env_remove(variable);
+        }
+    }
+    cargo
 }
