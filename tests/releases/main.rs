@@ -1,0 +1,8 @@
+//! Holds the present program to what its releases have written and offered. See "Keep releases working" in
+//! docs/testing.md.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+#[allow(dead_code)]
+mod archive;
