@@ -181,12 +181,15 @@ impl Limits {
 
     /// Checks an operation. Returns the maximum growth of the store.
     fn check_op(&self, op: &mut Op) -> Result<u64, KvError> {
-        self.check_key(op.key())?;
         if let Op::Range(range) = op {
-            // The end of a range that contains a single key is one byte longer than the key.
-            self.check_key(range.end.strip_suffix(b"\0").unwrap_or(&range.end))?;
+            // A range that starts or ends right after a key has a bound that is one byte longer than the key.
+            for bound in [&range.start, &range.end] {
+                self.check_key(bound.strip_suffix(b"\0").unwrap_or(bound))?;
+            }
             let most = u32::try_from(self.max_reply_bytes).unwrap_or(u32::MAX);
             range.max_bytes = if range.max_bytes == 0 { most } else { range.max_bytes.min(most) };
+        } else {
+            self.check_key(op.key())?;
         }
         if let Some(Lifetime::Ttl(ttl_ms)) = op.lifetime() {
             at_most("max_key_ttl_ms", "key TTL", MAX_KEY_TTL_MS, ttl_ms)?;
