@@ -106,6 +106,7 @@
 //! * [`storage`]: the write-ahead log and snapshots, on a real or a simulated disk.
 //! * [`mapreduce`]: reads, sorts, merges and writes the data of MapReduce jobs, and runs their functions.
 //! * [`actors`]: a thin actor around each state machine, and supervision.
+//! * `compat`: the formats of earlier releases. Only `node` and `cli` import it.
 //! * [`node`]: configuration, the assembly of a node, and the client library.
 //! * [`sim`]: deterministic simulation of whole clusters in virtual time.
 //! * [`cli`]: the commands of the `quorate` binary.
@@ -127,6 +128,7 @@ macro_rules! mutant {
 
 pub mod actors;
 pub mod cli;
+mod compat;
 pub mod logic;
 pub mod mapreduce;
 pub mod messages;

@@ -6,7 +6,7 @@
 //! * `mr/`: mr.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`: user; `backup.rs`: backup, restore, check;
-//!   `generate.rs`: generate.
+//!   `migrate.rs`: migrate; `generate.rs`: generate.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
 //!
@@ -35,6 +35,7 @@ mod input;
 mod kv;
 mod lease;
 mod lock;
+mod migrate;
 mod mr;
 mod node;
 mod output;
@@ -139,6 +140,7 @@ enum Command {
     User(user::Args),
     #[command(flatten)]
     Backup(backup::Command),
+    Migrate(migrate::Args),
     Generate(generate::Args),
 }
 
@@ -232,6 +234,7 @@ impl Command {
             Self::Cert(args) => args.run(),
             Self::User(args) => args.run(),
             Self::Backup(command) => command.run(),
+            Self::Migrate(args) => args.run(),
             Self::Generate(args) => args.run(),
         }
     }

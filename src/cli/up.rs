@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::cluster::{Target, probe};
+use super::migrate;
 use super::node::load;
 use super::output;
 use super::signals::{Signals, watch};
@@ -69,6 +70,7 @@ impl Args {
         let started = Instant::now();
         let (config, text) = load(self.config.as_deref(), self.data.as_deref())?;
         check_addresses(&config)?;
+        migrate::if_needed(&config)?;
         let program = std::env::current_exe()
             .map_err(|error| Failure::internal(format!("cannot find the path of this program: {error}")))?;
         let stderr = std::io::stderr();

@@ -12,15 +12,18 @@ mod files;
 
 use std::fs::{self, File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::environment::NodeFiles;
 use super::exit::{DAMAGED, Failure, OUTDATED, REMOVED, UNAVAILABLE};
+use crate::compat::migration;
+use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::NodeId;
-use crate::storage::create_durably;
+use crate::storage::{create_durably, replace_file, temporary_name};
 
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE};
@@ -187,6 +190,17 @@ impl DataDir {
         Ok(store)
     }
 
+    /// Makes a directory with a log and a snapshot the data directory of a node of `map`. The caller has locked it.
+    ///
+    /// # Errors
+    /// If the directory cannot be written.
+    pub(crate) fn establish(path: &Path, map: &ClusterMap, node: NodeId) -> Result<(), Failure> {
+        let files = RealFiles(path.into());
+        files.write_map(map)?;
+        files.record_log()?;
+        write_identity(path, &map.cluster, node, map.nodes[&node].store).map(drop)
+    }
+
     /// Gives the files that this process has written to the user that runs the node. Root may have repaired the data,
     /// and the node could not open files of root. Must be called after the cluster map was written.
     ///
@@ -265,6 +279,9 @@ fn check(dir: &Path, file: &Path, text: &str) -> Result<Identity, Failure> {
     // Checked first, because another format may have other fields.
     match table.get("format").and_then(|format| format.as_integer()) {
         Some(format) if format == i64::from(FORMAT) => {}
+        Some(found) if let Some(remedy) = migration::remedy(found) => {
+            return Err(Failure::usage(format!("data directory {} {remedy}", dir.display())));
+        }
         Some(found) => {
             return Err(Failure::usage(format!(
                 "data directory {} has format {found}, but this version of quorate supports only format {FORMAT}; use \
@@ -335,7 +352,10 @@ pub(super) fn check_unused(dir: &Path) -> Result<(), Failure> {
 /// Writes the identity file of an unused directory.
 fn create(dir: &Path, cluster: &str, node: NodeId) -> Result<Identity, Failure> {
     check_unused(dir)?;
-    let store = joining_store(dir)?.unwrap_or_else(random_store);
+    write_identity(dir, cluster, node, joining_store(dir)?.unwrap_or_else(random_store))
+}
+
+fn write_identity(dir: &Path, cluster: &str, node: NodeId, store: u64) -> Result<Identity, Failure> {
     let mut identity = Identity {
         format: FORMAT,
         cluster: cluster.into(),
@@ -350,22 +370,8 @@ fn create(dir: &Path, cluster: &str, node: NodeId) -> Result<Identity, Failure> 
     Ok(identity)
 }
 
-fn temporary_name(name: &str) -> String {
-    format!("{name}.tmp")
-}
-
 fn write_durably(dir: &Path, name: &str, text: &str) -> Result<(), Failure> {
     replace_file(dir, name, text).map_err(io_error("write", &dir.join(name)))
-}
-
-/// Replaces a file atomically and durably.
-fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temporary = dir.join(temporary_name(name));
-    let mut file = File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Creating directories durably.
+//! Creating directories and replacing small files durably.
 
-use std::fs::{DirBuilder, File};
-use std::io;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -12,6 +12,24 @@ use std::path::Path;
 /// Any error of the operating system.
 pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
     create_and_sync(path, &mut sync)
+}
+
+/// Replaces a file atomically and durably.
+///
+/// # Errors
+/// Any error of the operating system.
+pub(crate) fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    let temporary = dir.join(temporary_name(name));
+    let mut file = File::create(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, dir.join(name))?;
+    File::open(dir)?.sync_all()
+}
+
+/// Returns the name under which [`replace_file`] writes a file.
+pub(crate) fn temporary_name(name: &str) -> String {
+    format!("{name}.tmp")
 }
 
 fn create_and_sync(path: &Path, sync: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {

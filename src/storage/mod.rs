@@ -46,7 +46,7 @@ mod writer;
 
 pub use crate::logic::raft::entry::SnapshotMark;
 pub use batch::{Batch, Recovered, RecoveredShard};
-pub(crate) use directory::create_durably;
+pub(crate) use directory::{create_durably, replace_file, temporary_name};
 pub use disk::Disk;
 pub(crate) use error::REPLACE_NODE;
 pub use error::StorageError;

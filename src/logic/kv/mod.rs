@@ -13,6 +13,7 @@
 //! * `key`, `row`, `rows`: the records, in one persistent map, and their indices.
 //! * `read`: reads, with a size limit and a cursor.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
+//! * `seed`: builds a store from data that comes from elsewhere.
 //! * [`state_hash`]: a hash that detects diverging replicas.
 //! * [`slot`]: maps keys to shards.
 //! * [`limits`]: limits of the server and of the machine. Read it before you add a limit.
@@ -49,6 +50,7 @@ mod read;
 pub mod reply;
 mod row;
 mod rows;
+mod seed;
 pub mod slot;
 pub mod snapshot;
 pub mod state_hash;
@@ -56,6 +58,7 @@ pub mod state_hash;
 pub use key::quoted;
 pub use limits::Limits;
 pub use machine::{HeldLock, Machine, Stats};
+pub(crate) use seed::{Seed, SeedSession};
 pub use slot::Sharding;
 pub use snapshot::{Frozen, RestoreError, Restorer};
 pub use state_hash::StateHash;

@@ -5,11 +5,11 @@
 
 use std::path::PathBuf;
 
-use super::{damage, io_error, read_text, replace_file, write_durably};
+use super::{damage, io_error, read_text, write_durably};
 use crate::logic::cluster::ClusterMap;
 use crate::node::environment::NodeFiles;
 use crate::node::exit::Failure;
-use crate::storage::is_full;
+use crate::storage::{is_full, replace_file};
 
 pub(super) const MAP_FILE: &str = "cluster-map";
 const MAP_HEADER: &str = "# The nodes of the cluster. Written by this node; do not edit or delete.\n";

@@ -1,0 +1,252 @@
+//! Switches one data directory to today's format, in steps that can be interrupted and repeated.
+//!
+//! 1. The new snapshot is written to `snapshots/migration/`, read back, and the plan is stored in `migration`. Until
+//!    here, the old version can still use the directory, and a repetition starts again.
+//! 2. `identity.toml` gets format 0, which no version starts with. From here on, a repetition only goes forward.
+//! 3. The old files are deleted, and the new ones take their place.
+//! 4. `identity.toml` gets today's format.
+//! 5. `migration` is deleted when no other node needs a copy of the snapshot.
+//!
+//! No step moves `log/` or `snapshots/`, because they may be links to other disks.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::plan::Plan;
+use super::{Error, Establish};
+use crate::compat::format1;
+use crate::logic::ids::NodeId;
+use crate::logic::kv::Restorer;
+use crate::logic::raft::entry::HardState;
+use crate::storage::{Batch, Log, LogOptions, RealDisk, SnapshotStore, create_durably, lock, replace_file};
+
+/// The format of a directory between steps 2 and 4.
+pub(super) const SWITCHING: i64 = 0;
+/// The format that is migrated.
+pub(super) const OLD: i64 = 1;
+
+const IDENTITY_FILE: &str = "identity.toml";
+const LOCK_FILE: &str = "lock";
+const PLAN_FILE: &str = "migration";
+const STAGING: &str = "snapshots/migration";
+
+/// The size of the first segment of the new log, which only names the snapshot. The node adds its own.
+const SEGMENT_BYTES: u64 = 1 << 20;
+
+/// How far a directory has come.
+pub(super) enum State {
+    /// It has no data: it does not exist, or its node waits for the creation of a cluster.
+    Empty,
+    Old(Arc<format1::Directory>),
+    /// It has today's format, and other nodes may still need its snapshot.
+    Migrated(Box<Plan>),
+    /// It has today's format.
+    Current,
+}
+
+/// Returns the format of a data directory; `None` if it has no identity, or one that cannot be read.
+pub(super) fn format_of(path: &Path) -> Option<i64> {
+    let table: toml::Table = fs::read_to_string(path.join(IDENTITY_FILE)).ok()?.parse().ok()?;
+    table.get("format")?.as_integer()
+}
+
+/// The data directory of a node on this machine. If it exists, it is locked until this value is dropped.
+pub(super) struct Directory {
+    pub node: NodeId,
+    pub path: PathBuf,
+    pub state: State,
+    lock: Option<File>,
+}
+
+impl Directory {
+    /// Opens a directory. Completes the switch, if it was interrupted after step 2.
+    pub fn open(node: NodeId, path: &Path, establish: Establish) -> Result<Directory, Error> {
+        let mut directory = Directory { node, path: path.into(), state: State::Empty, lock: None };
+        if !path.join(IDENTITY_FILE).exists() && !path.join("log").exists() {
+            return Ok(directory);
+        }
+        directory.lock()?;
+        match format_of(path) {
+            Some(SWITCHING) => directory.complete(directory.stored_plan()?, establish)?,
+            // Without a format, this reports the damage.
+            Some(OLD) | None => {
+                let old = format1::Directory::open(path).map_err(|error| Error::of_old(node, &error))?;
+                directory.state = State::Old(Arc::new(old));
+            }
+            Some(_) if path.join(PLAN_FILE).exists() => {
+                directory.state = State::Migrated(Box::new(directory.stored_plan()?));
+            }
+            // A node that was started without its directory has created one, but got no cluster map.
+            Some(2) if !path.join("cluster-map").exists() && !path.join("removed").exists() => {}
+            Some(_) => directory.state = State::Current,
+        }
+        Ok(directory)
+    }
+
+    /// Returns an empty place for the new snapshot. Creates the directory if it is missing.
+    pub fn stage(&mut self) -> Result<SnapshotStore, Error> {
+        if self.lock.is_none() {
+            create_durably(&self.path).map_err(self.failed())?;
+            self.lock()?;
+        }
+        self.remove(STAGING)?;
+        self.snapshots(STAGING)
+    }
+
+    /// Replaces the data with the snapshot of the plan, which must be in `staged`.
+    pub fn switch(&mut self, staged: SnapshotStore, plan: Plan, establish: Establish) -> Result<(), Error> {
+        verify(&staged, &plan).map_err(|why| {
+            Error::Unavailable(format!("the new snapshot in {} is invalid: {why}", self.path.display()))
+        })?;
+        drop(staged);
+        let stored = serde_json::to_string(&(self.node, &plan)).expect("a plan is plain data");
+        replace_file(&self.path, PLAN_FILE, &stored).map_err(self.failed())?;
+        let text = format!(
+            "# `quorate migrate` was interrupted. Repeat it; do not edit or delete.\nformat = {SWITCHING}\n"
+        );
+        replace_file(&self.path, IDENTITY_FILE, &text).map_err(self.failed())?;
+        self.complete(plan, establish)
+    }
+
+    /// Returns the snapshots of a migrated directory.
+    pub fn migrated(&self) -> Result<SnapshotStore, Error> {
+        self.snapshots("snapshots")
+    }
+
+    /// Forgets the plan.
+    pub fn finish(&self) -> Result<(), Error> {
+        self.remove(PLAN_FILE)
+    }
+
+    /// Steps 3 and 4.
+    fn complete(&mut self, plan: Plan, establish: Establish) -> Result<(), Error> {
+        let mark = plan.mark();
+        let (snapshots, staged) = (self.path.join("snapshots"), self.path.join(STAGING).join(&mark.name));
+        if staged.exists() {
+            fs::rename(staged, snapshots.join(&mark.name)).map_err(self.failed())?;
+        }
+        File::open(snapshots).and_then(|directory| directory.sync_all()).map_err(self.failed())?;
+        // Nothing is deleted unless the new snapshot is in its place.
+        self.migrated()?.read(&mark)?;
+        self.remove(STAGING)?;
+        self.remove_files("snapshots", &["snap", "tmp", "part"], &mark.name)?;
+        self.remove_files("log", &["wal", "free"], "")?;
+        format1::OBSOLETE_FILES.iter().try_for_each(|name| self.remove(name))?;
+
+        let disk = Arc::new(RealDisk::open(self.path.join("log"))?);
+        let (mut log, _) =
+            Log::open(disk, LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(self.node) })?;
+        let (shard, last) = (mark.meta.shard, mark.meta.last);
+        let hard_state = Some(HardState { term: last.term, vote: None });
+        log.append(&[Batch { hard_state, snapshot: Some(mark), reset: Some(last), ..Batch::new(shard) }])?;
+        drop(log);
+        self.restore_owner().map_err(self.failed())?;
+        establish(&self.path, &plan.map, self.node).map_err(Error::Unavailable)?;
+        self.restore_owner().map_err(self.failed())?;
+        self.state = State::Migrated(Box::new(plan));
+        Ok(())
+    }
+
+    /// Gives the new files to the user that runs the node, who could not open files of root.
+    fn restore_owner(&self) -> io::Result<()> {
+        let owner = fs::metadata(self.path.join(LOCK_FILE))?;
+        let writer = fs::metadata(self.path.join(PLAN_FILE))?.uid();
+        for dir in ["", "log", "snapshots"].into_iter().filter(|_| writer != owner.uid()) {
+            for entry in fs::read_dir(self.path.join(dir))? {
+                let entry = entry?;
+                let (name, found) = (entry.file_name(), entry.metadata()?);
+                let is_own =
+                    if found.is_dir() { name == "log" || name == "snapshots" } else { found.is_file() };
+                // The plan stays with its writer, so that a repetition still sees the difference.
+                if is_own && found.uid() == writer && name != PLAN_FILE {
+                    chown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn stored_plan(&self) -> Result<Plan, Error> {
+        let path = self.path.join(PLAN_FILE);
+        let damaged = |why: String| Error::Damaged(format!("{} is damaged ({why})", path.display()));
+        let text = fs::read_to_string(&path).map_err(|error| damaged(error.to_string()))?;
+        let (node, plan): (NodeId, Plan) =
+            serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
+        if node != self.node {
+            return Err(Error::foreign(&self.path, &plan.map.cluster, node, self.node));
+        }
+        if !plan.map.nodes.contains_key(&node) {
+            return Err(damaged(format!("it does not list {node}")));
+        }
+        Ok(plan)
+    }
+
+    fn snapshots(&self, name: &str) -> Result<SnapshotStore, Error> {
+        Ok(SnapshotStore::open(Arc::new(RealDisk::open(self.path.join(name))?), None)?)
+    }
+
+    fn lock(&mut self) -> Result<(), Error> {
+        let file = File::options().create(true).truncate(false).write(true).open(self.path.join(LOCK_FILE));
+        let file = file.map_err(self.failed())?;
+        lock(&file).map_err(|error| match error {
+            TryLockError::WouldBlock => Error::Unavailable(format!(
+                "data directory {} is in use by another process; stop {} first",
+                self.path.display(),
+                self.node
+            )),
+            TryLockError::Error(error) => self.failed()(error),
+        })?;
+        self.lock = Some(file);
+        Ok(())
+    }
+
+    /// Deletes a file or a directory, if it exists.
+    fn remove(&self, name: &str) -> Result<(), Error> {
+        let path = self.path.join(name);
+        match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed()(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes the files with these extensions from a subdirectory, except one.
+    fn remove_files(&self, dir: &str, extensions: &[&str], except: &str) -> Result<(), Error> {
+        let remove = || {
+            let dir = self.path.join(dir);
+            create_durably(&dir)?;
+            for entry in fs::read_dir(&dir)? {
+                let path = entry?.path();
+                let is_listed =
+                    extensions.iter().any(|extension| path.extension() == Some(extension.as_ref()));
+                if is_listed && path != dir.join(except) {
+                    fs::remove_file(path)?;
+                }
+            }
+            File::open(dir)?.sync_all()
+        };
+        remove().map_err(self.failed())
+    }
+
+    fn failed(&self) -> impl FnOnce(io::Error) -> Error + use<> {
+        let path = self.path.display().to_string();
+        move |error| {
+            Error::Unavailable(format!(
+                "cannot write to {path}: {error}; correct this, and repeat the command"
+            ))
+        }
+    }
+}
+
+/// Restores the snapshot as a node would.
+fn verify(snapshots: &SnapshotStore, plan: &Plan) -> Result<(), Box<dyn std::error::Error>> {
+    let mark = plan.mark();
+    let (reader, mut restorer) = (snapshots.read(&mark)?, Restorer::new(mark.meta.shard));
+    for number in 0..reader.chunk_count() {
+        restorer = restorer.chunk(&reader.chunk(number)?)?;
+    }
+    restorer.finish()?;
+    Ok(())
+}

@@ -1,0 +1,220 @@
+//! Connects the migrations on several machines, at the addresses of their nodes.
+//!
+//! A connection carries one [`Request`] and its replies, each as MessagePack after a length (u32). Only programs that
+//! migrate at the same time exchange these, so they are no part of the released protocol.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::runtime::Runtime;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::plan::{Plan, Summary};
+use crate::compat::format1::{self, Piece};
+use crate::logic::ids::{LogPosition, NodeId};
+use crate::logic::messagepack;
+use crate::net::transport::{Acceptor, Incoming, Security, Stream, Transport};
+use crate::storage::SnapshotStore;
+
+/// The maximum size of a request, and of a reply, which may contain a chunk of a snapshot.
+const MAX_REQUEST: u32 = 4 << 20;
+const MAX_REPLY: u32 = 65 << 20;
+/// The time limit for a connection and a request, and for each piece of data, which a busy disk may delay.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const DATA_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a node tells the others.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub cluster: String,
+    pub node: NodeId,
+    /// The nodes that the operator has left out.
+    pub without: BTreeSet<NodeId>,
+    pub data: Option<Summary>,
+    /// The plan, once the node is migrated.
+    pub plan: Option<Plan>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Is answered with the offer of the other side.
+    Offer(Box<Offer>),
+    /// Asks for the old data of a group, which must end at this position.
+    Group(u32, LogPosition),
+    /// Asks a migrated node for the chunks of the new snapshot, as they are stored.
+    Snapshot,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Reply {
+    Offer(Box<Offer>),
+    Piece(Piece),
+    Chunk(Bytes),
+    End,
+    Failed(String),
+}
+
+/// What this node serves.
+pub(super) struct Served {
+    pub offer: Offer,
+    pub old: Option<Arc<format1::Directory>>,
+    pub snapshots: Option<SnapshotStore>,
+    /// The nodes that are migrated, and know that this one is.
+    pub confirmed: BTreeSet<NodeId>,
+}
+
+impl Served {
+    /// Records that two offers were exchanged.
+    fn exchanged(&mut self, own: &Offer, other: &Offer) {
+        if own.plan.is_some() && own.plan == other.plan {
+            self.confirmed.insert(other.node);
+        }
+    }
+}
+
+/// This node's side of the exchange. It answers requests on a thread of its own until it is dropped.
+pub(super) struct Exchange {
+    transport: Arc<dyn Transport>,
+    runtime: Runtime,
+    served: Arc<Mutex<Served>>,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Exchange {
+    /// Starts to listen on `address`.
+    pub fn listen(transport: Arc<dyn Transport>, address: &str, served: Served) -> io::Result<Exchange> {
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let (server, served, (stop, stopped)) =
+            (runtime()?, Arc::new(Mutex::new(served)), oneshot::channel());
+        let accepting = accept(server.block_on(transport.bind(address))?, served.clone());
+        std::thread::Builder::new().name("migration".to_owned()).spawn(move || {
+            server.spawn(accepting);
+            let _ = server.block_on(stopped);
+        })?;
+        Ok(Exchange { transport, runtime: runtime()?, served, _stop: stop })
+    }
+
+    pub fn served(&self) -> MutexGuard<'_, Served> {
+        lock(&self.served)
+    }
+
+    /// Exchanges offers with the migration at `address`.
+    pub fn offer(&self, address: &str) -> io::Result<Offer> {
+        let own = self.served().offer.clone();
+        let other = self.runtime.block_on(within(REQUEST_TIMEOUT, async {
+            let mut stream = self.transport.dial(address).await?;
+            send(&mut stream, &Request::Offer(Box::new(own.clone()))).await?;
+            receive(&mut stream, MAX_REQUEST).await
+        }))?;
+        let Reply::Offer(other) = other else { return Err(io::ErrorKind::InvalidData.into()) };
+        self.served().exchanged(&own, &other);
+        Ok(*other)
+    }
+
+    /// Passes the replies to a request for data to `each`, until it returns `false`.
+    pub fn fetch(
+        &self,
+        address: &str,
+        request: &Request,
+        mut each: impl FnMut(Reply) -> bool,
+    ) -> io::Result<()> {
+        self.runtime.block_on(async {
+            let mut stream = within(REQUEST_TIMEOUT, self.transport.dial(address)).await?;
+            within(REQUEST_TIMEOUT, send(&mut stream, request)).await?;
+            stream.reader = Box::new(tokio::io::BufReader::new(stream.reader));
+            loop {
+                match within(DATA_TIMEOUT, receive(&mut stream, MAX_REPLY)).await? {
+                    Reply::End => return Ok(()),
+                    Reply::Failed(why) => return Err(io::Error::other(why)),
+                    reply => {
+                        if !each(reply) {
+                            return Ok(());
+                        }
+                    }
+                }
+            }
+        })
+    }
+}
+
+async fn accept(mut acceptor: Box<dyn Acceptor>, served: Arc<Mutex<Served>>) {
+    loop {
+        match acceptor.accept().await {
+            // Clients and old nodes connect, too. They, and migrations whose request fails, try again.
+            Ok(incoming) => drop(tokio::spawn(answer(incoming, served.clone()))),
+            Err(_) => sleep(Duration::from_millis(50)).await,
+        }
+    }
+}
+
+async fn answer(incoming: Incoming, served: Arc<Mutex<Served>>) -> io::Result<()> {
+    let mut stream = within(REQUEST_TIMEOUT, incoming.stream).await?;
+    if stream.security == Security::Client {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    let request = within(REQUEST_TIMEOUT, receive(&mut stream, MAX_REQUEST)).await?;
+    let (own, old, snapshots) = {
+        let served = lock(&served);
+        (served.offer.clone(), served.old.clone(), served.snapshots.clone())
+    };
+    if let Request::Offer(other) = request {
+        within(REQUEST_TIMEOUT, send(&mut stream, &Reply::Offer(Box::new(own.clone())))).await?;
+        lock(&served).exchanged(&own, &other);
+        return Ok(());
+    }
+    let (sender, mut replies) = mpsc::channel(4);
+    tokio::task::spawn_blocking(move || {
+        let reply = |reply| sender.blocking_send(reply).is_ok();
+        let read = match (request, old, snapshots.zip(own.plan)) {
+            (Request::Group(group, last), Some(old), _) if old.last().get(&group) == Some(&last) => {
+                let read = old.read(group, |piece| reply(Reply::Piece(piece)));
+                read.map_err(|error| format!("{}: {}", error.path.display(), error.error))
+            }
+            (Request::Snapshot, _, Some((snapshots, plan))) => {
+                super::read_chunks(&snapshots, &plan, |chunk| reply(Reply::Chunk(chunk)))
+                    .map_err(|error| error.to_string())
+            }
+            _ => Err("its data has changed".to_owned()),
+        };
+        reply(read.map_or_else(Reply::Failed, |()| Reply::End));
+    });
+    while let Some(reply) = replies.recv().await {
+        within(DATA_TIMEOUT, send(&mut stream, &reply)).await?;
+    }
+    Ok(())
+}
+
+async fn send(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {
+    let body = rmp_serde::to_vec_named(message).expect("plain data can be encoded");
+    stream.writer.write_all(&[&(body.len() as u32).to_be_bytes()[..], &body].concat()).await?;
+    stream.writer.flush().await
+}
+
+/// Receives a message. The error has the kind `InvalidData` if the other side speaks another protocol.
+async fn receive<T: DeserializeOwned>(stream: &mut Stream, limit: u32) -> io::Result<T> {
+    let length = stream.reader.read_u32().await?;
+    if length > limit {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut body = Vec::new();
+    if (&mut stream.reader).take(length.into()).read_to_end(&mut body).await? < length as usize {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    messagepack::from_slice(&body).map_err(|_| io::ErrorKind::InvalidData.into())
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(limit, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+fn lock(served: &Mutex<Served>) -> MutexGuard<'_, Served> {
+    // Every change is a single step, so a panic elsewhere cannot leave the value inconsistent.
+    served.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,15 @@
+//! Everything that exists only for earlier releases: their data, their protocol, their commands and their settings.
+//!
+//! Each part translates at an edge of the program, so that no other module knows an old format:
+//!
+//! * `types`: the commands and replies of the first release, which its log and its protocol share.
+//!   `groups`: where the keys of its Raft groups are today.
+//! * `format1`: reads a data directory of format 1. [`migration`] converts the directories of a cluster.
+//!
+//! The formats that this module reads are frozen. `docs/upgrade.md` says what users get, and `tests/releases` holds
+//! data that the releases wrote.
+
+mod format1;
+mod groups;
+pub(crate) mod migration;
+mod types;
