@@ -5,6 +5,7 @@
 //! * `types`: the commands and replies of the first release, which its log and its protocol share.
 //!   `groups`: where the keys of its Raft groups are today.
 //! * `format1`: reads a data directory of format 1. [`migration`] converts the directories of a cluster.
+//! * [`protocol`]: translates the requests of its clients.
 //!
 //! The formats that this module reads are frozen. `docs/upgrade.md` says what users get, and `tests/releases` holds
 //! data that the releases wrote.
@@ -12,4 +13,5 @@
 mod format1;
 mod groups;
 pub(crate) mod migration;
+pub(crate) mod protocol;
 mod types;

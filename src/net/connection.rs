@@ -4,17 +4,18 @@ use std::cell::Cell;
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, sleep};
 
-use super::codec::{Codec, CodecError};
+use super::codec::{Codec, CodecError, HEADER};
 use super::faults::LinkFaults;
 use super::handshake::{Peer, printable};
 use super::opening::goodbye;
 use super::outbound::Outbound;
 use super::settings::NetSettings;
+use super::translator::Translator;
 use super::transport::Stream;
 use super::writer::Writer;
 use crate::messages::wire::Packet;
@@ -41,6 +42,8 @@ pub struct Connection {
     pub(super) address: String,
     /// The user to whom the client's token belongs; `None` for unrestricted access.
     pub(super) user: Option<String>,
+    /// Translates the frames of a client that are not packets.
+    pub(super) translator: Option<Box<dyn Translator>>,
 }
 
 /// Why a connection ended.
@@ -77,7 +80,8 @@ pub enum Disconnect {
 
 impl Connection {
     pub(super) fn new(stream: Stream, peer: Peer, buffer: BytesMut, settings: &NetSettings) -> Self {
-        Connection { peer, stream, buffer, settings: settings.clone(), address: String::new(), user: None }
+        let settings = settings.clone();
+        Connection { peer, stream, buffer, settings, address: String::new(), user: None, translator: None }
     }
 
     /// The identity of the other side.
@@ -103,12 +107,14 @@ impl Connection {
         faults: &LinkFaults,
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
-        let Connection { peer, stream, buffer, settings, .. } = self;
+        let Connection { peer, stream, buffer, settings, translator, .. } = self;
+        let translator = translator.as_deref();
         let Stream { reader, writer, .. } = stream;
         let last_seen = Cell::new(Instant::now());
-        let mut writer = Writer::new(writer, outbound, faults, &settings);
+        let mut writer = Writer::new(writer, outbound, faults, translator, &settings);
         let codec = Codec::new(settings.max_frame);
-        let reader = Reader { reader, buffer, peer, codec, last_seen: &last_seen, outbound, more: false };
+        let reader =
+            Reader { reader, buffer, peer, codec, translator, last_seen: &last_seen, outbound, more: false };
         let end = tokio::select! {
             biased;
             end = reader.run(&mut sink) => end,
@@ -129,6 +135,7 @@ struct Reader<'a, R> {
     buffer: BytesMut,
     peer: Peer,
     codec: Codec,
+    translator: Option<&'a dyn Translator>,
     last_seen: &'a Cell<Instant>,
     outbound: &'a Outbound,
     /// The last read filled the buffer, so more data may be available.
@@ -166,7 +173,15 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
     /// Decodes complete frames into `batch`. Returns whether the buffer has no further complete frame.
     fn decode(&mut self, batch: &mut Vec<Packet>) -> Result<bool, Disconnect> {
         while batch.len() < MAX_BATCH {
-            match self.codec.decode(&mut self.buffer)? {
+            let packet = match self.codec.decode(&mut self.buffer) {
+                Ok(packet) => packet,
+                Err(error @ CodecError::TooLong { .. }) => return Err(error.into()),
+                Err(error) => {
+                    self.translate(batch).ok_or(error)?;
+                    continue;
+                }
+            };
+            match packet {
                 None => return Ok(true),
                 Some(Packet::Ping(number)) => self.outbound.pong(number),
                 Some(Packet::Pong(_)) => {}
@@ -178,6 +193,18 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
             }
         }
         Ok(false)
+    }
+
+    /// Translates the first frame of the buffer, which is complete but not a packet. Returns `None` if it cannot.
+    fn translate(&mut self, batch: &mut Vec<Packet>) -> Option<()> {
+        let length = self.buffer.first_chunk().map(|header| u32::from_be_bytes(*header) as usize)?;
+        match self.translator?.decode(&self.buffer[HEADER..HEADER + length])? {
+            Ok(request) => batch.push(request.into()),
+            // If the queue is full of unread responses, the connection closes itself.
+            Err(response) => drop(self.outbound.try_send(response)),
+        }
+        self.buffer.advance(HEADER + length);
+        Some(())
     }
 
     async fn read(&mut self) -> io::Result<usize> {

@@ -15,6 +15,7 @@
 //! * [`link`]: keeps a connection to a peer node open. [`listener`]: accepts connections. [`serve`]: handles an
 //!   accepted connection until it ends.
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
+//!   `translator`: serves clients that use another encoding.
 //!
 //! Invariants:
 //!
@@ -43,6 +44,7 @@ pub mod router;
 pub mod serve;
 mod settings;
 pub mod tls;
+pub(crate) mod translator;
 pub mod transport;
 mod writer;
 

@@ -16,6 +16,7 @@ use super::opening::{OpenError, accept};
 use super::outbound::{Outbound, SendError};
 use super::router::{Announcement, Router};
 use super::settings::NetSettings;
+use super::translator::Translator;
 use crate::messages::wire::Packet;
 
 /// How long an announcement waits before the next attempt if the send queue is full.
@@ -32,12 +33,24 @@ pub async fn serve(
     settings: &NetSettings,
     log: &LogLimiter,
 ) -> Result<Disconnect, OpenError> {
+    serve_with(accepted, router, settings, log, None).await
+}
+
+/// Like [`serve`]. If the other side is a client, `translator` gets its frames that are not packets.
+pub(crate) async fn serve_with(
+    accepted: Accepted,
+    router: Arc<Router>,
+    settings: &NetSettings,
+    log: &LogLimiter,
+    translator: Option<Box<dyn Translator>>,
+) -> Result<Disconnect, OpenError> {
     let Accepted { stream, over_limit, permit } = accepted;
     // Subscribe before the welcome is sent, so that no later change is missed.
     let mut announcements = router.announcements();
     let mut connection = accept(stream, over_limit, &router, settings, log).await?;
     let (peer, remote) = (connection.peer(), connection.remote().to_owned());
     let user = connection.user.take();
+    connection.translator = translator.filter(|_| peer == Peer::Client);
     if let Peer::Node { node, .. } = peer {
         // A client has the current state from the welcome; a node needs the announcement.
         announcements.mark_changed();

@@ -12,6 +12,7 @@ use super::connection::Disconnect;
 use super::faults::LinkFaults;
 use super::outbound::Outbound;
 use super::settings::NetSettings;
+use super::translator::Translator;
 use crate::messages::wire::Packet;
 
 type Sink = Box<dyn AsyncWrite + Send + Unpin>;
@@ -22,6 +23,7 @@ pub(super) struct Writer<'a> {
     codec: Codec,
     outbound: &'a Outbound,
     faults: &'a LinkFaults,
+    translator: Option<&'a dyn Translator>,
     write_batch: usize,
     write_timeout: Duration,
     /// Packets to be encoded, with their costs.
@@ -39,6 +41,7 @@ impl<'a> Writer<'a> {
         sink: Sink,
         outbound: &'a Outbound,
         faults: &'a LinkFaults,
+        translator: Option<&'a dyn Translator>,
         settings: &NetSettings,
     ) -> Self {
         Writer {
@@ -46,6 +49,7 @@ impl<'a> Writer<'a> {
             codec: Codec::new(settings.max_frame),
             outbound,
             faults,
+            translator,
             write_batch: settings.write_batch,
             write_timeout: settings.idle_timeout,
             batch: VecDeque::new(),
@@ -129,7 +133,8 @@ impl<'a> Writer<'a> {
         while self.buffer.len() < self.write_batch
             && let Some((packet, cost)) = self.batch.pop_front()
         {
-            if let Err(error) = self.codec.encode(&packet, &mut self.buffer) {
+            let is_translated = self.translator.is_some_and(|it| it.encode(&packet, &mut self.buffer));
+            if !is_translated && let Err(error) = self.codec.encode(&packet, &mut self.buffer) {
                 // The queue refuses packets whose cost exceeds the maximum frame size, so the cost was too low.
                 tracing::error!(%error, "cannot encode packet; dropping it");
             }

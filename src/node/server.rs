@@ -9,11 +9,12 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::exit::{DAMAGED, Failure, OUTDATED, UNAVAILABLE};
 use crate::actors::listener::{Serve, bind, server};
 use crate::actors::supervision::Supervisor;
+use crate::compat::protocol::FirstProtocol;
 use crate::logic::restart::RestartPolicy;
 use crate::net::handshake::HandshakeError;
 use crate::net::opening::OpenError;
 use crate::net::router::Router;
-use crate::net::serve::serve;
+use crate::net::serve::serve_with;
 use crate::net::transport::Transport;
 use crate::net::{LogLimiter, NetSettings};
 
@@ -88,8 +89,9 @@ impl Server {
             let (router, settings, log) = (router.clone(), settings.clone(), log.clone());
             let failures = failures.clone();
             Box::pin(async move {
+                let translator = Box::new(FirstProtocol::new(router.me().shards));
                 // The end of the connection was already logged.
-                if let Err(error) = serve(accepted, router, &settings, &log).await
+                if let Err(error) = serve_with(accepted, router, &settings, &log, Some(translator)).await
                     && let Some(failure) = reason_to_stop(&error)
                 {
                     // Only the first failure counts. Nothing receives later ones.
