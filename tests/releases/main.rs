@@ -4,5 +4,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-#[allow(dead_code)]
 mod archive;
+mod first_protocol;
+mod old_data;
+mod old_protocol;
