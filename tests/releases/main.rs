@@ -4,5 +4,14 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-#[allow(dead_code)]
 mod archive;
+mod commands;
+mod compare;
+mod config;
+mod data;
+mod interfaces;
+mod messagepack;
+mod paths;
+mod recorded;
+mod replay;
+mod wire;

@@ -6,14 +6,38 @@ See "Keep releases working" in docs/testing.md. Needs Python 3.11, git and the p
 import argparse
 import re
 import runpy
+import shutil
 import sys
+import tempfile
 from pathlib import Path
 
 import beside
 import build
+import commands
+import fixtures
+import paths
+import tour
 from cluster import Failure
+from recording import write_json
 
 RELEASES = build.ROOT / "tests/releases"
+
+
+def record(commit: str, binary: Path | None) -> None:
+    program = build.release(commit, binary, exact=True)
+    with tempfile.TemporaryDirectory() as temporary:
+        directory = Path(temporary) / program.name
+        shutil.copytree(program.source / "config", directory / "config")
+        with_json = commands.record(program, directory)
+        fixtures.record_all(program, directory)
+        tour.record_tour(program, directory, with_json)
+        tour.record_wire(program, directory)
+        paths.record(program.name, build.describe_library(program.source), directory / "paths.rs")
+        # The tests take a directory with this file for a release.
+        write_json(directory / "release.json", {"commit": build.resolve(commit)})
+        shutil.copytree(directory, RELEASES / program.name, dirs_exist_ok=True)
+    paths.write_index(RELEASES)
+    print(f"recorded {program.name}; run `cargo test --test releases`, and commit tests/releases")
 
 
 def check(commits: list[str], binaries: dict[str, Path]) -> None:
@@ -40,6 +64,9 @@ def named_binary(text: str) -> tuple[str, Path]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python3 tests/releases/script", description=__doc__)
     modes = parser.add_subparsers(dest="mode", required=True)
+    mode = modes.add_parser("record", help="write the data and the interfaces of a release to tests/releases/COMMIT")
+    mode.add_argument("commit", metavar="COMMIT")
+    mode.add_argument("--binary", type=Path, metavar="FILE", help="use this binary instead of building the commit")
     mode = modes.add_parser("check", help="run releases beside the present program")
     mode.add_argument("commits", nargs="*", metavar="COMMIT", help="default: all releases")
     mode.add_argument(
@@ -52,7 +79,10 @@ def main() -> None:
     )
     options = parser.parse_args()
     try:
-        check(options.commits, dict(options.binary))
+        if options.mode == "record":
+            record(options.commit, options.binary)
+        else:
+            check(options.commits, dict(options.binary))
     except Failure as failure:
         sys.exit(f"error: {failure}")
 

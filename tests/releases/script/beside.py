@@ -44,7 +44,7 @@ def use_keys(cluster: Cluster, program: Program) -> None:
     expect_output(cluster, program, "put --hex 00ff ff00 --ttl 60m --stateless", "version 1\n")
     expect(cluster.json(program, "get", "--hex", "00ff")["value"], {"hex": "ff00"}, "a binary value")
     cluster.run(program, "incr", "count", "7")
-    expect_output(cluster, program, "range", "\\x00\\xff\t\\xff\\x00\ncount\t7\n{k}b\tfive\n")
+    expect_output(cluster, program, "range a", "count\t7\n{k}b\tfive\n")
     expect_output(cluster, program, "del count", "deleted\n")
 
 
@@ -86,7 +86,7 @@ def run_job(cluster: Cluster, program: Program, output: str = "counts") -> None:
 def administer(cluster: Cluster, program: Program) -> None:
     for command in ("tree", "node list", "shard list", "user list", "mr list", "mr workers"):
         cluster.run(program, *command.split())
-    keys = len(cluster.run(program, "range", "--keys-only").splitlines())
+    keys = sum(not key.startswith("_quorate/") for key in cluster.run(program, "range", "--keys-only").splitlines())
     expect(cluster.json(program, "backup", "backup")["keys"], keys, f"keys in a backup of {program.name}")
 
 

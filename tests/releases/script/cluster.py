@@ -83,9 +83,8 @@ class Cluster:
         return self
 
     def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
-        for process in [*self._clients, *self._processes.values()]:
-            process.kill()
-            process.wait()
+        self.kill_clients()
+        self.kill()
         if error:
             for log in sorted(self.directory.glob("*.log")):
                 print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-20:], sep="\n")
@@ -113,7 +112,6 @@ class Cluster:
                 self._processes[node] = subprocess.Popen(
                     command, cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
                 )
-            (self.directory / f"n{node}.pid").write_text(str(self._processes[node].pid))
 
     def kill(self, *nodes: int) -> None:
         """Sends SIGKILL to these nodes, or to all that run, and waits until they are gone."""
@@ -121,6 +119,13 @@ class Cluster:
         for process in processes:
             process.kill()
         for process in processes:
+            process.wait()
+
+    def kill_clients(self) -> None:
+        """Sends SIGKILL to the processes of `spawn`, so they release nothing."""
+        while self._clients:
+            process = self._clients.pop()
+            process.kill()
             process.wait()
 
     def stop(self, node: int) -> None:

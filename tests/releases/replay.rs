@@ -1,0 +1,286 @@
+//! Repeats a recording with today's program: the commands and requests that `script/recording.py` has run on a cluster
+//! of a release, with what the release has answered.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quorate::net::transport::{Stream, TcpTransport};
+use quorate::node::launcher::end_with_parent;
+use quorate::node::security::client_transport;
+use serde::Deserialize;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::time::{sleep, timeout};
+
+use crate::archive::unpack;
+use crate::common::{binary, tail};
+use crate::compare::Compare;
+use crate::messagepack::{from_hex, to_json};
+use crate::recorded::{read_json, releases};
+
+/// The time limit of a step, with its repetitions.
+const DEADLINE: Duration = Duration::from_secs(120);
+/// How long another run of the same recording may keep its addresses.
+const GUARD_DEADLINE: Duration = Duration::from_secs(600);
+const PAUSE: Duration = Duration::from_millis(50);
+/// The errors after which a client repeats its request.
+const RETRIED: [&str; 4] = ["NotLeader", "Busy", "Unknown", "NoSuchShard"];
+
+#[derive(Deserialize)]
+struct Recording {
+    /// The nodes must have the addresses that are in their data. A run listens here while it uses them.
+    guard: String,
+    addresses: Vec<String>,
+    /// Whether the cluster uses the certificates that the first step creates.
+    secure: bool,
+    has_archive: bool,
+    config: Vec<String>,
+    environment: BTreeMap<String, String>,
+    steps: Vec<Step>,
+}
+
+#[derive(Deserialize)]
+struct Step {
+    action: Action,
+    /// Whether the step waits for a condition: it is repeated until it has the expected result.
+    wait: bool,
+    /// The exit code, or the HTTP status.
+    code: i32,
+    compare: Compare,
+    output: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Action {
+    /// Starts all nodes.
+    Start,
+    /// Kills all nodes.
+    Kill,
+    Shell(String),
+    Get {
+        addresses: Vec<String>,
+        path: String,
+        token: String,
+    },
+    /// Sends frames, which are hexadecimal. Without a request, the output is the answer to the hello.
+    Send {
+        hello: String,
+        request: String,
+    },
+}
+
+#[derive(Default)]
+struct Outcome {
+    code: i32,
+    output: String,
+    /// Standard error, which is not compared.
+    errors: String,
+}
+
+/// Repeats the recording with this name of every release.
+pub async fn replay_all(name: &str) {
+    for release in releases() {
+        let path = release.join(name).with_extension("json");
+        let recording: Recording = read_json(&path);
+        let mut replay = Replay::prepare(&recording, &path).await;
+        for (number, step) in recording.steps.iter().enumerate() {
+            if let Err(problem) = replay.check(step).await {
+                panic!(
+                    "step {number} of {}: {:?}\n{problem}\n{}",
+                    path.display(),
+                    step.action,
+                    replay.logs()
+                );
+            }
+        }
+    }
+}
+
+/// The directory and the node processes of a run.
+struct Replay<'a> {
+    recording: &'a Recording,
+    dir: tempfile::TempDir,
+    nodes: Vec<Child>,
+    _guard: TcpListener,
+}
+
+impl<'a> Replay<'a> {
+    async fn prepare(recording: &'a Recording, path: &Path) -> Self {
+        let deadline = Instant::now() + GUARD_DEADLINE;
+        let _guard = loop {
+            match TcpListener::bind(&recording.guard) {
+                Ok(guard) => break guard,
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
+                    sleep(PAUSE).await;
+                }
+                Err(error) => panic!("cannot listen at {}: {error}", recording.guard),
+            }
+        };
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        fs::write(dir.path().join("cluster.toml"), recording.config.join("\n")).expect("it is written");
+        fs::create_dir(dir.path().join("bin")).expect("it is created");
+        let binary = binary().canonicalize().expect("the binary exists");
+        std::os::unix::fs::symlink(binary, dir.path().join("bin/quorate")).expect("it is created");
+        if recording.has_archive {
+            unpack(&path.with_extension("tar.gz"), dir.path());
+        }
+        Self { recording, dir, nodes: Vec::new(), _guard }
+    }
+
+    async fn check(&mut self, step: &Step) -> Result<(), String> {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let outcome = timeout(2 * DEADLINE, self.run(&step.action)).await.map_err(|_| "timed out")?;
+            let checked = outcome.map_err(|error| error.to_string()).and_then(|outcome| {
+                let Outcome { code, output, errors } = outcome;
+                let compared = if code == step.code {
+                    step.compare.check(&step.output, &output)
+                } else {
+                    Err(format!("the code was {} and is {code}", step.code))
+                };
+                compared.map_err(|problem| format!("{problem}\noutput:\n{output}{errors}"))
+            });
+            if checked.is_ok() || !step.wait || Instant::now() > deadline || self.has_failed_node() {
+                return checked;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Whether a node has rejected its configuration or data, so that waiting is useless.
+    fn has_failed_node(&mut self) -> bool {
+        let mut codes = self.nodes.iter_mut().filter_map(|node| node.try_wait().ok()??.code());
+        codes.any(|code| code != i32::from(quorate::node::exit::REMOVED))
+    }
+
+    async fn run(&mut self, action: &Action) -> io::Result<Outcome> {
+        match action {
+            Action::Start => self.start().map(|()| Outcome::default()),
+            Action::Kill => self.kill().map(|()| Outcome::default()),
+            Action::Shell(line) => self.shell(line).await,
+            Action::Get { addresses, path, token } => {
+                let mut outcome = Outcome::default();
+                for address in addresses {
+                    let (code, body) = self.get(address, path, token).await?;
+                    outcome.code = outcome.code.max(code);
+                    outcome.output += &body;
+                }
+                Ok(outcome)
+            }
+            Action::Send { hello, request } => self.send(&from_hex(hello), &from_hex(request)).await,
+        }
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        for (name, _) in
+            std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_"))
+        {
+            command.env_remove(name);
+        }
+        let path = format!("{}/bin:{}", self.dir.path().display(), std::env::var("PATH").unwrap_or_default());
+        command.envs(&self.recording.environment).env("PATH", path).env("LC_ALL", "C");
+        command.current_dir(self.dir.path()).stdin(Stdio::null());
+        // A process that outlived the test would keep the addresses from the next run.
+        end_with_parent(&mut command, libc::SIGKILL);
+        command
+    }
+
+    fn start(&mut self) -> io::Result<()> {
+        for node in 1..=self.recording.addresses.len() {
+            let log = self.dir.path().join(format!("n{node}.log"));
+            let mut command = self.command("quorate");
+            command.args(["node", "--id", &node.to_string(), "--config", "cluster.toml", "--data", "data"]);
+            command.stdout(Stdio::null()).stderr(File::options().create(true).append(true).open(log)?);
+            self.nodes.push(command.spawn()?);
+        }
+        Ok(())
+    }
+
+    fn kill(&mut self) -> io::Result<()> {
+        self.nodes.iter_mut().try_for_each(Child::kill)?;
+        self.nodes.drain(..).try_for_each(|mut node| node.wait().map(drop))
+    }
+
+    async fn shell(&self, line: &str) -> io::Result<Outcome> {
+        let mut command = tokio::process::Command::from(self.command("sh"));
+        let done = command.args(["-c", line]).kill_on_drop(true).output().await?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let code = done.status.code().unwrap_or(-1);
+        Ok(Outcome { code, output: text(&done.stdout), errors: text(&done.stderr) })
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<Stream> {
+        let mut transport = TcpTransport::shared();
+        if self.recording.secure {
+            let authority = self.dir.path().join("certs/node/ca.crt");
+            transport = client_transport(transport, &authority).expect("the certificate is valid");
+        }
+        transport.dial(address).await
+    }
+
+    /// Returns the status and the body of an HTTP response. The body of an event stream is its first event.
+    async fn get(&self, address: &str, path: &str, token: &str) -> io::Result<(i32, String)> {
+        let Stream { reader, mut writer, .. } = self.connect(address).await?;
+        writer
+            .write_all(format!("GET {path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n").as_bytes())
+            .await?;
+        writer.flush().await?;
+        let mut lines = BufReader::new(reader).lines();
+        let status = lines.next_line().await?.unwrap_or_default();
+        let code = status.split(' ').nth(1).and_then(|code| code.parse().ok());
+        let code = code.ok_or_else(|| io::Error::other(format!("{status:?} is not a status line")))?;
+        while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
+        let mut body = String::new();
+        while let Some(line) = lines.next_line().await? {
+            if let Some(event) = line.strip_prefix("data: ") {
+                return Ok((code, event.to_owned()));
+            }
+            body += &format!("{line}\n");
+        }
+        Ok((code, body))
+    }
+
+    /// Sends the frames to one node after the other, until the answer is final.
+    async fn send(&self, hello: &[u8], request: &[u8]) -> io::Result<Outcome> {
+        let skipped: &[&str] = if request.is_empty() { &[] } else { &["Welcome", "Ping", "Nodes"] };
+        for address in self.recording.addresses.iter().cycle() {
+            let Stream { mut reader, mut writer, .. } = self.connect(address).await?;
+            writer.write_all(&[hello, request].concat()).await?;
+            writer.flush().await?;
+            let packet = loop {
+                let mut body = vec![0; reader.read_u32().await? as usize];
+                reader.read_exact(&mut body).await?;
+                let packet = to_json(&body);
+                if skipped.iter().all(|name| packet.get(name).is_none()) {
+                    break packet;
+                }
+            };
+            let error = &packet["Response"]["result"]["Err"];
+            if RETRIED.iter().all(|name| error != name && error.get(name).is_none()) {
+                return Ok(Outcome { output: packet.to_string(), ..Outcome::default() });
+            }
+            sleep(PAUSE).await;
+        }
+        unreachable!("a cluster has nodes")
+    }
+
+    fn logs(&self) -> String {
+        let log = |node| {
+            let text = fs::read_to_string(self.dir.path().join(format!("n{node}.log"))).unwrap_or_default();
+            format!("--- n{node}\n{}\n", tail(&text, 10))
+        };
+        (1..=self.recording.addresses.len()).map(log).collect()
+    }
+}
+
+impl Drop for Replay<'_> {
+    fn drop(&mut self) {
+        let _ = self.kill();
+    }
+}

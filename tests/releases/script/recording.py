@@ -1,0 +1,226 @@
+"""Recordings: what a release has answered to commands and requests. `../replay.rs` repeats them."""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import http.client
+import io
+import itertools
+import json
+import os
+import shutil
+import socket
+import ssl
+import struct
+import tarfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, Literal
+
+import msgpack
+
+from cluster import DEADLINE_S, SMALL_FILES, Cluster, Failure, Program, expect, wait_for
+
+# What a test compares besides the exit code or HTTP status: the values of the output, the names and types of its JSON
+# fields, the names, types and labels of its metrics, or nothing.
+Compare = Literal["values", "types", "metrics", "nothing"]
+
+TIMEOUT = f"--timeout {DEADLINE_S}s"
+# The command that creates the certificates of a secure cluster. They would expire if they were part of a recording.
+CREATE_CERTIFICATES = "quorate cert certs"
+SERVER_NAME = "node.quorate.internal"
+# Data directories contain the addresses of their nodes, so these are fixed. The ports are below the range from which
+# Linux picks free ones, and each recording has its own loopback address.
+GUARD_PORT, NODE_PORTS, HTTP_PORTS = 22100, 22100, 22200
+RETRIED = ("NotLeader", "Busy", "Unknown", "NoSuchShard")
+
+
+def list_all(options: str = "") -> str:
+    """Returns the line of the shell that lists all keys except the cluster's own, which change at any time."""
+    return f"quorate range '' _quorate/ {options} {TIMEOUT} && quorate range _quorate0 {options} {TIMEOUT}"
+
+
+def frame(packet: object) -> bytes:
+    body = msgpack.packb(packet)
+    return struct.pack(">I", len(body)) + bytes(body)
+
+
+def readable(value: Any) -> Any:
+    """Converts a MessagePack value to JSON, as `../messagepack.rs` does."""
+    if isinstance(value, bytes):
+        return {"bytes": value.hex()}
+    if isinstance(value, dict):
+        return {str(key): readable(item) for key, item in value.items()}
+    return [readable(item) for item in value] if isinstance(value, list) else value
+
+
+class Recording:
+    """A cluster of a release, and the steps that were run on it."""
+
+    def __init__(self, program: Program, cluster: Cluster, host: str, secure: bool) -> None:
+        self.program, self.cluster, self.host, self.secure = program, cluster, host, secure
+        self.steps: list[dict[str, Any]] = []
+        self.archive = b""
+        self.environment = {"QUORATE_ENDPOINTS": ",".join(cluster.addresses)}
+        if secure:
+            self.environment["QUORATE_CERTIFICATES"] = "certs/node"
+        programs = cluster.directory / "bin"
+        programs.mkdir()
+        (programs / "quorate").symlink_to(program.binary)
+        cluster.environment |= self.environment | {"PATH": f"{programs}:{os.environ['PATH']}", "LC_ALL": "C"}
+
+    def start(self) -> None:
+        """Starts all nodes, and waits until they are healthy."""
+        self.cluster.start(self.program)
+        self._add({"action": "start"}, "nothing", 0, "", wait=False)
+        self.shell("quorate status", "nothing", wait=True)
+
+    def kill(self) -> None:
+        self.cluster.kill()
+        self.cluster.kill_clients()
+        self._add({"action": "kill"}, "nothing", 0, "", wait=False)
+
+    def shell(self, line: str, compare: Compare = "values", code: int = 0, wait: bool = False) -> str:
+        """Runs a line of the shell, which must exit with `code`. With `wait`, it is repeated until it does."""
+        done = self.cluster.execute(["sh", "-c", line])
+        if wait and done.returncode != code:
+
+            def repeat() -> Any:
+                again = self.cluster.execute(["sh", "-c", line])
+                return again if again.returncode == code else None
+
+            done = wait_for(f"exit code {code} of `{line}` ({done.stdout}{done.stderr})", repeat)
+        expect(done.returncode, code, f"exit code of `{line}` ({done.stdout}{done.stderr})")
+        self._add({"action": {"shell": line}}, compare, code, done.stdout, wait)
+        return done.stdout
+
+    def quorate(self, words: str, compare: Compare = "values", code: int = 0, wait: bool = False) -> Any:
+        """Runs a client command with `--json`, and returns the last line of its output."""
+        words, separator, command = words.partition(" -- ")
+        lines = self.shell(f"quorate {words} --json {TIMEOUT}{separator}{command}", compare, code, wait).splitlines()
+        return json.loads(lines[-1]) if lines else None
+
+    def get(self, path: str, compare: Compare, code: int = 200, token: str = "") -> None:
+        """Requests a path from the HTTP port of n1. Metrics differ between nodes, so all are asked for them."""
+        nodes = self.cluster.nodes if compare == "metrics" else [1]
+        addresses = [f"{self.host}:{HTTP_PORTS + node}" for node in nodes]
+        lines: list[str] = []
+        for address in addresses:
+            with self._connect(address) as stream:
+                stream.sendall(f"GET {path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n".encode())
+                response = http.client.HTTPResponse(stream)
+                response.begin()
+                expect(response.status, code, f"status of {path}")
+                is_stream = response.getheader("Content-Type") == "text/event-stream"
+                body = response.readline().removeprefix(b"data: ") if is_stream else response.read()
+            lines += body.decode().splitlines()
+        if compare == "metrics":
+            # The type and a single sample of each name are enough.
+            lines = [line for line in lines if not line.startswith("# HELP")]
+            lines = list({line.split("{")[0].rsplit(" ", 1)[0]: line for line in lines}.values())
+        action = {"get": {"addresses": addresses, "path": path, "token": token}}
+        self._add({"action": action}, compare, code, "\n".join(lines), wait=True)
+
+    def send(self, hello: bytes, request: bytes, compare: Compare = "values", wait: bool = False) -> Any:
+        """Sends two frames to one node after the other, until the answer is final. Returns the answer.
+
+        Without a request, the answer is that to the hello.
+        """
+        addresses = itertools.cycle(self.cluster.addresses)
+
+        def attempt() -> Any:
+            with self._connect(next(addresses)) as stream, stream.makefile("rb") as file:
+                stream.sendall(hello + request)
+                skipped = ("Welcome", "Ping", "Nodes") if request else ()
+                while True:
+                    (length,) = struct.unpack(">I", file.read(4))
+                    packet = readable(msgpack.unpackb(file.read(length), strict_map_key=False))
+                    if next(iter(packet)) not in skipped:
+                        break
+            error = packet.get("Response", {}).get("result", {}).get("Err", "")
+            return None if (error if isinstance(error, str) else next(iter(error))) in RETRIED else packet
+
+        packet = wait_for("a final answer", attempt)
+        action = {"send": {"hello": hello.hex(), "request": request.hex()}}
+        self._add({"action": action}, compare, 0, json.dumps(packet, separators=(",", ":")), wait)
+        return packet
+
+    def _connect(self, address: str) -> socket.socket:
+        host, port = address.split(":")
+        stream = socket.create_connection((host, int(port)), DEADLINE_S)
+        if not self.secure:
+            return stream
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(self.cluster.directory / "certs/node/ca.crt")
+        return context.wrap_socket(stream, server_hostname=SERVER_NAME)
+
+    def _add(self, step: dict[str, Any], compare: Compare, code: int, output: str, wait: bool) -> None:
+        lines = [] if compare == "nothing" else output.splitlines()
+        if compare in ("types", "metrics") and not lines:
+            raise Failure(f"{step} has no output to compare")
+        self.steps.append(step | {"wait": wait, "code": code, "compare": compare, "output": lines})
+
+    def begin_with(self, directory: Path, name: str) -> None:
+        """Forgets the steps so far. The recording begins with a copy of this file or directory, as it is now."""
+        archive = io.BytesIO()
+        with tarfile.open(fileobj=archive, mode="w", format=tarfile.USTAR_FORMAT) as tar:
+            tar.add(directory / name, name, filter=anonymous)
+        self.archive = gzip.compress(archive.getvalue(), mtime=0)
+        self.steps = []
+        if directory != self.cluster.directory:
+            shutil.copy(directory / name, self.cluster.directory)
+        if self.secure:
+            shutil.rmtree(self.cluster.directory / "certs")
+            self.shell(CREATE_CERTIFICATES, "nothing")
+
+    def save(self, path: Path) -> None:
+        """Writes `PATH.json`, and `PATH.tar.gz` if the recording begins with files."""
+        recording = {
+            "guard": f"{self.host}:{GUARD_PORT}",
+            "addresses": self.cluster.addresses,
+            "secure": self.secure,
+            "has_archive": bool(self.archive),
+            "config": self.cluster.config.read_text().splitlines(),
+            "environment": self.environment,
+            "steps": self.steps,
+        }
+        write_json(path.with_suffix(".json"), recording)
+        if self.archive:
+            path.with_suffix(".tar.gz").write_bytes(self.archive)
+
+
+def anonymous(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+    entry.uid, entry.gid, entry.uname, entry.gname = 0, 0, "", ""
+    return entry
+
+
+def write_json(path: Path, value: object) -> None:
+    path.write_text(json.dumps(value, indent=1) + "\n")
+
+
+@contextlib.contextmanager
+def record(
+    program: Program,
+    path: Path,
+    number: int,
+    groups: Sequence[int],
+    shards: int = 1,
+    extra: str = "",
+    secure: bool = False,
+) -> Iterator[Recording]:
+    """Provides a recording, and saves it at the end. `number` tells the recordings of a release apart."""
+    first, second = bytes.fromhex(program.name[:4])
+    host = f"127.{first}.{second}.{number}"
+    addresses = [f"{host}:{NODE_PORTS + node}" for node in range(1, len(groups) + 1)]
+    extra = f'{SMALL_FILES}[http]\naddress = "{host}:{HTTP_PORTS // 10}{{id}}"\n{extra}'
+    if secure:
+        extra += '[security]\ncertificates = "certs/node"\n'
+    # The name of the cluster is that in the examples of docs/wire.md.
+    with socket.create_server((host, GUARD_PORT)), Cluster(groups, shards, extra, addresses, "demo") as cluster:
+        recording = Recording(program, cluster, host, secure)
+        if secure:
+            recording.shell(CREATE_CERTIFICATES, "nothing")
+        yield recording
+        recording.save(path)
+    print(f"recorded {path.name}: {len(recording.steps)} steps", flush=True)
