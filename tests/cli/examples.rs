@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
+use crate::common::skip::skip_without;
 use crate::common::{Cluster, project_file, run};
 
 /// Builds an example with the profile of the binary, and returns its path.
@@ -37,7 +38,7 @@ pub(super) fn has_msgpack() -> bool {
 /// Returns the command for the Python client, or `None` if Python or msgpack is not installed.
 fn python_client() -> Option<fn() -> Command> {
     if !has_msgpack() {
-        println!("skipped: examples/client.py needs python3 with the package msgpack");
+        skip_without("python3 with the package msgpack");
         return None;
     }
     Some(|| {

@@ -275,7 +275,7 @@ async fn every_command_prints_what_the_pages_show() {
         } else if step.command.starts_with("quorate node --join") {
             stage.join(&step.command);
         } else if step.command.starts_with("python3") && !python {
-            println!("skipped, because python3 has no msgpack: {}", step.command);
+            crate::common::skip::skip_without("python3 with the package msgpack");
         } else {
             check_step(&stage, step);
         }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use crate::common::namespaces::Namespaces;
 use crate::common::nemesis::{Fault, InjectedNetworkFaults, Nemesis, NetworkFaults};
 use crate::common::recorder::{Recorder, perform};
+use crate::common::skip::skip_without;
 use crate::common::{Cluster, tail};
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Command, Op, OpResult, Reply};
@@ -197,7 +198,7 @@ fn three_network_namespaces_are_linearizable_under_random_faults() {
     let test = || {
         let namespaces = match Namespaces::enter(3) {
             Ok(namespaces) => namespaces,
-            Err(why) => return println!("SKIPPED: no network namespaces on this machine: {why}"),
+            Err(why) => return skip_without(&format!("network namespaces ({why})")),
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {

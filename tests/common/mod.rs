@@ -6,6 +6,7 @@ pub mod nemesis;
 pub mod profile;
 pub mod recorder;
 pub mod seeds;
+pub mod skip;
 pub mod writers;
 
 use std::collections::BTreeMap;

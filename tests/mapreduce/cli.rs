@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::common::skip::skip_without;
 use crate::processes::{FileSystems, JobTest};
 use serde_json::Value;
 
@@ -181,8 +182,7 @@ for word, group in groupby(pairs, lambda pair: pair[0]):
 #[test]
 fn a_hadoop_streaming_job_in_python_runs_unmodified() {
     if Command::new("python3").arg("-c").arg("").output().is_err() {
-        println!("skipped: python3 is not installed");
-        return;
+        return skip_without("python3");
     }
     let dir = TestDir::new();
     fs::create_dir(dir.path("in")).expect("created");

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use crate::common::project_file;
+use crate::common::skip::skip_without;
 use crate::processes::{FileSystems, JobTest, binary};
 
 /// Printed after each block.
@@ -68,7 +69,7 @@ fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
 fn the_examples_of_the_documentation_work() {
     let mut file_systems = FileSystems::Isolated { disk_bytes: None };
     if !file_systems.is_supported() {
-        println!("this machine does not support private mounts, so the workers share their files");
+        skip_without("root, for private mounts; the workers share their files instead");
         file_systems = FileSystems::Shared;
     }
     let test = JobTest::new(1, file_systems);

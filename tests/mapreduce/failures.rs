@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::common::skip::skip_without;
 use crate::processes::{
     self, FileSystems, JobTest, Worker, block_on, submit, submit_command, success_report,
 };
@@ -162,7 +163,7 @@ fn unusual_input_is_read_or_reported_with_file_and_offset() {
 fn full_disks_and_missing_inputs_of_workers_fail_only_the_job() {
     let file_systems = FileSystems::Isolated { disk_bytes: Some(1 << 20) };
     if !file_systems.is_supported() {
-        return println!("SKIPPED: this machine does not support private mounts");
+        return skip_without("root, for private mounts");
     }
     let test = JobTest::new(1, file_systems);
     let files = text::files(test.path(), 2, 600_000);
@@ -191,7 +192,7 @@ fn full_disks_and_missing_inputs_of_workers_fail_only_the_job() {
 #[test]
 fn output_can_be_collected_again_after_the_disk_was_full() {
     if !(FileSystems::Isolated { disk_bytes: None }).is_supported() {
-        return println!("SKIPPED: this machine does not support private mounts");
+        return skip_without("root, for private mounts");
     }
     let test = JobTest::new(1, FileSystems::Shared);
     let files = text::files(test.path(), 1, 200_000);

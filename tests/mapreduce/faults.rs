@@ -13,6 +13,7 @@ use quorate::messages::mapreduce::JobSummary;
 
 use crate::common::namespaces::Namespaces;
 use crate::common::nemesis::NetworkFaults;
+use crate::common::skip::skip_without;
 use crate::common::{Cluster, tail};
 use crate::processes::{env_number, submit_command, success_report, wait_for_workers};
 use crate::reference::Application;
@@ -70,7 +71,7 @@ pub fn run_with_faults(application: Application, selected: Fault) {
     let work = move || {
         let namespaces = Namespaces::enter(3);
         if let Err(why) = &namespaces {
-            println!("no network namespaces on this machine, suspending a process instead: {why}");
+            skip_without(&format!("network namespaces ({why}); a process is suspended instead"));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {

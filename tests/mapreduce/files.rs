@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use crate::common::skip::skip_without;
 use crate::embedded::{Embedded, run_system};
 use crate::processes::{FileSystems, JobTest, binary, submit_command, success_report};
 use crate::text;
@@ -98,12 +99,12 @@ fn two_stages_isolated() {
 
 fn check_two_stages(file_systems: FileSystems) {
     if !file_systems.is_supported() {
-        return println!("SKIPPED: this machine does not support private mounts");
+        return skip_without("root, for private mounts");
     }
     let mut jobs = vec![SHELL];
     match Command::new("python3").arg("-c").arg("").output() {
         Ok(output) if output.status.success() => jobs.push(PYTHON),
-        _ => println!("SKIPPED: python3 is not installed"),
+        _ => skip_without("python3"),
     }
     let test = JobTest::new(1, file_systems);
     let user = test.create_dir("user");

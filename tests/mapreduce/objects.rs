@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::common::skip::skip_without;
 use crate::embedded::{Embedded, run_system};
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
@@ -581,8 +582,7 @@ fn make_bucket(address: &str) -> Result<(), String> {
 #[test]
 fn words_in_a_bucket_are_counted() {
     let Some(moto) = Moto::start() else {
-        println!("skipped: moto_server is not installed");
-        return;
+        return skip_without("moto_server, from the Python package moto");
     };
     let dir = TestDir::new();
     let store = moto.store();

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use crate::common::skip::skip_without;
 use crate::processes::{FileSystems, JobTest};
 use crate::text;
 
@@ -51,7 +52,7 @@ fn stream(test: &JobTest, mapper: &str, reducer: &str) -> (String, serde_json::V
 /// Runs a scenario, or skips it if this machine does not support the file systems.
 fn run_scenario(file_systems: FileSystems, nodes: usize, scenario: impl FnOnce(&JobTest)) {
     if !file_systems.is_supported() {
-        return println!("SKIPPED: this machine does not support private mounts");
+        return skip_without("root, for private mounts");
     }
     scenario(&JobTest::new(nodes, file_systems));
 }

@@ -10,6 +10,7 @@ use quorate::logic::mapreduce::job::Job;
 use quorate::mapreduce::shared_output::SharedOutput;
 
 use crate::common::Cluster;
+use crate::common::skip::skip_without;
 use crate::embedded::{Embedded, run_system};
 use crate::processes::{
     FileSystems, JobTest, block_on, command, send_signal, submit, success_report, wait_until,
@@ -107,7 +108,7 @@ fn workers_remove_the_output_of_failed_and_cancelled_jobs() {
 fn only_workers_that_see_the_directory_run_the_job() {
     let isolated = FileSystems::Isolated { disk_bytes: None };
     if !isolated.is_supported() {
-        return println!("SKIPPED: this machine does not support private mounts");
+        return skip_without("root, for private mounts");
     }
     let mut test = JobTest::new(1, isolated);
     let files = text::files(test.path(), 4, 1000);
