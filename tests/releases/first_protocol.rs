@@ -4,11 +4,11 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use serde::de::{MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::{Value, json};
 
 use crate::common::project_file;
+use crate::messagepack::{from_hex, to_json};
 
 /// The time limit for an answer. It is only reached by a failure.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,7 +32,10 @@ pub fn receive(stream: &mut (impl Read + Write)) -> io::Result<Value> {
         stream.read_exact(&mut length)?;
         let mut body = vec![0; u32::from_be_bytes(length) as usize];
         stream.read_exact(&mut body)?;
-        let Packed(packet) = rmp_serde::from_slice(&body).expect("nodes send MessagePack");
+        let packet = replace(&to_json(&body), &mut |value| {
+            let bytes = from_hex(value.get("bytes")?.as_str()?);
+            Some("b:".chars().chain(bytes.into_iter().map(char::from)).collect::<String>().into())
+        });
         match packet.get("Ping") {
             Some(number) => send(stream, &json!({"Pong": number}))?,
             None if packet.get("Welcome").is_some() => {}
@@ -143,55 +146,5 @@ impl Serialize for Packed {
             }
             plain => plain.serialize(serializer),
         }
-    }
-}
-
-impl<'de> Deserialize<'de> for Packed {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Packed, D::Error> {
-        deserializer.deserialize_any(Unpack).map(Packed)
-    }
-}
-
-struct Unpack;
-
-impl<'de> Visitor<'de> for Unpack {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a value of the protocol")
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<Value, E> {
-        Ok(text.into())
-    }
-
-    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Value, E> {
-        Ok("b:".chars().chain(bytes.iter().copied().map(char::from)).collect::<String>().into())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
-        std::iter::from_fn(|| seq.next_element().transpose())
-            .map(|item| item.map(|Packed(item)| item))
-            .collect()
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut fields = Map::new();
-        while let Some((name, Packed(field))) = map.next_entry()? {
-            fields.insert(name, field);
-        }
-        Ok(fields.into())
     }
 }

@@ -5,6 +5,16 @@
 mod common;
 
 mod archive;
+mod commands;
+mod compare;
+mod config;
+mod data;
 mod first_protocol;
+mod interfaces;
+mod messagepack;
 mod old_data;
 mod old_protocol;
+mod paths;
+mod recorded;
+mod replay;
+mod wire;

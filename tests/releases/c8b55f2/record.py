@@ -1,6 +1,6 @@
 """Writes the fixtures of c8b55f2 in this directory, with a binary of that commit.
 
-    python3 tests/releases/c8b55f2/record.py [BINARY]
+python3 tests/releases/c8b55f2/record.py [BINARY]
 """
 
 import json
@@ -14,8 +14,6 @@ sys.path.insert(0, str(HERE.parent / "script"))
 
 import build  # noqa: E402
 from histories import converse, make_data, old_cluster  # noqa: E402
-
-
 
 
 def write_lines(name: str, values: list[Any]) -> None:
