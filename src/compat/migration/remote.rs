@@ -197,9 +197,10 @@ impl Remote<'_> {
             if missing.is_empty() {
                 return None;
             }
-            if !self
-                .wait(&format!("{} is migrated; waiting for {missing} to copy the data", self.directory.node))
-            {
+            if !self.wait(&format!(
+                "{} is migrated; waiting for {missing} to copy the data (press Ctrl-C if that is done)",
+                self.directory.node
+            )) {
                 return Some(missing);
             }
         }

@@ -10,6 +10,7 @@ import time
 from typing import Any, TypedDict
 
 import msgpack
+
 from cluster import DEADLINE_S, Cluster, Failure, expect
 
 
