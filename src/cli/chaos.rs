@@ -64,9 +64,9 @@ enum Fault {
         /// Node that receives the messages
         #[arg(value_parser = parse_node)]
         peer: NodeId,
-        /// Share of messages to drop in percent; 0 removes the fault
-        #[arg(value_parser = clap::value_parser!(u16).range(0..=100))]
-        percent: u16,
+        /// Share of messages to drop in percent, such as 5 or 0.5; 0 removes the fault
+        #[arg(id = "percent", value_name = "PERCENT", value_parser = parse_permille)]
+        permille: u16,
     },
     /// Delay writes to the log.
     #[command(after_help = "Examples:
@@ -102,6 +102,15 @@ Existing files can still be overwritten, so the log fills its current segments f
     },
 }
 
+/// Parses a percentage with at most one decimal, and returns it in thousandths.
+fn parse_permille(text: &str) -> Result<u16, String> {
+    let (whole, tenths) = text.split_once('.').unwrap_or((text, "0"));
+    let permille = format!("{whole}{tenths}").parse().ok().filter(|_| !whole.is_empty() && tenths.len() == 1);
+    permille.filter(|permille| *permille <= 1000).ok_or_else(|| {
+        format!("{text:?} is not a percentage; write a number from 0 to 100, such as 5 or 0.5")
+    })
+}
+
 /// The free space of a disk in bytes. `None`: the real free space. The alias keeps clap from making the argument
 /// optional, as it does for fields of type `Option`.
 type FreeSpace = Option<u64>;
@@ -120,7 +129,7 @@ impl From<Fault> for Chaos {
             Fault::Panic { actor } => Self::Panic { actor },
             Fault::Hang { actor, ms } => Self::Hang { actor, ms },
             Fault::LinkDelay { peer, ms } => Self::LinkDelay { peer, ms },
-            Fault::LinkDrop { peer, percent } => Self::LinkDrop { peer, permille: percent * 10 },
+            Fault::LinkDrop { peer, permille } => Self::LinkDrop { peer, permille },
             Fault::DiskDelay { ms } => Self::DiskDelay { ms },
             Fault::DiskHang { ms } => Self::DiskHang { ms },
             Fault::DiskFail => Self::DiskFail,
@@ -143,6 +152,14 @@ impl Args {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_percentage_may_have_one_decimal() {
+        assert_eq!(["0", "5", "0.5", "12.3", "100"].map(parse_permille), [0, 50, 5, 123, 1000].map(Ok));
+        for bad in ["-1", "100.1", "101", "0.55", "5.", "five"] {
+            assert!(parse_permille(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn free_space_is_a_number_of_bytes_or_heal() {

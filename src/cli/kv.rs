@@ -124,10 +124,29 @@ impl OnCluster {
     /// Like [`ClusterArgs::run`], but the changes of the client are rejected if the lock of `--fence` is lost.
     pub(super) fn run<T>(&self, work: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, Failure> {
         self.cluster.run(async |client| match &self.fence {
-            Some(fence) => work(&client.fenced(fence.clone())).await,
+            Some(fence) => work(&client.fenced(resolve(client, fence).await?)).await,
             None => work(client).await,
         })
     }
+}
+
+/// Finds the holder's key if a fence consists only of the name of a lock and a fencing token.
+async fn resolve(client: &Client, fence: &Fence) -> Result<Fence, ClerkError> {
+    let Fence { place: name, token } = fence.clone();
+    if name.windows(2).any(|bytes| bytes == b"//") {
+        return Ok(fence.clone());
+    }
+    let holder = client.lock_status(name.clone()).await?.holder.filter(|holder| holder.token == token);
+    if let Some(lease) = holder.map(|holder| holder.lease.to_string()) {
+        // With several shards, the name may be in braces.
+        for (open, close) in [("", "//"), ("{", "}//")] {
+            let place = Bytes::from([open.as_bytes(), &name, close.as_bytes(), lease.as_bytes()].concat());
+            if client.get(place.clone()).await?.is_some() {
+                return Ok(Fence { place, token });
+            }
+        }
+    }
+    Err(ClerkError::LockLost { lock: name })
 }
 
 /// Print the value of a key.

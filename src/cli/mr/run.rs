@@ -10,7 +10,7 @@ use super::{files, local, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::print;
 use crate::cli::text::parse_size;
-use crate::logic::mapreduce::job::{Fields, Function, Job};
+use crate::logic::mapreduce::job::{Fields, Function, Job, Switch};
 use crate::logic::mapreduce::partition::Partitioning;
 use crate::logic::mapreduce::split::is_url;
 use crate::mapreduce::builtin::{self, APPLICATIONS};
@@ -107,6 +107,10 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_variable, help_heading = COMMANDS)]
     env: Vec<(String, String)>,
 
+    /// Let a combiner or reducer command read the separator after each key, also after a key without a value
+    #[arg(long, help_heading = "Keys")]
+    always_separator: bool,
+
     #[command(flatten)]
     work: WorkArgs,
 
@@ -126,6 +130,9 @@ pub(super) struct Args {
     /// Let the workers write to the output directory, on a file system that they share with this machine (NFS)
     #[arg(long, help_heading = CLUSTER)]
     shared_output: bool,
+    /// Run the commands in the directory in which each worker was started, instead of shipping files with --file
+    #[arg(long, conflicts_with = "file", help_heading = CLUSTER)]
+    worker_directory: bool,
     #[command(flatten)]
     pub(super) cluster: ClusterArgs,
 }
@@ -152,21 +159,24 @@ impl Args {
             for path in job.inputs.iter_mut().chain([&mut job.output.directory]) {
                 *path = absolute(path)?;
             }
-            files::check_commands(&job)?;
+            if !self.worker_directory {
+                files::check_commands(&job)?;
+            }
         }
-        let (number, report) = if self.on_cluster {
+        let (finished, report) = if self.on_cluster {
             if self.detach {
                 return submit::submit_detached(job, &self.cluster);
             }
-            let (number, report) = submit::run_on_cluster(job, Path::new(&self.output), &self.cluster)?;
-            (Some(number), report)
+            let (finished, report) = submit::run_on_cluster(job, Path::new(&self.output), &self.cluster)?;
+            (Some(finished), report)
         } else {
             let report = local::run_locally(job, &self.local_options())?;
             problems::warn("skipped input files", &report.skipped);
             (None, report)
         };
         problems::warn("damaged input files, read up to the damage", &report.status.damaged);
-        print(self.cluster.json, show::report(number, &report), &show::report_value(number, &report))
+        let text = show::report(finished.as_ref().map(|finished| finished.job), &report);
+        print(self.cluster.json, text, &show::report_value(finished, &report))
     }
 
     /// Returns the job with paths as the user wrote them.
@@ -197,6 +207,12 @@ impl Args {
             Job::new("stream", self.input.clone(), Function::command(mapper), reducer, &self.output);
         job.combiner = self.combiner.as_ref().map(Function::command);
         job.environment.clone_from(&self.env);
+        if self.always_separator {
+            job.set(Switch::AlwaysSeparator);
+        }
+        if self.worker_directory {
+            job.set(Switch::WorkerDirectory);
+        }
         job.files.clone_from(&self.file);
         job.fields = Fields { separator: self.separator, key_fields: self.key_fields };
         job.partitioning = match self.partition_fields {

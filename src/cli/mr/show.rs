@@ -4,6 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 
+use super::submit::Finished;
 use crate::cli::text::{age_text, counted, size_text};
 use crate::logic::mapreduce::coordinator::{JobState, JobStatus, PhaseProgress};
 use crate::logic::mapreduce::counters::{OUTPUT_BYTES, OUTPUT_RECORDS, TASK};
@@ -115,12 +116,19 @@ pub(super) fn report(job: Option<JobId>, report: &JobReport) -> String {
 }
 
 /// Converts the report of a successful job to JSON.
-pub(super) fn report_value(job: Option<JobId>, report: &JobReport) -> Value {
+pub(super) fn report_value(job: Option<Finished>, report: &JobReport) -> Value {
     let mut value = status_value(&report.status, &report.skipped);
     value["output"] = json!(report.output.display().to_string());
     value["elapsed_ms"] = json!(u64::try_from(report.elapsed.as_millis()).unwrap_or(u64::MAX));
-    if let Some(job) = job {
+    if let Some(Finished { job, name, submitted_ms, files }) = job {
         value["job"] = json!(job.0);
+        value["name"] = json!(name);
+        value["submitted_ms"] = json!(submitted_ms);
+        value["state"] =
+            json!(if files.is_some() { JobState::Collected } else { JobState::Succeeded }.name());
+        if let Some(files) = files {
+            value["files"] = files.iter().map(|file| file.display().to_string()).collect();
+        }
     }
     value
 }

@@ -1,7 +1,7 @@
 //! Runs a job on a cluster.
 
 use std::cell::Cell;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -39,6 +39,15 @@ const PLAN_INTERVAL: Duration = Duration::from_millis(2);
 /// The timeout for each part of the files of a job, which may take a while over a slow connection.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A job that has succeeded on a cluster.
+pub(super) struct Finished {
+    pub(super) job: JobId,
+    pub(super) name: String,
+    pub(super) submitted_ms: u64,
+    /// The fetched output. `None` if the workers have written it themselves.
+    pub(super) files: Option<Vec<PathBuf>>,
+}
+
 /// Submits a job, and prints its number.
 pub(super) fn submit_detached(job: Job, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let number = cluster.run(async |client| submit(client, job).await)?;
@@ -50,22 +59,22 @@ pub(super) fn run_on_cluster(
     job: Job,
     output: &Path,
     cluster: &ClusterArgs,
-) -> Result<(JobId, JobReport), Failure> {
+) -> Result<(Finished, JobReport), Failure> {
     let started = Instant::now();
     let submitted = Cell::new(None);
-    let summary = match job.output.shared {
-        Some(_) => cluster.run(async |client| run_with_shared_output(client, job).await)?,
+    let (summary, files) = match job.output.shared {
+        Some(_) => (cluster.run(async |client| run_with_shared_output(client, job).await)?, None),
         None => jobs::with_output_directory(cluster, output, &submitted, async |client, output| {
             let number = submit(client, job).await?;
             submitted.set(Some(number));
             let client = client.with_deadline(QUERY_TIMEOUT);
             let summary = wait(&client, number).await?;
-            jobs::collect_output(&client, number, output).await?;
-            Ok(summary)
+            Ok((summary, Some(jobs::collect_output(&client, number, output).await?)))
         })?,
     };
-    let JobSummary { job, status, skipped, .. } = summary;
-    Ok((job, JobReport { status, elapsed: started.elapsed(), skipped, output: output.to_path_buf() }))
+    let JobSummary { job, name, submitted_ms, status, skipped, .. } = summary;
+    let report = JobReport { status, elapsed: started.elapsed(), skipped, output: output.to_path_buf() };
+    Ok((Finished { job, name, submitted_ms, files }, report))
 }
 
 /// Submits a job, and waits until its workers have written the output. Returns its final status.

@@ -91,6 +91,16 @@ impl Job {
         self.commands().next().is_some()
     }
 
+    /// Turns a switch on.
+    pub(crate) fn set(&mut self, switch: Switch) {
+        self.environment.push((switch.variable().to_owned(), "1".to_owned()));
+    }
+
+    /// Returns whether a switch is on.
+    pub(crate) fn has(&self, switch: Switch) -> bool {
+        self.environment.iter().any(|(name, _)| name == switch.variable())
+    }
+
     fn commands(&self) -> impl Iterator<Item = &str> {
         let functions = [&self.mapper, &self.reducer].into_iter().chain(&self.combiner);
         functions.filter_map(|function| match function {
@@ -256,6 +266,25 @@ impl Fields {
             Some((end, _)) if end + 1 == line.len() => (&line[..end], EMPTY_VALUE),
             Some((end, _)) => (&line[..end], &line[end + 1..]),
             None => (line, &[]),
+        }
+    }
+}
+
+/// An option for the commands of a job. It is stored as a variable of [`Job::environment`], which nodes of all releases
+/// keep and pass on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Switch {
+    /// Combiners and reducers read the separator after each key, also after one without a value.
+    AlwaysSeparator,
+    /// On a cluster, commands run in the working directory of the worker instead of a new one.
+    WorkerDirectory,
+}
+
+impl Switch {
+    fn variable(self) -> &'static str {
+        match self {
+            Switch::AlwaysSeparator => "QUORATE_MR_ALWAYS_SEPARATOR",
+            Switch::WorkerDirectory => "QUORATE_MR_WORKER_DIRECTORY",
         }
     }
 }

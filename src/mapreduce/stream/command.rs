@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use super::process;
 use crate::logic::mapreduce::failure::TaskFailure;
-use crate::logic::mapreduce::job::{Attempt, Phase, Setup};
+use crate::logic::mapreduce::job::{Attempt, EMPTY_VALUE, Phase, Setup, Switch};
 use crate::logic::mapreduce::split::FileRange;
 use crate::mapreduce::groups::Pairs;
 use crate::mapreduce::line_reader::LineReader;
@@ -92,9 +92,10 @@ impl Command<'_> {
         out: &mut impl Sink,
     ) -> Result<(), TaskFailure> {
         let separator = self.task.setup.job.fields.separator;
+        let no_value = if self.task.setup.job.has(Switch::AlwaysSeparator) { EMPTY_VALUE } else { &[] };
         let feed = |stdin: &mut dyn Write| -> io::Result<()> {
             while let Some((key, value)) = pairs.peek() {
-                write_pair(stdin, key, separator, value)?;
+                write_pair(stdin, key, separator, if value.is_empty() { no_value } else { value })?;
                 pairs.advance().map_err(io::Error::other)?;
                 control.step();
             }
