@@ -127,6 +127,7 @@ macro_rules! mutant {
 
 pub mod actors;
 pub mod cli;
+mod compat;
 pub mod logic;
 pub mod mapreduce;
 pub mod messages;

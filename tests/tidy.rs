@@ -13,9 +13,10 @@ const MODULES: &[(&str, &[&str])] = &[
     ("storage", &["messages", "logic"]),
     ("mapreduce", &["messages", "logic"]),
     ("actors", &["mapreduce", "net", "storage", "messages", "logic"]),
-    ("node", &["actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    ("compat", &["net", "storage", "messages", "logic"]),
+    ("node", &["compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
     ("sim", &["node", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
-    ("cli", &["sim", "node", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    ("cli", &["sim", "node", "compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
 ];
 
 /// Exceptions to the import rules: (importing path, imported modules).
@@ -214,7 +215,8 @@ fn configuration_keys_in_messages_exist() {
     let reference: toml::Table = reference.parse().expect("TOML");
     let has_key = |section: &str, key: &str| reference[section].get(key).is_some();
     let mut problems = Vec::new();
-    for source in rust_files("src").iter().filter(|s| !is_test_file(s)) {
+    for source in rust_files("src").iter().filter(|s| !is_test_file(s) && !s.name.starts_with("src/compat/"))
+    {
         for (number, line) in source.code.iter().enumerate() {
             for literal in line.split('"').skip(1).step_by(2) {
                 let words = literal.split(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c));

@@ -11,9 +11,11 @@ use tokio::sync::mpsc;
 
 use super::input;
 use super::kv::{ChangeCommand, KeyArgs, OnCluster};
-use super::output::Output;
+use super::output::{Output, warn};
+use crate::compat::commands::Fields;
+use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk::ClerkError;
-use crate::logic::kv::op::{Compare, Op, Record, Txn, Version};
+use crate::logic::kv::op::{Compare, Op, OpResult, Record, Txn, Version};
 use crate::node::client::Client;
 use crate::node::exit::{Failure, no_thread};
 
@@ -87,18 +89,27 @@ impl Args {
         }
         let text = String::from_utf8(input::read(self.file.as_deref())?);
         let text = text.map_err(|error| Failure::usage(format!("the input is not text: {error}")))?;
-        let txn = parse(&text).map_err(|problems| Failure::usage(problems.join("\n")))?;
-        if txn.is_empty() {
+        let (Batch { txn, checks }, note) =
+            parse_all(&text).map_err(|problems| Failure::usage(problems.join("\n")))?;
+        note.iter().for_each(warn);
+        if txn.is_empty() && checks.is_empty() {
             return Err(Failure::usage(
                 "the input has no operations; see `quorate batch --help` for the format",
             ));
         }
         let results = self.common.run(async |client| Ok(client.batch_if(txn.compare, txn.then).await?))?;
         let mut out = Output::new(self.common.cluster.json);
+        let mut results: Vec<Option<OpResult>> = results.into_iter().map(Some).collect();
+        checks.into_iter().for_each(|position| results.insert(position, None));
         if out.json {
-            out.value(&json!({"results": results}))?;
+            let value =
+                |result: &Option<_>| result.as_ref().map_or(json!({"held": true}), |result| json!(result));
+            out.value(&json!({"results": results.iter().map(value).collect::<Value>()}))?;
         } else {
-            results.iter().try_for_each(|result| out.result(result))?;
+            results.iter().try_for_each(|result| match result {
+                Some(result) => out.result(result),
+                None => out.line("held"),
+            })?;
         }
         out.finish()
     }
@@ -108,17 +119,17 @@ impl Args {
 fn read_lines(input: impl Read, lines: &mpsc::Sender<Parsed>) {
     let (mut input, mut command) = (BufReader::new(input), Line::command());
     for number in 1.. {
-        let (mut line, mut txn) = (String::new(), Txn::default());
+        let mut line = String::new();
         let parsed = match input.by_ref().take(input::MAX_BYTES).read_line(&mut line) {
             Ok(0) => return,
             Ok(bytes) if bytes as u64 == input::MAX_BYTES => Err("the line is too long".to_owned()),
-            Ok(_) => parse_line(&mut command, &line, &mut txn),
+            Ok(_) => parse_line(&mut command, &line).or_else(|problem| earlier_form(&line, problem)),
             Err(error) => Err(error.to_string()),
         };
         let parsed = match parsed {
-            Ok(()) if txn.is_empty() => continue,
-            Ok(()) if txn.then.is_empty() => Err("`check` needs an atomic batch; use --version".to_owned()),
-            parsed => parsed.map(|()| txn),
+            Ok(txn) if txn.is_empty() => continue,
+            Ok(txn) if txn.then.is_empty() => Err("`check` needs an atomic batch; use --version".to_owned()),
+            parsed => parsed,
         };
         if lines.blocking_send((number, parsed)).is_err() {
             return;
@@ -178,33 +189,66 @@ fn at_line(number: usize, last: usize, Failure { code, message }: Failure) -> Fa
 /// # Errors
 /// A message for each invalid line, with its number.
 pub fn parse(text: &str) -> Result<Txn, Vec<String>> {
-    let mut txn = Txn::default();
-    let mut problems = Vec::new();
-    let mut command = Line::command();
-    for (number, line) in text.lines().enumerate() {
-        if let Err(problem) = parse_line(&mut command, line, &mut txn) {
-            problems.push(format!("line {}: {problem}", number + 1));
-        }
-    }
-    if problems.is_empty() { Ok(txn) } else { Err(problems) }
+    parse_all(text).map(|(batch, _)| batch.txn)
 }
 
-/// Parses a line and adds it to the transaction.
-fn parse_line(command: &mut clap::Command, line: &str, txn: &mut Txn) -> Result<(), String> {
-    let line = line.trim();
-    match line.chars().next() {
-        None | Some('#') => Ok(()),
-        Some('{') => parse_json(line).map(|op| txn.then.push(op)),
-        Some(_) => parse_command(command, line, txn),
+/// Like [`parse`]. Also returns a warning if a line has two meanings.
+fn parse_all(text: &str) -> Result<(Batch, Option<String>), Vec<String>> {
+    let mut command = Line::command();
+    let lines: Vec<_> =
+        (1..).zip(text.lines()).map(|(n, line)| (n, line, parse_line(&mut command, line))).collect();
+    // A batch for an earlier release is translated as a whole, because its lines depend on each other.
+    if let Some((invalid, ..)) = lines.iter().find(|(.., parsed)| parsed.is_err())
+        && let Some(batch) = translate(text)
+    {
+        let differs = |line, txn: &Txn| translate(line).is_some_and(|old| old.txn != *txn);
+        let ambiguous =
+            lines.iter().find(|(_, line, parsed)| parsed.as_ref().is_ok_and(|txn| differs(line, txn)));
+        let note = ambiguous.map(|(number, ..)| {
+            format!("line {invalid} has the syntax of an earlier release, so line {number} is not quoted as in a shell")
+        });
+        return Ok((batch, note));
     }
+    let (mut batch, mut problems) = (Batch::default(), Vec::new());
+    for (number, line, parsed) in lines {
+        match parsed.or_else(|problem| earlier_form(line, problem)) {
+            Ok(Txn { compare, then, .. }) => {
+                batch.txn.compare.extend(compare);
+                batch.txn.then.extend(then);
+            }
+            Err(problem) => problems.push(format!("line {number}: {problem}")),
+        }
+    }
+    if problems.is_empty() { Ok((batch, None)) } else { Err(problems) }
+}
+
+/// Parses a line that has a problem today in the syntax of earlier releases.
+fn earlier_form(line: &str, problem: String) -> Result<Txn, String> {
+    translate(line).map(|batch| batch.txn).ok_or(problem)
+}
+
+/// Parses a line as a transaction of its own.
+fn parse_line(command: &mut clap::Command, line: &str) -> Result<Txn, String> {
+    let (line, mut txn) = (line.trim(), Txn::default());
+    match line.chars().next() {
+        None | Some('#') => {}
+        Some('{') => txn.then.push(parse_json(line)?),
+        Some(_) => parse_command(command, line, &mut txn)?,
+    }
+    Ok(txn)
 }
 
 /// Parses an operation, or a record as `quorate range --json` prints it, which becomes a put.
 fn parse_json(line: &str) -> Result<Op, String> {
-    let object: Map<String, Value> = serde_json::from_str(line).map_err(|error| error.to_string())?;
+    const FIELDS: [&str; 6] = ["key", "value", "lifetime", "version", "created", "modified"];
+    let mut object: Map<String, Value> = serde_json::from_str(line).map_err(|error| error.to_string())?;
     let problem = |error: serde_json::Error| error.to_string();
     if !object.contains_key("key") {
         return serde_json::from_value(object.into()).map_err(problem);
+    }
+    Fields::remove_from(&mut object);
+    if let Some(unknown) = object.keys().find(|field| !FIELDS.contains(&field.as_str())) {
+        return Err(format!("unknown field {unknown:?}; a record has {}", FIELDS.join(", ")));
     }
     let Record { key, value, lifetime, .. } = serde_json::from_value(object.into()).map_err(problem)?;
     Ok(Op::Put { key, value, lifetime })

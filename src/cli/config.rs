@@ -35,7 +35,7 @@ enum Action {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let Action::Check { file, json } = self.action;
-        let Config { cluster, .. } = match Config::load(&file) {
+        let Config { cluster, warnings, .. } = match Config::load(&file) {
             Ok(config) => config,
             Err(ConfigProblems { source, problems }) if json => {
                 output::print(json, "", &json!({"ok": false, "source": source, "problems": problems}))?;
@@ -44,7 +44,12 @@ impl Args {
             Err(problems) => return Err(problems.into()),
         };
         let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.id.to_string()).collect();
-        let value = json!({"ok": true, "cluster": cluster.id, "nodes": nodes, "shards": cluster.shards});
+        let value = json!({
+            "ok": true, "cluster": cluster.id, "nodes": nodes, "shards": cluster.shards, "warnings": warnings,
+        });
+        for warning in warnings.iter().filter(|_| !json) {
+            output::warn(format_args!("configuration {}: {warning}", file.display()));
+        }
         let text = if nodes.is_empty() {
             "for nodes that join a running cluster".to_owned()
         } else {

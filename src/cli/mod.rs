@@ -48,12 +48,14 @@ mod up;
 mod user;
 mod verify;
 
+use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use serde_json::json;
 
+use crate::compat::commands::{self, Translation};
 use crate::node::exit::{self, Failure};
 use crate::node::logging;
 
@@ -144,10 +146,13 @@ enum Command {
 
 /// Parses the arguments of the process and runs the command.
 pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
+    let mut words = std::env::args_os();
+    let (cli, translation) = match parse(words.next().unwrap_or_default(), words) {
+        Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(handle_parse_error(&error)),
     };
+    translation.notes.iter().for_each(output::warn);
+    output::OLD_FIELDS.get_or_init(|| translation.fields);
     let serves = cli.command.serves();
     let outcome = cli.command.run();
     logging::flush();
@@ -163,6 +168,16 @@ pub fn main() -> ExitCode {
             ExitCode::from(code)
         }
     }
+}
+
+/// Parses a command line of this release or an earlier one.
+fn parse(
+    program: OsString,
+    words: impl Iterator<Item = OsString>,
+) -> Result<(Cli, Translation), clap::Error> {
+    let translation = commands::translate(words);
+    let cli = Cli::try_parse_from(std::iter::once(&program).chain(&translation.words))?;
+    Ok((cli, translation))
 }
 
 /// Prints a usage error, or the help or version that was requested. Returns the exit code.
@@ -202,8 +217,9 @@ fn wants_json() -> bool {
 /// assert!(quorate::cli::check_words(["put", "k", "v", "--ttl", "30"]).is_err());
 /// ```
 pub fn check_words<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
-    let words = std::iter::once("quorate").chain(words);
-    Cli::try_parse_from(words).map(drop).map_err(|error| error.to_string())
+    parse("quorate".into(), words.into_iter().map(OsString::from))
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 impl Command {

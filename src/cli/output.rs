@@ -2,13 +2,18 @@
 
 use std::io::{self, IsTerminal, StdoutLock, Write};
 use std::path::Path;
+use std::sync::OnceLock;
 
 use serde::Serialize;
 use serde_json::Value;
 
 use super::text::{Keep, escape};
+use crate::compat::commands::Fields;
 use crate::logic::kv::op::OpResult;
 use crate::node::exit::{self, Failure};
+
+/// The fields that earlier releases had in the JSON output of the running command.
+pub(super) static OLD_FIELDS: OnceLock<Fields> = OnceLock::new();
 
 /// Standard output, locked and buffered.
 pub(super) struct Output {
@@ -38,7 +43,8 @@ impl Output {
 
     /// Writes a value as one line of JSON.
     pub(super) fn value<T: Serialize>(&mut self, value: &T) -> Result<(), Failure> {
-        self.line(serde_json::to_string(value).expect("plain data can be serialized"))
+        let line = serde_json::to_string(value).expect("plain data can be serialized");
+        self.line(OLD_FIELDS.get().unwrap_or(&Fields::None).add_to(line))
     }
 
     /// Writes the result of an operation.
@@ -76,6 +82,12 @@ pub(super) fn print(json: bool, text: impl std::fmt::Display, value: &Value) -> 
     let mut out = Output::new(json);
     out.either(text, value)?;
     out.finish()
+}
+
+/// Prints a warning.
+pub(super) fn warn(text: impl std::fmt::Display) {
+    // A failure to print must not fail the command.
+    let _ = writeln!(io::stderr(), "warning: {text}");
 }
 
 /// The failure to write a file or directory.

@@ -16,7 +16,7 @@ use super::node::load;
 use super::output;
 use super::signals::{Signals, watch};
 use crate::logic::ids::{NodeId, ShardId};
-use crate::node::config::Config;
+use crate::node::config::{Config, WARNED_VARIABLE};
 use crate::node::exit::{self, Failure};
 use crate::node::launcher::{Console, Launcher, Notice, Order, Outcome, Settings, check_addresses};
 use crate::node::logging::{FLUSH_TIMEOUT, colours};
@@ -74,6 +74,7 @@ impl Args {
         let stderr = std::io::stderr();
         let colour = colours(&stderr);
         let console = Console::start(stderr, colour).map_err(exit::no_thread)?;
+        config.warnings.iter().for_each(|warning| console.say(&format!("warning: configuration: {warning}")));
         let (orders, inbox) = mpsc::channel(4);
         let (notify, notices) = mpsc::unbounded_channel();
         let nodes: Vec<NodeId> = config.cluster.nodes.iter().map(|node| node.id).collect();
@@ -116,7 +117,7 @@ fn node_command(program: PathBuf, configured: bool, data: Option<PathBuf>) -> im
         }
         command.arg("node").arg("--id").arg(node.0.to_string());
         if configured {
-            command.args(["--config", "/dev/stdin"]);
+            command.args(["--config", "/dev/stdin"]).env(WARNED_VARIABLE, "1");
         }
         if let Some(path) = &data {
             command.arg("--data").arg(path);

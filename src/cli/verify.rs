@@ -9,6 +9,7 @@ use super::input;
 use super::output;
 use super::progress::Progress;
 use super::text::{Keep, counted, escape};
+use crate::compat;
 use crate::logic::kv::quoted;
 use crate::logic::verify::{DEFAULT_BUDGET, History, Operation, Report, Violation};
 use crate::node::exit::{self, Failure};
@@ -99,7 +100,9 @@ fn add(history: &mut History, number: u64, text: &[u8]) -> Result<(), String> {
     match text.trim() {
         "" => Ok(()),
         text => {
-            let operation: Operation = serde_json::from_str(text).map_err(|error| error.to_string())?;
+            let operation = serde_json::from_str::<Operation>(text).or_else(|error| {
+                compat::commands::history::translate(text).unwrap_or(Err(error.to_string()))
+            })?;
             history.add(number, operation)
         }
     }

@@ -37,6 +37,9 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 /// The placeholder for the node id in `node.data_dir` and `http.address`.
 pub const ID_PLACEHOLDER: &str = "{id}";
 
+/// The environment variable with which a launcher tells its nodes that it has shown the warnings of the configuration.
+pub(crate) const WARNED_VARIABLE: &str = "QUORATE_CONFIG_WARNED";
+
 /// All keys. [`parse`](Self::parse) rejects invalid values. Values that a program sets itself are not checked: a node
 /// may panic or not work if they are out of range.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -58,6 +61,9 @@ pub struct Config {
     pub launcher: LauncherConfig,
     #[serde(skip)]
     pub internal: InternalConfig,
+    /// What the operator should know about the file, although it is valid. One sentence each.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::oneshot;
 
-use super::config::Config;
+use super::config::{Config, WARNED_VARIABLE};
 use super::disk::{bytes_below, closer};
 use super::exit::{Failure, INTERNAL};
 use super::identity::DataDir;
@@ -177,6 +177,9 @@ impl Environment for OperatingSystem {
     }
 
     fn identify(&self, config: &Config, id: NodeId) -> Result<NodeIdentity, Failure> {
+        for warning in config.warnings.iter().filter(|_| std::env::var_os(WARNED_VARIABLE).is_none()) {
+            tracing::warn!("configuration: {warning}");
+        }
         let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
         Ok(NodeIdentity { store: data.store(), files: Arc::new(data.files()), lock: Box::new(data) })
     }

@@ -32,7 +32,7 @@ fn file(text: &str) -> (tempfile::TempDir, String) {
 
 #[test]
 fn every_command_rejects_an_invalid_configuration_with_code_2() {
-    let (_dir, path) = file("[raft]\nelection_timeout_ms = 0\nheartbeat_ms = 5\n");
+    let (_dir, path) = file("[raft]\nelection_timeout_ms = 0\nheartbeat_s = 5\n");
     for args in [
         &["config", "check", &path][..],
         &["node", "--id", "1", "--config", &path],
@@ -43,7 +43,7 @@ fn every_command_rejects_an_invalid_configuration_with_code_2() {
         assert_eq!(run.code, Some(2), "{args:?}: {}", run.stderr);
         assert_eq!(run.stdout, "", "{args:?}");
         for problem in
-            ["raft.election_timeout_ms (line 2): ", "raft.heartbeat_ms (line 3): ", "cluster.nodes: "]
+            ["raft.election_timeout_ms (line 2): ", "raft.heartbeat_s (line 3): ", "cluster.nodes: "]
         {
             assert!(run.stderr.contains(problem), "{args:?} does not say {problem:?}: {}", run.stderr);
         }
@@ -52,12 +52,12 @@ fn every_command_rejects_an_invalid_configuration_with_code_2() {
 
 #[test]
 fn config_check_can_print_json() {
-    let (_dir, path) = file("[raft]\nheartbeat_ms = 5\n");
+    let (_dir, path) = file("[raft]\nheartbeat_s = 5\n");
     let run = quorate(&["config", "check", &path, "--json"]);
     assert_eq!((run.code, run.stderr.as_str()), (Some(2), ""));
     let answer: serde_json::Value = serde_json::from_str(&run.stdout).expect("JSON");
     assert_eq!(answer["ok"], false);
-    assert_eq!(answer["problems"][0]["path"], "raft.heartbeat_ms");
+    assert_eq!(answer["problems"][0]["path"], "raft.heartbeat_s");
     assert_eq!(answer["problems"][0]["line"], 2);
 
     let good = concat!(env!("CARGO_MANIFEST_DIR"), "/config/reference.toml");
@@ -101,7 +101,7 @@ fn all_configuration_errors_are_reported_at_once_as_text_and_json() {
 
 #[test]
 fn errors_name_a_configuration_file_that_cannot_be_read_or_parsed() {
-    let (dir, malformed) = file("[raft\nheartbeat_ms = \n");
+    let (dir, malformed) = file("[raft\nheartbeat_s = \n");
     let binary = dir.path().join("binary.toml");
     std::fs::write(&binary, [0xff, 0xfe, 0x00]).expect("written");
     let (binary, folder) = (binary.to_str().expect("UTF-8"), dir.path().to_str().expect("UTF-8"));

@@ -30,7 +30,7 @@ address = "127.0.0.1:7103"
 [raft]
 election_timout_ms = 50
 election_timeout = 50
-heartbeat_ms = 60
+heartbeat_s = 60
 max_log_bytes = 1024
 lease_reads = 1
 segment_bytes = 5
@@ -59,7 +59,7 @@ idle_timeout_ms = 1
   cluster.nodes[2].id (line 16): invalid value: integer `-3`, expected u64
   raft.election_timout_ms (line 20): unknown key; did you mean `election_timeout_ms`?
   raft.election_timeout (line 21): unknown key; did you mean `election_timeout_ms`?
-  raft.heartbeat_ms (line 22): unknown key; valid keys are election_timeout_ms, lease_reads, max_log_bytes
+  raft.heartbeat_s (line 22): unknown key; valid keys are election_timeout_ms, lease_reads, max_log_bytes
   raft.max_log_bytes (line 23): 1024 is out of range; use a value from 131072 to 1099511627776
   raft.lease_reads (line 24): expected true or false, found the integer 1
   raft.segment_bytes (line 25): unknown key; did you mean `storage.segment_bytes`?

@@ -1,14 +1,13 @@
 //! list, status, logs, cancel, collect, workers: manage submitted jobs.
 
 use std::cell::Cell;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
 use super::show;
 use crate::cli::cluster::ClusterArgs;
-use crate::cli::output::{Output, print};
+use crate::cli::output::{Output, print, warn};
 use crate::cli::signals::Signals;
 use crate::cli::text::{aligned, counted};
 use crate::logic::mapreduce::coordinator::JobState;
@@ -214,10 +213,4 @@ pub(super) async fn collect_output(
         ));
     }
     Ok(files)
-}
-
-/// Prints a warning.
-pub(super) fn warn(text: impl std::fmt::Display) {
-    // A failure to print must not fail the command.
-    let _ = writeln!(std::io::stderr(), "warning: {text}");
 }

@@ -1,12 +1,12 @@
 //! Lists input files that were not read, or not completely.
 
-use super::jobs;
+use crate::cli::output;
 use crate::logic::mapreduce::problems::FileProblems;
 
 /// Prints a warning with the first files, if there are any. `what` describes them, such as `skipped input files`.
 pub(super) fn warn(what: &str, files: &FileProblems) {
     if files.count > 0 {
-        jobs::warn(text(what, files));
+        output::warn(text(what, files));
     }
 }
 

@@ -13,6 +13,7 @@ use toml::{Spanned, Table, Value};
 
 use super::problems::ConfigProblems;
 use super::{Config, rules};
+use crate::compat::settings::{self, Setting};
 
 /// The reference, with an element in each array that shows its type.
 pub(super) static SCHEMA: LazyLock<Table> = LazyLock::new(|| {
@@ -27,7 +28,7 @@ const REQUIRED: [&str; 2] = ["address", "id"];
 
 pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> {
     let mut walk = Walk::new(text, source);
-    let (document, errors) = DeTable::parse_recoverable(text);
+    let (mut document, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         for error in errors {
             walk.malformed(&error);
@@ -35,12 +36,22 @@ pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> 
         return Err(walk.problems);
     }
     let mut values = defaults();
+    let translation = settings::translate(document.get_mut());
+    for Setting { section, key, value, offset } in translation.settings {
+        let (path, (line, _)) = (join(section, key), walk.position(offset));
+        match check_alone(&path, value.into()) {
+            Ok(value) => values[section][key] = value,
+            Err(error) => walk.problems.add(&path, Some(line), error),
+        }
+        walk.lines.insert(path, line);
+    }
     for (name, section) in walk.table(document.get_ref(), &SCHEMA, "") {
         if let (Some(Value::Table(values)), Value::Table(section)) = (values.get_mut(&name), section) {
             values.extend(section);
         }
     }
-    let config: Config = values.clone().try_into().expect("every value was checked alone");
+    let mut config: Config = values.clone().try_into().expect("every value was checked alone");
+    config.warnings.extend(translation.warning);
     rules::check(&config, values, &walk.lines, &mut walk.problems);
     if walk.problems.problems.is_empty() {
         return Ok(config);

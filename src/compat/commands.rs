@@ -1,0 +1,221 @@
+//! Translates the command lines of release c8b55f2 into those of today.
+//!
+//! The old forms are rewritten before the parser sees them, so they appear in no help, completion or manual page. Only
+//! words that are invalid today are changed. A word that is invalid in both releases stays, and the parser reports it.
+//!
+//! * `batch.rs`: the lines of `quorate batch`; `history.rs`: the lines of `quorate verify`; `change.rs`: what both
+//!   consist of.
+//! * `fields.rs`: fields of the JSON output.
+
+pub(crate) mod batch;
+mod change;
+mod fields;
+pub(crate) mod history;
+
+use std::ffi::OsString;
+
+pub(crate) use fields::Fields;
+
+/// The options with a value that may stand before a subcommand.
+const GLOBAL_OPTIONS: [&str; 7] =
+    ["--endpoints", "--config", "--certificates", "--timeout", "--group", "--shard", "--node"];
+
+/// The commands that had `--group`.
+const WITH_GROUP: [&str; 15] = [
+    "put", "get", "append", "cas", "del", "range", "batch", "lease", "lock", "status", "tree", "leader",
+    "chaos", "bench", "mr",
+];
+
+/// The renamed actors.
+const ACTORS: [(&str, &str); 3] =
+    [("front", "server"), ("shuffle", "shuffle-client"), ("depot", "shuffle-server")];
+
+/// A command line in today's form.
+#[derive(Debug)]
+pub(crate) struct Translation {
+    /// The words, without the name of the program.
+    pub(crate) words: Vec<OsString>,
+    /// A sentence for each option that no longer has an effect.
+    pub(crate) notes: Vec<String>,
+    /// The old fields that the JSON output of the command needs.
+    pub(crate) fields: Fields,
+}
+
+/// Translates a command line, given without the name of the program.
+pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Translation {
+    let mut line =
+        Translation { words: words.into_iter().collect(), notes: Vec::new(), fields: Fields::None };
+    let operands = line.operands();
+    let name = |position: usize| operands.get(position).map_or("", |(_, word)| word.as_str());
+    line.fields = Fields::of(name(0), name(1));
+    match (name(0), name(1), name(2)) {
+        ("help", "mr", "stream" | "submit") | ("mr", "help", "stream" | "submit") => {
+            line.words[operands[2].0] = "run".into();
+        }
+        ("mr", action @ ("run" | "stream" | "submit"), _) => line.job(operands[1].0, action),
+        ("mr", "worker", _) => line.rewrite("--memory", |value| {
+            let is_mebibytes = (16..1 << 20).contains(&value.parse::<u64>().ok()?);
+            is_mebibytes.then(|| vec![format!("--memory={value}M")])
+        }),
+        ("chaos", "panic" | "hang", path) if !path.is_empty() => {
+            line.words[operands[2].0] = actor_path(path).into();
+        }
+        // The lease names its shard.
+        ("lease", "renew" | "revoke", _) => {
+            line.rewrite("--group", |value| number(value).map(|_| Vec::new()))
+        }
+        ("bench", ..) => {
+            line.ignore(
+                "--threads",
+                1,
+                "all clients run on one thread; for more load, run several benchmarks",
+            );
+        }
+        // A history tells by itself whether its store has versions.
+        ("verify", ..) => {
+            line.rewrite("--model", |model| ["versioned", "append"].contains(&model).then(Vec::new));
+        }
+        _ => {}
+    }
+    if WITH_GROUP.contains(&name(0)) {
+        line.rewrite("--group", |value| Some(vec![format!("--shard={value}")]));
+    }
+    line
+}
+
+impl Translation {
+    /// Returns the number of words before `--`. Later ones are no options.
+    fn end(&self) -> usize {
+        self.words.iter().position(|word| word == "--").unwrap_or(self.words.len())
+    }
+
+    /// Returns the command, its subcommand and its first argument, each with its position.
+    fn operands(&self) -> Vec<(usize, String)> {
+        let mut found = Vec::new();
+        let mut words = self.words.iter().enumerate();
+        while found.len() < 3
+            && let Some((at, word)) = words.next()
+            && let Some(word) = word.to_str()
+        {
+            if GLOBAL_OPTIONS.contains(&word) {
+                words.next();
+            } else if !word.starts_with('-') {
+                found.push((at, word.to_owned()));
+            }
+        }
+        found
+    }
+
+    /// Replaces each `option VALUE` and `option=VALUE` by the words that `replace` returns, if it returns any.
+    fn rewrite(&mut self, option: &str, mut replace: impl FnMut(&str) -> Option<Vec<String>>) {
+        // From the end, so that a replacement does not move the words that are still to be read.
+        for at in (0..self.end()).rev() {
+            let (value, length) = match self.words[at].to_str().and_then(|word| word.strip_prefix(option)) {
+                Some("") => (self.words.get(at + 1).and_then(|word| word.to_str()), 2),
+                Some(rest) => (rest.strip_prefix('='), 1),
+                None => continue,
+            };
+            if let Some(words) = value.filter(|value| !value.starts_with('-')).and_then(&mut replace) {
+                self.words.splice(at..at + length, words.into_iter().map(OsString::from));
+            }
+        }
+    }
+
+    /// Removes an option with a number whose feature is gone. Leaves a note unless the number is the old default.
+    fn ignore(&mut self, option: &str, default: u64, instead: &str) {
+        let mut matters = false;
+        self.rewrite(option, |value| {
+            matters |= number(value)? != default;
+            Some(Vec::new())
+        });
+        if matters {
+            self.notes.push(format!("{option} no longer has an effect: {instead}"));
+        }
+    }
+
+    /// Translates `mr run`, `mr stream` or `mr submit`. `at` is the position of the second of these words.
+    fn job(&mut self, at: usize, action: &str) {
+        let words: &[&str] = match action {
+            "stream" => &["run", "--always-separator"],
+            "submit" => &["run", "--always-separator", "--cluster", "--worker-directory"],
+            _ => &["run"],
+        };
+        self.words.splice(at..=at, words.iter().map(OsString::from));
+        let options = &self.words[..self.end()];
+        if !options.iter().any(|word| word == "--cluster")
+            && let Some(local) = options.iter().position(|word| word == "--local")
+        {
+            self.words.remove(local);
+        }
+        let instead =
+            "a record at which a task keeps failing fails the job; let the mapper leave such records out";
+        self.ignore("--skip-bad-records", 0, instead);
+    }
+}
+
+fn number(text: &str) -> Option<u64> {
+    text.parse().ok()
+}
+
+/// Translates the path of an actor in the supervision tree.
+fn actor_path(path: &str) -> String {
+    let translate = |name: &str| match name.strip_prefix("group-").and_then(number) {
+        Some(group) => format!("shard-{group}"),
+        None => ACTORS.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new).to_owned(),
+    };
+    path.split('/').map(translate).collect::<Vec<_>>().join("/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn translated(line: &str) -> (String, usize) {
+        let Translation { words, notes, .. } = translate(line.split(' ').map(OsString::from));
+        (words.join(" ".as_ref()).into_string().expect("UTF-8"), notes.len())
+    }
+
+    #[test]
+    fn old_words_are_replaced() {
+        for (old, new, notes) in [
+            ("put k v --group 2", "put k v --shard=2", 0),
+            ("lock --group=2 l -- put --group 2", "lock --shard=2 l -- put --group 2", 0),
+            ("lease renew 1:4 --group 2", "lease renew 1:4", 0),
+            ("mr stream --local --mapper cat", "mr run --always-separator --mapper cat", 0),
+            ("mr run wc --skip-bad-records 0", "mr run wc", 0),
+            (
+                "mr submit wc --skip-bad-records=3",
+                "mr run --always-separator --cluster --worker-directory wc",
+                1,
+            ),
+            ("mr worker --memory 512", "mr worker --memory=512M", 0),
+            ("help mr submit", "help mr run", 0),
+            ("bench put --threads 1", "bench put", 0),
+            ("bench --threads 4 put", "bench put", 1),
+            ("verify --model append h", "verify h", 0),
+            ("chaos --node 1 hang node/group-12/kv 1s", "chaos --node 1 hang node/shard-12/kv 1s", 0),
+            ("chaos panic node/front/listener", "chaos panic node/server/listener", 0),
+        ] {
+            assert_eq!(translated(old), (new.to_owned(), notes));
+        }
+    }
+
+    #[test]
+    fn other_words_stay() {
+        for line in [
+            "put -- --group 2",
+            "put mr stream",
+            "put k v --groups 2",
+            "put k v --group",
+            "sim --threads 2 --group 1",
+            "mr run grep -- --local",
+            "mr run wc --local --cluster",
+            "mr run wc --memory 512",
+            "mr worker --memory 16777216",
+            "bench put --threads many",
+            "verify --model other h",
+        ] {
+            assert_eq!(translated(line), (line.to_owned(), 0));
+        }
+    }
+}
