@@ -58,6 +58,9 @@ pub(super) struct ClusterArgs {
     /// Send requests to this shard [default: the shard of the key]
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) shard: Option<u32>,
+    /// Add this to every key, and show only the keys that have it
+    #[arg(long, global = true, value_name = "PREFIX", hide = true)]
+    key_prefix: Option<String>,
     /// Write without a session: saves a round trip, but a lost answer leaves the result unknown
     #[arg(long, global = true)]
     pub(super) stateless: bool,
@@ -183,6 +186,9 @@ impl ClusterArgs {
             if let Some(shard) = self.shard {
                 client = client.with_shard(ShardId(shard));
             }
+            if let Some(prefix) = &self.key_prefix {
+                client = client.with_key_prefix(prefix.as_str());
+            }
             let result = work(&client).await;
             close(client).await;
             result
@@ -273,6 +279,7 @@ mod tests {
             certificates: None,
             timeout: Duration::from_secs(5),
             shard: None,
+            key_prefix: None,
             stateless: false,
             json: false,
         }

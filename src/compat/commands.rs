@@ -3,16 +3,18 @@
 //! The old forms are rewritten before the parser sees them, so they appear in no help, completion or manual page. Only
 //! words that are invalid today are changed. A word that is invalid in both releases stays, and the parser reports it.
 //!
-//! * `batch.rs`: the lines of `quorate batch`; `history.rs`: the lines of `quorate verify`; `change.rs`: what both
-//!   consist of.
+//! * `batch.rs`: the lines of `quorate batch`; `history.rs`: the lines of `quorate verify`.
 //! * `fields.rs`: fields of the JSON output.
 
 pub(crate) mod batch;
-mod change;
 mod fields;
 pub(crate) mod history;
 
 use std::ffi::OsString;
+
+use super::groups::{Group, MAX_GROUP};
+use super::types::Id;
+use crate::logic::kv::op::LeaseId;
 
 pub(crate) use fields::Fields;
 
@@ -20,11 +22,10 @@ pub(crate) use fields::Fields;
 const GLOBAL_OPTIONS: [&str; 7] =
     ["--endpoints", "--config", "--certificates", "--timeout", "--group", "--shard", "--node"];
 
-/// The commands that had `--group`.
-const WITH_GROUP: [&str; 15] = [
-    "put", "get", "append", "cas", "del", "range", "batch", "lease", "lock", "status", "tree", "leader",
-    "chaos", "bench", "mr",
-];
+/// The commands for the keys and leases of the group in `--group`.
+const IN_GROUP: [&str; 9] = ["put", "get", "append", "cas", "del", "range", "batch", "lease", "lock"];
+/// The other commands that had `--group`. It makes no difference to them now, because all groups are one shard.
+const WITH_GROUP: [&str; 6] = ["status", "tree", "leader", "chaos", "bench", "mr"];
 
 /// The renamed actors.
 const ACTORS: [(&str, &str); 3] =
@@ -60,10 +61,6 @@ pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Translatio
         ("chaos", "panic" | "hang", path) if !path.is_empty() => {
             line.words[operands[2].0] = actor_path(path).into();
         }
-        // The lease names its shard.
-        ("lease", "renew" | "revoke", _) => {
-            line.rewrite("--group", |value| number(value).map(|_| Vec::new()))
-        }
         ("bench", ..) => {
             line.ignore(
                 "--threads",
@@ -78,7 +75,9 @@ pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Translatio
         _ => {}
     }
     if WITH_GROUP.contains(&name(0)) {
-        line.rewrite("--group", |value| Some(vec![format!("--shard={value}")]));
+        line.rewrite("--group", |value| group(value).map(|_| Vec::new()));
+    } else if IN_GROUP.contains(&name(0)) {
+        line.keys_of_group(operands.get(2).filter(|_| name(0) == "lease").map(|(at, _)| *at));
     }
     line
 }
@@ -133,6 +132,26 @@ impl Translation {
         }
     }
 
+    /// Translates `--group` and the leases of that group. `lease` is the position of an argument that may be one.
+    fn keys_of_group(&mut self, lease: Option<usize>) {
+        let lease = lease.map(|at| self.words[at].clone());
+        let mut found = Group(1);
+        self.rewrite("--group", |value| {
+            found = group(value)?;
+            Some((found.0 > 1).then(|| format!("--key-prefix={}", found.prefix())).into_iter().collect())
+        });
+        let migrated = |text: &str| {
+            let index = number(text.strip_prefix(&format!("{}:", found.0)).filter(|_| found.0 > 1)?)?;
+            Some(LeaseId::from(Id { group: found.0, index }))
+        };
+        self.rewrite("--lease", |value| Some(vec![format!("--lease={}", migrated(value)?)]));
+        for word in self.words.iter_mut().filter(|word| Some(&**word) == lease.as_ref()) {
+            if let Some(lease) = word.to_str().and_then(migrated) {
+                *word = lease.to_string().into();
+            }
+        }
+    }
+
     /// Translates `mr run`, `mr stream` or `mr submit`. `at` is the position of the second of these words.
     fn job(&mut self, at: usize, action: &str) {
         let words: &[&str] = match action {
@@ -157,10 +176,14 @@ fn number(text: &str) -> Option<u64> {
     text.parse().ok()
 }
 
+fn group(text: &str) -> Option<Group> {
+    text.parse().ok().filter(|number| (1..=MAX_GROUP).contains(number)).map(Group)
+}
+
 /// Translates the path of an actor in the supervision tree.
-fn actor_path(path: &str) -> String {
-    let translate = |name: &str| match name.strip_prefix("group-").and_then(number) {
-        Some(group) => format!("shard-{group}"),
+pub(super) fn actor_path(path: &str) -> String {
+    let translate = |name: &str| match name.strip_prefix("group-").and_then(group) {
+        Some(_) => "shard-1".to_owned(),
         None => ACTORS.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new).to_owned(),
     };
     path.split('/').map(translate).collect::<Vec<_>>().join("/")
@@ -178,9 +201,20 @@ mod tests {
     #[test]
     fn old_words_are_replaced() {
         for (old, new, notes) in [
-            ("put k v --group 2", "put k v --shard=2", 0),
-            ("lock --group=2 l -- put --group 2", "lock --shard=2 l -- put --group 2", 0),
-            ("lease renew 1:4 --group 2", "lease renew 1:4", 0),
+            ("put k v --group 2", "put k v --key-prefix=_quorate-group-2/", 0),
+            ("put k v --group 1 --lease 1:4", "put k v --lease 1:4", 0),
+            (
+                "put k 2:4 --lease 2:4 --group 2",
+                "put k 2:4 --lease=1:1099511627780 --key-prefix=_quorate-group-2/",
+                0,
+            ),
+            ("leader transfer --group 2", "leader transfer", 0),
+            (
+                "lock --group=2 l -- put --group 2",
+                "lock --key-prefix=_quorate-group-2/ l -- put --group 2",
+                0,
+            ),
+            ("lease --group 2 renew 2:4", "lease --key-prefix=_quorate-group-2/ renew 1:1099511627780", 0),
             ("mr stream --local --mapper cat", "mr run --always-separator --mapper cat", 0),
             ("mr run wc --skip-bad-records 0", "mr run wc", 0),
             (
@@ -193,7 +227,7 @@ mod tests {
             ("bench put --threads 1", "bench put", 0),
             ("bench --threads 4 put", "bench put", 1),
             ("verify --model append h", "verify h", 0),
-            ("chaos --node 1 hang node/group-12/kv 1s", "chaos --node 1 hang node/shard-12/kv 1s", 0),
+            ("chaos --node 1 hang node/group-12/kv 1s", "chaos --node 1 hang node/shard-1/kv 1s", 0),
             ("chaos panic node/front/listener", "chaos panic node/server/listener", 0),
         ] {
             assert_eq!(translated(old), (new.to_owned(), notes));

@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use toml::de::{DeTable, DeValue};
 
+use super::groups::Group;
 use crate::logic::kv::limits::caps;
 
 /// The keys that have another name: section, old key, new key.
-const RENAMED: [(&str, &str, &str); 4] = [
-    ("cluster", "groups", "shards"),
+const RENAMED: [(&str, &str, &str); 3] = [
     ("raft", "election_timeout_min_ms", "election_timeout_ms"),
     ("limits", "max_batch_changes", "max_txn_ops"),
     ("limits", "max_batch_bytes", "max_txn_bytes"),
@@ -90,12 +90,15 @@ pub(crate) fn translate(document: &mut DeTable<'_>) -> Translation {
             ignored.push(format!("{section}.{old}"));
             continue;
         }
-        if old == "groups" && setting.value > 1 {
-            changed.push(
-                "cluster.groups is read as cluster.shards: the hash of a key selects its shard".to_owned(),
-            );
-        }
         settings.push(Setting { key, ..setting });
+    }
+    // All groups are parts of one shard now, and need no setting.
+    let groups = take(document, "cluster", "groups");
+    if groups.as_ref().is_some_and(|groups| groups.value > 1) {
+        let prefix = Group(2).prefix();
+        changed.push(format!(
+            "cluster.groups can be removed: the keys of group 2 now begin with {prefix}, and so on"
+        ));
     }
     // Sessions are leases now, and count towards their limit.
     if let Some(sessions) = take(document, "limits", "max_sessions") {
@@ -109,7 +112,7 @@ pub(crate) fn translate(document: &mut DeTable<'_>) -> Translation {
         ignored.extend(present.map(|Setting { key, .. }| format!("{section}.{key}")));
     }
     // In a file without old keys, such a value is a mistake, which is reported.
-    let is_old = !settings.is_empty() || !ignored.is_empty();
+    let is_old = groups.is_some() || !settings.is_empty() || !ignored.is_empty();
     for (section, key, values, nearest) in NARROWED.into_iter().filter(|_| is_old) {
         settings.extend(take(document, section, key));
         let setting = settings.iter_mut().find(|setting| (setting.section, setting.key) == (section, key));

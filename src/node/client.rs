@@ -30,6 +30,7 @@ mod kv;
 mod lock;
 mod mapreduce;
 mod pages;
+mod prefix;
 mod runtime;
 #[cfg(test)]
 mod tests;
@@ -125,6 +126,7 @@ pub struct Client {
     fail_fast: bool,
     consistency: Consistency,
     fence: Option<Arc<Fence>>,
+    key_prefix: Option<prefix::KeyPrefix>,
     /// The node that answers stale reads. `None`: any node.
     node: Option<NodeId>,
     pub(crate) transport: Arc<dyn Transport>,
@@ -167,6 +169,7 @@ impl Client {
             fail_fast: false,
             consistency,
             fence: None,
+            key_prefix: None,
             node: None,
             transport,
             token,
@@ -232,7 +235,10 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
-    pub async fn call(&self, action: Action) -> Result<Answer, ClerkError> {
+    pub async fn call(&self, mut action: Action) -> Result<Answer, ClerkError> {
+        if let Some(prefix) = &self.key_prefix {
+            prefix.add_to(&mut action);
+        }
         let effect = action.has_effect();
         let (reply, result) = oneshot::channel();
         let Client { shard, deadline, fail_fast, .. } = *self;
@@ -241,7 +247,12 @@ impl Client {
             return Err(ClerkError::Unavailable("the client is restarting; try again".to_owned()));
         }
         match result.await {
-            Ok(outcome) => outcome,
+            Ok(mut outcome) => {
+                if let (Some(prefix), Ok(Answer::Kv(reply))) = (&self.key_prefix, &mut outcome) {
+                    prefix.remove_from(&mut reply.result);
+                }
+                outcome
+            }
             Err(_) if effect => Err(ClerkError::Maybe),
             Err(_) => Err(ClerkError::Unavailable("the client was restarted; try again".to_owned())),
         }

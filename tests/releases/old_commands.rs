@@ -114,6 +114,11 @@ fn commands_on_a_cluster() {
 fn keys(shell: &Shell) {
     assert_eq!(shell.output("put k v --group 1"), "version 1\n");
     assert_eq!(shell.output("get k --group=1"), "v");
+    assert_eq!(shell.output("cas k 0 other --group 2"), "version 1\n");
+    shell.output(r#"lock l --group 2 -- sh -c '"$QUORATE" append k + --group 2 --fence "$QUORATE_FENCE"'"#);
+    assert_eq!(shell.output("range --group 2"), "k\tother+\n");
+    assert_eq!(shell.output("range --group 3"), "");
+    assert_eq!(shell.output("del _quorate-group-2/k"), "deleted\n");
     assert_eq!(shell.json("del k")["existed"], true);
     shell.output("put --hex ff fe");
     let old = json!({"key_hex": "ff", "value_hex": "fe", "version": 1});

@@ -127,6 +127,9 @@ impl OldCluster {
                 "{lifetime:?}"
             );
         }
+        let words = ["lock", "held", "--status", "--json", "--group", "2", "--timeout", "60s"];
+        let (_, status, _) = run(&mut quorate(&self.reserved.addresses, &words));
+        assert!(status.contains(r#""owner":"holder""#) && status.contains(r#""waiting":1"#), "{status}");
         assert_eq!(client.get("uncommitted").await, Ok(None));
         Conversation::new(&self.reserved.addresses).replay(steps);
 

@@ -73,7 +73,7 @@ fn renamed_settings_are_translated() {
 #[test]
 fn settings_with_another_effect_are_named_in_the_warning() {
     for (old, new, named) in [
-        ("cluster.groups = 3", "cluster.shards = 3", "cluster.groups is read as cluster.shards"),
+        ("cluster.groups = 3", "", "the keys of group 2 now begin with _quorate-group-2/"),
         ("raft.election_timeout_min_ms = 20", "raft.election_timeout_ms = 50", "election_timeout_ms is 50"),
         ("launcher = { backoff_min_ms = 1, backoff_max_ms = 5 }", "launcher.backoff_max_ms = 100", "is 100"),
         (
@@ -96,7 +96,7 @@ fn mistakes_are_still_errors() {
         ("[net]\nheartbeat_ms = 60", "net.heartbeat_ms (line 2): unknown key"),
         ("[raft]\nheartbeat_ms = -1", "raft.heartbeat_ms (line 2): "),
         ("[limits]\n\nmax_batch_changes = 0", "limits.max_txn_ops (line 3): 0 is out of range"),
-        ("cluster.groups = 5_000_000_000", "cluster.shards (line 1): invalid value"),
+        ("limits.max_batch_bytes = 1", "limits.max_txn_bytes (line 1): 1 is out of range"),
         ("launcher.backoff_max_ms = 5", "launcher.backoff_max_ms (line 1): 5 is out of range"),
     ] {
         let found = problems(text);

@@ -13,7 +13,7 @@
 use bytes::Bytes;
 use serde::Deserialize;
 
-use super::change::{Change, Sequence, bytes};
+use crate::compat::change::{Change, Sequence, bytes};
 use crate::logic::hex;
 use crate::logic::kv::op::{Lifetime, Op, Txn, Version};
 

@@ -7,7 +7,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::change::{Change, Sequence, bytes};
+use crate::compat::change::{Change, Sequence, bytes};
 use crate::logic::kv::op::{Command, Op, OpResult, Record, Reply, Txn, Version};
 use crate::logic::verify::{Answer, Operation};
 

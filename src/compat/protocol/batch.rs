@@ -1,9 +1,7 @@
 //! Translates a batch of changes into a transaction, and the result back.
 //!
-//! A condition in a batch sees the changes before it, but a transaction checks all conditions first. The version that a
-//! condition sees is either that of the key before the batch plus the number of writes since, or, after a delete, known
-//! from the batch alone. So each condition becomes one on the version before the batch, or is decided here. If one
-//! fails, the transaction reads these versions, and they show which one failed first.
+//! A client must learn which condition failed first, and the version that it saw. So if one fails, the transaction
+//! reads the versions of their keys, and the effects of the earlier changes are added here.
 //!
 //! The translation depends on nothing but the request, so a retry is the same command and gets the same answer.
 
@@ -11,9 +9,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::compat::change::{self, Effect, Sequence};
 use crate::compat::groups::Group;
 use crate::compat::types::{Change, Changed, Expect, KvError, Lifetime};
-use crate::logic::kv::op::{self, Command, Compare, Op, OpResult, Range, Relation, Txn, Version};
+use crate::logic::kv::op::{self, Command, Op, OpResult, Range, Version};
 
 /// What is needed to answer a batch.
 pub(super) struct Batch {
@@ -32,45 +31,26 @@ struct Condition {
     writes: Version,
 }
 
-/// What the batch has done to a key so far.
-#[derive(Default)]
-struct KeyState {
-    was_deleted: bool,
-    writes: Version,
-    read: Option<usize>,
-}
-
 /// Returns the command for these changes; `None` if one of them is a fence.
 pub(super) fn translate(group: Group, changes: Vec<Change>) -> Option<(Command, Batch)> {
-    let mut txn = Txn::default();
+    let (mut sequence, mut reads) = (Sequence::default(), BTreeMap::new());
     let mut batch = Batch { is_op: Vec::with_capacity(changes.len()), conditions: Vec::new() };
-    let mut keys: BTreeMap<Bytes, KeyState> = BTreeMap::new();
     for (position, change) in changes.into_iter().enumerate() {
         let (key, expect, op) = parts(group, change)?;
-        let state = keys.entry(key.clone()).or_default();
-        if let Some(expected) = expect.version() {
-            let never = || Compare { result: Relation::Less, ..Compare::version(key.clone(), 0) };
-            let mut read = None;
-            if state.was_deleted {
-                txn.compare.extend((expected != state.writes).then(never));
-            } else {
-                let before = expected.checked_sub(state.writes);
-                txn.compare.push(before.map_or_else(never, |before| Compare::version(key.clone(), before)));
-                read = Some(*state.read.get_or_insert_with(|| {
-                    txn.or_else.push(Op::Range(Range::version_of(&key)));
-                    txn.or_else.len() - 1
-                }));
-            }
-            batch.conditions.push(Condition { position, expect, read, writes: state.writes });
-        }
-        match op {
-            Some(Op::Delete { .. }) => (state.was_deleted, state.writes) = (true, 0),
-            Some(_) => state.writes += 1,
-            None => {}
+        if expect.version().is_some() {
+            let (Effect { deleted, writes }, or_else) = (sequence.effect(&key), &mut sequence.txn.or_else);
+            let read = (!deleted).then(|| {
+                *reads.entry(key.clone()).or_insert_with(|| {
+                    or_else.push(Op::Range(Range::version_of(&key)));
+                    or_else.len() - 1
+                })
+            });
+            batch.conditions.push(Condition { position, expect, read, writes });
         }
         batch.is_op.push(op.is_some());
-        txn.then.extend(op);
+        sequence.push(change::Change { key, op, expect: expect.version() });
     }
+    let mut txn = sequence.txn;
     let is_single = txn.compare.is_empty() && batch.is_op == [true];
     Some((if is_single { Command::Do(txn.then.remove(0)) } else { Command::Txn(txn) }, batch))
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::batch;
 use super::messages::{AdminRequest, Body, Query};
 use super::response::Expected;
+use crate::compat::commands::actor_path;
 use crate::compat::groups::{Group, MAX_GROUP};
 use crate::compat::types::{Command, Stamp};
 use crate::logic::kv::limits::caps;
@@ -103,7 +104,7 @@ fn administer(request: AdminRequest) -> admin::AdminRequest {
         AdminRequest::TransferLeader { to } => admin::AdminRequest::TransferLeader { to },
         AdminRequest::Chaos(mut fault) => {
             if let Chaos::Panic { actor } | Chaos::Hang { actor, .. } = &mut fault {
-                *actor = actor.replacen("node/group-", "node/shard-", 1);
+                *actor = actor_path(actor);
             }
             admin::AdminRequest::Chaos(fault)
         }

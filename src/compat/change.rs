@@ -59,10 +59,10 @@ pub(super) struct Sequence {
 
 /// The effect of the changes so far on a key.
 #[derive(Clone, Copy, Default)]
-struct Effect {
-    deleted: bool,
+pub(super) struct Effect {
+    pub(super) deleted: bool,
     /// The number of puts and appends since the start, or since the last delete.
-    writes: u64,
+    pub(super) writes: u64,
 }
 
 impl Sequence {
@@ -79,9 +79,14 @@ impl Sequence {
         self.txn.then.push(op);
     }
 
+    /// Returns the effect of the changes so far on a key.
+    pub(super) fn effect(&self, key: &Bytes) -> Effect {
+        self.effects.get(key).copied().unwrap_or_default()
+    }
+
     /// Requires that the key has this version after the changes so far, or that it has another one.
     pub(super) fn require(&mut self, key: &Bytes, version: Version, equal: bool) {
-        let Effect { deleted, writes } = self.effects.get(key).copied().unwrap_or_default();
+        let Effect { deleted, writes } = self.effect(key);
         let compare = match version.checked_sub(writes) {
             Some(before) if !deleted => {
                 let result = if equal { Relation::Equal } else { Relation::NotEqual };

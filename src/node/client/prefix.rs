@@ -1,0 +1,68 @@
+//! Confines a client to the keys with a prefix, which it adds to its requests and removes from the answers.
+
+use bytes::Bytes;
+
+use super::Client;
+use crate::logic::clerk::Action;
+use crate::logic::kv::op::{Command, Op, OpResult, Range};
+
+impl Client {
+    /// Returns a clone of this client that sees only the keys with this prefix, and sees them without it.
+    pub(crate) fn with_key_prefix(&self, prefix: impl Into<Vec<u8>>) -> Client {
+        Client { key_prefix: Some(KeyPrefix(prefix.into().into())), ..self.clone() }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct KeyPrefix(Bytes);
+
+impl KeyPrefix {
+    pub(super) fn add_to(&self, action: &mut Action) {
+        match action {
+            Action::Read { op, .. } | Action::Write(Command::Do(op)) => self.add_to_op(op),
+            Action::Write(Command::Txn(txn)) => {
+                for compare in &mut txn.compare {
+                    self.add(&mut compare.key);
+                    if !compare.range_end.is_empty() {
+                        self.add(&mut compare.range_end);
+                    }
+                }
+                txn.then.iter_mut().chain(&mut txn.or_else).for_each(|op| self.add_to_op(op));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn remove_from(&self, result: &mut OpResult) {
+        match result {
+            OpResult::Record(record) => record.iter_mut().for_each(|record| self.remove(&mut record.key)),
+            OpResult::Records { records, next } => {
+                records.iter_mut().for_each(|record| self.remove(&mut record.key));
+                self.remove(next);
+            }
+            OpResult::Txn { results, .. } => results.iter_mut().for_each(|result| self.remove_from(result)),
+            OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => {}
+        }
+    }
+
+    fn add_to_op(&self, op: &mut Op) {
+        match op {
+            Op::Get { key } | Op::Put { key, .. } | Op::Append { key, .. } => self.add(key),
+            Op::Delete { key } | Op::Incr { key, .. } => self.add(key),
+            Op::Range(Range { start, end, .. }) => {
+                self.add(start);
+                if end.is_empty() { *end = Range::prefix(self.0.clone()).end } else { self.add(end) }
+            }
+        }
+    }
+
+    fn add(&self, key: &mut Bytes) {
+        *key = [&self.0[..], key].concat().into();
+    }
+
+    fn remove(&self, key: &mut Bytes) {
+        if key.starts_with(&self.0) {
+            *key = key.slice(self.0.len()..);
+        }
+    }
+}
