@@ -60,7 +60,7 @@ pub(super) struct ClusterArgs {
     pub(super) shard: Option<u32>,
     /// Add this to every key, and show only the keys that have it
     #[arg(long, global = true, value_name = "PREFIX", hide = true)]
-    key_prefix: Option<String>,
+    namespace: Option<String>,
     /// Write without a session: saves a round trip, but a lost answer leaves the result unknown
     #[arg(long, global = true)]
     pub(super) stateless: bool,
@@ -186,7 +186,7 @@ impl ClusterArgs {
             if let Some(shard) = self.shard {
                 client = client.with_shard(ShardId(shard));
             }
-            if let Some(prefix) = &self.key_prefix {
+            if let Some(prefix) = &self.namespace {
                 client = client.with_key_prefix(prefix.as_str());
             }
             let result = work(&client).await;
@@ -279,7 +279,7 @@ mod tests {
             certificates: None,
             timeout: Duration::from_secs(5),
             shard: None,
-            key_prefix: None,
+            namespace: None,
             stateless: false,
             json: false,
         }

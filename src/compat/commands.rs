@@ -138,7 +138,7 @@ impl Translation {
         let mut found = Group(1);
         self.rewrite("--group", |value| {
             found = group(value)?;
-            Some((found.0 > 1).then(|| format!("--key-prefix={}", found.prefix())).into_iter().collect())
+            Some((found.0 > 1).then(|| format!("--namespace={}", found.prefix())).into_iter().collect())
         });
         let migrated = |text: &str| {
             let index = number(text.strip_prefix(&format!("{}:", found.0)).filter(|_| found.0 > 1)?)?;
@@ -201,20 +201,16 @@ mod tests {
     #[test]
     fn old_words_are_replaced() {
         for (old, new, notes) in [
-            ("put k v --group 2", "put k v --key-prefix=_quorate-group-2/", 0),
+            ("put k v --group 2", "put k v --namespace=_quorate-group-2/", 0),
             ("put k v --group 1 --lease 1:4", "put k v --lease 1:4", 0),
             (
                 "put k 2:4 --lease 2:4 --group 2",
-                "put k 2:4 --lease=1:1099511627780 --key-prefix=_quorate-group-2/",
+                "put k 2:4 --lease=1:1099511627780 --namespace=_quorate-group-2/",
                 0,
             ),
             ("leader transfer --group 2", "leader transfer", 0),
-            (
-                "lock --group=2 l -- put --group 2",
-                "lock --key-prefix=_quorate-group-2/ l -- put --group 2",
-                0,
-            ),
-            ("lease --group 2 renew 2:4", "lease --key-prefix=_quorate-group-2/ renew 1:1099511627780", 0),
+            ("lock --group=2 l -- put --group 2", "lock --namespace=_quorate-group-2/ l -- put --group 2", 0),
+            ("lease --group 2 renew 2:4", "lease --namespace=_quorate-group-2/ renew 1:1099511627780", 0),
             ("mr stream --local --mapper cat", "mr run --always-separator --mapper cat", 0),
             ("mr run wc --skip-bad-records 0", "mr run wc", 0),
             (

@@ -96,7 +96,7 @@ fn mistakes_are_still_errors() {
         ("[net]\nheartbeat_ms = 60", "net.heartbeat_ms (line 2): unknown key"),
         ("[raft]\nheartbeat_ms = -1", "raft.heartbeat_ms (line 2): "),
         ("[limits]\n\nmax_batch_changes = 0", "limits.max_txn_ops (line 3): 0 is out of range"),
-        ("limits.max_batch_bytes = 1", "limits.max_txn_bytes (line 1): 1 is out of range"),
+        ("limits.max_batch_bytes = 1", "limits.max_txn_bytes (line 1): limits.max_txn_bytes = 1 must"),
         ("launcher.backoff_max_ms = 5", "launcher.backoff_max_ms (line 1): 5 is out of range"),
     ] {
         let found = problems(text);
