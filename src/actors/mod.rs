@@ -11,6 +11,7 @@
 //!   [`replica`]: what they share.
 //! * [`log_space`], [`store_size`]: free space in the log, which slows writers down, and the size of the store.
 //! * [`snapshots`], [`restore`], [`background`]: blocking work, on separate threads.
+//! * `snapshot_schedule`: when a shard takes a snapshot.
 //! * [`listener`]: accepted connections.
 //! * [`host`], [`host_state`]: the replicas of a node, and what it knows of its cluster.
 //! * [`admin`], [`controller`]: node status, and cluster changes. [`store`]: access to the node's own store.
@@ -45,6 +46,7 @@ pub mod observer;
 pub mod raft_peer;
 pub mod replica;
 pub mod restore;
+pub(crate) mod snapshot_schedule;
 pub mod snapshots;
 pub mod store;
 pub mod store_size;

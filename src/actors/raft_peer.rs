@@ -21,7 +21,8 @@ use actix::prelude::*;
 
 use super::observer::Observation;
 use super::replica::Replica;
-use super::snapshots::{Schedule, SnapshotIo};
+use super::snapshot_schedule::Schedule;
+use super::snapshots::SnapshotIo;
 use super::supervision::Port;
 use crate::logic::capacity::{Allowance, StoreLimit, Stored};
 use crate::logic::ids::{Index, LogPosition, NodeId};
@@ -34,8 +35,7 @@ use crate::messages::shard::{
 };
 use crate::storage::{Batch, REPLACE_NODE, StorageError};
 
-/// The interval of housekeeping: membership, size limits, and whether this shard prevents the deletion of log
-/// segments.
+/// The interval of housekeeping: membership and size limits.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The ID of requests that the actor makes itself and whose result it ignores.
@@ -73,6 +73,8 @@ pub struct RaftPeer {
     schedule: Schedule,
     /// Whether old log segments cannot be deleted until the log of this shard is compacted.
     pins_segments: bool,
+    /// When to check that again.
+    check_segments_at: Duration,
     /// The snapshot index up to which the stored log was last compacted for that reason.
     trimmed: Index,
     newest_snapshot: Option<SnapshotMark>,
@@ -125,6 +127,7 @@ impl RaftPeer {
             last_accepted: 0,
             schedule,
             pins_segments: false,
+            check_segments_at: Duration::ZERO,
             trimmed: 0,
             newest_snapshot,
             snapshot_in_use: None,
@@ -354,10 +357,6 @@ impl Actor for RaftPeer {
         self.flushing = true;
         ctx.notify(Flush);
         ctx.run_interval(HOUSEKEEPING_INTERVAL, |peer, ctx| {
-            // Logs that are kept for followers may take half of the space. The last quarter is for entries that arrive
-            // while snapshots are written.
-            let too_much = peer.allowance().log_disk_bytes / 8 * 5;
-            peer.pins_segments = peer.replica.wal.waits_for_snapshot(peer.replica.shard, too_much);
             peer.report_limits();
             peer.check_membership();
             peer.flush(ctx);

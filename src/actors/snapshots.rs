@@ -1,7 +1,6 @@
 //! Reading and writing snapshot chunks for a shard, on a thread that may block.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use super::background::Background;
 use super::restore::restore;
@@ -177,87 +176,6 @@ impl SnapshotIo {
     }
 }
 
-/// Pause after a failed snapshot, and between demanded ones: a disk that damages one snapshot may damage them all.
-const RETRY: Duration = Duration::from_secs(5);
-
-/// Decides when to take the next snapshot of the shard's own state. It does not track the length of the log, but gets
-/// it from the caller, so that the two cannot disagree after a restart, an installation or a failure.
-pub(crate) struct Schedule {
-    least: u64,
-    most: u64,
-    /// The size of the state in bytes.
-    state: u64,
-    /// When the snapshot in progress was started.
-    started_at: Option<Duration>,
-    /// How long the latest snapshot took.
-    took: Duration,
-    demanded: bool,
-    not_before: Duration,
-}
-
-impl Schedule {
-    /// Creates a schedule. A snapshot is due when the log has grown by half the size of the state, so that snapshots
-    /// write at most twice as much as the log. The threshold is at least `least` and at most `most` bytes. `state` is
-    /// the current size of the state.
-    pub(crate) fn new(least: u64, most: u64, state: u64) -> Self {
-        let (took, not_before) = (Duration::ZERO, Duration::ZERO);
-        Schedule { least, most, state, started_at: None, took, demanded: false, not_before }
-    }
-
-    /// Returns the log size in bytes that justifies a snapshot. The same amount of log is kept after a snapshot: a
-    /// follower that lacks more is better served by the snapshot.
-    pub(crate) fn worth(&self) -> u64 {
-        (self.state / 2).max(self.least).min(self.most)
-    }
-
-    /// Demands a snapshot regardless of the log size. One in progress satisfies the demand.
-    pub(crate) fn demand(&mut self) {
-        self.demanded = self.started_at.is_none();
-    }
-
-    /// Returns whether a snapshot is due. `log` is the size of the log since the last snapshot. `pinned` is set if old
-    /// segments are kept only for this shard: the size of the node's log, and the size that is too large. A snapshot is
-    /// also due when the node's log outgrows the state.
-    pub(crate) fn is_due(&self, now: Duration, log: u64, pinned: Option<(u64, u64)>) -> bool {
-        let in_the_way = pinned.is_some_and(|(bytes, too_much)| bytes >= self.state.min(too_much));
-        let is_worth_it = self.demanded || (log > 0 && (log >= self.worth() || in_the_way));
-        self.started_at.is_none() && now >= self.not_before && is_worth_it
-    }
-
-    /// Notes that a snapshot was started.
-    pub(crate) fn begin(&mut self, now: Duration) {
-        self.started_at = Some(now);
-        if std::mem::take(&mut self.demanded) {
-            self.not_before = now + RETRY;
-        }
-    }
-
-    /// Notes that the snapshot was taken. `state` is the size of its state in bytes.
-    pub(crate) fn taken(&mut self, now: Duration, state: u64) {
-        if let Some(started_at) = self.started_at.take() {
-            self.took = now.saturating_sub(started_at);
-            self.state = state;
-        }
-    }
-
-    /// Notes that a snapshot from the leader has replaced the state. A snapshot in progress is void.
-    pub(crate) fn replaced(&mut self, state: u64) {
-        self.started_at = None;
-        self.state = state;
-    }
-
-    /// Returns how long a snapshot takes: the duration of the latest, or of the one in progress if that is longer.
-    pub(crate) fn snapshot_time(&self, now: Duration) -> Duration {
-        self.started_at.map_or(self.took, |started_at| self.took.max(now.saturating_sub(started_at)))
-    }
-
-    /// Notes that the snapshot failed. Retry after a pause, because the log may be full and not grow any more.
-    pub(crate) fn failed(&mut self, now: Duration) {
-        self.started_at = None;
-        self.not_before = now + RETRY;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use actix::{Actor, Context, Handler};
@@ -268,8 +186,6 @@ mod tests {
     use crate::logic::raft::entry::SnapshotMeta;
     use crate::logic::raft::membership::Membership;
     use crate::storage::SimDisk;
-
-    const NOW: Duration = Duration::from_secs(100);
 
     struct Ignore;
 
@@ -408,52 +324,5 @@ mod tests {
             peer.send(Recorded).await.expect("it runs")
         });
         assert!(matches!(inputs[..], [Input::SnapshotFailed { transfer: 7 }]), "{inputs:?}");
-    }
-
-    #[test]
-    fn a_snapshot_is_due_when_the_log_reaches_half_the_state_size() {
-        let mut schedule = Schedule::new(10, 1000, 0);
-        assert!(!schedule.is_due(NOW, 9, None));
-        assert!(schedule.is_due(NOW, 10, None));
-        schedule.begin(NOW);
-        assert!(!schedule.is_due(NOW, 300, None), "one at a time");
-        schedule.taken(NOW, 400);
-        assert!(!schedule.is_due(NOW, 199, None), "less than half of the state");
-        assert!(schedule.is_due(NOW, 200, None));
-        schedule.begin(NOW);
-        schedule.taken(NOW, 1 << 40);
-        assert!(!schedule.is_due(NOW, 999, None));
-        assert!(schedule.is_due(NOW, 1000, None), "however large the state");
-    }
-
-    #[test]
-    fn a_failed_snapshot_is_retried_even_if_the_log_does_not_grow() {
-        let mut schedule = Schedule::new(10, 1000, 0);
-        schedule.begin(NOW);
-        schedule.failed(NOW);
-        assert!(!schedule.is_due(NOW, 10, None));
-        assert!(schedule.is_due(NOW + RETRY, 10, None));
-    }
-
-    #[test]
-    fn a_demanded_snapshot_needs_no_log_growth_but_a_pause() {
-        let mut schedule = Schedule::new(10, 1000, 0);
-        schedule.demand();
-        assert!(schedule.is_due(NOW, 0, None));
-        schedule.begin(NOW);
-        schedule.taken(NOW, 500);
-        assert!(!schedule.is_due(NOW + RETRY, 0, None), "it was taken");
-        schedule.demand();
-        assert!(!schedule.is_due(NOW, 0, None));
-        assert!(schedule.is_due(NOW + RETRY, 0, None));
-    }
-
-    #[test]
-    fn old_segments_that_outgrow_the_state_trigger_a_snapshot() {
-        let schedule = Schedule::new(10, 1000, 500);
-        assert!(!schedule.is_due(NOW, 0, Some((600, 1000))), "nothing was written since the last one");
-        assert!(!schedule.is_due(NOW, 1, Some((499, 1000))));
-        assert!(schedule.is_due(NOW, 1, Some((500, 1000))));
-        assert!(schedule.is_due(NOW, 1, Some((400, 400))), "the disk has no more space for the log");
     }
 }

@@ -20,7 +20,8 @@ use crate::actors::observer::Observation;
 use crate::actors::raft_peer::{RaftPeer, RaftPeerSpec};
 use crate::actors::replica::Replica;
 use crate::actors::restore::{RestoreError, restore};
-use crate::actors::snapshots::{Schedule, SnapshotIo};
+use crate::actors::snapshot_schedule::Schedule;
+use crate::actors::snapshots::SnapshotIo;
 use crate::actors::store_size::StoreSize;
 use crate::actors::supervision::{ActorSlot, ChildSpec, Place, Strategy, Supervisor};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
@@ -223,7 +224,8 @@ impl Shard {
             // until the next snapshot starts, and half for those that arrive while it is written.
             let at_most = (config.max_log_bytes / 4) as u64;
             let wanted = shared.config.storage.snapshot_after_log_bytes;
-            let schedule = Schedule::new(wanted, at_most, disk.state_bytes.load(Ordering::Relaxed));
+            let state_bytes = disk.state_bytes.load(Ordering::Relaxed);
+            let schedule = Schedule::new(config.shard, wanted, at_most, state_bytes, disk.wal.entry_bytes());
             let config = raft::Config {
                 birth: state.incarnation.birth,
                 // Each incarnation has its own sequence of election timeouts.

@@ -55,6 +55,8 @@ struct Shared {
     full: AtomicBool,
     disk_bytes: AtomicU64,
     room_in_files: AtomicU64,
+    /// The size of all entries that were submitted since the log was opened.
+    entry_bytes: AtomicU64,
     is_mostly_live: AtomicBool,
     pinning: Mutex<Vec<ShardId>>,
 }
@@ -145,6 +147,8 @@ impl WalHandle {
     /// they build on this one, until the shard calls [`WalHandle::reload`] and continues from the result.
     /// If the log has stopped, `done` is called immediately, on this thread, with [`StorageError::Stopped`].
     pub fn submit(&self, batch: Batch, done: Done<()>) {
+        let bytes: usize = batch.entries.iter().map(Entry::cost).sum();
+        self.shared.entry_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.shared.push(Item::Append(batch, done));
     }
 
@@ -168,6 +172,11 @@ impl WalHandle {
     /// Returns the size of the log on disk in bytes.
     pub fn disk_bytes(&self) -> u64 {
         self.shared.disk_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size of the entries that all shards have submitted since the log was opened, in bytes.
+    pub(crate) fn entry_bytes(&self) -> u64 {
+        self.shared.entry_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns how many bytes of requests fit into the existing files. A full disk allows no more.
@@ -230,6 +239,7 @@ impl Writer {
             full: AtomicBool::new(false),
             disk_bytes: AtomicU64::new(log.disk_bytes()),
             room_in_files: AtomicU64::new(log.room_in_files()),
+            entry_bytes: AtomicU64::new(0),
             is_mostly_live: AtomicBool::new(log.is_mostly_live()),
             pinning: Mutex::default(),
         });

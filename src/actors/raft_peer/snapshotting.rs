@@ -1,17 +1,32 @@
 //! Decides when to take snapshots, and handles chunks of snapshots that are sent or received.
 
+use std::time::Duration;
+
 use actix::prelude::*;
 
 use super::{INTERNAL_REQUEST, RaftPeer};
+use crate::actors::snapshot_schedule::NodeLog;
 use crate::logic::ids::LogPosition;
 use crate::logic::raft::Input;
 use crate::logic::raft::entry::SnapshotMark;
 use crate::messages::shard::{ApplierMessage, TakeSnapshot, TakenSnapshot};
 use crate::storage::Batch;
 
+/// How often a shard checks whether it prevents the deletion of log segments. Other shards fill the log in the
+/// meantime, and the log needs a moment to act on a compaction.
+const SEGMENT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
 impl RaftPeer {
     pub(super) fn consider_snapshot(&mut self) {
         self.release_old_snapshot();
+        let (node, log_disk_bytes) = self.node_log();
+        if self.last_tick >= self.check_segments_at {
+            self.check_segments_at = self.last_tick + SEGMENT_CHECK_INTERVAL;
+            // Logs that are kept for followers may take half of the space. The last quarter is for entries that arrive
+            // while snapshots are written.
+            self.pins_segments =
+                self.replica.wal.waits_for_snapshot(self.replica.shard, log_disk_bytes / 8 * 5);
+        }
         if self.pins_segments {
             self.trim();
         }
@@ -19,19 +34,26 @@ impl RaftPeer {
         if self.unreadable.is_some_and(|last| last.index < self.core.commit()) {
             self.schedule.demand();
         }
-        let pinned =
-            self.pins_segments.then(|| (self.replica.wal.disk_bytes(), self.allowance().log_disk_bytes / 2));
+        let pinned = self.pins_segments.then(|| (self.replica.wal.disk_bytes(), log_disk_bytes / 2));
         let upto = self.core.applied();
         // A new replica takes no snapshot until it has received the membership of its shard.
         let has_new_state = self.newest_snapshot.as_ref().is_none_or(|newest| newest.meta.last.index < upto)
             && self.core.snapshot_meta(upto).is_some();
         let wanted = TakeSnapshot { generation: self.generation, upto };
+        let log = self.core.bytes_since_snapshot() as u64;
         if has_new_state
-            && self.schedule.is_due(self.last_tick, self.core.bytes_since_snapshot() as u64, pinned)
+            && self.schedule.is_due(self.last_tick, log, node, pinned)
             && self.replica.applier.tell(ApplierMessage::TakeSnapshot(wanted)).is_ok()
         {
-            self.schedule.begin(self.last_tick);
+            self.schedule.begin(self.last_tick, log, node);
         }
+    }
+
+    /// Returns the state of the node's log, and its maximum size on disk.
+    fn node_log(&self) -> (NodeLog, u64) {
+        let (written, state) = (self.replica.wal.entry_bytes(), self.replica.size.stored().node);
+        let log_disk_bytes = self.allowance().log_disk_bytes;
+        (NodeLog { written, state, space: log_disk_bytes / 4 * 3 }, log_disk_bytes)
     }
 
     /// Handles a snapshot that cannot be read. If it is the latest one, it is replaced with a new snapshot of the
@@ -55,7 +77,7 @@ impl RaftPeer {
         let newest = self.newest_snapshot.as_ref().map(|mark| mark.meta.last);
         if let Some(position) = newest.filter(|last| last.index > self.trimmed) {
             self.trimmed = position.index;
-            // If this is not enough, the next housekeeping finds out, and another snapshot is taken.
+            // If this is not enough, the next check finds out, and another snapshot is taken.
             self.pins_segments = false;
             self.core.step(Input::SnapshotTaken { position, keep_bytes: 0 });
         }
@@ -118,7 +140,7 @@ impl RaftPeer {
                 }
             }),
         );
-        let keep_bytes = usize::try_from(self.schedule.worth()).unwrap_or(usize::MAX);
+        let keep_bytes = usize::try_from(self.schedule.keep(self.node_log().0)).unwrap_or(usize::MAX);
         self.feed(Input::SnapshotTaken { position, keep_bytes }, ctx);
     }
 

@@ -1,0 +1,252 @@
+//! Decides when a shard takes a snapshot.
+//!
+//! All shards of a node share its log, whose oldest segment is released only when none of them needs it. So a shard
+//! takes a snapshot not only when its own log has grown, but also once in each *round*, which is an amount of log of
+//! the whole node. The rounds of the shards overlap, so that snapshots are written, and segments released, evenly.
+
+use std::time::Duration;
+
+use crate::logic::ids::ShardId;
+
+/// Pause after a failed snapshot, and between demanded ones: a disk that damages one snapshot may damage them all.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// The length of a round, in multiples of the least log that justifies a snapshot. Each snapshot costs a few syncs,
+/// however small it is, and a round has one for every shard.
+const ROUND: u64 = 8;
+
+/// A shard skips its turn if its state is this many times as large as its log. It is cheaper to copy that log to a new
+/// segment.
+const MAX_STATE_PER_LOG: u64 = 16;
+
+/// The log that all shards of a node share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NodeLog {
+    /// The size of all entries that were written since the node started.
+    pub written: u64,
+    /// The size of all stores.
+    pub state: u64,
+    /// The maximum size of the entries of all shards.
+    pub space: u64,
+}
+
+/// Decides when to take the next snapshot of the shard's own state. It does not track the length of the log, but gets
+/// it from the caller, so that the two cannot disagree after a restart, an installation or a failure.
+pub(crate) struct Schedule {
+    least: u64,
+    most: u64,
+    /// The size of the state in bytes.
+    state: u64,
+    /// When the snapshot in progress was started.
+    started_at: Option<Duration>,
+    /// How long the latest snapshot took.
+    took: Duration,
+    demanded: bool,
+    not_before: Duration,
+    /// [`NodeLog::written`] at the start of the last snapshot, or of the replica.
+    written: u64,
+    /// The part of its first round that the shard skips, so that the shards take turns.
+    head_start: f64,
+    /// The part of the node's log that this shard wrote in the round before its last snapshot.
+    share: f64,
+}
+
+impl Schedule {
+    /// Creates a schedule. A snapshot is due when the log has grown by half the size of the state, so that snapshots
+    /// write at most twice as much as the log. The threshold is at least `least` and at most `most` bytes. `state` is
+    /// the current size of the state, and `written` the current [`NodeLog::written`].
+    pub(crate) fn new(shard: ShardId, least: u64, most: u64, state: u64, written: u64) -> Self {
+        // Multiples of the golden ratio spread any range of shards evenly.
+        let head_start = (f64::from(shard.0.wrapping_sub(1)) * 0.618_034).fract();
+        let (took, not_before, started_at, demanded) = (Duration::ZERO, Duration::ZERO, None, false);
+        Schedule {
+            least,
+            most,
+            state,
+            started_at,
+            took,
+            demanded,
+            not_before,
+            written,
+            head_start,
+            share: 1.0,
+        }
+    }
+
+    /// Returns the size of the shard's log in bytes that justifies a snapshot.
+    pub(crate) fn worth(&self) -> u64 {
+        (self.state / 2).max(self.least).min(self.most)
+    }
+
+    /// Returns how much log to keep after a snapshot: a follower that lacks more is better served by the snapshot. All
+    /// shards together keep as much as a single one with all the data would.
+    pub(crate) fn keep(&self, node: NodeLog) -> u64 {
+        let all = (node.state / 2).max(self.least).min(node.space / 4);
+        self.worth().min((all as f64 * self.share) as u64)
+    }
+
+    /// Returns whether the node's log has grown by a round since the last snapshot. With the entries that are kept, the
+    /// log then has five eighths of its space, and the rest is for those that arrive while snapshots are written.
+    fn has_turn(&self, log: u64, node: NodeLog) -> bool {
+        let round = (node.state / 2).max(self.least.saturating_mul(ROUND)).min(node.space / 8 * 3);
+        let is_over = node.written - self.written >= (round as f64 * (1.0 - self.head_start)) as u64;
+        is_over && log >= self.state / MAX_STATE_PER_LOG
+    }
+
+    /// Demands a snapshot regardless of the log size. One in progress satisfies the demand.
+    pub(crate) fn demand(&mut self) {
+        self.demanded = self.started_at.is_none();
+    }
+
+    /// Returns whether a snapshot is due. `log` is the size of the log since the last snapshot. `pinned` is set if old
+    /// segments are kept only for this shard: the size of the node's log, and the size that is too large. A snapshot is
+    /// also due when the node's log outgrows the state.
+    pub(crate) fn is_due(&self, now: Duration, log: u64, node: NodeLog, pinned: Option<(u64, u64)>) -> bool {
+        let in_the_way = pinned.is_some_and(|(bytes, too_much)| bytes >= self.state.min(too_much));
+        let is_worth_it =
+            self.demanded || (log > 0 && (log >= self.worth() || self.has_turn(log, node) || in_the_way));
+        self.started_at.is_none() && now >= self.not_before && is_worth_it
+    }
+
+    /// Notes that a snapshot was started.
+    pub(crate) fn begin(&mut self, now: Duration, log: u64, node: NodeLog) {
+        self.share = (log as f64 / (node.written - self.written).max(1) as f64).min(1.0);
+        (self.written, self.head_start) = (node.written, 0.0);
+        self.started_at = Some(now);
+        if std::mem::take(&mut self.demanded) {
+            self.not_before = now + RETRY;
+        }
+    }
+
+    /// Notes that the snapshot was taken. `state` is the size of its state in bytes.
+    pub(crate) fn taken(&mut self, now: Duration, state: u64) {
+        if let Some(started_at) = self.started_at.take() {
+            self.took = now.saturating_sub(started_at);
+            self.state = state;
+        }
+    }
+
+    /// Notes that a snapshot from the leader has replaced the state. A snapshot in progress is void.
+    pub(crate) fn replaced(&mut self, state: u64) {
+        self.started_at = None;
+        self.state = state;
+    }
+
+    /// Returns how long a snapshot takes: the duration of the latest, or of the one in progress if that is longer.
+    pub(crate) fn snapshot_time(&self, now: Duration) -> Duration {
+        self.started_at.map_or(self.took, |started_at| self.took.max(now.saturating_sub(started_at)))
+    }
+
+    /// Notes that the snapshot failed. Retry after a pause, because the log may be full and not grow any more.
+    pub(crate) fn failed(&mut self, now: Duration) {
+        self.started_at = None;
+        self.not_before = now + RETRY;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(100);
+    /// A node whose log gives no reason for a snapshot.
+    const IDLE: NodeLog = NodeLog { written: 0, state: 0, space: u64::MAX };
+
+    #[test]
+    fn a_snapshot_is_due_when_the_log_reaches_half_the_state_size() {
+        let mut schedule = Schedule::new(ShardId(1), 10, 1000, 0, 0);
+        assert!(!schedule.is_due(NOW, 9, IDLE, None));
+        assert!(schedule.is_due(NOW, 10, IDLE, None));
+        schedule.begin(NOW, 10, IDLE);
+        assert!(!schedule.is_due(NOW, 300, IDLE, None), "one at a time");
+        schedule.taken(NOW, 400);
+        assert!(!schedule.is_due(NOW, 199, IDLE, None), "less than half of the state");
+        assert!(schedule.is_due(NOW, 200, IDLE, None));
+        schedule.begin(NOW, 10, IDLE);
+        schedule.taken(NOW, 1 << 40);
+        assert!(!schedule.is_due(NOW, 999, IDLE, None));
+        assert!(schedule.is_due(NOW, 1000, IDLE, None), "however large the state");
+    }
+
+    #[test]
+    fn a_failed_snapshot_is_retried_even_if_the_log_does_not_grow() {
+        let mut schedule = Schedule::new(ShardId(1), 10, 1000, 0, 0);
+        schedule.begin(NOW, 10, IDLE);
+        schedule.failed(NOW);
+        assert!(!schedule.is_due(NOW, 10, IDLE, None));
+        assert!(schedule.is_due(NOW + RETRY, 10, IDLE, None));
+    }
+
+    #[test]
+    fn a_demanded_snapshot_needs_no_log_growth_but_a_pause() {
+        let mut schedule = Schedule::new(ShardId(1), 10, 1000, 0, 0);
+        schedule.demand();
+        assert!(schedule.is_due(NOW, 0, IDLE, None));
+        schedule.begin(NOW, 10, IDLE);
+        schedule.taken(NOW, 500);
+        assert!(!schedule.is_due(NOW + RETRY, 0, IDLE, None), "it was taken");
+        schedule.demand();
+        assert!(!schedule.is_due(NOW, 0, IDLE, None));
+        assert!(schedule.is_due(NOW + RETRY, 0, IDLE, None));
+    }
+
+    #[test]
+    fn old_segments_that_outgrow_the_state_trigger_a_snapshot() {
+        let schedule = Schedule::new(ShardId(1), 10, 1000, 500, 0);
+        assert!(!schedule.is_due(NOW, 0, IDLE, Some((600, 1000))), "nothing was written since the last one");
+        assert!(!schedule.is_due(NOW, 1, IDLE, Some((499, 1000))));
+        assert!(schedule.is_due(NOW, 1, IDLE, Some((500, 1000))));
+        assert!(schedule.is_due(NOW, 1, IDLE, Some((400, 400))), "the disk has no more space for the log");
+    }
+
+    /// Writes a million bytes to shards with `state` bytes in all, each byte to the shard that `choose` returns for it.
+    /// Returns the positions in the node's log at which snapshots began, and the longest that this log has been.
+    fn write(shards: u32, state: u64, space: u64, choose: impl Fn(u64) -> u64) -> (Vec<u64>, u64) {
+        let new =
+            |shard| (Schedule::new(ShardId(shard), 4000, space / 4, state / u64::from(shards), 0), 0, 0);
+        let mut all: Vec<(Schedule, u64, u64)> = (1..=shards).map(new).collect();
+        let (mut snapshots, mut longest) = (Vec::new(), 0);
+        for written in (10..=1_000_000).step_by(10) {
+            let node = NodeLog { written, state, space };
+            all[(choose(written / 10) % u64::from(shards)) as usize].1 += 10;
+            for (schedule, log, kept) in &mut all {
+                if schedule.is_due(NOW, *log, node, None) {
+                    schedule.begin(NOW, *log, node);
+                    schedule.taken(NOW, state / u64::from(shards));
+                    (*kept, *log) = (schedule.keep(node).min(*kept + *log), 0);
+                    snapshots.push(written);
+                }
+            }
+            longest = longest.max(all.iter().map(|(_, log, kept)| log + kept).sum());
+        }
+        (snapshots, longest)
+    }
+
+    #[test]
+    fn the_log_of_a_node_follows_its_space_and_not_its_shards() {
+        for shards in [1, 2, 3, 16, 64] {
+            let (_, longest) = write(shards, 10_000, 20_000, |byte| byte);
+            assert!(longest <= 20_000 / 8 * 5, "{shards} shards on a small disk keep {longest}");
+            let (_, longest) = write(shards, 10_000, u64::MAX, |byte| byte);
+            assert!(longest <= (ROUND + 2) * 4000, "{shards} shards keep {longest}");
+        }
+    }
+
+    #[test]
+    fn shards_take_turns() {
+        let (snapshots, _) = write(64, 10_000, u64::MAX, |byte| byte);
+        let round = ROUND * 4000;
+        let burst = snapshots
+            .iter()
+            .map(|at| snapshots.iter().filter(|other| other.abs_diff(*at) < round / 16).count());
+        assert!(burst.max() <= Some(64 / 8 + 2), "an eighth of a round has about an eighth of the shards");
+        assert!(snapshots.len() as u64 <= 64 * (1_000_000 / round + 1), "{} snapshots", snapshots.len());
+    }
+
+    #[test]
+    fn a_shard_with_few_entries_skips_its_turn() {
+        // Shard 2 gets 100 bytes in all, and shard 1 takes a snapshot after every 5,000.
+        let (snapshots, _) = write(2, 20_000, u64::MAX, |byte| u64::from(byte % 10_000 == 0));
+        assert_eq!(snapshots.len(), 199);
+    }
+}
