@@ -52,6 +52,10 @@ def export(commit: str) -> Path:
         with tarfile.open(fileobj=io.BytesIO(output(["git", "archive", full]))) as archive:
             archive.extraction_filter = getattr(tarfile, "data_filter", None)
             archive.extractall(partial)
+        # Otherwise cargo takes it for a member of the present tree, in whose directory it is.
+        if "workspace" not in tomllib.loads((partial / "Cargo.toml").read_text()):
+            with (partial / "Cargo.toml").open("a") as manifest:
+                manifest.write("\n[workspace]\n")
         partial.rename(source)
     return source
 
@@ -123,7 +127,7 @@ def series(version: str) -> list[str]:
 def shared_dependencies(source: Path) -> dict[str, str] | None:
     """Returns the compiled library of each dependency of a release, if the present tree has them all."""
     manifest = tomllib.loads((source / "Cargo.toml").read_text())
-    if "workspace" in manifest or (source / "build.rs").exists():
+    if manifest.get("workspace") or (source / "build.rs").exists():
         return None
     libraries = {}
     for name, dependency in manifest["dependencies"].items():
