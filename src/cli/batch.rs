@@ -1,7 +1,8 @@
 //! batch: applies several operations atomically. Each is written like a command.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Read};
+use std::io::Read;
 use std::path::PathBuf;
 
 use clap::{CommandFactory, FromArgMatches};
@@ -9,23 +10,34 @@ use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
 
+use super::entries::Entries;
 use super::input;
-use super::kv::{ChangeCommand, KeyArgs, OnCluster};
+use super::kv::{ChangeCommand, KeyArgs, OnCluster, counters, show_value};
 use super::output::{Output, warn};
 use crate::compat::commands::Fields;
 use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk::ClerkError;
-use crate::logic::kv::op::{Compare, Op, OpResult, Record, Txn, Version};
+use crate::logic::cluster::RESERVED_KEYS;
+use crate::logic::kv::op::{Compare, KvError, Op, OpResult, Record, Txn, Version};
 use crate::node::client::Client;
-use crate::node::exit::{Failure, no_thread};
+use crate::node::exit::{self, Failure, no_thread};
+use crate::node::text_input::TextError;
 
 /// The maximum number of lines that `--no-atomic` applies concurrently.
 const WINDOW_LINES: usize = 256;
 /// The size of keys and values after which it adds no more lines, so that all are answered within the timeout.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// The number of a line, and its operation with its condition, or why it is invalid.
-type Parsed = (usize, Result<Txn, String>);
+/// The number of a line, and what it does, or why it is invalid.
+type Parsed = (usize, Result<Step, String>);
+
+/// The operation of a line with its condition.
+#[derive(Default)]
+struct Step {
+    txn: Txn,
+    /// Whether the line was printed by `quorate range --json`.
+    is_exported: bool,
+}
 
 /// Apply several operations atomically: all of them or none.
 ///
@@ -33,7 +45,7 @@ type Parsed = (usize, Result<Txn, String>);
 /// anything changes. Apart from that, each operation sees the effects of those before it.
 ///
 /// A batch has at most 1,024 operations by default, and with several shards its keys need a common hash tag. To import
-/// more or other keys, use --no-atomic.
+/// more or other keys, use --no-atomic. Its exit code is 4 if it fails after it has made changes.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "A line is a command that reads or changes one key, without `quorate`, and quoted as in a shell:
@@ -47,6 +59,8 @@ Version 0 means that the key must not exist. Empty lines and lines that start wi
 an object printed by `quorate range --json`, to put the key with its value and lifetime, or an operation as JSON:
 
   {\"put\": {\"key\": \"k\", \"value\": \"v\", \"lifetime\": {\"ttl_ms\": 30000}}}
+
+Objects may span several lines, and stand in an array.
 
 Examples:
   quorate batch transfer.txt
@@ -87,17 +101,15 @@ impl Args {
             let out = Output::new(self.common.cluster.json);
             return self.common.run(async |client| apply_lines(client, lines, out).await);
         }
-        let text = String::from_utf8(input::read(self.file.as_deref())?);
-        let text = text.map_err(|error| Failure::usage(format!("the input is not text: {error}")))?;
-        let (Batch { txn, checks }, note) =
-            parse_all(&text).map_err(|problems| Failure::usage(problems.join("\n")))?;
+        let parsed = parse_all(&input::read(self.file.as_deref())?);
+        let (Batch { txn, checks }, note) = parsed.map_err(|problems| Failure::usage(problems.join("\n")))?;
         note.iter().for_each(warn);
         if txn.is_empty() && checks.is_empty() {
             return Err(Failure::usage(
                 "the input has no operations; see `quorate batch --help` for the format",
             ));
         }
-        let results = self.common.run(async |client| Ok(client.batch_if(txn.compare, txn.then).await?))?;
+        let results = self.common.run(async |client| Ok(apply(client, txn).await?))?;
         let mut out = Output::new(self.common.cluster.json);
         let mut results: Vec<Option<OpResult>> = results.into_iter().map(Some).collect();
         checks.into_iter().for_each(|position| results.insert(position, None));
@@ -115,34 +127,61 @@ impl Args {
     }
 }
 
+async fn apply(client: &Client, txn: Txn) -> Result<Vec<OpResult>, ClerkError> {
+    let counters = counters(&txn.then);
+    show_value(client, &counters, client.batch_if(txn.compare, txn.then).await).await
+}
+
 /// Parses each line as a transaction of its own, until the input ends or the receiver is dropped.
 fn read_lines(input: impl Read, lines: &mpsc::Sender<Parsed>) {
-    let (mut input, mut command) = (BufReader::new(input), Line::command());
-    for number in 1.. {
-        let mut line = String::new();
-        let parsed = match input.by_ref().take(input::MAX_BYTES).read_line(&mut line) {
-            Ok(0) => return,
-            Ok(bytes) if bytes as u64 == input::MAX_BYTES => Err("the line is too long".to_owned()),
-            Ok(_) => parse_line(&mut command, &line).or_else(|problem| earlier_form(&line, problem)),
-            Err(error) => Err(error.to_string()),
-        };
-        let parsed = match parsed {
-            Ok(txn) if txn.is_empty() => continue,
-            Ok(txn) if txn.then.is_empty() => Err("`check` needs an atomic batch; use --version".to_owned()),
-            parsed => parsed,
-        };
-        if lines.blocking_send((number, parsed)).is_err() {
-            return;
+    let (mut command, mut last) = (Line::command(), 0);
+    let send_all = || {
+        for entry in Entries::new(input)? {
+            let (number, line) = entry?;
+            last = number;
+            let parsed = match parse_line(&mut command, &line).or_else(|problem| earlier_form(&line, problem))
+            {
+                Ok(step) if step.txn.is_empty() => continue,
+                Ok(step) if step.txn.then.is_empty() => {
+                    Err("`check` needs an atomic batch; use --version".to_owned())
+                }
+                parsed => parsed,
+            };
+            if lines.blocking_send((number, parsed)).is_err() {
+                break;
+            }
         }
-    }
+        Ok(())
+    };
+    let problem = match send_all() {
+        Ok(()) => return,
+        Err(TextError::Line { number, cause }) => (number, Err(cause)),
+        Err(TextError::Io(error)) => (last + 1, Err(error.to_string())),
+    };
+    // The receiver is gone only if an earlier line has failed.
+    let _ = lines.blocking_send(problem);
 }
 
 /// Applies lines as they arrive, and prints their results in order.
-async fn apply_lines(
+async fn apply_lines(client: &Client, lines: mpsc::Receiver<Parsed>, mut out: Output) -> Result<u8, Failure> {
+    let changed = Cell::new(false);
+    match apply_windows(client, lines, &mut out, &changed).await {
+        Ok(()) => out.finish(),
+        // These codes promise that nothing has changed, so that a script may repeat the command.
+        Err(Failure { code: exit::REFUSED | exit::USAGE | exit::UNAVAILABLE, message }) if changed.get() => {
+            Err(Failure::new(exit::MAYBE, message))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Applies several lines at a time, until one fails. Sets `changed` when one may have changed a key.
+async fn apply_windows(
     client: &Client,
     mut lines: mpsc::Receiver<Parsed>,
-    mut out: Output,
-) -> Result<u8, Failure> {
+    out: &mut Output,
+    changed: &Cell<bool>,
+) -> Result<(), Failure> {
     let mut next = lines.recv().await;
     while let Some((first, parsed)) = &next {
         if let Err(problem) = parsed {
@@ -150,28 +189,56 @@ async fn apply_lines(
         }
         // Concurrent commands can take effect in any order, so a key may occur only once among them.
         let (mut window, mut keys, mut bytes, mut last) = (Vec::new(), BTreeSet::new(), 0, *first);
-        let mut has_new_key = |txn: &Txn| txn.ops().all(|op| keys.insert(op.key().clone()));
+        let mut has_new_key = |step: &Step| step.txn.ops().all(|op| keys.insert(op.key().clone()));
         while window.len() < WINDOW_LINES
             && bytes < WINDOW_BYTES
-            && let Some((number, Ok(txn))) = next.take_if(|(_, txn)| txn.as_ref().is_ok_and(&mut has_new_key))
+            && let Some((number, Ok(step))) =
+                next.take_if(|(_, step)| step.as_ref().is_ok_and(&mut has_new_key))
         {
-            (bytes, last) = (bytes + txn.payload(), number);
-            window.push(async move { (number, client.batch_if(txn.compare, txn.then).await) });
+            (bytes, last) = (bytes + step.txn.payload(), number);
+            window.push(async move { (number, step.apply(client, number, changed).await) });
             next = lines.try_recv().ok();
         }
         for (number, results) in join_all(window).await {
-            let results = results.map_err(|error| match error {
-                ClerkError::Operation { error, .. } => at_line(number, last, Failure::from(*error)),
-                error => at_line(number, last, error.into()),
-            });
-            results?.iter().try_for_each(|result| out.result(result))?;
+            let results = results.map_err(|error| at_line(number, last, error.into()))?;
+            results.iter().try_for_each(|result| out.result(result))?;
         }
         out.flush()?;
         if next.is_none() {
             next = lines.recv().await;
         }
     }
-    out.finish()
+    Ok(())
+}
+
+impl Step {
+    async fn apply(
+        self,
+        client: &Client,
+        number: usize,
+        changed: &Cell<bool>,
+    ) -> Result<Vec<OpResult>, ClerkError> {
+        let op = self.txn.then.first().expect("lines without an operation are not applied");
+        let (key, writes) = (op.key().clone(), !op.is_read());
+        let results = apply(client, self.txn).await.map_err(|error| match error {
+            ClerkError::Operation { error, .. } => *error,
+            error => error,
+        });
+        if writes && results.as_ref().err().is_none_or(ClerkError::is_maybe) {
+            changed.set(true);
+        }
+        // Locks and other keys with a lease end with it, and no lease moves to another cluster.
+        let has_no_lease = |error: &ClerkError| {
+            *error == ClerkError::LeaseExpired || *error == ClerkError::from(KvError::ForeignLease { key })
+        };
+        if self.is_exported && results.as_ref().is_err_and(has_no_lease) {
+            warn(format_args!(
+                "line {number}: skipped, because the lease of the key does not exist in this cluster"
+            ));
+            return Ok(Vec::new());
+        }
+        results
+    }
 }
 
 /// Adds to the failure of a line what happened to the others. `last` is the last line that was sent.
@@ -189,32 +256,39 @@ fn at_line(number: usize, last: usize, Failure { code, message }: Failure) -> Fa
 /// # Errors
 /// A message for each invalid line, with its number.
 pub fn parse(text: &str) -> Result<Txn, Vec<String>> {
-    parse_all(text).map(|(batch, _)| batch.txn)
+    parse_all(text.as_bytes()).map(|(batch, _)| batch.txn)
 }
 
 /// Like [`parse`]. Also returns a warning if a line has two meanings.
-fn parse_all(text: &str) -> Result<(Batch, Option<String>), Vec<String>> {
-    let mut command = Line::command();
-    let lines: Vec<_> =
-        (1..).zip(text.lines()).map(|(n, line)| (n, line, parse_line(&mut command, line))).collect();
+fn parse_all(input: &[u8]) -> Result<(Batch, Option<String>), Vec<String>> {
+    let (mut command, mut lines, mut problems) = (Line::command(), Vec::new(), Vec::new());
+    for entry in Entries::new(input).map_err(|error| vec![error.to_string()])? {
+        match entry {
+            Ok((number, line)) => lines.push((number, parse_line(&mut command, &line), line)),
+            Err(error) => problems.push(error.to_string()),
+        }
+    }
+    if !problems.is_empty() {
+        return Err(problems);
+    }
     // A batch for an earlier release is translated as a whole, because its lines depend on each other.
-    if let Some((invalid, ..)) = lines.iter().find(|(.., parsed)| parsed.is_err())
-        && let Some(batch) = translate(text)
+    if let Some((invalid, ..)) = lines.iter().find(|(_, parsed, _)| parsed.is_err())
+        && let Some(batch) = translate(lines.iter().map(|(.., line)| line.as_str()))
     {
-        let differs = |line, txn: &Txn| translate(line).is_some_and(|old| old.txn != *txn);
+        let differs = |line: &str, step: &Step| translate([line]).is_some_and(|old| old.txn != step.txn);
         let ambiguous =
-            lines.iter().find(|(_, line, parsed)| parsed.as_ref().is_ok_and(|txn| differs(line, txn)));
+            lines.iter().find(|(_, parsed, line)| parsed.as_ref().is_ok_and(|step| differs(line, step)));
         let note = ambiguous.map(|(number, ..)| {
             format!("line {invalid} has the syntax of an earlier release, so line {number} is not quoted as in a shell")
         });
         return Ok((batch, note));
     }
-    let (mut batch, mut problems) = (Batch::default(), Vec::new());
-    for (number, line, parsed) in lines {
-        match parsed.or_else(|problem| earlier_form(line, problem)) {
-            Ok(Txn { compare, then, .. }) => {
-                batch.txn.compare.extend(compare);
-                batch.txn.then.extend(then);
+    let mut batch = Batch::default();
+    for (number, parsed, line) in lines {
+        match parsed.or_else(|problem| earlier_form(&line, problem)) {
+            Ok(Step { txn, .. }) => {
+                batch.txn.compare.extend(txn.compare);
+                batch.txn.then.extend(txn.then);
             }
             Err(problem) => problems.push(format!("line {number}: {problem}")),
         }
@@ -223,35 +297,46 @@ fn parse_all(text: &str) -> Result<(Batch, Option<String>), Vec<String>> {
 }
 
 /// Parses a line that has a problem today in the syntax of earlier releases.
-fn earlier_form(line: &str, problem: String) -> Result<Txn, String> {
-    translate(line).map(|batch| batch.txn).ok_or(problem)
+fn earlier_form(line: &str, problem: String) -> Result<Step, String> {
+    translate([line]).map(|batch| Step { txn: batch.txn, is_exported: false }).ok_or(problem)
 }
 
-/// Parses a line as a transaction of its own.
-fn parse_line(command: &mut clap::Command, line: &str) -> Result<Txn, String> {
-    let (line, mut txn) = (line.trim(), Txn::default());
-    match line.chars().next() {
-        None | Some('#') => {}
-        Some('{') => txn.then.push(parse_json(line)?),
-        Some(_) => parse_command(command, line, &mut txn)?,
+/// Parses a command or a JSON object.
+fn parse_line(command: &mut clap::Command, line: &str) -> Result<Step, String> {
+    if line.starts_with('{') {
+        return parse_json(line);
     }
-    Ok(txn)
+    let mut step = Step::default();
+    parse_command(command, line.trim_end(), &mut step.txn)?;
+    Ok(step)
 }
 
 /// Parses an operation, or a record as `quorate range --json` prints it, which becomes a put.
-fn parse_json(line: &str) -> Result<Op, String> {
-    const FIELDS: [&str; 6] = ["key", "value", "lifetime", "version", "created", "modified"];
-    let mut object: Map<String, Value> = serde_json::from_str(line).map_err(|error| error.to_string())?;
+fn parse_json(line: &str) -> Result<Step, String> {
+    const FIELDS: [&str; 7] = ["key", "value", "lifetime", "ttl_ms", "version", "created", "modified"];
     let problem = |error: serde_json::Error| error.to_string();
+    let step = |then, is_exported| Step { txn: Txn { then, ..Txn::default() }, is_exported };
+    let mut object: Map<String, Value> = serde_json::from_str(line).map_err(problem)?;
     if !object.contains_key("key") {
-        return serde_json::from_value(object.into()).map_err(problem);
+        return Ok(step(vec![serde_json::from_value(object.into()).map_err(problem)?], false));
     }
     Fields::remove_from(&mut object);
     if let Some(unknown) = object.keys().find(|field| !FIELDS.contains(&field.as_str())) {
         return Err(format!("unknown field {unknown:?}; a record has {}", FIELDS.join(", ")));
     }
-    let Record { key, value, lifetime, .. } = serde_json::from_value(object.into()).map_err(problem)?;
-    Ok(Op::Put { key, value, lifetime })
+    if let Some(ttl_ms) = object.remove("ttl_ms")
+        && object.insert("lifetime".to_owned(), json!({"ttl_ms": ttl_ms})).is_some()
+    {
+        return Err("a record has either lifetime or ttl_ms, not both".to_owned());
+    }
+    let Record { key, value, lifetime, created, .. } =
+        serde_json::from_value(object.into()).map_err(problem)?;
+    let is_exported = created > 0;
+    // Each cluster has its own reserved keys.
+    if is_exported && key.starts_with(RESERVED_KEYS.as_bytes()) {
+        return Ok(Step::default());
+    }
+    Ok(step(vec![Op::Put { key, value, lifetime }], is_exported))
 }
 
 /// Parses a command and adds it to the transaction.

@@ -68,7 +68,7 @@ pub(super) struct ClusterArgs {
 
 /// Returns the token of the user from the environment, or an empty one.
 pub(super) fn token() -> Token {
-    std::env::var(TOKEN_VARIABLE).map(|token| Token::from(token.as_str())).unwrap_or_default()
+    std::env::var_os(TOKEN_VARIABLE).map(|token| Token::from(&*token.to_string_lossy())).unwrap_or_default()
 }
 
 /// Parses a node ID such as `2` or `n2`.

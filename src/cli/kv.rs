@@ -11,7 +11,8 @@ use super::output::Output;
 use super::text::{self, Keep, escape};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{LeaseId, Lifetime, Op, Version};
+use crate::logic::kv::op::{KvError, LeaseId, Lifetime, Op, Version};
+use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
 use crate::node::client::{Client, Fence};
 use crate::node::exit::Failure;
@@ -298,15 +299,42 @@ impl ChangeCommand<OnCluster> {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let (op, version, args) = self.read()?;
         let result = args.run(async |client| {
-            Ok(match version {
-                Some(version) => client.execute_if(version, op).await?,
-                None => client.execute(op).await?,
-            })
+            let counters = counters(std::slice::from_ref(&op));
+            let result = match version {
+                Some(version) => client.execute_if(version, op).await,
+                None => client.execute(op).await,
+            };
+            Ok(show_value(client, &counters, result).await?)
         })?;
         let mut out = Output::new(args.cluster.json);
         out.result(&result)?;
         out.finish()
     }
+}
+
+/// Returns the keys that the operations increment.
+pub(super) fn counters(ops: &[Op]) -> Vec<Bytes> {
+    ops.iter().filter(|op| matches!(op, Op::Incr { .. })).map(|op| op.key().clone()).collect()
+}
+
+/// If one of these keys could not be incremented, adds its value to the error. The cause is often a line end.
+pub(super) async fn show_value<T>(
+    client: &Client,
+    counters: &[Bytes],
+    mut result: Result<T, ClerkError>,
+) -> Result<T, ClerkError> {
+    let error = result.as_mut().err().map(|error| match error {
+        ClerkError::Operation { error, .. } => &mut **error,
+        error => error,
+    });
+    if let Some(ClerkError::Invalid(text)) = error
+        && let Some(key) =
+            counters.iter().find(|key| *text == KvError::NotANumber { key: (*key).clone() }.to_string())
+        && let Ok(Some(record)) = client.get(key.clone()).await
+    {
+        *text += &format!("; its value is {}", quoted(&record.value));
+    }
+    result
 }
 
 impl GetArgs {

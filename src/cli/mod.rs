@@ -1,7 +1,7 @@
 //! The `quorate` command line, with one file per command or family of commands.
 //!
 //! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
-//!   lease; `lock.rs`: lock.
+//!   lease; `lock.rs`: lock. `entries.rs` divides the input of batch and verify.
 //! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim.
 //! * `mr/`: mr.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
@@ -29,6 +29,7 @@ mod cert;
 mod chaos;
 mod cluster;
 mod config;
+mod entries;
 mod generate;
 mod group;
 mod input;
@@ -93,7 +94,8 @@ Exit codes:
        nodes down
   2    invalid command line or configuration
   3    the cluster or another resource is unavailable; retrying may help
-  4    the change may or may not have taken effect; read the key to find out
+  4    the change may or may not have taken effect, or `batch --no-atomic` applied only some lines; read
+       the key to find out
   65   data on disk is damaged or lost, or was written by a newer version
   66   the node was removed from its cluster
   67   the cluster was recovered without this node, so its data is outdated

@@ -1,10 +1,10 @@
 //! verify: checks whether a recorded history is linearizable.
 
-use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
+use super::entries::Entries;
 use super::input;
 use super::output;
 use super::progress::Progress;
@@ -13,9 +13,8 @@ use crate::compat;
 use crate::logic::kv::quoted;
 use crate::logic::verify::{DEFAULT_BUDGET, History, Operation, Report, Violation};
 use crate::node::exit::{self, Failure};
+use crate::node::text_input::TextError;
 
-/// The longest line that is accepted.
-const MAX_LINE_BYTES: u64 = 64 << 20;
 /// The number of invalid lines after which reading stops.
 const MAX_PROBLEMS: usize = 20;
 /// The number of operations between two updates of the progress line.
@@ -66,46 +65,31 @@ impl Args {
     /// Reads the whole history.
     fn read(&self) -> Result<History, Failure> {
         let (name, input) = input::open(Some(&self.file))?;
-        let mut input = BufReader::with_capacity(1 << 20, input);
         let _waiting = Progress::waiting(format!("reading {name}"));
         let mut history = History::default();
         let mut problems = Vec::new();
-        let mut text = Vec::new();
-        for number in 1.. {
-            text.clear();
-            let read = (&mut input).take(MAX_LINE_BYTES).read_until(b'\n', &mut text);
-            let read = read.map_err(|error| input::unreadable(&name, &error))? as u64;
-            if read == 0 {
+        let describe = |error| match error {
+            TextError::Io(error) => input::unreadable(&name, &error).message,
+            error => format!("{name}, {error}"),
+        };
+        for entry in Entries::new(input).map_err(|error| Failure::usage(describe(error)))? {
+            let added = entry.and_then(|(number, text)| {
+                add(&mut history, number as u64, &text).map_err(|cause| TextError::Line { number, cause })
+            });
+            problems.extend(added.err().map(describe));
+            if problems.len() == MAX_PROBLEMS {
+                problems.push("stopped after this line; there may be more invalid lines".into());
                 break;
-            }
-            if read == MAX_LINE_BYTES {
-                let text = format!("{name}, line {number}: longer than {MAX_LINE_BYTES} bytes");
-                return Err(Failure::usage(text));
-            }
-            if let Err(problem) = add(&mut history, number, &text) {
-                problems.push(format!("{name}, line {number}: {problem}"));
-                if problems.len() == MAX_PROBLEMS {
-                    problems.push("stopped after this line; there may be more invalid lines".into());
-                    break;
-                }
             }
         }
         if problems.is_empty() { Ok(history) } else { Err(Failure::usage(problems.join("\n"))) }
     }
 }
 
-fn add(history: &mut History, number: u64, text: &[u8]) -> Result<(), String> {
-    let text = std::str::from_utf8(text)
-        .map_err(|_| "invalid UTF-8; write binary keys and values as {\"hex\": \"00ff\"}")?;
-    match text.trim() {
-        "" => Ok(()),
-        text => {
-            let operation = serde_json::from_str::<Operation>(text).or_else(|error| {
-                compat::commands::history::translate(text).unwrap_or(Err(error.to_string()))
-            })?;
-            history.add(number, operation)
-        }
-    }
+fn add(history: &mut History, number: u64, text: &str) -> Result<(), String> {
+    let operation = serde_json::from_str::<Operation>(text)
+        .or_else(|error| compat::commands::history::translate(text).unwrap_or(Err(error.to_string())))?;
+    history.add(number, operation)
 }
 
 fn check(history: History, budget: u64) -> Report {

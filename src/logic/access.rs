@@ -70,7 +70,8 @@ impl Token {
 
 impl From<&str> for Token {
     fn from(text: &str) -> Token {
-        Token(text.trim().to_owned())
+        // A token from a file may begin with a byte order mark. That of UTF-16 arrives as replacement characters.
+        Token(text.trim_start_matches(['\u{feff}', char::REPLACEMENT_CHARACTER]).trim().to_owned())
     }
 }
 

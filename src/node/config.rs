@@ -23,6 +23,7 @@ use serde::Deserialize;
 pub use problems::{ConfigProblem, ConfigProblems};
 pub(crate) use rules::{check_address, check_level};
 
+use super::text_input;
 use crate::logic::cluster::{Groups, founding_groups};
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
@@ -264,15 +265,14 @@ impl Config {
     /// Reads the text of a configuration file, which may be a pipe.
     ///
     /// # Errors
-    /// If the file cannot be read, is not UTF-8 text, or is larger than 1 MiB.
+    /// If the file cannot be read, is not text in UTF-8 or UTF-16, or is larger than 1 MiB.
     pub fn read(path: &Path) -> Result<String, ConfigProblems> {
-        let mut text = String::new();
-        let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text));
-        match read {
-            Ok(bytes) if bytes as u64 <= MAX_FILE_BYTES => Ok(text),
-            Ok(_) => Err(ConfigProblems::unreadable(path, "it is larger than 1 MiB")),
-            Err(error) => Err(ConfigProblems::unreadable(path, error)),
+        let mut bytes = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
+        if read.map_err(|error| ConfigProblems::unreadable(path, error))? as u64 > MAX_FILE_BYTES {
+            return Err(ConfigProblems::unreadable(path, "it is larger than 1 MiB"));
         }
+        text_input::decode(&bytes).map_err(|error| ConfigProblems::undecodable(path, error))
     }
 
     /// Returns the built-in configuration.

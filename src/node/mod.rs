@@ -3,7 +3,7 @@
 //! In reading order:
 //!
 //! * [`config`]: every key, its unit and its default. [`exit`]: exit codes. [`logging`]. [`background_writer`]:
-//!   output that never blocks the caller.
+//!   output that never blocks the caller. `text_input`: reads the text files that people write.
 //! * [`identity`]: which node a data directory belongs to.
 //! * `settings`: derives the options of each layer from the configuration.
 //! * [`environment`]: the clock, network and disks of a node, as a trait, so that the simulation can replace them.
@@ -50,4 +50,5 @@ mod settings;
 mod shard;
 mod shared;
 mod sizing;
+pub(crate) mod text_input;
 pub mod worker;

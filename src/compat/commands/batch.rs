@@ -25,11 +25,10 @@ pub(crate) struct Batch {
     pub(crate) checks: Vec<usize>,
 }
 
-/// Translates a batch. `None` if one of its lines was invalid in that release.
-pub(crate) fn translate(text: &str) -> Option<Batch> {
+/// Translates the lines of a batch that are not empty or comments. `None` if one of them was invalid in that release.
+pub(crate) fn translate<'a>(lines: impl IntoIterator<Item = &'a str>) -> Option<Batch> {
     let (mut sequence, mut checks) = (Sequence::default(), Vec::new());
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    for (position, line) in lines.enumerate() {
+    for (position, line) in lines.into_iter().enumerate() {
         let change = if line.starts_with('{') { from_json(line) } else { from_words(line) }?;
         checks.extend(change.op.is_none().then_some(position));
         sequence.push(change);

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use serde::Serialize;
 
+use crate::node::text_input::TextError;
+
 /// One problem of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ConfigProblem {
@@ -34,6 +36,13 @@ impl ConfigProblems {
         let source = path.display().to_string();
         let message = format!("cannot be read: {why}; check the path of the configuration file");
         Self { source, problems: vec![ConfigProblem { path: String::new(), line: None, message }] }
+    }
+
+    pub(super) fn undecodable(path: &Path, error: TextError) -> Self {
+        let TextError::Line { number, cause } = error else { return Self::unreadable(path, error) };
+        let mut problems = Self::new(&path.display().to_string());
+        problems.add("", Some(number), format!("cannot be read: {cause}"));
+        problems
     }
 
     pub(super) fn add(&mut self, path: &str, line: Option<usize>, message: impl Into<String>) {
