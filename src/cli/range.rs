@@ -7,6 +7,7 @@ use super::cluster::ClusterArgs;
 use super::kv::ReadArgs;
 use super::output::Output;
 use super::text::{self, Keep, escape};
+use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{Range, Record};
 use crate::node::exit::{self, Failure};
 
@@ -17,6 +18,8 @@ use crate::node::exit::{self, Failure};
 ///
 /// Keys are fetched in pages. Each page is a consistent snapshot, but the whole listing is not: keys that change while
 /// it runs may appear with their old or new value.
+///
+/// The keys of the cluster itself are listed only if START or PREFIX begins with _quorate/.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate range                       all keys
@@ -60,13 +63,15 @@ impl Args {
         range.keys_only = self.keys_only;
         range.max_keys = u32::try_from(remaining).unwrap_or(u32::MAX);
         self.cluster.run(async |client| {
-            let mut pages = self.read.apply(client)?.pages(range);
-            while remaining > 0
-                && let Some(records) = pages.next().await?
-            {
-                records.iter().take(remaining).try_for_each(|record| self.print(record, &mut out))?;
-                remaining = remaining.saturating_sub(records.len());
-                out.flush()?;
+            for part in without_reserved_keys(range) {
+                let mut pages = self.read.apply(client)?.pages(part);
+                while remaining > 0
+                    && let Some(records) = pages.next().await?
+                {
+                    records.iter().take(remaining).try_for_each(|record| self.print(record, &mut out))?;
+                    remaining = remaining.saturating_sub(records.len());
+                    out.flush()?;
+                }
             }
             Ok(exit::OK)
         })
@@ -86,4 +91,15 @@ impl Args {
             (false, true) => out.line(key),
         }
     }
+}
+
+/// Returns the parts of a range before and after the reserved keys, unless it begins among them.
+fn without_reserved_keys(range: Range) -> Vec<Range> {
+    let reserved = Range::prefix(RESERVED_KEYS);
+    let reaches = |key: bytes::Bytes| range.end.is_empty() || range.end > key;
+    if range.start >= reserved.start || !reaches(reserved.start.clone()) {
+        return vec![range];
+    }
+    let after = reaches(reserved.end.clone()).then(|| Range { start: reserved.end, ..range.clone() });
+    [Range { end: reserved.start, ..range }].into_iter().chain(after).collect()
 }

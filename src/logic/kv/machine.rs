@@ -38,7 +38,7 @@ pub struct Machine {
 /// Statistics of a store, for limits, status and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
-    /// The number of keys, including expired ones that have not been removed yet.
+    /// The number of keys, including expired ones that have not been removed yet, but not the reserved ones.
     pub keys: u64,
     /// The memory for records and stored replies of sessions, in bytes: keys, values, and a constant overhead for
     /// each.
@@ -117,7 +117,7 @@ impl Machine {
     /// Returns statistics, in constant time.
     pub fn stats(&self) -> Stats {
         Stats {
-            keys: self.rows.map().len() as u64,
+            keys: self.rows.keys(),
             bytes: self.rows.bytes() + self.leases.bytes(),
             leases: self.leases.table().len() as u64,
             time_ms: self.time_ms,

@@ -7,6 +7,7 @@ use imbl::OrdMap;
 use super::key::{INLINE, Key};
 use super::op::{LeaseId, Revision, Version};
 use super::row::{Expiry, Row};
+use crate::logic::cluster::RESERVED_KEYS;
 
 /// The records. `map` is the replicated state; everything else is derived from it. The map is persistent, so cloning
 /// it is cheap.
@@ -16,8 +17,14 @@ pub(super) struct Rows {
     /// The sum of the digests of the records. So it does not depend on the order in which they were written.
     digest: u128,
     bytes: u64,
+    /// The number of records with reserved keys.
+    reserved: u64,
     /// The records that can expire: first those with a deadline, then those with a lease.
     by_expiry: BTreeSet<(Expiry, Key)>,
+}
+
+fn is_reserved(key: &Key) -> bool {
+    key.as_slice().starts_with(RESERVED_KEYS.as_bytes())
 }
 
 impl Rows {
@@ -38,6 +45,11 @@ impl Rows {
         self.bytes
     }
 
+    /// Returns the number of records, without those of the cluster itself.
+    pub(super) fn keys(&self) -> u64 {
+        self.map.len() as u64 - self.reserved
+    }
+
     /// Appends to the value of an existing record, whose lifetime does not change. Returns the new version.
     pub(super) fn append(&mut self, key: &[u8], now: Revision, more: &[u8]) -> Version {
         let row = self.map.get_mut(key).expect("the record exists");
@@ -56,6 +68,7 @@ impl Rows {
             Some(row) => self.put(key, |_| row),
             None => {
                 let old = self.map.remove(&key);
+                self.reserved -= u64::from(old.is_some() && is_reserved(&key));
                 self.note_replaced(key, old.as_ref(), Expiry::Never);
                 old
             }
@@ -74,6 +87,7 @@ impl Rows {
             Some(old) => Some(std::mem::replace(old, row)),
             None => self.map.insert(key.clone(), row),
         };
+        self.reserved += u64::from(old.is_none() && is_reserved(&key));
         self.note_replaced(key, old.as_ref(), expiry);
         old
     }
