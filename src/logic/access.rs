@@ -148,7 +148,13 @@ impl Access {
             let all = Range::prefix(prefix.clone().into_bytes());
             start >= &all.start[..] && (all.end.is_empty() || (!end.is_empty() && end <= &all.end[..]))
         };
-        match self.read.iter().chain(&self.write).any(contains) {
+        let is_in_queue = |name: &[u8]| {
+            let queue = Range::prefix([b"{", name, b"}//"].concat());
+            !end.is_empty() && end <= &queue.end[..] && self.check_key(start).is_ok()
+        };
+        match self.read.iter().chain(&self.write).any(contains)
+            || lock_in_braces(start).is_some_and(is_in_queue)
+        {
             true => Ok(()),
             false if end.is_empty() => Err(format!("read all keys from {}", quoted(start))),
             false => Err(format!("read the keys from {} to {}", quoted(start), quoted(end))),
@@ -157,7 +163,15 @@ impl Access {
 }
 
 fn begins_with_any(key: &[u8], prefixes: &BTreeSet<String>) -> bool {
-    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+    let begins = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    begins(key) || lock_in_braces(key).is_some_and(|name| begins(&[name, b"//"].concat()))
+}
+
+/// Returns `NAME` if the key begins with `{NAME}//`. With several shards, such keys are the queue of the lock `NAME`.
+/// They need the same permissions as `NAME//`, which is the queue with one shard.
+fn lock_in_braces(key: &[u8]) -> Option<&[u8]> {
+    let rest = key.strip_prefix(b"{")?;
+    Some(&rest[..rest.windows(3).position(|bytes| bytes == b"}//")?])
 }
 
 #[cfg(test)]
@@ -197,6 +211,19 @@ mod tests {
         assert_eq!(app.check_op(&range("app/", "app0")), Ok(()));
         assert_eq!(app.check_op(&range("app/b", "app/c")), Ok(()));
         for (start, end) in [("app/", ""), ("app/", "app1"), ("app", "app/c"), ("", "")] {
+            assert!(app.check_op(&range(start, end)).is_err(), "{start:?} to {end:?}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_covers_the_queues_of_its_locks_and_no_other_keys_in_braces() {
+        let app = access(&["config/"], &["app/"]);
+        assert_eq!(app.check_op(&Op::put("{app/l}//1:7", "")), Ok(()));
+        assert_eq!(app.check_op(&Op::Range(Range::prefix("{config/l}//"))), Ok(()));
+        for key in ["{config/l}//1:7", "{other}//1:7", "{app/l}/data", "{app/l}", "x{app/l}//1:7"] {
+            assert!(app.check_op(&Op::put(key, "")).is_err(), "{key}");
+        }
+        for (start, end) in [("{app/l}//", ""), ("{app/l}//", "{app/l}/1"), ("{other}//", "{other}/0")] {
             assert!(app.check_op(&range(start, end)).is_err(), "{start:?} to {end:?}");
         }
     }
