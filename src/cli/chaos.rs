@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::cluster::{ClusterArgs, parse_node};
 use super::output;
-use super::text::parse_ms;
+use super::text::{parse_ms, parse_size};
 use crate::logic::ids::NodeId;
 use crate::messages::admin::Chaos;
 use crate::node::exit::Failure;
@@ -116,10 +116,9 @@ fn parse_permille(text: &str) -> Result<u16, String> {
 type FreeSpace = Option<u64>;
 
 fn parse_free_space(text: &str) -> Result<FreeSpace, String> {
-    match text.parse() {
-        _ if text == "heal" => Ok(None),
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(_) => Err(format!("{text:?} is not a number of bytes; write a whole number or `heal`")),
+    match text {
+        "heal" => Ok(None),
+        size => parse_size(size).map(Some).map_err(|problem| format!("{problem}, or `heal`")),
     }
 }
 
@@ -165,8 +164,9 @@ mod tests {
     fn free_space_is_a_number_of_bytes_or_heal() {
         assert_eq!(parse_free_space("0"), Ok(Some(0)));
         assert_eq!(parse_free_space("1000000"), Ok(Some(1_000_000)));
+        assert_eq!(parse_free_space("1 MB"), Ok(Some(1 << 20)));
         assert_eq!(parse_free_space("heal"), Ok(None));
-        for bad in ["", "-1", "1 MB", "none"] {
+        for bad in ["", "-1", "none"] {
             assert!(parse_free_space(bad).is_err(), "{bad}");
         }
     }

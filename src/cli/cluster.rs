@@ -11,6 +11,7 @@ use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::Range;
+use crate::logic::notation;
 use crate::messages::admin::NodeStatus;
 use crate::net::transport::{TcpTransport, Transport};
 use crate::node::client::{Client, ClientOptions};
@@ -79,15 +80,9 @@ pub(super) fn parse_node(text: &str) -> Result<NodeId, String> {
     }
 }
 
-/// Parses the address of a node, such as `db1:7101`.
-fn parse_endpoint(text: &str) -> Result<String, String> {
-    let endpoint = text.trim();
-    match endpoint.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => {
-            Ok(endpoint.to_owned())
-        }
-        _ => Err(format!("{endpoint:?} is not a valid endpoint; write HOST:PORT,HOST:PORT,...")),
-    }
+/// Parses an element of a list of addresses. It is empty after a trailing comma.
+pub(super) fn parse_endpoint(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() { Ok(String::new()) } else { notation::parse_endpoint(text) }
 }
 
 /// The address of a cluster.
@@ -159,6 +154,10 @@ impl ClusterArgs {
             endpoints =
                 list.split(',').map(parse_endpoint).collect::<Result<_, _>>().map_err(Failure::usage)?;
         }
+        if !endpoints.is_empty() && endpoints.iter().all(String::is_empty) {
+            return Err(Failure::usage("the list of endpoints is empty; write HOST:PORT,HOST:PORT,..."));
+        }
+        endpoints.retain(|endpoint| !endpoint.is_empty());
         if endpoints.is_empty() {
             // The local cluster may have another name, so none is expected.
             endpoints = Target::of(&Config::local()).endpoints;
@@ -288,7 +287,7 @@ mod tests {
         assert_eq!(target.cluster, "");
         let target = args(&[]).locate(Some(String::new())).expect("good");
         assert_eq!(target.endpoints, ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]);
-        for bad in ["a", "a:", "a:0", ":1", "a:1,"] {
+        for bad in ["a", "a:", "a:0", ":1", ","] {
             assert!(args(&[]).locate(Some(bad.to_owned())).is_err(), "{bad}");
         }
     }

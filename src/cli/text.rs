@@ -7,30 +7,9 @@ use bytes::Bytes;
 
 pub(super) use crate::logic::capacity::size_text;
 use crate::logic::hex;
+pub(super) use crate::logic::notation::{parse_ms, parse_size};
 use crate::node::client::Fence;
 use crate::node::exit::Failure;
-
-/// Splits a text such as `30s` into its number and its unit. Returns the number times the value of the unit.
-fn parse_with_unit(text: &str, value: impl Fn(&str) -> Option<u64>) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    number.parse::<u64>().ok()?.checked_mul(value(unit)?)
-}
-
-/// Parses a duration such as `250ms`, `30s`, `5m`, `2h` or `1d`, and returns it in milliseconds.
-pub(super) fn parse_ms(text: &str) -> Result<u64, String> {
-    let millis = |unit: &str| match unit {
-        "ms" => Some(1),
-        "s" => Some(1000),
-        "m" => Some(60_000),
-        "h" => Some(3_600_000),
-        "d" => Some(86_400_000),
-        _ => None,
-    };
-    parse_with_unit(text, millis).ok_or_else(|| {
-        format!("{text:?} is not a duration; write a number and a unit: 250ms, 30s, 5m, 2h or 1d")
-    })
-}
 
 /// Parses a duration, as [`parse_ms`] does.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
@@ -108,21 +87,6 @@ fn escape_raw(bytes: &[u8], text: &mut String) {
     }
 }
 
-/// Parses a size in bytes, such as `7`, `64M` or `1GiB`. Units are powers of 1024.
-pub(super) fn parse_size(text: &str) -> Result<u64, String> {
-    let bytes = |unit: &str| match unit.to_ascii_uppercase().as_str() {
-        "" | "B" => Some(1),
-        "K" | "KB" | "KIB" => Some(1 << 10),
-        "M" | "MB" | "MIB" => Some(1 << 20),
-        "G" | "GB" | "GIB" => Some(1 << 30),
-        "T" | "TB" | "TIB" => Some(1 << 40),
-        _ => None,
-    };
-    parse_with_unit(text, bytes).ok_or_else(|| {
-        format!("{text:?} is not a size; write a number and an optional unit: 64K, 256M or 1G")
-    })
-}
-
 /// Formats a number of things, such as `1 key` or `2 keys`.
 pub(super) fn counted(count: u64, thing: &str) -> String {
     format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
@@ -154,26 +118,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_need_a_unit() {
-        assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(parse_duration("30s"), Ok(Duration::from_secs(30)));
-        assert_eq!(parse_duration("2h"), Ok(Duration::from_secs(7200)));
-        for bad in
-            ["", "5", "s", "-1s", "1.5s", "1 s", "1w", "99999999999999999999s", "18446744073709551615d"]
-        {
-            assert!(parse_duration(bad).is_err(), "{bad}");
-        }
+    fn a_time_to_live_is_not_zero() {
+        assert_eq!(parse_ttl("250ms"), Ok(Duration::from_millis(250)));
         assert!(parse_ttl("0s").is_err());
-    }
-
-    #[test]
-    fn sizes_may_have_a_unit() {
-        for (text, size) in [("0", 0), ("7", 7), ("64k", 65_536), ("256M", 1 << 28), ("1GiB", 1 << 30)] {
-            assert_eq!(parse_size(text), Ok(size), "{text}");
-        }
-        for text in ["", "M", "1.5G", "-1", "1X", "99999999T"] {
-            assert!(parse_size(text).is_err(), "{text}");
-        }
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! In reading order:
 //!
 //! * [`ids`]: nodes, shards, terms and log positions. [`hex`]: bytes as hexadecimal text.
-//! * [`messagepack`]: a MessagePack decoder.
+//! * [`messagepack`]: a MessagePack decoder. `notation`: durations, sizes and addresses as text.
 //! * [`raft`]: consensus, for one replica of a replicated log.
 //! * [`features`]: feature levels, for clusters with nodes of different versions.
 //! * [`cluster`]: the cluster configuration: the nodes, and the placement of shards.
@@ -42,6 +42,7 @@ pub mod ids;
 pub mod kv;
 pub mod mapreduce;
 pub mod messagepack;
+pub(crate) mod notation;
 pub mod raft;
 pub mod requests;
 pub mod restart;

@@ -49,6 +49,7 @@ use crate::logic::clerk::{Action, ClerkError, ClerkOptions};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Reply;
+use crate::logic::notation::parse_endpoint;
 use crate::messages::client::{Answer, Consistency};
 use crate::net::NetSettings;
 use crate::net::transport::{TcpTransport, Transport};
@@ -95,11 +96,15 @@ impl ClientOptions {
     }
 
     fn settings(&self) -> Result<ClerkSettings, ClerkError> {
-        if self.endpoints.is_empty() {
+        // Other transports than TCP may have addresses of their own form.
+        let plain = |endpoint: &String| parse_endpoint(endpoint).unwrap_or_else(|_| endpoint.clone());
+        let endpoints: Vec<String> =
+            self.endpoints.iter().filter(|text| !text.is_empty()).map(plain).collect();
+        if endpoints.is_empty() {
             return Err(ClerkError::Invalid("a client needs the address of at least one node".to_owned()));
         }
         let clerk = ClerkOptions {
-            endpoints: self.endpoints.clone(),
+            endpoints,
             cluster: self.cluster.clone(),
             stateless: self.stateless,
             attempt_timeout: self.attempt_timeout,

@@ -17,6 +17,7 @@ use clap::builder::RangedU64ValueParser;
 use super::cluster::{ClusterArgs, Target, close, probe};
 use super::output;
 use super::progress::Progress;
+use super::text::parse_size;
 use crate::node::exit::Failure;
 use load::Load;
 use report::Report;
@@ -44,7 +45,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "N", value_parser = at_least_one())]
     conns: Option<u64>,
     /// Size of a value in bytes
-    #[arg(long, value_name = "BYTES", default_value_t = 256)]
+    #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = parse_value_size)]
     value_size: u32,
     /// Length of the measurement in seconds
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = at_least_one())]
@@ -79,6 +80,10 @@ enum Workload {
     Get,
     /// Both reads and writes
     Mixed,
+}
+
+fn parse_value_size(text: &str) -> Result<u32, String> {
+    u32::try_from(parse_size(text)?).map_err(|_| "a value must be smaller than 4G".to_owned())
 }
 
 /// Parses a positive number. The upper bound prevents a typo from filling the memory.

@@ -16,6 +16,7 @@ use serde::Deserialize;
 use super::change::{Change, Sequence, bytes};
 use crate::logic::hex;
 use crate::logic::kv::op::{Lifetime, Op, Txn, Version};
+use crate::logic::notation::parse_ms;
 
 /// A translated batch.
 #[derive(Debug, Default)]
@@ -60,7 +61,9 @@ impl Line {
         let mut change = Change::new(name, key, value, self.version)?;
         match (&mut change.op, &self.ttl, &self.lease) {
             (_, None, None) => {}
-            (Some(Op::Put { lifetime, .. }), Some(ttl), None) => *lifetime = Lifetime::Ttl(ttl_ms(ttl)?),
+            (Some(Op::Put { lifetime, .. }), Some(ttl), None) => {
+                *lifetime = Lifetime::Ttl(parse_ms(ttl).ok().filter(|ms| *ms > 0)?)
+            }
             (Some(Op::Put { lifetime, .. }), None, Some(lease)) => {
                 *lifetime = Lifetime::Lease(lease.parse().ok()?);
             }
@@ -68,13 +71,6 @@ impl Line {
         }
         Some(change)
     }
-}
-
-fn ttl_ms(text: &str) -> Option<u64> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-    let ms =
-        units.iter().find_map(|(unit, ms)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*ms));
-    ms.filter(|ms| *ms > 0)
 }
 
 fn from_json(text: &str) -> Option<Change> {

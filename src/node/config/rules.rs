@@ -9,6 +9,7 @@ use super::{ClusterNode, Config, ID_PLACEHOLDER};
 use crate::actors::mapreduce::journal::MIN_STORE_LIMITS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::limits::caps;
+use crate::logic::notation::parse_endpoint;
 use crate::storage::MAX_SEGMENT;
 
 const KIB: i64 = 1024;
@@ -258,20 +259,10 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
 /// Checks the form `host:port`. The host name is resolved only when it is used.
 fn check_listening(address: &str) -> Result<(), String> {
     const FORM: &str = "write host:port, such as \"127.0.0.1:7101\"";
-    let Some((host, port)) = address.rsplit_once(':') else {
-        return Err(format!("{address:?} has no port; {FORM}"));
-    };
-    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let host_is_good = match bracketed {
-        Some(host) => host.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.chars().all(|c| c.is_alphanumeric() || "._-".contains(c)),
-    };
-    if !host_is_good {
-        return Err(format!("{address:?} has no valid host; {FORM}"));
-    }
-    match port.parse::<u16>() {
-        Ok(0) | Err(_) => Err(format!("{address:?} has no port between 1 and 65535; {FORM}")),
-        Ok(_) => Ok(()),
+    if parse_endpoint(address)? == address {
+        Ok(())
+    } else {
+        Err(format!("{address:?} has another form; {FORM}"))
     }
 }
 

@@ -14,6 +14,7 @@ use toml::{Spanned, Table, Value};
 use super::problems::ConfigProblems;
 use super::{Config, rules};
 use crate::compat::settings::{self, Setting};
+use crate::logic::notation::{parse_endpoint, parse_ms, parse_size};
 
 /// The reference, with an element in each array that shows its type.
 pub(super) static SCHEMA: LazyLock<Table> = LazyLock::new(|| {
@@ -138,17 +139,55 @@ impl<'t> Walk<'t> {
                 Some(Value::Array(good.collect()))
             }
             (found, expected) => {
-                let value = scalar(found, expected).and_then(|value| check_alone(path, value));
+                let value = scalar(path, found, expected).and_then(|value| check_alone(path, value));
                 value.map_err(|error| self.problems.add(path, Some(line), error)).ok()
             }
         }
     }
 }
 
+/// The unit at the end of a key.
+#[derive(Clone, Copy)]
+enum Unit {
+    Bytes,
+    Milliseconds,
+    Seconds,
+}
+
+impl Unit {
+    fn of(path: &str) -> Option<Unit> {
+        match path.trim_end_matches("_per_s").rsplit('_').next()? {
+            "bytes" => Some(Unit::Bytes),
+            "ms" => Some(Unit::Milliseconds),
+            "s" => Some(Unit::Seconds),
+            _ => None,
+        }
+    }
+
+    /// Converts a size or a duration to this unit.
+    fn parse(self, text: &str) -> Result<Value, String> {
+        let number = match self {
+            Unit::Bytes => parse_size(text.trim_end_matches("/s"))?,
+            Unit::Milliseconds => parse_ms(text)?,
+            Unit::Seconds => match parse_ms(text)? {
+                ms if ms % 1000 == 0 => ms / 1000,
+                _ => return Err(format!("{text:?} is not a whole number of seconds")),
+            },
+        };
+        i64::try_from(number).map(Value::Integer).map_err(|_| format!("{text:?} is out of range"))
+    }
+}
+
 /// Converts a scalar if it has the expected type.
-fn scalar(found: &DeValue<'_>, expected: &Value) -> Result<Value, String> {
+fn scalar(path: &str, found: &DeValue<'_>, expected: &Value) -> Result<Value, String> {
+    let is_address = path.ends_with(".address") || path.starts_with("cluster.join[");
     match (found, expected) {
+        // The rules report an invalid address.
+        (DeValue::String(text), Value::String(_)) if is_address => {
+            Ok(Value::String(parse_endpoint(text).unwrap_or_else(|_| text.to_string())))
+        }
         (DeValue::String(text), Value::String(_)) => Ok(Value::String(text.to_string())),
+        (DeValue::String(text), Value::Integer(_)) if let Some(unit) = Unit::of(path) => unit.parse(text),
         (DeValue::Boolean(value), Value::Boolean(_)) => Ok(Value::Boolean(*value)),
         (DeValue::Integer(number), Value::Integer(_)) => i64::from_str_radix(number.as_str(), number.radix())
             .map(Value::Integer)
@@ -156,7 +195,15 @@ fn scalar(found: &DeValue<'_>, expected: &Value) -> Result<Value, String> {
         (found, expected) => {
             let (article, hint) = match expected {
                 Value::String(_) => ("a string", "; put it in quotes"),
-                Value::Integer(_) => ("an integer", "; write a number without quotes or unit"),
+                Value::Integer(_) => match Unit::of(path) {
+                    Some(Unit::Bytes) => {
+                        ("an integer", "; write bytes, or a size in quotes, such as \"1.5GB\"")
+                    }
+                    Some(_) => {
+                        ("an integer", "; write a whole number, or a duration in quotes, such as \"90s\"")
+                    }
+                    None => ("an integer", "; write a number without quotes or unit"),
+                },
                 Value::Boolean(_) => ("true or false", ""),
                 Value::Array(_) => ("an array of tables", "; write [[...]] with double brackets"),
                 Value::Table(_) => ("a table", "; write it as a [section]"),
