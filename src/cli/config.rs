@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde_json::json;
 
 use super::output;
+use crate::net::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use crate::node::config::{Config, ConfigProblems};
 use crate::node::exit::{self, Failure};
 
@@ -35,7 +36,7 @@ enum Action {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let Action::Check { file, json } = self.action;
-        let Config { cluster, warnings, .. } = match Config::load(&file) {
+        let Config { cluster, security, mut warnings, .. } = match Config::load(&file) {
             Ok(config) => config,
             Err(ConfigProblems { source, problems }) if json => {
                 output::print(json, "", &json!({"ok": false, "source": source, "problems": problems}))?;
@@ -43,6 +44,17 @@ impl Args {
             }
             Err(problems) => return Err(problems.into()),
         };
+        // This is no error, because the file may be meant for other machines.
+        let certificates = Some(security.certificates).filter(|dir| !dir.as_os_str().is_empty());
+        let mut files = certificates
+            .iter()
+            .flat_map(|dir| [CA_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| dir.join(name)));
+        if let Some(missing) = files.find(|file| matches!(file.try_exists(), Ok(false))) {
+            warnings.push(format!(
+                "security.certificates: {} does not exist, so no node can start on this machine; see `quorate cert`",
+                missing.display()
+            ));
+        }
         let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.id.to_string()).collect();
         let value = json!({
             "ok": true, "cluster": cluster.id, "nodes": nodes, "shards": cluster.shards, "warnings": warnings,

@@ -293,11 +293,13 @@ impl Up {
 /// Waits until every shard answers a linearizable read, which requires a leader and a majority.
 fn wait_until_ready(config: &Config) -> impl Future<Output = Result<(), Failure>> + use<> {
     let target = Target::of(config);
-    let (timeout, shards) = (Duration::from_secs(config.launcher.ready_timeout_s), config.cluster.shards);
+    let timeout = Duration::from_secs(config.launcher.ready_timeout_s);
     async move {
         let client = target.client(timeout, true).await?;
-        for shard in 1..=shards {
-            probe(&client, ShardId(shard)).await?;
+        // The cluster knows the number of shards better than the configuration, once it has been created.
+        probe(&client, ShardId(1)).await?;
+        for shard in client.sharding().await?.all().skip(1) {
+            probe(&client, shard).await?;
         }
         Ok(())
     }

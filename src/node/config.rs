@@ -10,6 +10,7 @@
 //! ```
 #![allow(missing_docs, reason = "the reference describes the keys")]
 
+mod home;
 mod problems;
 mod rules;
 mod text;

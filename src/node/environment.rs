@@ -181,6 +181,15 @@ impl Environment for OperatingSystem {
             tracing::warn!("configuration: {warning}");
         }
         let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
+        // A node that has joined takes the number from the cluster.
+        let (configured, is_founder) = (config.cluster.shards, config.cluster_node(id).is_some());
+        if let Some(map) = data.files().read_map()?.filter(|map| is_founder && map.shards != configured) {
+            tracing::warn!(
+                "cluster.shards = {configured} has no effect: the cluster was created with {}; to change the number, \
+                 restore a backup to a new cluster",
+                map.shards
+            );
+        }
         Ok(NodeIdentity { store: data.store(), files: Arc::new(data.files()), lock: Box::new(data) })
     }
 

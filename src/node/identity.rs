@@ -321,7 +321,8 @@ pub(super) fn check_unused(dir: &Path) -> Result<(), Failure> {
         if NODE_FILES.contains(&&*name) {
             return Err(damage(&dir.join(IDENTITY_FILE), "missing"));
         }
-        if !harmless.contains(&name) {
+        // File managers, version control and storage systems leave hidden files in empty directories.
+        if !harmless.contains(&name) && !name.starts_with('.') {
             result = Err(Failure::usage(format!(
                 "{} is not a data directory: it contains {name:?} but no {IDENTITY_FILE}; use an empty or new \
                  directory",

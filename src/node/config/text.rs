@@ -12,7 +12,7 @@ use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table, Value};
 
 use super::problems::ConfigProblems;
-use super::{Config, rules};
+use super::{Config, home, rules};
 use crate::compat::settings::{self, Setting};
 use crate::logic::notation::{parse_endpoint, parse_ms, parse_size};
 
@@ -53,6 +53,7 @@ pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> 
     }
     let mut config: Config = values.clone().try_into().expect("every value was checked alone");
     config.warnings.extend(translation.warning);
+    home::expand(&mut config, &walk.lines, &mut walk.problems);
     rules::check(&config, values, &walk.lines, &mut walk.problems);
     if walk.problems.problems.is_empty() {
         return Ok(config);
@@ -180,6 +181,9 @@ impl Unit {
 
 /// Converts a scalar if it has the expected type.
 fn scalar(path: &str, found: &DeValue<'_>, expected: &Value) -> Result<Value, String> {
+    if let (DeValue::String(text), Value::Integer(_), Some(unit)) = (found, expected, Unit::of(path)) {
+        return unit.parse(text);
+    }
     let is_address = path.ends_with(".address") || path.starts_with("cluster.join[");
     match (found, expected) {
         // The rules report an invalid address.
@@ -187,7 +191,6 @@ fn scalar(path: &str, found: &DeValue<'_>, expected: &Value) -> Result<Value, St
             Ok(Value::String(parse_endpoint(text).unwrap_or_else(|_| text.to_string())))
         }
         (DeValue::String(text), Value::String(_)) => Ok(Value::String(text.to_string())),
-        (DeValue::String(text), Value::Integer(_)) if let Some(unit) = Unit::of(path) => unit.parse(text),
         (DeValue::Boolean(value), Value::Boolean(_)) => Ok(Value::Boolean(*value)),
         (DeValue::Integer(number), Value::Integer(_)) => i64::from_str_radix(number.as_str(), number.radix())
             .map(Value::Integer)

@@ -1,0 +1,41 @@
+//! Replaces `~` at the start of paths by the home directory, as a shell does.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::problems::ConfigProblems;
+use super::{Config, ID_PLACEHOLDER};
+
+pub(super) fn expand(config: &mut Config, lines: &BTreeMap<String, usize>, problems: &mut ConfigProblems) {
+    let ids: Vec<String> = config.cluster.nodes.iter().map(|node| node.id.0.to_string()).collect();
+    let exists = |path: &Path| {
+        let of_node = |id: &String| Path::new(&path.to_string_lossy().replace(ID_PLACEHOLDER, id)).exists();
+        path.exists() || ids.iter().any(of_node)
+    };
+    let common = [
+        ("node.data_dir".to_owned(), &mut config.node.data_dir),
+        ("security.certificates".to_owned(), &mut config.security.certificates),
+        ("mapreduce.dir".to_owned(), &mut config.mapreduce.dir),
+    ];
+    let nodes = config.cluster.nodes.iter_mut().enumerate();
+    let own =
+        nodes.filter_map(|(i, node)| Some((format!("cluster.nodes[{i}].data_dir"), node.data_dir.as_mut()?)));
+    for (key, path) in common.into_iter().chain(own) {
+        let Ok(rest) = path.strip_prefix("~") else { continue };
+        // A node that has been using the path literally must not start again without its data.
+        if exists(path) {
+            config.warnings.push(format!(
+                "{key} is in a directory named ~ below the working directory, because that exists; to use the home \
+                 directory, stop the node and move it there"
+            ));
+        } else if let Some(home) = std::env::var_os("HOME").filter(|home| !home.is_empty()) {
+            *path = PathBuf::from(home).join(rest);
+        } else {
+            problems.add(
+                &key,
+                lines.get(&key).copied(),
+                "begins with ~, but HOME is not set; write the whole path",
+            );
+        }
+    }
+}
