@@ -51,9 +51,11 @@ mod verify;
 
 use std::ffi::OsString;
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde_json::json;
 
 use crate::compat::commands::{self, Translation};
@@ -178,8 +180,49 @@ fn parse(
     words: impl Iterator<Item = OsString>,
 ) -> Result<(Cli, Translation), clap::Error> {
     let translation = commands::translate(words);
-    let cli = Cli::try_parse_from(std::iter::once(&program).chain(&translation.words))?;
-    Ok((cli, translation))
+    let read = |words: &[OsString]| definition().try_get_matches_from(std::iter::once(&program).chain(words));
+    let matches = read(&translation.words).map_err(|error| match error.kind() {
+        ErrorKind::DisplayHelp => {
+            mistaken_for_help(&translation.words, |words| read(words).is_ok()).unwrap_or(error)
+        }
+        _ => error,
+    })?;
+    Ok((Cli::from_arg_matches(&matches)?, translation))
+}
+
+/// Returns the definition of the command line.
+fn definition() -> clap::Command {
+    // Clients name the file of the authority in this variable. A node that is started in their shell needs a directory.
+    let path = PathBuf::from(std::env::var_os(cluster::CERTIFICATES_VARIABLE).unwrap_or_default());
+    let is_file =
+        path.is_file() || !path.exists() && path.extension().is_some_and(|end| end == "crt" || end == "pem");
+    Cli::command().mut_subcommand("node", |node| {
+        node.mut_args(|arg| match arg.get_id().as_str() {
+            "certificates" if is_file => arg.env(None),
+            "join" => arg.value_parser(cluster::parse_endpoint),
+            _ => arg,
+        })
+    })
+}
+
+/// Returns an error if the word that asks for help is more likely a key or value, as in `put k "$v"`. The help has exit
+/// code 0, so a script would take it for success.
+fn mistaken_for_help(words: &[OsString], is_valid: impl Fn(&[OsString]) -> bool) -> Option<clap::Error> {
+    let is_help = |word: &OsString| word == "--help" || word.as_encoded_bytes().starts_with(b"-h");
+    let word = words.iter().take_while(|word| *word != "--").find(|word| is_help(word))?;
+    let as_operand: Vec<_> =
+        words.iter().map(|word| if is_help(word) { "1".into() } else { word.clone() }).collect();
+    let without: Vec<_> = words.iter().filter(|word| !is_help(word)).cloned().collect();
+    // With a single operand, as in `get -h`, the usual way to ask for help looks the same.
+    let has_operands = ["put", "append", "cas", "lock"].iter().any(|command| words[0] == *command);
+    let is_missing = has_operands && is_valid(&as_operand) && !is_valid(&without);
+    (is_missing || word != "-h" && word != "--help").then(|| {
+        let text = format!(
+            "{word:?} looks like the option --help; if it is a key or value, write `--` before it; for the help, leave \
+             out the other arguments\n"
+        );
+        clap::Error::raw(ErrorKind::InvalidValue, text)
+    })
 }
 
 /// Prints a usage error, or the help or version that was requested. Returns the exit code.
@@ -294,8 +337,6 @@ fn report_with_timeout(failure: Failure, json: bool) {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-
-    use clap::CommandFactory;
 
     use super::*;
 
