@@ -6,6 +6,7 @@ mod common;
 mod binary;
 mod config;
 mod examples;
+mod input;
 mod launcher;
 mod live;
 mod lock;
