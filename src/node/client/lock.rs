@@ -2,11 +2,13 @@
 //!
 //! Each waiting client has an entry in the queue of the lock `NAME`: the key `NAME//LEASE`, under its lease. The
 //! oldest key holds the lock, and the revision that created it is the fencing token. So the store needs no special
-//! support for locks. etcd's clients work the same way. `keeper` maintains an entry.
+//! support for locks. etcd's clients work the same way. `keeper` maintains an entry, and `clock` measures
+//! its lease.
 //!
 //! Two slashes keep the queue apart from the keys that the lock protects, such as `NAME/newest`, and from the queue of
 //! the lock `NAME/part`.
 
+mod clock;
 mod keeper;
 
 use std::sync::Arc;
@@ -14,8 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
 
+use self::clock::LeaseClock;
 use self::keeper::{Keeper, State};
 use super::Client;
 use crate::logic::clerk::ClerkError;
@@ -105,6 +107,7 @@ pub struct Lock {
     name: Bytes,
     owner: Bytes,
     ttl: Duration,
+    pub(super) clock: LeaseClock,
 }
 
 impl Client {
@@ -112,7 +115,13 @@ impl Client {
     /// its name. The name must not end with `/` or contain `//`.
     pub fn lock(&self, name: impl Into<Vec<u8>>) -> Lock {
         let client = Client { fence: None, ..self.with_consistency(Consistency::Linearizable) };
-        Lock { client, name: name.into().into(), owner: Bytes::new(), ttl: DEFAULT_TTL }
+        Lock {
+            client,
+            name: name.into().into(),
+            owner: Bytes::new(),
+            ttl: DEFAULT_TTL,
+            clock: LeaseClock::SYSTEM,
+        }
     }
 
     /// Returns a clone of this client whose changes of keys are rejected with [`LockLost`](ClerkError::LockLost)
@@ -187,7 +196,7 @@ impl Lock {
             Ok(State::Ended(outcome)) => return outcome.clone().map(|()| None),
             Ok(State::Waiting) | Err(_) => return Err(client_closed()),
         };
-        Ok(Some(LockGuard { fence, seen, release }))
+        Ok(Some(LockGuard { fence, seen, release, clock: self.clock }))
     }
 
     /// Returns the common prefix of all keys in the queue. With several shards, these keys must share a slot: if the
@@ -226,6 +235,7 @@ pub struct LockGuard {
     seen: watch::Receiver<State>,
     /// Dropping it signals the keeper to release the lock.
     release: oneshot::Sender<()>,
+    clock: LeaseClock,
 }
 
 impl LockGuard {
@@ -240,9 +250,29 @@ impl LockGuard {
     }
 
     /// Whether this client still holds the lock, as far as it knows: the last confirmed renewal was sent less than
-    /// the time to live ago. The process may be paused right after this check; see [`Fence`].
+    /// the time to live ago, including the time for which the machine was suspended. The process may be paused right
+    /// after this check; see [`Fence`].
     pub fn is_held(&self) -> bool {
-        matches!(*self.seen.borrow(), State::Held { until, .. } if Instant::now() < until)
+        self.time_left().is_some()
+    }
+
+    /// Returns for how long the lock stays held without another renewal, or `None` if it is lost.
+    pub(crate) fn time_left(&self) -> Option<Duration> {
+        match *self.seen.borrow() {
+            State::Held { until, .. } => self.clock.until(until),
+            State::Waiting | State::Ended(_) => None,
+        }
+    }
+
+    /// Waits until the lock is lost, or will be lost within `margin` unless a late renewal succeeds.
+    pub(crate) async fn ends_within(&self, margin: Duration) {
+        while let Some(left) = self.time_left().filter(|left| *left > margin) {
+            tokio::select! {
+                biased;
+                () = self.lost() => return,
+                () = self.clock.sleep_until(self.clock.now() + (left - margin)) => {}
+            }
+        }
     }
 
     /// Waits until the lock is lost because it was revoked or could not be renewed in time.

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::task::LocalSet;
@@ -61,6 +62,25 @@ fn operations_on_keys() {
         assert_eq!(client.batch_if(versions(3, 0), ops()).await, Ok(results));
         assert_eq!(client.delete("a").await, Ok(true));
         assert_eq!(client.delete("a").await, Ok(false));
+    });
+}
+
+#[test]
+fn a_lease_keeps_running_while_the_machine_is_suspended() {
+    static SUSPENDED_S: AtomicU64 = AtomicU64::new(0);
+    run(true, async {
+        let (client, _) = local().await;
+        let mut lock = client.lock("job").with_ttl(Duration::from_secs(600));
+        lock.clock.suspended = || Duration::from_secs(SUSPENDED_S.load(Ordering::Relaxed));
+        let guard = lock.acquire().await.expect("the lock is free");
+        let is_lost_soon = async || tokio::time::timeout(Duration::from_secs(1), guard.lost()).await.is_ok();
+        // After each of these, the lease is renewed at once.
+        for _ in 0..3 {
+            SUSPENDED_S.fetch_add(400, Ordering::Relaxed);
+            assert!(guard.is_held() && !is_lost_soon().await);
+        }
+        SUSPENDED_S.fetch_add(600, Ordering::Relaxed);
+        assert!(!guard.is_held() && is_lost_soon().await);
     });
 }
 

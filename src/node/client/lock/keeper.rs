@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::{Fence, Lock};
 use crate::logic::clerk::{Action, ClerkError};
@@ -30,7 +30,7 @@ pub(super) enum State {
     Waiting,
     Held {
         fence: Fence,
-        /// Until this time, no other client can hold the lock.
+        /// Until this time of the lock's clock, no other client can hold the lock.
         until: Instant,
     },
     /// The lock is not held and will not be acquired. No error: it was released, or the caller did not want to wait.
@@ -82,7 +82,7 @@ impl Keeper {
 
     async fn grant(&self) -> Result<Entry, ClerkError> {
         loop {
-            let sent = Instant::now();
+            let sent = self.lock.clock.now();
             match self.lock.client.grant_lease_for(&self.prefix, self.lock.ttl).await {
                 Ok(lease) => {
                     let ttl = lease.ttl.min(MAX_TTL);
@@ -108,7 +108,7 @@ impl Keeper {
         let mut acquired = std::pin::pin!(self.acquire(entry.lease, entry.key.clone()));
         loop {
             if let Some(fence) = &entry.fence {
-                if self.is_caller_waiting() && Instant::now() >= entry.until {
+                if self.is_caller_waiting() && self.lock.clock.now() >= entry.until {
                     // The response came so late that the lock may already be lost, but the caller does not have it
                     // yet.
                     return true;
@@ -151,11 +151,18 @@ impl Keeper {
     /// Waits for a third of the time to live, and renews the lease. Returns `None` if the lease has ended or may have
     /// ended.
     async fn renew(&self, entry: &Entry) -> Option<Instant> {
-        sleep_until(entry.until - entry.ttl * 2 / 3).await;
+        let clock = self.lock.clock;
+        clock.sleep_until(entry.until - entry.ttl * 2 / 3).await;
         loop {
-            let sent = Instant::now();
-            let left = entry.until.checked_duration_since(sent).filter(|left| !left.is_zero())?;
-            match self.lock.client.with_deadline(left).renew_lease(entry.lease).await {
+            let (sent, left) = (clock.now(), clock.until(entry.until)?);
+            let client = self.lock.client.with_deadline(left);
+            let renewed = tokio::select! {
+                biased;
+                renewed = client.renew_lease(entry.lease) => renewed,
+                // The deadline of the request does not include the time for which the machine is suspended.
+                () = clock.sleep_until(entry.until) => return None,
+            };
+            match renewed {
                 Ok(_) => return Some(valid_until(sent, entry.ttl)),
                 Err(ClerkError::LeaseExpired) => return None,
                 Err(_) => tokio::time::sleep(RETRY_DELAY.min(left)).await,
@@ -228,7 +235,7 @@ impl Keeper {
     /// Leaves the queue and releases the lock.
     async fn leave(&self, entry: &Entry) -> Result<(), ClerkError> {
         let outcome = self.lock.client.revoke_lease(entry.lease).await;
-        let was_held = entry.fence.is_some() && Instant::now() < entry.until;
+        let was_held = entry.fence.is_some() && self.lock.clock.now() < entry.until;
         match outcome {
             // Revoking a lease uses no session, so an earlier attempt may have succeeded.
             Err(ClerkError::Maybe) if was_held => Ok(()),
