@@ -1,18 +1,20 @@
 //! lock: runs a command while holding a lock.
 
 use std::ffi::OsString;
+use std::future::pending;
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
-use std::process::ExitStatus;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{CERTIFICATES_VARIABLE, ClusterArgs, ENDPOINTS_VARIABLE, Target};
 use super::output;
+use super::process_tree::{ProcessTree, exit_code, signal_exit_code};
 use super::progress::Progress;
-use super::signals::Signals;
+use super::relay::{CaughtStops, Relay, STOPS};
 use super::text::{Keep, escape, fence_text, parse_duration, parse_ttl};
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::quoted;
@@ -26,12 +28,21 @@ const FENCE_VARIABLE: &str = "QUORATE_FENCE";
 const TOKEN_VARIABLE: &str = "QUORATE_FENCING_TOKEN";
 /// The time limit for leaving the queue, and then again for finding out who holds the lock.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the command can restore the terminal after Ctrl-Z, before it is stopped by force.
+const STOP_DELAY: Duration = Duration::from_millis(100);
+/// How often to check whether processes have ended, or a late renewal has succeeded.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Processes that survive SIGKILL for this long are reported.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Run a command while holding a distributed lock.
 ///
 /// Waits until the lock is free (first come, first served), runs the command, releases the lock, and exits with the
-/// exit code of the command (128 + N if signal N ended it). The lock is renewed while the command runs. If it is lost
-/// nevertheless, the command gets SIGTERM and, after --grace, SIGKILL, and the exit code is 3.
+/// exit code of the command (128 + N if signal N ended it). The lock is renewed while the command runs. If that fails,
+/// the command and all processes that it has started get SIGTERM and then SIGKILL, and the exit code is 3.
+///
+/// Signals are passed on to the command. When it ends after a signal, the processes that it leaves behind are
+/// terminated before the lock is released.
 ///
 /// Each holder of a lock has a fencing token, a number that increases from holder to holder. Its fence is the name of
 /// the lock with its lease and its fencing token. A change with --fence "$QUORATE_FENCE" is rejected once the lock is
@@ -64,7 +75,7 @@ pub(super) struct Args {
     /// Name of the holder, as shown by --status [default: host name and process ID]
     #[arg(long, value_name = "TEXT")]
     owner: Option<String>,
-    /// Time between SIGTERM and SIGKILL after the lock is lost
+    /// Time between SIGTERM and SIGKILL; at most a quarter of --ttl if the lock cannot be renewed
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     grace: Duration,
     /// Show the holder and the number of waiting clients, and exit
@@ -72,6 +83,16 @@ pub(super) struct Args {
     status: bool,
     #[command(flatten)]
     pub(super) cluster: ClusterArgs,
+}
+
+/// Why the wait for the command is over.
+enum Ending {
+    /// It has exited by itself. A server that it has started keeps running.
+    Finished(ExitStatus),
+    /// It has ended by or after a signal, or after the loss of the lock.
+    Interrupted(ExitStatus),
+    /// The lock is lost, or about to be.
+    LockLost,
 }
 
 impl Args {
@@ -88,21 +109,18 @@ impl Args {
     }
 
     async fn run_locked(&self, client: &Client, target: &Target) -> Result<u8, Failure> {
-        let mut signals = Signals::listen()?;
+        let mut relay = Relay::listen()?;
         let owner = self.owner.clone().unwrap_or_else(this_process);
         let lock = client.lock(self.name.clone()).with_owner(owner).with_ttl(self.ttl);
         let guard = tokio::select! {
             guard = self.acquire(&lock, client) => guard?,
-            number = signals.any() => {
+            number = relay.interruption() => {
                 // If this fails, the entry in the queue expires after its time to live.
                 let _ = leave_queue(client).await;
                 return Ok(signal_exit_code(number));
             }
         };
-        let ended = match self.start(&guard, target) {
-            Ok(mut child) => self.supervise(&mut child, &guard, &mut signals).await,
-            Err(failure) => Err(failure),
-        };
+        let ended = self.run_command(&guard, target, &mut relay).await;
         let released = guard.release().await;
         let code = ended?;
         match released {
@@ -127,7 +145,7 @@ impl Args {
         }
         let _progress = Progress::waiting(format!("waiting for the lock {}", self.name_text()));
         let Some(wait) = self.wait else { return Ok(lock.acquire().await?) };
-        let Ok(acquired) = tokio::time::timeout(wait, lock.acquire()).await else {
+        let Ok(acquired) = timeout(wait, lock.acquire()).await else {
             return Err(self.timed_out(client).await);
         };
         Ok(acquired?)
@@ -158,9 +176,41 @@ impl Args {
         Failure::new(exit::REFUSED, text)
     }
 
-    fn start(&self, guard: &LockGuard, target: &Target) -> Result<Child, Failure> {
+    /// Runs the command and returns its exit code. After a signal or the loss of the lock, none of its processes is
+    /// left.
+    async fn run_command(
+        &self,
+        guard: &LockGuard,
+        target: &Target,
+        relay: &mut Relay,
+    ) -> Result<u8, Failure> {
+        // If the cluster was slow to grant the lock, the first renewal is still on its way.
+        while guard.time_left().is_some_and(|left| left <= self.margin()) {
+            sleep(POLL_INTERVAL).await;
+        }
+        if !guard.is_held() {
+            return Err(self.lost("before the command started"));
+        }
+        let stops = relay.catch_stops();
+        let mut processes = self.start(guard, target)?;
+        let ending = self.supervise(&mut processes, guard, relay, &stops).await;
+        if !matches!(ending, Ending::Finished(_)) {
+            self.terminate(&mut processes, guard).await;
+        }
+        match ending {
+            Ending::Finished(status) | Ending::Interrupted(status) => Ok(exit_code(status)),
+            Ending::LockLost => Err(self.lost("while the command ran, so the command was terminated")),
+        }
+    }
+
+    /// Returns how long before the end of a lease that cannot be renewed the command gets SIGTERM.
+    fn margin(&self) -> Duration {
+        self.grace.min(self.ttl / 4)
+    }
+
+    fn start(&self, guard: &LockGuard, target: &Target) -> Result<ProcessTree, Failure> {
         let (program, arguments) = self.command.split_first().expect("the parser requires a command");
-        let mut command = std::process::Command::new(program);
+        let mut command = Command::new(program);
         command.args(arguments);
         command.env(FENCE_VARIABLE, fence_text(&guard.fence()));
         command.env(TOKEN_VARIABLE, guard.token().to_string());
@@ -170,32 +220,72 @@ impl Args {
         }
         // If this process dies, the lock is no longer renewed.
         end_with_parent(&mut command, libc::SIGTERM);
-        let child = Command::from(command).spawn();
-        child.map_err(|error| Failure::usage(format!("cannot run {program:?}: {error}")))
+        let processes = ProcessTree::spawn(&mut command);
+        processes.map_err(|error| Failure::usage(format!("cannot run {program:?}: {error}")))
     }
 
-    /// Waits until the command exits. Terminates it if the lock is lost.
+    /// Passes signals on to the command until it exits or the lock is lost.
     async fn supervise(
         &self,
-        child: &mut Child,
+        processes: &mut ProcessTree,
         guard: &LockGuard,
-        signals: &mut Signals,
-    ) -> Result<u8, Failure> {
+        relay: &mut Relay,
+        stops: &CaughtStops,
+    ) -> Ending {
+        let (mut is_interrupted, mut stop) = (false, None);
         loop {
+            if let Some(status) = processes.status() {
+                // Ctrl-C may have ended the command before it was received here.
+                is_interrupted |= relay.is_interrupted() || status.signal().is_some() || !guard.is_held();
+                return if is_interrupted { Ending::Interrupted(status) } else { Ending::Finished(status) };
+            }
             tokio::select! {
                 biased;
-                status = child.wait() => return status.map(exit_code).map_err(cannot_wait),
-                () = guard.lost() => break,
-                // The terminal sends SIGINT to the command, too. The lock is held until the command has exited.
-                number = signals.any() => if number != libc::SIGINT { send_signal(child, number) },
+                () = guard.ends_within(self.margin()) => return Ending::LockLost,
+                signal = relay.next() => {
+                    match signal.number {
+                        libc::SIGCHLD => continue,
+                        libc::SIGCONT => stop = None,
+                        number if STOPS.contains(&number) => stop = Some((number, Instant::now() + STOP_DELAY)),
+                        _ => is_interrupted = true,
+                    }
+                    processes.forward(signal);
+                }
+                Some(number) = when_due(stop) => {
+                    // While this process is stopped, it does not renew the lock, so nothing else may run either.
+                    stop = None;
+                    processes.stop_all();
+                    stops.stop(number);
+                    if guard.is_held() {
+                        processes.signal_all(libc::SIGCONT);
+                    }
+                }
             }
         }
-        send_signal(child, libc::SIGTERM);
-        if tokio::time::timeout(self.grace, child.wait()).await.is_err() {
-            send_signal(child, libc::SIGKILL);
-            child.wait().await.map_err(cannot_wait)?;
+    }
+
+    /// Ends all processes: with SIGTERM, and with SIGKILL after the grace period or just before the lease ends.
+    async fn terminate(&self, processes: &mut ProcessTree, guard: &LockGuard) {
+        // If the lock is gone already, there is no deadline left to meet.
+        let is_held = guard.is_held();
+        let lease_ends =
+            async { if is_held { guard.ends_within(Duration::ZERO).await } else { pending().await } };
+        processes.signal_all(libc::SIGTERM);
+        processes.signal_all(libc::SIGCONT);
+        tokio::select! {
+            () = until_ended(processes, None) => return,
+            () = sleep(self.grace) => {}
+            () = lease_ends => {}
         }
-        Err(self.lost("while the command ran, so the command was terminated"))
+        if timeout(KILL_TIMEOUT, until_ended(processes, Some(libc::SIGKILL))).await.is_err() {
+            let _ = writeln!(
+                std::io::stderr(),
+                "quorate: waiting for the processes {:?} of the command, which cannot be killed; they may belong to \
+                 another user",
+                processes.processes()
+            );
+            until_ended(processes, Some(libc::SIGKILL)).await;
+        }
     }
 
     fn lost(&self, when: &str) -> Failure {
@@ -214,37 +304,33 @@ impl Args {
 /// Waits until this client has left the queue, so that it does not become the holder after it has exited. Returns false
 /// on a timeout.
 async fn leave_queue(client: &Client) -> bool {
-    tokio::time::timeout(LEAVE_TIMEOUT, client.wait_for_released_locks()).await.is_ok()
+    timeout(LEAVE_TIMEOUT, client.wait_for_released_locks()).await.is_ok()
 }
 
-/// Sends a signal to a child process that has not been reaped.
-fn send_signal(child: &Child, signal: i32) {
-    if let Some(pid) = child.id().and_then(|pid| libc::pid_t::try_from(pid).ok()) {
-        // SAFETY: kill takes plain numbers. The process has not been reaped, so its ID is not reused.
-        let _ = unsafe { libc::kill(pid, signal) };
+/// Waits until the time of a stop has come, and returns its signal.
+async fn when_due(stop: Option<(i32, Instant)>) -> Option<i32> {
+    let (number, at) = stop?;
+    sleep_until(at).await;
+    Some(number)
+}
+
+/// Waits until all processes have ended. Sends `signal` repeatedly, because they may start others.
+async fn until_ended(processes: &mut ProcessTree, signal: Option<i32>) {
+    while !processes.has_ended() {
+        if let Some(number) = signal {
+            processes.signal_all(number);
+        }
+        sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Returns the exit code that shells use for a process ended by a signal.
-fn signal_exit_code(number: i32) -> u8 {
-    u8::try_from(128 + number).unwrap_or(u8::MAX)
-}
-
-fn exit_code(status: ExitStatus) -> u8 {
-    match status.code() {
-        Some(code) => u8::try_from(code).unwrap_or(u8::MAX),
-        None => signal_exit_code(status.signal().unwrap_or_default()),
-    }
-}
-
-fn cannot_wait(error: std::io::Error) -> Failure {
-    Failure::internal(format!("cannot wait for the command: {error}"))
 }
 
 /// Returns the host name and process ID, to identify the holder of a lock.
 fn this_process() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{}:{}", host.trim(), std::process::id())
+    let mut name = [0u8; 256];
+    // SAFETY: the buffer is valid for this length. If the call fails, the name is empty.
+    unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) };
+    let host = name.split(|byte| *byte == 0).next().unwrap_or_default();
+    format!("{}:{}", String::from_utf8_lossy(host), std::process::id())
 }
 
 fn status_text(status: &LockStatus) -> String {

@@ -9,6 +9,7 @@
 //!   `generate.rs`: generate.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
+//! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals).
 //!
 //! Rules for all commands:
 //!
@@ -38,8 +39,10 @@ mod lock;
 mod mr;
 mod node;
 mod output;
+mod process_tree;
 mod progress;
 mod range;
+mod relay;
 mod shard;
 mod signals;
 mod sim;

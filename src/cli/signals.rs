@@ -60,7 +60,7 @@ pub(super) fn watch(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::internal(format!("cannot register a signal handler: {error}")))
 }
 
-fn is_ignored(number: i32) -> bool {
+pub(super) fn is_ignored(number: i32) -> bool {
     // SAFETY: all zeros is a valid value of this struct, and the call only writes to it.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();

@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 /// The time limit for every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn quorate(cluster: &Cluster, args: &[&str]) -> Command {
+pub fn quorate(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = common::quorate(&cluster.addresses, args);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
 /// Returns the exit code, standard output and standard error.
-fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
+pub fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
     common::run(&mut quorate(cluster, args))
 }
 
@@ -42,13 +42,13 @@ fn start_locked(cluster: &Cluster, lock: &str, options: &[&str], script: &str) -
     (child, line.trim().to_owned())
 }
 
-fn status(cluster: &Cluster, lock: &str) -> Value {
+pub fn status(cluster: &Cluster, lock: &str) -> Value {
     let (code, stdout, stderr) = run(cluster, &["lock", lock, "--status", "--json"]);
     assert_eq!((code, &*stderr), (Some(0), ""));
     serde_json::from_str(&stdout).expect("JSON")
 }
 
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
+pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");

@@ -9,6 +9,7 @@ mod examples;
 mod launcher;
 mod live;
 mod lock;
+mod lock_processes;
 mod readme;
 mod restarts;
 mod stalled;
