@@ -28,7 +28,7 @@ use crate::messages::shard::ObservePeer;
 use crate::net::router::Router;
 
 /// The name of the first administrator.
-const FIRST_USER: &str = "admin";
+pub(crate) const FIRST_USER: &str = "admin";
 /// The number of earlier maps to keep.
 const KEPT_MAPS: u64 = 1000;
 /// How often to try a change while other changes of the map interfere.

@@ -1,7 +1,7 @@
-//! backup, restore, check: save and restore all keys, and check a data directory for damage.
+//! backup, restore, check: save and restore all keys and users, and check a data directory for damage.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, BufReader, BufWriter};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -13,13 +13,13 @@ use super::output::{self, unwritable};
 use super::progress::Progress;
 use super::signals::Signals;
 use super::text::counted;
-use crate::node::backup::{self, BackupError, Target};
+use crate::node::backup::{self, BackupError, Summary, Target};
 use crate::node::check::{self, Checked};
 use crate::node::exit::{self, Failure};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Save all keys to a file.
+    /// Save all keys, users and permissions to a file.
     ///
     /// The cluster keeps working meanwhile. Each shard is saved as a consistent snapshot, with everything that was
     /// acknowledged before the backup started. Keys with a lease, such as held locks, are not saved. The file appears
@@ -35,8 +35,9 @@ pub(super) enum Command {
     },
     /// Restore a backup to a new cluster.
     ///
-    /// The cluster must be empty, and can have another number of shards. Do not let clients connect before the command
-    /// has finished. If it is interrupted, run it again.
+    /// The cluster must have no keys, and can have another number of shards. It keeps its own users, and gets those of
+    /// the backup with their old tokens. Do not let clients connect before the command has finished. If it is
+    /// interrupted, run it again.
     #[command(after_help = "Examples:
   quorate restore monday.backup
   zstd -d < monday.backup.zst | quorate restore -")]
@@ -80,7 +81,10 @@ fn save(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
     };
     if file == Path::new("-") {
         let mut out = Target::Stream(Box::new(BufWriter::new(io::stdout())));
-        cluster.run(async |client| Ok(backup::save(client, &mut out, &report).await?))?;
+        let saved =
+            cluster.run(async |client| Ok(backup::save_with_summary(client, &mut out, &report).await?))?;
+        drop(progress);
+        warn(&saved);
         return Ok(exit::OK);
     }
     let path = follow_links(file)?;
@@ -89,15 +93,33 @@ fn save(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let _ = fs::remove_file(&unfinished.0);
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished.0);
     let mut out = Target::File(BufWriter::new(created.map_err(|error| unwritable(file, &error))?));
-    let keys = cluster.run(async |client| {
+    let saved = cluster.run(async |client| {
         let mut signals = Signals::listen()?;
-        let save = async { Ok(backup::save(client, &mut out, &report).await?) };
+        let save = async { Ok(backup::save_with_summary(client, &mut out, &report).await?) };
         signals.interruptible(save, || "interrupted; no backup was written").await
     })?;
     fs::rename(&unfinished.0, &path).map_err(|error| unwritable(file, &error))?;
+    // Makes the new name durable. Some directories cannot be read or synced, which is no reason to fail.
+    let _ = File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all());
     drop(progress);
-    let text = format!("saved {} to {}", counted(keys, "key"), file.display());
-    output::print(cluster.json, text, &json!({"keys": keys, "file": file}))
+    warn(&saved);
+    let text = format!("saved {} to {}", contents(&saved), file.display());
+    let value = json!({"keys": saved.keys, "users": saved.users, "warnings": saved.warnings, "file": file});
+    output::print(cluster.json, text, &value)
+}
+
+fn contents(summary: &Summary) -> String {
+    match summary.users {
+        0 => counted(summary.keys, "key"),
+        users => format!("{} and {}", counted(summary.keys, "key"), counted(users, "user")),
+    }
+}
+
+fn warn(summary: &Summary) {
+    for warning in &summary.warnings {
+        // The work is done, so a failure to print the warning does not matter.
+        let _ = writeln!(io::stderr(), "quorate: warning: {warning}");
+    }
 }
 
 /// Returns the path of the file to create or replace.
@@ -148,9 +170,12 @@ fn restore(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let from = BufReader::new(input::open(Some(file))?.1);
     let progress = Progress::bar("restoring", keys);
     let report = |keys: u64| progress.set(keys, format!("{keys} keys"));
-    let keys = cluster.run(async |client| Ok(backup::restore(client, from, &report).await?))?;
+    let restored =
+        cluster.run(async |client| Ok(backup::restore_with_summary(client, from, &report).await?))?;
     drop(progress);
-    output::print(cluster.json, format_args!("restored {}", counted(keys, "key")), &json!({"keys": keys}))
+    warn(&restored);
+    let value = json!({"keys": restored.keys, "users": restored.users, "warnings": restored.warnings});
+    output::print(cluster.json, format_args!("restored {}", contents(&restored)), &value)
 }
 
 impl From<BackupError> for Failure {

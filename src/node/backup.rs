@@ -1,4 +1,4 @@
-//! Backup and restore of all keys of a cluster.
+//! Backup and restore of all keys and users of a cluster.
 //!
 //! Each shard is saved as it was at one moment, from a follower if possible. Keys under a lease are omitted, because
 //! their owners are clients of the old cluster. In a restored cluster, versions start again at 1, but revisions, and
@@ -6,7 +6,10 @@
 //!
 //! A backup starts with a line that names the format. A sequence of parts follows: the length of the body (u32) and
 //! its XXH3 hash (u64), both little-endian, and the body, a `Part` in MessagePack. The last part has the number of
-//! keys, so that a truncated backup is detected.
+//! keys, so that a truncated backup is detected. Format 2 adds a part with the users, so that a release that would
+//! omit them rejects the backup. A cluster without users is saved in format 1.
+
+mod users;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::client::Client;
 use super::cluster_status;
+use crate::logic::access::Users;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
 use crate::logic::ids::{NodeId, ShardId};
@@ -28,7 +32,9 @@ use crate::logic::kv::op::{Command, Lifetime, Op, OpResult, Range, Revision};
 use crate::logic::kv::quoted;
 use crate::messages::admin::NodeStatus;
 
-const MAGIC: &[u8] = b"quorate backup 1\n";
+/// The first line of a backup without users, and of one with users.
+const FORMAT_1: &[u8] = b"quorate backup 1\n";
+const FORMAT_2: &[u8] = b"quorate backup 2\n";
 /// Maximum length of a body. A part has at least one record, and no record is longer.
 const MAX_PART: u32 = 64 << 20;
 /// Bytes of keys and values per part.
@@ -66,6 +72,25 @@ enum Part {
     Records(Vec<SavedKey>),
     /// The last part.
     End { keys: u64 },
+    /// The second part in format 2: the users, with the hashes of their tokens.
+    Users(Users),
+}
+
+/// What a backup or restore has done.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    pub keys: u64,
+    pub users: u64,
+    /// What is missing or different, although the work is complete.
+    pub warnings: Vec<String>,
+}
+
+impl Summary {
+    /// Logs the warnings, and returns the number of keys.
+    fn logged(self) -> u64 {
+        self.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        self.keys
+    }
 }
 
 /// Key, value, and remaining time to live in milliseconds (0: unlimited).
@@ -89,7 +114,12 @@ impl Target {
     }
 
     fn part(&mut self, part: &Part) -> Result<(), BackupError> {
-        let body = rmp_serde::to_vec(part).expect("plain data has a MessagePack form");
+        let body = match part {
+            // Permissions omit their empty fields, so the others need names.
+            Part::Users(_) => rmp_serde::to_vec_named(part),
+            _ => rmp_serde::to_vec(part),
+        };
+        let body = body.expect("plain data has a MessagePack form");
         let length = u32::try_from(body.len()).expect("a part is short");
         let out = self.writer();
         let mut write = || {
@@ -119,8 +149,8 @@ fn unwritable(error: io::Error) -> BackupError {
     BackupError::Io("write", error)
 }
 
-/// Saves all keys and returns their number. `progress` is called with the number of saved keys and an estimate of the
-/// total.
+/// Saves all keys and users, and returns the number of keys. `progress` is called with the number of saved keys and an
+/// estimate of the total. Warnings are logged.
 ///
 /// # Errors
 /// See [`BackupError`]. After an error, the written data is unusable.
@@ -129,9 +159,30 @@ pub async fn save(
     out: &mut Target,
     progress: &dyn Fn(u64, u64),
 ) -> Result<u64, BackupError> {
-    let map = client.cluster().await?;
-    out.writer().write_all(MAGIC).map_err(unwritable)?;
+    save_with_summary(client, out, progress).await.map(Summary::logged)
+}
+
+/// Like [`save`], but returns the warnings.
+pub(crate) async fn save_with_summary(
+    client: &Client,
+    out: &mut Target,
+    progress: &dyn Fn(u64, u64),
+) -> Result<Summary, BackupError> {
+    let mut warnings = Vec::new();
+    let mut map = client.cluster().await?;
+    // The keys can be saved even if the system shard has no leader.
+    match client.cluster_at(u64::MAX).await {
+        Ok(newest) => map = newest,
+        Err(_) if map.users.is_empty() => {}
+        Err(error) => warnings.push(format!("the latest changes of users may be missing: {error}")),
+    }
+    let was_restoring = is_restoring(client).await;
+    let users = map.users.len() as u64;
+    out.writer().write_all(if users == 0 { FORMAT_1 } else { FORMAT_2 }).map_err(unwritable)?;
     out.part(&Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() })?;
+    if users > 0 {
+        out.part(&Part::Users(map.users))?;
+    }
     let (mut keys, mut down) = (0, BTreeSet::new());
     for shard in (1..=map.shards).map(ShardId) {
         keys += save_shard(&client.with_shard(shard), shard, &mut down, out, &|now, all| {
@@ -145,7 +196,22 @@ pub async fn save(
     if let Target::File(file) = out {
         file.get_ref().sync_all().map_err(unwritable)?;
     }
-    Ok(keys)
+    if was_restoring || is_restoring(client).await {
+        let text = "a restore to this cluster has not finished, so the backup may lack keys and users; repeat \
+                    `quorate restore`, and keep the backup that it reads";
+        warnings.push(text.to_owned());
+    }
+    Ok(Summary { keys, users, warnings })
+}
+
+/// Returns whether the cluster is known to have the marker of a restore.
+async fn is_restoring(client: &Client) -> bool {
+    client.get(MARKER).await.is_ok_and(|found| found.is_some_and(|record| is_backup_id(&record.value)))
+}
+
+/// Tells the value of the marker from that of an ordinary key with the same name.
+fn is_backup_id(value: &[u8]) -> bool {
+    value.len() == 16 && value.iter().all(u8::is_ascii_hexdigit)
 }
 
 /// Saves a shard from one of its replicas, and retries with others if that fails.
@@ -250,29 +316,47 @@ async fn save_copy(
 }
 
 /// Reads a backup part by part.
-struct Reader<R>(R);
+struct Reader<R> {
+    from: R,
+    /// The id of the backup.
+    id: u64,
+    users: Users,
+}
 
 impl<R: Read> Reader<R> {
+    /// Reads everything before the keys.
     fn new(mut from: R) -> Result<Self, BackupError> {
-        let mut magic = [0; MAGIC.len()];
-        from.read_exact(&mut magic).map_err(unreadable)?;
-        match magic == MAGIC {
-            true => Ok(Reader(from)),
-            false => {
-                Err(BackupError::Damaged("it was not written by `quorate backup` of this version".to_owned()))
-            }
+        let mut format = [0; FORMAT_1.len()];
+        from.read_exact(&mut format).map_err(unreadable)?;
+        if format != FORMAT_1 && format != FORMAT_2 {
+            let text = match format.starts_with(b"quorate backup ") {
+                true => "it was written by a newer version of Quorate; restore it with that version",
+                false => "it was not written by `quorate backup`; if it is compressed, decompress it first",
+            };
+            return Err(BackupError::Damaged(text.to_owned()));
         }
+        let mut reader = Reader { from, id: 0, users: Users::new() };
+        let Part::Begin { id, .. } = reader.part()? else { return Err(misplaced_part()) };
+        reader.id = id;
+        if format == FORMAT_2 {
+            let Part::Users(users) = reader.part()? else { return Err(misplaced_part()) };
+            reader.users = users;
+        }
+        Ok(reader)
     }
 
     fn part(&mut self) -> Result<Part, BackupError> {
         let (mut length, mut sum) = ([0; 4], [0; 8]);
-        self.0.read_exact(&mut length).and_then(|()| self.0.read_exact(&mut sum)).map_err(unreadable)?;
+        self.from
+            .read_exact(&mut length)
+            .and_then(|()| self.from.read_exact(&mut sum))
+            .map_err(unreadable)?;
         let length = u32::from_le_bytes(length);
         if length > MAX_PART {
             return Err(BackupError::Damaged(format!("a part has the invalid length {length}")));
         }
         let mut body = Vec::new();
-        (&mut self.0).take(length.into()).read_to_end(&mut body).map_err(unreadable)?;
+        (&mut self.from).take(length.into()).read_to_end(&mut body).map_err(unreadable)?;
         if body.len() < length as usize {
             return Err(unreadable(io::ErrorKind::UnexpectedEof.into()));
         }
@@ -298,11 +382,15 @@ pub fn verify(from: impl Read) -> Result<u64, BackupError> {
     let (mut reader, mut found) = (Reader::new(from)?, 0);
     loop {
         match reader.part()? {
-            Part::Begin { .. } => {}
+            Part::Begin { .. } | Part::Users(_) => return Err(misplaced_part()),
             Part::Records(records) => found += records.len() as u64,
             Part::End { keys } => return check_count(found, keys),
         }
     }
+}
+
+fn misplaced_part() -> BackupError {
+    BackupError::Damaged("its parts are incomplete or in the wrong order".to_owned())
 }
 
 fn check_count(found: u64, keys: u64) -> Result<u64, BackupError> {
@@ -312,38 +400,58 @@ fn check_count(found: u64, keys: u64) -> Result<u64, BackupError> {
     }
 }
 
-/// Writes all keys of a backup to an empty cluster and returns their number. The cluster may have another number of
-/// shards. An interrupted restore may be repeated. `progress` is called with the number of written keys.
+/// Writes all keys and users of a backup to a cluster without keys, and returns the number of keys. The cluster may
+/// have another number of shards, and keeps its own users. An interrupted restore may be repeated. `progress` is called
+/// with the number of written keys. Warnings are logged.
 ///
 /// # Errors
 /// See [`BackupError`].
 pub async fn restore(client: &Client, from: impl Read, progress: &dyn Fn(u64)) -> Result<u64, BackupError> {
+    restore_with_summary(client, from, progress).await.map(Summary::logged)
+}
+
+/// Like [`restore`], but returns the warnings.
+pub(crate) async fn restore_with_summary(
+    client: &Client,
+    from: impl Read,
+    progress: &dyn Fn(u64),
+) -> Result<Summary, BackupError> {
     let mut reader = Reader::new(from)?;
-    let Part::Begin { id, .. } = reader.part()? else {
-        return Err(BackupError::Damaged("its first part is missing".to_owned()));
+    prepare(client, reader.id).await?;
+    let put = |SavedKey(key, value, ttl_ms)| {
+        client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
     };
-    prepare(client, id).await?;
-    let mut restored = 0;
-    loop {
+    let (mut read, mut saved_marker) = (0, None);
+    let keys = loop {
         match reader.part()? {
-            Part::Begin { .. } => return Err(BackupError::Damaged("it has two first parts".to_owned())),
-            Part::Records(records) => {
-                let count = records.len() as u64;
-                let puts = records.into_iter().map(|SavedKey(key, value, ttl_ms)| {
-                    let lifetime = if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) };
-                    client.put_for(key, value, lifetime)
-                });
-                iter(puts).buffer_unordered(MAX_PUTS_IN_FLIGHT).try_for_each(async |_| Ok(())).await?;
-                restored += count;
-                progress(restored);
+            Part::Begin { .. } | Part::Users(_) => return Err(misplaced_part()),
+            Part::Records(mut records) => {
+                read += records.len() as u64;
+                // If it replaced the marker of this restore, the restore could not be repeated.
+                if let Some(position) = records.iter().position(|saved| saved.0 == MARKER) {
+                    saved_marker = Some(records.remove(position));
+                }
+                let puts = iter(records.into_iter().map(put)).buffer_unordered(MAX_PUTS_IN_FLIGHT);
+                puts.try_for_each(async |_| Ok(())).await?;
+                progress(read);
             }
-            Part::End { keys } => {
-                check_count(restored, keys)?;
-                client.delete(MARKER).await?;
-                return Ok(keys);
-            }
+            Part::End { keys } => break check_count(read, keys)?,
         }
+    };
+    let mut summary = Summary { keys, ..Summary::default() };
+    // The users come last, so that their clients cannot connect to a cluster that has only some of the keys.
+    users::restore(client, &reader.users, &mut summary).await?;
+    client.delete(MARKER).await?;
+    match saved_marker {
+        Some(saved) if is_backup_id(&saved.1) => {
+            let text = "the backup was taken before a restore had finished, so it may lack keys and users";
+            summary.warnings.push(text.to_owned());
+            summary.keys -= 1;
+        }
+        Some(saved) => drop(put(saved).await?),
+        None => {}
     }
+    Ok(summary)
 }
 
 /// Returns a revision that is higher than those of all lost entries: the time in microseconds since 1970.
@@ -394,13 +502,13 @@ async fn prepare(client: &Client, id: u64) -> Result<(), BackupError> {
 mod tests {
     use super::*;
 
-    fn backup(parts: &[Part]) -> Vec<u8> {
+    fn backup(format: &[u8], parts: &[Part]) -> Vec<u8> {
         let file = tempfile::tempfile().expect("a file");
         let mut target = Target::File(BufWriter::new(file));
         parts.iter().for_each(|part| target.part(part).expect("written"));
         let Target::File(file) = target else { unreachable!("it is one") };
         let mut file = file.into_inner().expect("flushed");
-        let mut bytes = MAGIC.to_vec();
+        let mut bytes = format.to_vec();
         file.seek(SeekFrom::Start(0)).and_then(|_| file.read_to_end(&mut bytes)).expect("read");
         bytes
     }
@@ -408,8 +516,9 @@ mod tests {
     #[test]
     fn a_truncated_or_modified_backup_is_rejected() {
         let records = vec![SavedKey("a".into(), "1".into(), 0), SavedKey("b".into(), vec![0; 50].into(), 7)];
-        let begin = Part::Begin { id: 1, cluster: "c".to_owned() };
-        let good = backup(&[begin, Part::Records(records), Part::End { keys: 2 }]);
+        let begin = || Part::Begin { id: 1, cluster: "c".to_owned() };
+        let users = Part::Users(Users::new());
+        let good = backup(FORMAT_2, &[begin(), users, Part::Records(records), Part::End { keys: 2 }]);
         assert_eq!(verify(&good[..]).expect("whole"), 2);
         for length in 0..good.len() {
             assert!(matches!(verify(&good[..length]), Err(BackupError::Damaged(_))), "{length}");
@@ -419,7 +528,14 @@ mod tests {
             bad[position] ^= 1;
             assert!(verify(&bad[..]).is_err(), "{position}");
         }
-        let missing = backup(&[Part::End { keys: 2 }]);
-        assert!(verify(&missing[..]).expect_err("no keys").to_string().contains("0 keys, expected 2"));
+        for (format, problem) in [
+            (FORMAT_1, "0 keys, expected 2"),
+            (FORMAT_2, "its parts are incomplete"),
+            (b"quorate backup 3\n", "a newer version"),
+        ] {
+            let bad = backup(format, &[begin(), Part::End { keys: 2 }]);
+            let error = verify(&bad[..]).expect_err(problem).to_string();
+            assert!(error.contains(problem), "{error}");
+        }
     }
 }

@@ -15,8 +15,8 @@ use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Lifetime, Range};
 
 use super::members::quorate;
-use crate::common::Cluster;
 use crate::common::writers::Writers;
+use crate::common::{self, Cluster, project_file};
 
 const VALUE_BYTES: usize = 1000;
 
@@ -164,6 +164,93 @@ async fn an_interrupted_restore_can_be_repeated() {
         read_all(&client, "").await.keys().filter(|key| !key.starts_with(b"_quorate/")).count(),
         20_000
     );
+}
+
+/// Runs a command on a cluster with certificates: with a token, or as a node if that is empty. Returns the exit code,
+/// standard output and standard error.
+fn run_as(cluster: &Cluster, token: &str, args: &[&str]) -> (Option<i32>, String, String) {
+    let node = cluster.certificates.as_ref().expect("the cluster uses TLS").node();
+    let certificates = if token.is_empty() { node } else { node.join("ca.crt") };
+    let mut command = common::quorate(&cluster.addresses, &[args, &["--timeout", "60s"]].concat());
+    common::run(command.env("QUORATE_CERTIFICATES", certificates).env("QUORATE_TOKEN", token))
+}
+
+/// Starts a node with certificates, and returns it with the token of its first administrator.
+async fn start_with_admin() -> (Cluster, String) {
+    let cluster = Cluster::start_secure(1, "");
+    let (client, began) = (cluster.client().await, Instant::now());
+    while client.cluster().await.expect("the node answers").users.is_empty() {
+        assert!(began.elapsed() < Duration::from_secs(60), "no administrator was created");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let token = std::fs::read_to_string(cluster.data_dir(NodeId(1)).join("admin-token")).expect("a token");
+    (cluster, token)
+}
+
+#[tokio::test]
+async fn users_keep_their_tokens_and_permissions() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("all.backup");
+    let file = file.to_str().expect("UTF-8");
+    let (old, old_admin) = start_with_admin().await;
+    let add = |args: &[&str]| run_as(&old, "", &[&["user", "add"], args].concat()).1;
+    let (app, replaced) = (add(&["app", "--write", "app/"]), add(&["replaced", "--read", ""]));
+    add(&["reports", "--read", "app/", "--jobs"]);
+    assert_eq!(run_as(&old, &app, &["put", "app/a", "1"]).0, Some(0));
+    let saved = format!("saved 1 key and 4 users to {file}\n");
+    assert_eq!(run_as(&old, &old_admin, &["backup", file]), (Some(0), saved, String::new()));
+
+    let (new, new_admin) = start_with_admin().await;
+    assert_eq!(run_as(&new, "", &["user", "add", "replaced"]).0, Some(0));
+    let (code, stdout, stderr) = run_as(&new, &new_admin, &["restore", file]);
+    assert_eq!((code, &*stdout), (Some(0), "restored 1 key and 3 users\n"), "{stderr}");
+    assert!(stderr.contains("admin of the backup is now called admin-2"), "{stderr}");
+    assert!(stderr.contains("the user replaced was not restored"), "{stderr}");
+    let users = run_as(&new, "", &["user", "list", "--json"]).1;
+    let expected = serde_json::json!({
+        "admin": {"admin": true}, "admin-2": {"admin": true}, "app": {"write": ["app/"]}, "replaced": {},
+        "reports": {"read": ["app/"], "jobs": true},
+    });
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&users).expect("JSON"), expected);
+    for (token, key, code) in
+        [(&app, "app/a", 0), (&app, "b", 1), (&old_admin, "b", 0), (&new_admin, "b", 0), (&replaced, "b", 1)]
+    {
+        assert_eq!(run_as(&new, token, &["put", key, "2"]).0, Some(code), "{key}");
+    }
+}
+
+/// The file was written by the last release whose backups had no users.
+#[tokio::test]
+async fn a_backup_of_format_1_is_restored_with_a_warning_about_users() {
+    let (cluster, admin) = start_with_admin().await;
+    let file = project_file("tests/cluster/format-1.backup");
+    let (code, stdout, stderr) = run_as(&cluster, &admin, &["restore", file.to_str().expect("UTF-8")]);
+    assert_eq!((code, &*stdout), (Some(0), "restored 3 keys\n"), "{stderr}");
+    assert!(stderr.contains("the backup has no users"), "{stderr}");
+    for (key, value) in [("greeting", "hello"), ("expires", "later"), ("quorate-restore", "an ordinary key")]
+    {
+        assert_eq!(run_as(&cluster, &admin, &["get", key]).1, value);
+    }
+}
+
+#[tokio::test]
+async fn a_backup_of_a_cluster_that_is_half_restored_warns() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("half.backup");
+    let whole = std::fs::read(project_file("tests/cluster/format-1.backup")).expect("the file exists");
+    let half = Cluster::start(1, "");
+    let cut = quorate::node::backup::restore(&half.client().await, &whole[..whole.len() - 1], &|_| {}).await;
+    cut.expect_err("the last part is incomplete");
+    for (cluster, command, result, warning) in [
+        (&half, "backup", "saved 3 keys", "a restore to this cluster has not finished"),
+        (&Cluster::start(1, ""), "restore", "restored 2 keys", "taken before a restore had finished"),
+    ] {
+        let (code, stdout, stderr) = common::run(common::quorate(&cluster.addresses, &[command]).arg(&file));
+        assert!(
+            code == Some(0) && stdout.starts_with(result) && stderr.contains(warning),
+            "{stdout}{stderr}"
+        );
+    }
 }
 
 #[tokio::test]
