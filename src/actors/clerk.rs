@@ -25,7 +25,7 @@ use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::{Hello, Packet, Welcome};
 use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
-use crate::net::opening::{OpenError, dial};
+use crate::net::opening::dial;
 use crate::net::transport::Transport;
 use crate::net::{NetSettings, Outbound, SendError};
 
@@ -265,7 +265,7 @@ async fn run_link(settings: &ClerkSettings, address: &str, tell: impl Fn(LinkUpd
     let (connection, welcome) = match dialled {
         Ok(opened) => opened,
         Err(error) => {
-            let is_rejection = matches!(error, OpenError::NeedsTls | OpenError::Goodbye { fatal: true, .. });
+            let is_rejection = error.is_rejection();
             return LinkUpdate::Down { reason: error.to_string(), is_rejection };
         }
     };

@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,16 +14,19 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::output::{self, unwritable};
-use crate::net::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NODE_NAME};
+use crate::net::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NODE_NAME, is_encrypted, read_pem};
 use crate::node::exit::Failure;
 
 /// The private key of the authority.
 const CA_KEY_FILE: &str = "ca.key";
 /// The directory to copy to the nodes.
 const NODE_DIR: &str = "node";
+/// The names in every node certificate.
+const NAMES: [&str; 4] = [NODE_NAME, "localhost", "127.0.0.1", "::1"];
 /// The validity of the authority's certificate in days.
 const CA_DAYS: u64 = 3650;
 /// Certificates are valid from this long before their creation, because clocks differ.
@@ -33,7 +37,8 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 /// Copy DIR/node to every node, and set `security.certificates` in its configuration to the copy. Clients need
 /// DIR/node/ca.crt. Keep DIR/ca.key secret and away from the nodes: it signs certificates.
 ///
-/// Run the command again to create a new certificate with the same authority. Nodes load it without a restart.
+/// Run the command again to create a new certificate with the same authority and hosts. Nodes load it without a
+/// restart.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate cert certs
@@ -45,6 +50,9 @@ pub(super) struct Args {
     /// Add a host name or address of the web page to the certificate; can be repeated
     #[arg(long, value_name = "HOST")]
     host: Vec<String>,
+    /// Leave out the hosts of the previous certificate
+    #[arg(long)]
+    forget_hosts: bool,
     /// Validity of the node certificate in days
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u64).range(1..=3650))]
     days: u64,
@@ -59,9 +67,14 @@ impl Args {
         fs::create_dir_all(&node).map_err(|error| unwritable(&node, &error))?;
         let (ca, issuer) = authority(&self.dir)?;
         let key = KeyPair::generate().map_err(failed)?;
-        let mut names =
-            vec![NODE_NAME.to_owned(), "localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
-        names.extend(self.host);
+        let earlier = if self.forget_hosts { None } else { names_in(&node.join(CERTIFICATE_FILE)) };
+        let mut names = NAMES.map(str::to_owned).to_vec();
+        for host in earlier.into_iter().flatten().chain(self.host) {
+            if !names.contains(&host) {
+                names.push(host);
+            }
+        }
+        let hosts = names[NAMES.len()..].to_vec();
         let params = CertificateParams::new(names);
         let mut params =
             params.map_err(|error| Failure::usage(format!("invalid host name in --host: {error}")))?;
@@ -77,16 +90,51 @@ impl Args {
         write(&node.join(CERTIFICATE_FILE), &certificate.pem(), false)?;
         write(&node.join(CA_FILE), &ca, false)?;
         let text = format!(
-            "Created certificates for {} days. Copy {} to every node, and add to its configuration:\n\n  \
+            "Created certificates for {} days{}. Copy {} to every node, and add to its configuration:\n\n  \
              [security]\n  certificates = {:?}\n\nKeep {} secret: anyone who has it can add nodes to the cluster.",
             self.days,
+            if hosts.is_empty() { String::new() } else { format!(" and the hosts {}", hosts.join(", ")) },
             node.display(),
             node.display().to_string(),
             self.dir.join(CA_KEY_FILE).display(),
         );
-        let value = json!({"certificates": node, "authority": node.join(CA_FILE), "days": self.days});
+        let value =
+            json!({"certificates": node, "authority": node.join(CA_FILE), "days": self.days, "hosts": hosts});
         output::print(self.json, text, &value)
     }
+}
+
+/// Returns the host names and addresses of a certificate, or `None` if the file has none.
+fn names_in(path: &Path) -> Option<Vec<String>> {
+    let der = CertificateDer::from_pem_slice(read_pem(path).ok()?.as_bytes()).ok()?;
+    let (_, parsed) = parse_x509_certificate(&der).ok()?;
+    let names = parsed.subject_alternative_name().ok()??.value.general_names.iter();
+    let text = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            v4.or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|ip| ip.to_string())
+        }
+        _ => None,
+    };
+    Some(names.filter_map(text).collect())
+}
+
+fn read_key(path: &Path) -> Result<KeyPair, Failure> {
+    let pem = read(path)?;
+    let problem = if is_encrypted(&pem) {
+        "it needs a password"
+    } else if pem.contains("BEGIN RSA PRIVATE KEY") {
+        "it has the format PKCS#1"
+    } else if pem.contains("BEGIN EC PRIVATE KEY") {
+        "it has the format SEC1"
+    } else {
+        return KeyPair::from_pem(&pem).map_err(|error| unusable(path, &error));
+    };
+    Err(Failure::usage(format!(
+        "cannot use {0}: {problem}; replace it with the output of `openssl pkcs8 -topk8 -nocrypt -in {0}`",
+        path.display()
+    )))
 }
 
 /// Returns the certificate of the authority in `dir` and its issuer. Creates the authority if there is none.
@@ -94,7 +142,7 @@ fn authority(dir: &Path) -> Result<(String, Issuer<'static, KeyPair>), Failure> 
     let (certificate_path, key_path) = (dir.join(CA_FILE), dir.join(CA_KEY_FILE));
     if certificate_path.exists() {
         let certificate = read(&certificate_path)?;
-        let key = KeyPair::from_pem(&read(&key_path)?).map_err(|error| unusable(&key_path, &error))?;
+        let key = read_key(&key_path)?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes())
             .map_err(|error| unusable(&certificate_path, &error))?;
         let (_, parsed) =
@@ -140,7 +188,7 @@ fn write(path: &Path, text: &str, secret: bool) -> Result<(), Failure> {
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path).map_err(|error| unusable(path, &error))
+    read_pem(path).map_err(|error| unusable(path, &error))
 }
 
 fn unusable(path: &Path, error: &dyn std::fmt::Display) -> Failure {
@@ -157,6 +205,19 @@ fn failed(error: rcgen::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_in_another_format_is_refused_with_the_command_that_converts_it() {
+        let dir = tempfile::tempdir().expect("a directory");
+        authority(dir.path()).map(drop).expect("created");
+        for (label, problem) in [("RSA", "PKCS#1"), ("EC", "SEC1"), ("ENCRYPTED", "password")] {
+            let pem =
+                format!("-----BEGIN {label} PRIVATE KEY-----\nAAAA\n-----END {label} PRIVATE KEY-----\n");
+            fs::write(dir.path().join(CA_KEY_FILE), pem).expect("written");
+            let refused = authority(dir.path()).map(drop).expect_err("not PKCS#8").message;
+            assert!(refused.contains(problem) && refused.contains("openssl pkcs8 -topk8"), "{refused}");
+        }
+    }
 
     #[test]
     fn the_key_of_another_authority_is_refused() {

@@ -74,6 +74,17 @@ pub enum OpenError {
     },
 }
 
+impl OpenError {
+    /// Returns whether the certificates or the token of a client do not fit the node, so that retrying does not help.
+    pub(crate) fn is_rejection(&self) -> bool {
+        match self {
+            OpenError::NeedsTls | OpenError::Goodbye { fatal: true, .. } => true,
+            OpenError::Unreachable(error) => tls::is_mismatch(error),
+            _ => false,
+        }
+    }
+}
+
 /// Dials `address`, sends `hello`, and checks the node that answers.
 ///
 /// `expected` is the node that must answer, and the router that checks its identity. `None` accepts any node.

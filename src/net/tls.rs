@@ -5,27 +5,34 @@
 //! the CA signed for another purpose does not identify a node. Nodes also present their certificate when they dial;
 //! clients need none.
 //!
-//! To renew certificates, replace the files: they are reloaded at run time.
+//! To renew certificates, replace the files: they are reloaded at run time. A certificate that other nodes would reject
+//! does not replace the one in use (`chain`).
+
+mod chain;
+mod pem;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ring::rand::{SystemRandom, generate};
-use rustls::client::{Resumption, verify_server_name};
+use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring as provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::NoServerSessionStorage;
 use rustls::version::TLS13;
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, join, split};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use self::chain::{Verifiers, is_of_node};
+pub(crate) use self::pem::{is_encrypted, read_pem};
 use super::log_limiter::LogLimiter;
 use super::transport::{Acceptor, BoxFuture, Incoming, Security, Stream, Transport};
 
@@ -40,6 +47,8 @@ pub const KEY_FILE: &str = "tls.key";
 
 /// The minimum time between two checks whether the files have changed.
 const RELOAD: Duration = Duration::from_secs(1);
+/// How often a listener checks the files while no connection arrives.
+const IDLE_RELOAD: Duration = Duration::from_secs(5);
 /// How long a new connection waits for such a check.
 const MAX_RELOAD_TIME: Duration = Duration::from_millis(250);
 /// How long before its expiry a certificate causes warnings.
@@ -61,7 +70,8 @@ impl TlsTransport {
     /// [`KEY_FILE`].
     ///
     /// # Errors
-    /// When a file cannot be read, or the key does not match the certificate.
+    /// When a file cannot be read, the key does not match the certificate, or other nodes would reject the certificate
+    /// at any time.
     pub fn node(inner: Arc<dyn Transport>, directory: &Path) -> Result<Arc<dyn Transport>, TlsError> {
         TlsTransport::open(inner, Source::Node(directory.to_owned()))
     }
@@ -76,15 +86,7 @@ impl TlsTransport {
     }
 
     fn open(inner: Arc<dyn Transport>, source: Source) -> Result<Arc<dyn Transport>, TlsError> {
-        let current = RwLock::new(Arc::new(load(&source)?));
-        let certificates = Certificates {
-            source,
-            current,
-            checked: Arc::new(Mutex::new(Instant::now())),
-            log: LogLimiter::default(),
-        };
-        certificates.warn_of_expiry();
-        Ok(Arc::new(TlsTransport { inner, certificates: Arc::new(certificates) }))
+        Ok(Arc::new(TlsTransport { inner, certificates: Arc::new(Certificates::open(source)?) }))
     }
 }
 
@@ -94,6 +96,11 @@ impl Transport for TlsTransport {
             let Stream { reader, writer, remote, .. } = self.inner.dial(address).await?;
             let connector = TlsConnector::from(self.certificates.newest().await.client.clone());
             let tls = connector.connect(node_name(), join(reader, writer)).await.map_err(explain)?;
+            if !tls.get_ref().1.peer_certificates().and_then(<[_]>::first).is_some_and(is_of_node) {
+                return Err(explain(io::Error::other(rustls::Error::from(
+                    CertificateError::NotValidForName,
+                ))));
+            }
             Ok(stream(tls, remote, Security::Node))
         })
     }
@@ -122,7 +129,15 @@ impl Acceptor for TlsListener {
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(async move {
-            let Incoming { remote, stream: inner } = self.inner.accept().await?;
+            let mut accepted = self.inner.accept();
+            let Incoming { remote, stream: inner } = loop {
+                tokio::select! {
+                    biased;
+                    accepted = &mut accepted => break accepted?,
+                    // Otherwise the expiry would stay outdated, and bad files unreported, until the next connection.
+                    () = sleep(IDLE_RELOAD) => drop(self.certificates.newest().await),
+                }
+            };
             let certificates = self.certificates.clone();
             let open = async move {
                 let server = certificates.newest().await.server.clone().ok_or_else(|| {
@@ -130,6 +145,7 @@ impl Acceptor for TlsListener {
                 })?;
                 let Stream { reader, writer, remote, .. } = inner.await?;
                 let tls = TlsAcceptor::from(server).accept(join(reader, writer)).await.map_err(explain)?;
+                certificates.has_accepted.store(true, Ordering::Relaxed);
                 let chain = tls.get_ref().1.peer_certificates();
                 let is_node = chain.and_then(<[_]>::first).is_some_and(is_of_node);
                 Ok(stream(tls, remote, if is_node { Security::Node } else { Security::Client }))
@@ -142,12 +158,6 @@ impl Acceptor for TlsListener {
 fn stream(tls: impl AsyncRead + AsyncWrite + Send + 'static, remote: String, security: Security) -> Stream {
     let (reader, writer) = split(tls);
     Stream { reader: Box::new(reader), writer: Box::new(writer), remote, security }
-}
-
-/// Returns whether a certificate identifies a node. Its chain must be verified already.
-fn is_of_node(certificate: &CertificateDer<'_>) -> bool {
-    let parsed = ParsedCertificate::try_from(certificate);
-    parsed.is_ok_and(|parsed| verify_server_name(&parsed, &node_name()).is_ok())
 }
 
 fn node_name() -> ServerName<'static> {
@@ -165,12 +175,28 @@ enum Source {
 /// The TLS configuration made from the files.
 struct Loaded {
     /// The contents of the files.
-    files: Vec<Vec<u8>>,
+    files: Vec<String>,
     client: Arc<ClientConfig>,
     /// `None` for a client.
     server: Option<Arc<ServerConfig>>,
-    /// When the node's certificate expires, in seconds since the Unix epoch.
+    /// When the node's certificate or an intermediate one expires, in seconds since the Unix epoch.
     expires_s: Option<u64>,
+    /// `None` for a client.
+    own: Option<Own>,
+}
+
+/// The certificate of a node, and the authorities that it trusts.
+struct Own {
+    path: PathBuf,
+    chain: Vec<CertificateDer<'static>>,
+    verifiers: Verifiers,
+}
+
+impl Own {
+    /// Checks that other nodes with the same authorities accept the certificate now.
+    fn check(&self) -> Result<(), TlsError> {
+        self.verifiers.check(&self.chain, now().as_secs()).map_err(|problem| unusable(&self.path, &problem))
+    }
 }
 
 /// Certificates that are reloaded when their files change.
@@ -179,10 +205,29 @@ struct Certificates {
     current: RwLock<Arc<Loaded>>,
     /// The time of the last check of the files. Locked during a check, so that new connections wait for its result.
     checked: Arc<Mutex<Instant>>,
+    /// Whether a node or client has connected, and so relies on the authority.
+    has_accepted: AtomicBool,
     log: LogLimiter,
 }
 
 impl Certificates {
+    fn open(source: Source) -> Result<Certificates, TlsError> {
+        let loaded = load(&source)?;
+        // This is no reason to exit: the clock may not be set yet, and a renewed certificate is loaded at run time.
+        if let Some(Err(error)) = loaded.own.as_ref().map(Own::check) {
+            tracing::error!(%error, "other nodes and clients reject this node");
+        }
+        let certificates = Certificates {
+            source,
+            current: RwLock::new(Arc::new(loaded)),
+            checked: Arc::new(Mutex::new(Instant::now())),
+            has_accepted: AtomicBool::new(false),
+            log: LogLimiter::default(),
+        };
+        certificates.warn_of_expiry();
+        Ok(certificates)
+    }
+
     fn current(&self) -> Arc<Loaded> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -208,26 +253,39 @@ impl Certificates {
     }
 
     fn reload(&self) {
-        match load(&self.source) {
-            Ok(loaded) if loaded.files == self.current().files => {}
-            Ok(loaded) => {
-                tracing::info!("certificates reloaded; new connections use them");
-                *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
-            }
-            // Perhaps only some of the files are replaced so far.
-            Err(error) => {
-                if let Some(repeats) = self.log.admit(&error.to_string()) {
-                    tracing::warn!(%error, repeats, "cannot reload certificates; keeping the old ones");
-                }
-            }
+        // Perhaps only some of the files are replaced so far.
+        if let Err(error) = self.try_reload()
+            && let Some(repeats) = self.log.admit(&error.to_string())
+        {
+            tracing::warn!(%error, repeats, "cannot reload certificates; keeping the old ones until the next restart");
         }
         self.warn_of_expiry();
     }
 
+    fn try_reload(&self) -> Result<(), TlsError> {
+        let (loaded, current) = (load(&self.source)?, self.current());
+        if loaded.files == current.files {
+            return Ok(());
+        }
+        if let (Some(new), Some(old)) = (&loaded.own, &current.own) {
+            new.check()?;
+            let is_relied_on = self.has_accepted.load(Ordering::Relaxed) && old.check().is_ok();
+            if is_relied_on && new.verifiers.expiry(&old.chain).is_err() {
+                let problem = format!(
+                    "all files are from another authority, which nodes and clients may not trust; to change the \
+                     authority, keep the old one in {CA_FILE} until all nodes have the new certificate"
+                );
+                return Err(unusable(&new.path, &problem));
+            }
+        }
+        tracing::info!("certificates reloaded; new connections use them");
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+        Ok(())
+    }
+
     fn warn_of_expiry(&self) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let expires = self.current().expires_s.map(Duration::from_secs);
-        let Some(left) = expires.map(|at| at.saturating_sub(now)) else { return };
+        let Some(left) = expires.map(|at| at.saturating_sub(now())) else { return };
         if left.is_zero() {
             if let Some(repeats) = self.log.admit("certificate expired") {
                 tracing::error!(
@@ -269,28 +327,28 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
         .with_root_certificates(roots.clone());
     let Some((certificate_path, key_path)) = own else {
         let client = without_resumption(client.with_no_client_auth());
-        return Ok(Loaded { files, client, server: None, expires_s: None });
+        return Ok(Loaded { files, client, server: None, expires_s: None, own: None });
     };
     files.extend([read(&certificate_path)?, read(&key_path)?]);
     let chain = certificates(&certificate_path, &files[1])?;
-    let key = PrivateKeyDer::from_pem_slice(&files[2]).map_err(|error| unusable(&key_path, &error))?;
-    if !is_of_node(&chain[0]) {
-        let text = format!("it is not a node certificate, because it is not valid for {NODE_NAME}");
-        return Err(unusable(&certificate_path, &text));
+    if is_encrypted(&files[2]) {
+        return Err(unusable(
+            &key_path,
+            &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`",
+        ));
     }
-    let expires_s = expiry(&chain[0]).ok_or_else(|| unusable(&certificate_path, &"it cannot be parsed"))?;
+    let key =
+        PrivateKeyDer::from_pem_slice(files[2].as_bytes()).map_err(|error| unusable(&key_path, &error))?;
+    let verifiers = Verifiers::new(roots).map_err(|error| unusable(&authority, &error))?;
+    let expires_s = verifiers.expiry(&chain).map_err(|problem| unusable(&certificate_path, &problem))?;
     let client = client
         .with_client_auth_cert(chain.clone(), key.clone_key())
         .map_err(|error| unusable(&key_path, &error))?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, crypto())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| unusable(&authority, &error))?;
     let mut server = ServerConfig::builder_with_provider(crypto())
         .with_protocol_versions(&[&TLS13])
         .expect(versions)
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
+        .with_client_cert_verifier(verifiers.of_clients.clone())
+        .with_single_cert(chain.clone(), key)
         .map_err(|error| unusable(&key_path, &error))?;
     // Resumption would skip the check of the certificate, which may have expired in the meantime.
     server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -302,7 +360,12 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
         client: without_resumption(client),
         server: Some(Arc::new(server)),
         expires_s: Some(expires_s),
+        own: Some(Own { path: certificate_path, chain, verifiers }),
     })
+}
+
+fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Returns the crypto provider. The process-wide default is left to the program that embeds this library.
@@ -315,12 +378,12 @@ fn without_resumption(mut client: ClientConfig) -> Arc<ClientConfig> {
     Arc::new(client)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|error| unusable(path, &error))
+fn read(path: &Path) -> Result<String, TlsError> {
+    read_pem(path).map_err(|error| unusable(path, &error))
 }
 
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+fn certificates(path: &Path, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let found = found.map_err(|error| unusable(path, &error))?;
     if found.is_empty() { Err(unusable(path, &"it contains no PEM certificate")) } else { Ok(found) }
 }
@@ -329,29 +392,38 @@ fn unusable(path: &Path, error: &dyn std::fmt::Display) -> TlsError {
     TlsError(format!("cannot use {}: {error}", path.display()))
 }
 
-/// Returns when a certificate expires, in seconds since the Unix epoch.
-fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    u64::try_from(parsed.validity().not_after.timestamp()).ok()
+/// An error that shows that the two sides are not set up for each other.
+#[derive(Debug, Error)]
+#[error("{0}")]
+struct Mismatch(String);
+
+/// Returns whether a connection failed because the other side has no TLS or another authority, or is not a node.
+pub(crate) fn is_mismatch(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<Mismatch>())
 }
 
 /// Replaces the text of a TLS error with one that names the cause and the remedy.
 pub(super) fn explain(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    let mismatch = |text: String| io::Error::new(error.kind(), Mismatch(text));
     let text = match inner {
-        Some(rustls::Error::InvalidMessage(_)) => "the other side does not use TLS".to_owned(),
+        Some(rustls::Error::InvalidMessage(_)) => {
+            return mismatch("the other side does not use TLS".to_owned());
+        }
         Some(rustls::Error::InvalidCertificate(problem)) => match problem {
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 "the certificate of the other side has expired; renew it with `quorate cert`".to_owned()
             }
             // rustls reports a bad signature if both CAs have the same name.
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "the certificate of the other side was signed by another CA".to_owned()
+                let text = "the certificate of the other side was signed by another CA; both sides need the ca.crt \
+                            of the same cluster";
+                return mismatch(text.to_owned());
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                format!(
+                return mismatch(format!(
                     "the other side has no node certificate: its certificate is not valid for {NODE_NAME}"
-                )
+                ));
             }
             other => format!("the certificate of the other side is not valid: {other}"),
         },
@@ -376,3 +448,6 @@ pub(super) fn explain(error: io::Error) -> io::Error {
 pub fn random_secret() -> [u8; 32] {
     generate(&SystemRandom::new()).expect("the operating system provides random numbers").expose()
 }
+
+#[cfg(test)]
+mod tests;

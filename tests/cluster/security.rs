@@ -311,7 +311,10 @@ async fn a_user_can_do_only_what_the_role_allows() {
 
     // Commands without valid credentials are refused before their timeout, and name the missing setting.
     let authority = certificates.authority().join("ca.crt");
+    let foreign = Certificates::create();
     for (certificates, token, expected) in [
+        (&*foreign.authority().join("ca.crt"), "", "was signed by another CA"),
+        (&foreign.node(), "", "was signed by another CA"),
         (Path::new(""), "", "the server requires TLS: pass its CA certificate with --certificates"),
         (&authority, "", "authentication required: set QUORATE_TOKEN"),
         (&authority, "guess", "invalid token"),
@@ -342,4 +345,38 @@ async fn the_next_connection_uses_renewed_certificates() {
     let (dialled, accepted) = tokio::join!(client.dial("node:1"), accept);
     dialled.expect("the client trusts only the new authority");
     accepted.expect("the handshake succeeds");
+}
+
+#[test]
+fn a_renewed_certificate_keeps_its_hosts() {
+    let certificates = Certificates::create();
+    // As an editor on Windows saves them.
+    for file in ["ca.crt", "ca.key"] {
+        let path = certificates.authority().join(file);
+        let text = format!("\u{feff}{}", read(&path).replace('\n', "\r\n"));
+        std::fs::write(path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+            .expect("written");
+    }
+    let all = ["db1.example", "10.0.0.1", "2001:db8::1"];
+    for (args, expected) in [
+        (&["--host", all[0], "--host", all[1]][..], &all[..2]),
+        (&["--host", all[1], "--host", all[2]], &all),
+        (&[], &all),
+        (&["--forget-hosts", "--host", all[2]], &all[2..]),
+    ] {
+        let mut command = common::quorate(&[], &["cert", "--json"]);
+        let (code, stdout, stderr) = common::run(command.arg(certificates.authority()).args(args));
+        assert_eq!(code, Some(0), "{stderr}");
+        let printed: serde_json::Value = serde_json::from_str(&stdout).expect("JSON");
+        assert_eq!(printed["hosts"], serde_json::json!(expected));
+        let der = CertificateDer::from_pem_file(certificates.node().join("tls.crt")).expect("PEM");
+        let parsed = rustls::server::ParsedCertificate::try_from(&der).expect("a certificate");
+        for host in all {
+            let is_valid =
+                rustls::client::verify_server_name(&parsed, &host.try_into().expect("a name")).is_ok();
+            assert_eq!(is_valid, expected.contains(&host), "{host} after {args:?}");
+        }
+        // Fails if the certificate does not fit the authority.
+        certificates.transport(&certificates.node());
+    }
 }
