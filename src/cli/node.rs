@@ -12,7 +12,7 @@ use crate::logic::cluster::ClusterChange;
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;
 use crate::node::cluster_status::NodeResponse;
-use crate::node::config::{Config, check_address};
+use crate::node::config::{Config, check_address, check_listening};
 use crate::node::exit::{self, Failure};
 use crate::node::identity::DataDir;
 use crate::node::{logging, run};
@@ -50,6 +50,9 @@ pub(super) struct Args {
     /// New address of this node [default: unchanged; with --join, a free port from 7101]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     address: Option<String>,
+    /// Listen here, such as on 0.0.0.0:7101, instead of on the address at which others reach this node
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| check_listening(text).map(|()| text.to_owned()))]
+    listen: Option<String>,
     /// Directory with the node's certificates, created by `quorate cert`
     #[arg(long, value_name = "DIR", env = CERTIFICATES_VARIABLE)]
     certificates: Option<PathBuf>,
@@ -132,6 +135,9 @@ impl Args {
         config.security.insecure |= self.insecure;
         if let Some(certificates) = self.certificates {
             config.security.certificates = certificates;
+        }
+        if let Some(listen) = self.listen {
+            config.listen.address = listen;
         }
         config.internal.level = self.level.min(NEWEST);
         if !self.join.is_empty() {

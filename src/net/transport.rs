@@ -2,11 +2,19 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::time::timeout;
+
+/// How long an address of a name may stay silent before the next one is tried, too. RFC 8305 recommends it.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
 /// A boxed future, which keeps [`Transport`] usable as a trait object.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -111,16 +119,47 @@ impl TcpTransport {
 
 impl Transport for TcpTransport {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        Box::pin(async move { tcp_stream(TcpStream::connect(address).await?) })
+        Box::pin(async move { tcp_stream(connect(&resolve(address).await?).await?) })
     }
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
         Box::pin(async move {
-            let listener = TcpListener::bind(address).await?;
+            let listener = TcpListener::bind(&*resolve(address).await?).await?;
             let local = listener.local_addr()?.to_string();
             Ok(Box::new(TcpAcceptor { listener, local }) as Box<dyn Acceptor>)
         })
     }
+}
+
+/// Returns the current addresses of `host:port`. They are not cached, because a name may move. A name that does not
+/// resolve, perhaps not yet, gives [`io::ErrorKind::AddrNotAvailable`].
+async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    match lookup_host(address).await {
+        Ok(found) => Ok(found.collect()),
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Err(error),
+        Err(error) => Err(io::Error::new(io::ErrorKind::AddrNotAvailable, error)),
+    }
+}
+
+/// Connects to the first address that answers. An outdated one that drops packets must not use up the caller's time.
+async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let mut attempts = FuturesUnordered::new();
+    let mut failure = io::Error::new(io::ErrorKind::AddrNotAvailable, "the name has no address");
+    for address in addresses {
+        attempts.push(TcpStream::connect(*address));
+        match timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => failure = error,
+            Ok(None) | Err(_) => {}
+        }
+    }
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
 }
 
 struct TcpAcceptor {
@@ -146,4 +185,30 @@ fn tcp_stream(stream: TcpStream) -> io::Result<Stream> {
     let remote = stream.peer_addr()?.to_string();
     let (reader, writer) = stream.into_split();
     Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), remote, security: Security::Plain })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hide_the_next_one() {
+        let bound = || {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+            (socket.local_addr().expect("bound"), socket)
+        };
+        let [(refusing, _socket), (silent, full), (good, socket)] = [bound(), bound(), bound()];
+        let _listeners = [full, socket].map(|socket| socket.listen(1).expect("it listens"));
+        // A listener whose queue is full drops further requests.
+        let mut queue = Vec::new();
+        while let Ok(Ok(stream)) = timeout(NEXT_ADDRESS_DELAY, TcpStream::connect(silent)).await {
+            queue.push(stream);
+        }
+        let stream = timeout(Duration::from_secs(60), connect(&[silent, refusing, good])).await;
+        assert_eq!(stream.expect("in time").expect("connected").peer_addr().expect("connected"), good);
+        assert_eq!(connect(&[refusing]).await.expect_err("closed").kind(), io::ErrorKind::ConnectionRefused);
+    }
 }

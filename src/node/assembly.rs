@@ -20,7 +20,7 @@ use super::shard::Shard;
 use super::shared::Shared;
 use super::sizing::Sizing;
 use super::worker::WorkerOptions;
-use super::{http, security, settings};
+use super::{http, listen, security, settings};
 use crate::actors::admin::{Admin, AdminSpec, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts};
 use crate::actors::caller::Incoming;
 use crate::actors::controller::{Controller, ControllerSpec, FirstToken};
@@ -138,6 +138,8 @@ impl Node {
         let clock = environment.clock();
         let thread = |name| environment.background(name).map_err(no_thread);
         let disk_watch = thread("disk-use")?;
+        let listen = config.listen_address(id).unwrap_or_else(|| address.clone());
+        let transport = listen::with_loopback(environment.transport(), &address, &listen);
         let shared = Arc::new(Shared {
             node: id,
             address,
@@ -148,7 +150,7 @@ impl Node {
             router,
             host: ActorSlot::new("host"),
             host_state: Arc::new(host_state),
-            transport: environment.transport(),
+            transport,
             link_faults: PeerLinkFaults::default(),
             background: thread("background")?,
             snapshot_writer: thread("snapshot-writer")?,
@@ -281,7 +283,7 @@ async fn assemble(
         }
     }
     let server = Server {
-        address: shared.address.clone(),
+        address: config.listen_address(shared.node).unwrap_or_else(|| shared.address.clone()),
         listening: Arc::new(|_| {}),
         transport: shared.transport.clone(),
         net: settings::net(config),

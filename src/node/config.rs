@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 pub use problems::{ConfigProblem, ConfigProblems};
-pub(crate) use rules::{check_address, check_level};
+pub(crate) use rules::{check_address, check_level, check_listening};
 
 use crate::logic::cluster::{Groups, founding_groups};
 use crate::logic::features::{Level, NEWEST};
@@ -34,7 +34,7 @@ pub const LOCAL_TOML: &str = include_str!("../../config/local.toml");
 /// The size limit of a configuration file. A thousand nodes need a tenth of it.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The placeholder for the node id in `node.data_dir` and `http.address`.
+/// The placeholder for the node id in `node.data_dir`, `listen.address` and `http.address`.
 pub const ID_PLACEHOLDER: &str = "{id}";
 
 /// All keys. [`parse`](Self::parse) rejects invalid values. Values that a program sets itself are not checked: a node
@@ -44,6 +44,7 @@ pub const ID_PLACEHOLDER: &str = "{id}";
 pub struct Config {
     pub cluster: ClusterConfig,
     pub node: NodeConfig,
+    pub listen: ListenConfig,
     pub raft: RaftConfig,
     pub security: SecurityConfig,
     pub http: HttpConfig,
@@ -92,6 +93,12 @@ pub struct NodeConfig {
     pub address: String,
     pub max_disk_bytes: u64,
     pub max_memory_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListenConfig {
+    pub address: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -304,11 +311,17 @@ impl Config {
         (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id.0.to_string()))
     }
 
+    /// Returns the address on which a node listens, or `None` if it is the one at which others reach the node.
+    pub(crate) fn listen_address(&self, id: NodeId) -> Option<String> {
+        let address = &self.listen.address;
+        (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id.0.to_string()))
+    }
+
     /// Returns the addresses on which a node listens, as far as they are known.
     pub fn addresses(&self, id: NodeId) -> impl Iterator<Item = String> {
         let own = self.cluster_node(id).map_or(&self.node.address, |node| &node.address);
         let known = (!own.is_empty()).then(|| own.clone());
-        known.into_iter().chain(self.http_address(id))
+        self.listen_address(id).or(known).into_iter().chain(self.http_address(id))
     }
 
     /// Moves the data directories of all nodes to `root/node-1`, `root/node-2`, and so on.

@@ -13,6 +13,7 @@
 //!   node processes and restarts them when they fail.
 //! * `handover`: transfers leadership before a node stops. `server`: the listener and its connections. `mapreduce`:
 //!   the coordinator and the worker of a node. [`worker`]: a worker in its own process.
+//! * `listen`: the address to listen on, if others reach the node at another one.
 //! * [`client`]: the client library. [`backup`]: backup and restore. [`collect`]: fetches the output of a MapReduce
 //!   job. [`cluster_status`]: the status of all nodes.
 //! * `http`: metrics and the web page. [`security`]: certificates and tokens.
@@ -39,6 +40,7 @@ mod http;
 pub mod identity;
 pub mod join;
 pub mod launcher;
+mod listen;
 pub mod logging;
 mod mapreduce;
 pub mod recover;

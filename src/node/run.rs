@@ -14,6 +14,7 @@ use super::environment::NodeFiles;
 use super::exit::{Failure, INTERRUPTED, OUTDATED, REMOVED};
 use super::identity::{DataDir, RealFiles};
 use super::join::join;
+use super::listen::avoid_loopback;
 use super::security::check_exposure;
 use crate::actors::supervision::install_panic_hook;
 use crate::logic::ids::NodeId;
@@ -30,6 +31,16 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// As for [`run`], and if the node cannot join.
 pub fn join_and_run(mut config: Config, replace: Option<NodeId>) -> Result<(), Failure> {
     let endpoints = std::mem::take(&mut config.cluster.join);
+    // A node that joins and then cannot start would be a dead member.
+    if !config.listen.address.is_empty() && DataDir::owner(&config.node.data_dir)?.is_none() {
+        check_exposure(&config.listen.address, &config.security)?;
+        if config.node.address.is_empty() {
+            return Err(Failure::usage(
+                "with --listen or listen.address, a new node also needs the address at which others reach it: \
+                 --address HOST:PORT",
+            ));
+        }
+    }
     let (cluster, id) = System::new().block_on(async {
         let mut stop = pin!(stop_signal()?);
         tokio::select! {
@@ -49,8 +60,10 @@ pub fn join_and_run(mut config: Config, replace: Option<NodeId>) -> Result<(), F
 pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
     // A node that joined the cluster may have its address only in the map.
     let is_configured = config.cluster_node(id).is_some() || !config.node.address.is_empty();
-    let map = RealFiles(config.data_dir(id)).read_map()?.filter(|_| !is_configured);
-    let recorded = map.and_then(|map| Some(map.nodes.get(&id)?.address.clone()));
+    let map = RealFiles(config.data_dir(id)).read_map()?;
+    let has_only_map = !is_configured && config.listen_address(id).is_none();
+    let recorded =
+        map.as_ref().filter(|_| has_only_map).and_then(|map| Some(map.nodes.get(&id)?.address.clone()));
     for address in config.addresses(id).chain(recorded) {
         check_exposure(&address, &config.security)?;
     }
@@ -67,10 +80,15 @@ pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
                 "the node is still starting; reading a large log takes a while, but the disk may also be stuck"
             );
         });
+        let start = async {
+            let mut config = config.clone();
+            avoid_loopback(&mut config, id, map.as_ref()).await;
+            Node::start(&config, id, TcpTransport::shared()).await
+        };
         let mut node = tokio::select! {
             biased;
             () = &mut stop => return Ok(()),
-            started = Node::start(config, id, TcpTransport::shared()) => started?,
+            started = start => started?,
         };
         drop(starting);
         tracing::info!(node = id.0, version = env!("CARGO_PKG_VERSION"), "node is up");

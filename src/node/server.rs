@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::Instant;
 
 use super::exit::{DAMAGED, Failure, OUTDATED, UNAVAILABLE};
 use crate::actors::listener::{Serve, bind, server};
@@ -22,19 +23,31 @@ use crate::net::{LogLimiter, NetSettings};
 const MAX_ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// How long to wait for an address that this machine does not have, or a name that does not resolve: at boot, the
+/// network may not be ready yet.
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Checks that the node can listen on an address. Without this check, the listener would be restarted again and
 /// again.
 pub(super) async fn probe(transport: &dyn Transport, address: &str) -> Result<(), Failure> {
-    let mut attempts = 1;
+    let (mut attempts, mut deadline) = (1, None);
     loop {
         match transport.bind(address).await {
             Ok(_) => return Ok(()),
-            Err(error) if attempts >= MAX_ATTEMPTS => {
-                return Err(bind_failure(address, &error));
+            Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
+                let failure = bind_failure(address, &error);
+                let deadline = *deadline.get_or_insert_with(|| {
+                    tracing::warn!("{failure}. Waiting up to {NETWORK_TIMEOUT:?} for the network");
+                    Instant::now() + NETWORK_TIMEOUT
+                });
+                if Instant::now() >= deadline {
+                    return Err(failure);
+                }
             }
-            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            Err(error) if attempts >= MAX_ATTEMPTS => return Err(bind_failure(address, &error)),
+            Err(_) => attempts += 1,
         }
-        attempts += 1;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -45,10 +58,14 @@ fn bind_failure(address: &str, error: &io::Error) -> Failure {
                 format!("cannot listen on {address}: {error}; is another node running on this machine?");
             Failure::new(UNAVAILABLE, text)
         }
-        ErrorKind::AddrNotAvailable => Failure::usage(format!(
-            "cannot listen on {address}: {error}; the address does not belong to this machine: check the node's id and \
-             address, or pass its new address with --address"
-        )),
+        ErrorKind::AddrNotAvailable => Failure::new(
+            UNAVAILABLE,
+            format!(
+                "cannot listen on {address}: {error}; the address does not belong to this machine: check the node's id \
+                 and address, or pass its new address with --address; behind address translation, add --listen \
+                 0.0.0.0:PORT"
+            ),
+        ),
         _ => Failure::new(
             UNAVAILABLE,
             format!("cannot listen on {address}: {error}; check the node's address"),
@@ -122,13 +139,12 @@ mod tests {
     use crate::net::memory::MemoryNetwork;
     use crate::net::opening::dial;
     use crate::net::transport::TcpTransport;
-    use crate::node::exit::USAGE;
 
     #[tokio::test(start_paused = true)]
-    async fn a_foreign_address_is_a_usage_error_and_a_used_one_is_not() {
+    async fn a_service_manager_may_retry_an_address_that_is_missing_or_in_use() {
         // Reserved for documentation.
         let elsewhere = probe(&TcpTransport, "203.0.113.1:7101").await.expect_err("not here");
-        assert_eq!(elsewhere.code, USAGE, "{elsewhere}");
+        assert_eq!(elsewhere.code, UNAVAILABLE, "{elsewhere}");
         let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = taken.local_addr().expect("bound").to_string();
         assert_eq!(probe(&TcpTransport, &address).await.expect_err("taken").code, UNAVAILABLE);

@@ -1,5 +1,5 @@
 //! Network namespaces for nodes. Each node reaches the others through a router, which cuts links by dropping packets.
-//! Needs root, `ip` and `nsenter`.
+//! Needs root, `ip` and `nsenter`, and `nft` for address translation.
 //!
 //! The router is a namespace that the calling thread enters and never leaves. The namespaces have no names, so the
 //! kernel removes them with the last process.
@@ -86,6 +86,43 @@ impl Namespaces {
     /// The addresses at which the nodes listen.
     pub fn addresses(&self) -> Vec<String> {
         (1..=self.holders.len()).map(|node| format!("10.77.{node}.2:7100")).collect()
+    }
+
+    /// Hides all nodes behind address translation, and returns their public addresses, which have other hosts and
+    /// ports. Private addresses can no longer be reached from outside, and no node can reach its own public address.
+    /// The public port plus 100 leads to the private port 7200, for HTTP.
+    ///
+    /// # Errors
+    /// If this machine lacks `nft` or a kernel feature.
+    pub fn translate(&self) -> Result<Vec<String>, String> {
+        let mut rules = "add table ip q
+            add chain ip q arriving { type nat hook prerouting priority -100; }
+            add chain ip q local { type nat hook output priority -100; }
+            add chain ip q leaving { type nat hook postrouting priority 100; }
+            add chain ip q private { type filter hook postrouting priority 0; }
+            add rule ip q private ip daddr 10.77.0.0/16 ct state new ct status & dnat == 0 drop\n"
+            .to_owned();
+        let mut addresses = Vec::new();
+        for node in 1..=self.holders.len() {
+            let (private, public, port) = (format!("10.77.{node}.2"), format!("10.88.0.{node}"), 7110 + node);
+            for (outside, inside) in [(port, 7100), (port + 100, 7200)] {
+                let translation = format!("ip daddr {public} tcp dport {outside} dnat to {private}:{inside}");
+                rules += &format!("add rule ip q arriving iifname != q{node} {translation}\n");
+                rules += &format!("add rule ip q local {translation}\n");
+            }
+            rules += &format!("add rule ip q leaving ip saddr {private} snat to {public}\n");
+            ip(&format!("address add {public}/32 dev lo"))?;
+            addresses.push(format!("{public}:{port}"));
+        }
+        check(Command::new("nft").arg(rules).output()).map_err(|error| format!("nft: {error}"))?;
+        Ok(addresses)
+    }
+
+    /// Returns a command that runs a program in the namespace of a node.
+    pub fn command(&self, node: NodeId, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args(["-t", &self.pid(node).to_string(), "-n", "--"]).arg(program);
+        command
     }
 
     /// The process that holds the namespace of a node.

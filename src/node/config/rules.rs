@@ -191,6 +191,9 @@ impl Rules<'_> {
         {
             self.report("node.address", message);
         }
+        if let Some(Err(message)) = self.config.listen_address(NodeId(1)).as_deref().map(check_listening) {
+            self.report("listen.address", message);
+        }
         let http = self.config.http_address(NodeId(1)).unwrap_or_default();
         if !http.is_empty()
             && let Err(message) = check_listening(&http)
@@ -249,14 +252,14 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
     match address.rsplit_once(':') {
         Some(("0.0.0.0" | "[::]", _)) => Err(format!(
             "{address:?} stands for all interfaces, and other nodes cannot connect to it; \
-             use the address of one interface"
+             use the address of one interface, and set listen.address (or --listen) to listen on all"
         )),
         _ => Ok(()),
     }
 }
 
 /// Checks the form `host:port`. The host name is resolved only when it is used.
-fn check_listening(address: &str) -> Result<(), String> {
+pub(crate) fn check_listening(address: &str) -> Result<(), String> {
     const FORM: &str = "write host:port, such as \"127.0.0.1:7101\"";
     let Some((host, port)) = address.rsplit_once(':') else {
         return Err(format!("{address:?} has no port; {FORM}"));
