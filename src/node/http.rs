@@ -3,19 +3,22 @@
 //! Its connections are supervised like those of the main port. Handlers keep no state of their own: they query this
 //! node and the others through a client.
 
+mod connection;
 mod metrics;
 mod overview;
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::http::header::{
-    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, WWW_AUTHENTICATE,
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, WWW_AUTHENTICATE,
     X_CONTENT_TYPE_OPTIONS,
 };
+use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -25,11 +28,9 @@ use axum::{Extension, Json};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::stream::unfold;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
-use hyper_util::service::TowerToHyperService;
 use tokio::time::{interval, timeout};
 
+use self::connection::Activity;
 use super::client::{Client, ClientOptions};
 use super::exit::Failure;
 use super::server::probe;
@@ -54,10 +55,8 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often open pages receive the state of the cluster.
 const EVENT_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of connections.
+/// Maximum number of connections. A few more are accepted for health checks.
 const MAX_CONNECTIONS: usize = 256;
-/// How long a client may take to send the headers of a request.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The shared state of the handlers.
 struct AppState {
@@ -105,8 +104,12 @@ async fn open(shared: Arc<Shared>, address: String) -> Result<(Listener, Serve),
     let state =
         Arc::new(AppState { shared, client, overview: Default::default(), log: LogLimiter::default() });
     let routes = routes(state.clone());
-    let serve: Serve = Arc::new(move |accepted| {
-        let (state, routes) = (state.clone(), routes.clone());
+    // Otherwise open pages could make a supervisor restart a healthy node.
+    let busy =
+        health().fallback(async || unavailable("all connections are in use")).with_state(state.clone());
+    let serve: Serve = Arc::new(move |accepted: Accepted| {
+        let state = state.clone();
+        let routes = if accepted.over_limit.is_some() { busy.clone() } else { routes.clone() };
         Box::pin(async move { serve(accepted, routes, &state.log, handshake_timeout).await })
     });
     Ok((listener, serve))
@@ -121,22 +124,17 @@ async fn serve(accepted: Accepted, routes: axum::Router, log: &LogLimiter, hands
             tracing::warn!(%remote, reason, repeats, "refused an HTTP connection");
         }
     };
-    if over_limit.is_some() {
-        return refuse("all connections are in use");
+    if over_limit.is_some()
+        && let Some(repeats) = log.admit("full")
+    {
+        tracing::warn!(%remote, repeats, "all HTTP connections are in use; new ones serve only health checks");
     }
     let stream = match timeout(handshake_timeout, incoming.stream).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),
         Err(_) => return refuse("TLS handshake timed out"),
     };
-    let io = TokioIo::new(tokio::io::join(stream.reader, stream.writer));
-    let service = TowerToHyperService::new(routes.layer(Extension(stream.security)));
-    let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    builder.http2().timer(TokioTimer::new()).max_concurrent_streams(16);
-    if let Err(error) = builder.serve_connection(io, service).await {
-        tracing::debug!(%error, "an HTTP connection ended");
-    }
+    connection::serve(stream, routes, over_limit.is_some()).await;
     drop(permit);
 }
 
@@ -148,9 +146,25 @@ fn routes(state: Arc<AppState>) -> axum::Router {
         .route("/events", get(events))
         .route("/tree/{node}", get(tree))
         .layer(from_fn_with_state(state.clone(), authenticate));
-    // For load balancers, which have no token. The response reveals only whether the node is healthy.
-    let health = axum::Router::new().route("/health/live", get(live)).route("/health/ready", get(ready));
-    known.merge(health).with_state(state)
+    known.merge(health()).with_state(state)
+}
+
+/// The routes for load balancers, which have no token. A response reveals only whether the node is healthy.
+fn health() -> axum::Router<Arc<AppState>> {
+    axum::Router::new().route("/health/live", get(live)).route("/health/ready", get(ready))
+}
+
+/// Returns whether a request is for a host that no web site can make its own. A site can point its name at this
+/// machine, and then read the responses through the browser of a visitor (DNS rebinding).
+fn has_local_host(request: &Request) -> bool {
+    let header = request.headers().get(HOST).map(|host| Authority::try_from(host.as_bytes()));
+    // Browsers always name a host.
+    let Some(authority) = request.uri().authority().cloned().map(Ok).or(header) else { return true };
+    authority.is_ok_and(|authority| {
+        let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
+        host.rsplit('.').next() == Some("localhost")
+            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    })
 }
 
 /// Accepts the same clients as the main port: all without TLS, else nodes and users. Every user may read everything
@@ -169,6 +183,12 @@ async fn authenticate(
     request: Request,
     next: Next,
 ) -> Response {
+    // With certificates, the token protects the data. With `insecure`, the node may have any name.
+    if security == Security::Plain && !state.shared.config.security.insecure && !has_local_host(&request) {
+        let text = "Without certificates, this node answers only to localhost and IP addresses. To use another name, \
+                    set security.certificates, or security.insecure = true.\n";
+        return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
+    }
     if is_known(&state, security, request.headers()) {
         return next.run(request).await;
     }
@@ -242,16 +262,18 @@ async fn tree(State(state): State<Arc<AppState>>, Path(node): Path<u64>) -> Resp
 async fn events(
     State(state): State<Arc<AppState>>,
     Extension(security): Extension<Security>,
+    Extension(activity): Extension<Activity>,
     headers: HeaderMap,
 ) -> impl IntoResponse {
-    let page = (state, headers, interval(EVENT_INTERVAL));
-    let events = unfold(page, move |(state, headers, mut ticks)| async move {
+    let page = (state, headers, activity, interval(EVENT_INTERVAL));
+    let events = unfold(page, move |(state, headers, activity, mut ticks)| async move {
         ticks.tick().await;
+        activity.record();
         if !is_known(&state, security, &headers) {
             return None;
         }
         let event = Event::default().data(&*overview::json(&state).await);
-        Some((Ok::<_, Infallible>(event), (state, headers, ticks)))
+        Some((Ok::<_, Infallible>(event), (state, headers, activity, ticks)))
     });
     Sse::new(events).keep_alive(KeepAlive::default())
 }

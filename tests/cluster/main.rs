@@ -11,6 +11,7 @@ mod expiry;
 mod failover;
 mod groups;
 mod hostile_clients;
+mod http;
 mod members;
 mod random_faults;
 mod raw_connection;

@@ -1,0 +1,59 @@
+//! The HTTP port of a node without certificates.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use crate::common::{Cluster, Reserved};
+
+/// Sends a request, and returns the connection with the status code of the response.
+fn get(address: &str, path: &str, host: &str) -> (TcpStream, u16) {
+    let mut stream = TcpStream::connect(address).expect("the node listens");
+    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a valid timeout");
+    stream
+        .write_all(format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes())
+        .expect("the node reads");
+    let mut line = [0; "HTTP/1.1 200".len()];
+    stream.read_exact(&mut line).expect("the node answers");
+    (stream, String::from_utf8_lossy(&line[9..]).parse().expect("a status code"))
+}
+
+fn start(extra: &str) -> (Cluster, Reserved) {
+    let reserved = Reserved::addresses(1);
+    let cluster = Cluster::start(1, &format!("[http]\naddress = {:?}\n{extra}", reserved.addresses[0]));
+    let began = Instant::now();
+    while TcpStream::connect(&reserved.addresses[0]).is_err() {
+        assert!(began.elapsed() < Duration::from_secs(60), "{}", cluster.log());
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    (cluster, reserved)
+}
+
+#[test]
+fn a_node_for_this_machine_answers_only_to_its_own_names() {
+    for (extra, foreign) in [("", 421), ("[security]\ninsecure = true\n", 200)] {
+        let (_cluster, reserved) = start(extra);
+        let status = |path, host| get(&reserved.addresses[0], path, host).1;
+        for host in ["127.0.0.1:7201", "[::1]:80", "localhost", "LOCALHOST.:9000", "db.localhost", "10.0.0.1"]
+        {
+            assert_eq!(status("/", host), 200, "{host}");
+        }
+        for host in ["example.com", "localhost.example.com:7201", "127.0.0.1.example.com", "notlocalhost"] {
+            assert_eq!((status("/", host), status("/events", host)), (foreign, foreign), "{host}");
+            assert_eq!(status("/health/live", host), 200, "{host}");
+        }
+    }
+}
+
+#[test]
+fn health_checks_are_answered_while_all_connections_are_in_use() {
+    let (_cluster, reserved) = start("");
+    let get = |path| get(&reserved.addresses[0], path, "localhost");
+    let mut pages = Vec::new();
+    while let (page, 200) = get("/events") {
+        pages.push(page);
+        assert!(pages.len() <= 256, "there is no limit");
+    }
+    assert!(pages.len() > 250, "{}", pages.len());
+    assert_eq!(get("/health/live").1, 200);
+}
