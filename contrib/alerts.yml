@@ -2,7 +2,9 @@
 #
 #   scrape_configs:
 #     - job_name: quorate
-#       static_configs: [{targets: ["10.0.0.1:7201", "10.0.0.2:7201", "10.0.0.3:7201"]}]
+#       static_configs:
+#         # One entry for each cluster. The alerts tell clusters apart by the labels job, namespace and cluster.
+#         - {targets: ["10.0.0.1:7201", "10.0.0.2:7201", "10.0.0.3:7201"], labels: {cluster: production}}
 #       # With certificates. `quorate user add prometheus` prints the token.
 #       scheme: https
 #       tls_config: {ca_file: ca.crt, server_name: node.quorate.internal}
@@ -19,11 +21,13 @@ groups:
           description: Each shard stays available while a majority of its replicas is up. Check the log of the node.
       - alert: QuorateNoLeader
         # The second part is for a shard whose replicas are all down, so that no node reports it.
-        expr: max by (shard) (quorate_shard_leader or 0 * last_over_time(quorate_shard_leader[1d])) == 0
+        expr: >-
+          max by (job, namespace, cluster, shard)
+          (quorate_shard_leader or 0 * last_over_time(quorate_shard_leader[1d])) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: Shard {{ $labels.shard }} has no leader
+          summary: Shard {{ $labels.shard }} of {{ or $labels.cluster $labels.namespace $labels.job }} has no leader
           description: Its keys cannot be read or written. At least half of its replicas are down or unreachable.
       - alert: QuorateStoreNearlyFull
         expr: quorate_shard_store_bytes / quorate_shard_store_limit_bytes > 0.8
@@ -40,7 +44,9 @@ groups:
           summary: Writes to shard {{ $labels.shard }} are throttled
           description: The log grows faster than the node can write snapshots. The disk is too slow for this load.
       - alert: QuorateSlowDisk
-        expr: histogram_quantile(0.99, sum by (instance, le) (rate(quorate_log_write_duration_seconds_bucket[5m]))) > 0.1
+        expr: >-
+          histogram_quantile(0.99, sum by (job, namespace, cluster, instance, le)
+          (rate(quorate_log_write_duration_seconds_bucket[5m]))) > 0.1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -9,7 +9,8 @@
 //!   `generate.rs`: generate.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
-//! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals).
+//! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals), `init.rs`
+//!   (process 1 of a container).
 //!
 //! Rules for all commands:
 //!
@@ -32,6 +33,7 @@ mod cluster;
 mod config;
 mod generate;
 mod group;
+mod init;
 mod input;
 mod kv;
 mod lease;
@@ -152,7 +154,7 @@ pub fn main() -> ExitCode {
         Err(error) => return ExitCode::from(handle_parse_error(&error)),
     };
     let serves = cli.command.serves();
-    let outcome = cli.command.run();
+    let outcome = init::run_as_init().unwrap_or_else(|| cli.command.run());
     logging::flush();
     match outcome {
         Ok(code) => ExitCode::from(code),

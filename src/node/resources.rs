@@ -127,7 +127,10 @@ fn group_limits(root: &Path, line: &str, process: u32, nodes: u64) -> Vec<u64> {
     let limit = |group: &Path| {
         let group = Path::new(mount).join(group);
         let bytes: u64 = read(root, group.join(file))?.trim().parse().ok()?;
-        let is_alone = read(root, group.join("cgroup.procs"))?.trim() == process.to_string();
+        // Process 1 of a container only waits for the node.
+        let members = read(root, group.join("cgroup.procs"))?;
+        let is_alone =
+            members.lines().filter(|other| process == 1 || *other != "1").eq([&*process.to_string()]);
         Some(if is_alone { bytes } else { bytes / nodes })
     };
     // In a container, this may be a path of the host, of which only the root group is visible.
@@ -171,7 +174,7 @@ mod tests {
             MACHINE,
             ("proc/self/cgroup", "5:cpu:/\n4:memory:/on/the/host\n0::/\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "400000\n"),
-            ("sys/fs/cgroup/memory/cgroup.procs", "7\n"),
+            ("sys/fs/cgroup/memory/cgroup.procs", "1\n7\n"),
         ]);
         assert_eq!(memory(first.path(), 7, 2), 400_000, "it is alone in the group");
         assert_eq!(memory(first.path(), 8, 2), 200_000);

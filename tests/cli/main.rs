@@ -5,6 +5,7 @@ mod common;
 
 mod binary;
 mod config;
+mod deployment;
 mod examples;
 mod launcher;
 mod live;

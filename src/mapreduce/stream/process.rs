@@ -68,7 +68,24 @@ fn start(command: &Command<'_>, control: &Control) -> io::Result<Child> {
         // A separate process group, so that a whole pipeline can be killed at once and does not receive Ctrl-C.
         .process_group(0);
     kill_with_this_thread(&mut shell);
+    kill_first_without_memory(&mut shell);
     shell.spawn()
+}
+
+/// Makes the kernel choose the command when memory runs out. It would otherwise inherit the protection of a node.
+fn kill_first_without_memory(shell: &mut std::process::Command) {
+    // SAFETY: the closure makes only system calls, which are allowed between fork and exec, with valid pointers.
+    #[cfg(target_os = "linux")]
+    unsafe {
+        shell.pre_exec(|| {
+            let file = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
+            // If this fails, the command runs with the inherited value.
+            libc::write(file, b"1000".as_ptr().cast(), 4);
+            Ok(())
+        });
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = shell;
 }
 
 /// Makes the kernel kill the shell when this thread ends, because a killed process cannot clean up. The other processes

@@ -1,0 +1,177 @@
+# Three nodes on Kubernetes 1.31 or later. To install them:
+#
+#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.1.0 . && podman push REGISTRY/quorate:0.1.0
+#   quorate cert certificates
+#   kubectl create namespace quorate
+#   kubectl -n quorate create secret generic quorate-certificates --from-file=certificates/node
+#   kubectl apply -f contrib/kubernetes.yml                        # after setting `image` below
+#   kubectl -n quorate exec quorate-1 -- quorate user add app --write app/ --config /etc/quorate/config/cluster.toml
+#
+# Clients run in the same Kubernetes cluster, with ca.crt, a token, and QUORATE_ENDPOINTS=quorate.quorate.svc:7101. The
+# names of the nodes contain the namespace. To renew the certificates, replace the secret; no restart is needed.
+#
+# Do not change `replicas`, and do not delete a volume: a node that has lost its data cannot return under its old ID.
+# docs/operations.md says how to add and replace nodes.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: quorate
+  namespace: quorate
+data:
+  cluster.toml: |
+    [cluster]
+    id = "kubernetes"
+
+    [[cluster.nodes]]
+    id = 1
+    address = "quorate-1.quorate.quorate.svc:7101"
+
+    [[cluster.nodes]]
+    id = 2
+    address = "quorate-2.quorate.quorate.svc:7101"
+
+    [[cluster.nodes]]
+    id = 3
+    address = "quorate-3.quorate.quorate.svc:7101"
+
+    # The name of a new pod resolves late, and may still have the address of the previous one.
+    [listen]
+    address = "0.0.0.0:7101"
+
+    # A subdirectory, because Kubernetes makes the root of a volume accessible to a group.
+    [node]
+    data_dir = "/var/lib/quorate/data"
+
+    [security]
+    certificates = "/etc/quorate/certificates"
+
+    [http]
+    address = "0.0.0.0:7201"
+
+    [log]
+    format = "json"
+---
+# Gives each pod a stable name.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate
+  namespace: quorate
+spec:
+  clusterIP: None
+  # No node is ready before it has found the others.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: quorate
+  ports:
+    - {name: quorate, port: 7101}
+    - {name: https, port: 7201}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: quorate
+  namespace: quorate
+spec:
+  serviceName: quorate
+  replicas: 3
+  # The number of a pod is the ID of its node.
+  ordinals: {start: 1}
+  # The cluster is created when all three nodes run. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  # Time for a restarted node to catch up before the next one stops.
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: quorate
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      # Time to hand over leadership.
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      # One node on each machine. Remove this to try the manifest on a single machine.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: quorate
+      containers:
+        - name: quorate
+          image: registry.example.com/quorate:0.1.0
+          args: [node, --config, /etc/quorate/config/cluster.toml]
+          env:
+            - name: QUORATE_NODE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          ports:
+            - {name: quorate, containerPort: 7101}
+            - {name: https, containerPort: 7201}
+          # The node derives the limit of its store from these. 3 GiB of memory are enough for 1 GiB of data.
+          resources:
+            requests: {cpu: 500m, memory: 3Gi}
+            limits: {memory: 3Gi}
+          # A node reads its log before it opens its ports.
+          startupProbe:
+            httpGet: {path: /health/live, port: https, scheme: HTTPS}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
+          # Not /health/ready: restarting a node does not bring back a majority.
+          livenessProbe:
+            httpGet: {path: /health/live, port: https, scheme: HTTPS}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /health/ready, port: https, scheme: HTTPS}
+            periodSeconds: 5
+            timeoutSeconds: 3
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/quorate}
+            - {name: config, mountPath: /etc/quorate/config, readOnly: true}
+            - {name: certificates, mountPath: /etc/quorate/certificates, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - name: config
+          configMap: {name: quorate}
+        - name: certificates
+          # 288 is the mode 0440.
+          secret: {secretName: quorate-certificates, defaultMode: 288}
+        - name: tmp
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
+---
+# Draining machines never takes away the majority.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: quorate
+  namespace: quorate
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate

@@ -1,0 +1,72 @@
+//! What the files in `contrib/` expect of the program.
+
+use std::process::{Command, Stdio};
+
+use quorate::logic::ids::NodeId;
+use quorate::node::config::Config;
+
+use super::lock::wait_until;
+use crate::common::{self, Reserved, binary, project_file, signal};
+
+#[test]
+fn the_kubernetes_manifest_has_a_valid_configuration() {
+    let manifest = std::fs::read_to_string(project_file("contrib/kubernetes.yml")).expect("the file exists");
+    let (_, rest) = manifest.split_once("cluster.toml: |\n").expect("a configuration");
+    let (text, _) = rest.split_once("\n---\n").expect("more objects");
+    let config = Config::parse(text, "kubernetes.yml").unwrap_or_else(|problems| panic!("{problems}"));
+    assert!(manifest.contains(&format!("replicas: {}\n", config.cluster.nodes.len())));
+    for address in config.addresses(NodeId(1)) {
+        let port = address.strip_prefix("0.0.0.0:").expect("all interfaces");
+        assert!(manifest.contains(&format!("containerPort: {port}}}")), "{address}");
+    }
+}
+
+/// Runs a job whose only mapper is a script, and returns its output.
+fn run_mapper(mut quorate: Command, script: &str) -> String {
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join("in"), "a\n").expect("written");
+    quorate
+        .args(["mr", "run", "-i", "in", "-o", "out", "-r", "0", "--mapper", script])
+        .current_dir(dir.path());
+    let (code, _, stderr) = common::run(&mut quorate);
+    assert_eq!(code, Some(0), "{stderr}");
+    common::run(common::quorate(&[], &["mr", "cat", "out"]).current_dir(dir.path())).1
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_mapper_is_killed_before_its_node_when_memory_runs_out() {
+    assert_eq!(run_mapper(Command::new(binary()), "cat /proc/self/oom_score_adj"), "1000\n");
+}
+
+#[test]
+fn as_process_1_the_program_reaps_orphans_and_passes_on_signals_and_exit_codes() {
+    let contained = || {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc"]).arg(binary());
+        command
+    };
+    if !Command::new("unshare")
+        .args(["-rpf", "--mount-proc", "true"])
+        .status()
+        .is_ok_and(|status| status.success())
+    {
+        return println!("SKIPPED: no PID namespaces on this machine");
+    }
+    let script = "orphan=$(sh -c 'sleep 0.2 >/dev/null & echo $!')
+                  for i in $(seq 300); do test -e /proc/$orphan || exec echo reaped; sleep 0.1; done";
+    assert_eq!(run_mapper(contained(), script), "reaped\n");
+    assert_eq!(common::run(contained().args(["config", "check", "/no/such/file"])).0, Some(2));
+
+    let (dir, reserved) = (tempfile::tempdir().expect("a directory"), Reserved::addresses(1));
+    let config = format!("[[cluster.nodes]]\nid = 1\naddress = {:?}\n", reserved.addresses[0]);
+    std::fs::write(dir.path().join("one.toml"), config).expect("written");
+    let mut command = contained();
+    command.args(["node", "--config", "one.toml"]).current_dir(dir.path()).stderr(Stdio::null());
+    let mut container = command.spawn().expect("it starts");
+    wait_until("the node", || std::net::TcpStream::connect(&reserved.addresses[0]).is_ok());
+    let init =
+        std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", container.id())).expect("readable");
+    assert!(signal(init.trim().parse().expect("one child"), libc::SIGTERM));
+    assert_eq!(container.wait().expect("it ends").code(), Some(0));
+}
