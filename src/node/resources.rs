@@ -56,7 +56,8 @@ impl Resources {
         dirs.dedup();
         Resources {
             disk: Arc::new(move || disk_space(&dir, &dirs)),
-            memory_bytes: memory(Path::new("/"), std::process::id(), nodes),
+            memory_bytes: memory(Path::new("/"), std::process::id(), nodes)
+                .min(physical_memory() / nodes.max(1)),
             memory_used,
             open_files: open_file_limit(),
         }
@@ -102,6 +103,14 @@ fn memory_used() -> u64 {
     pages.unwrap_or(0) * page
 }
 
+/// Returns the memory of the machine, also on systems without `/proc`.
+fn physical_memory() -> u64 {
+    // SAFETY: sysconf takes a plain number.
+    let [pages, page] = [libc::_SC_PHYS_PAGES, libc::_SC_PAGESIZE].map(|name| unsafe { libc::sysconf(name) });
+    let bytes = u64::try_from(pages).ok().zip(u64::try_from(page).ok());
+    bytes.map_or(u64::MAX, |(pages, page)| pages.saturating_mul(page))
+}
+
 /// Returns the memory for one of `nodes` nodes: an equal part of the machine's memory or of the control group's
 /// limit. A process that is alone in its control group gets the whole limit. `root` is the directory with `proc` and
 /// `sys`.
@@ -119,14 +128,16 @@ fn memory(root: &Path, process: u32, nodes: u64) -> u64 {
 fn group_limits(root: &Path, line: &str, process: u32, nodes: u64) -> Vec<u64> {
     let mut fields = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { return Vec::new() };
-    let (mount, file) = match controllers {
-        "" => ("sys/fs/cgroup", "memory.max"),
-        "memory" => ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+    let (mount, files) = match controllers {
+        // Above `memory.high`, the kernel slows the process down so much that it loses its leadership.
+        "" => ("sys/fs/cgroup", &["memory.max", "memory.high"][..]),
+        "memory" => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..]),
         _ => return Vec::new(),
     };
     let limit = |group: &Path| {
         let group = Path::new(mount).join(group);
-        let bytes: u64 = read(root, group.join(file))?.trim().parse().ok()?;
+        let bytes: u64 =
+            files.iter().filter_map(|file| read(root, group.join(file))?.trim().parse().ok()).min()?;
         // Process 1 of a container only waits for the node.
         let members = read(root, group.join("cgroup.procs"))?;
         let is_alone =
@@ -170,6 +181,12 @@ mod tests {
             ("sys/fs/cgroup/a/cgroup.procs", "\n"),
         ]);
         assert_eq!(memory(second.path(), 7, 2), 300_000);
+        for (high, expected) in [("max\n", 300_000), ("700000\n", 300_000), ("500000\n", 250_000)] {
+            std::fs::write(second.path().join("sys/fs/cgroup/a/memory.high"), high).expect("a new file");
+            assert_eq!(memory(second.path(), 7, 2), expected, "{high}");
+        }
+        std::fs::write(second.path().join("sys/fs/cgroup/a/b/memory.high"), "200000\n").expect("a new file");
+        assert_eq!(memory(second.path(), 7, 2), 200_000, "without memory.max");
         let first = files(&[
             MACHINE,
             ("proc/self/cgroup", "5:cpu:/\n4:memory:/on/the/host\n0::/\n"),

@@ -25,6 +25,13 @@ const DIRECT_ALIGN: usize = 4096;
 /// Longer writes go through the page cache: they are rare, and would need an aligned buffer of the same size.
 const DIRECT_MAX: usize = 1 << 20;
 
+/// The flags for direct writes. Other systems use a write and a sync: on macOS, `O_DSYNC` leaves the data in the cache
+/// of the drive, while [`File::sync_data`] flushes it (`F_FULLFSYNC`).
+#[cfg(target_os = "linux")]
+const DIRECT_FLAGS: Option<i32> = Some(libc::O_DIRECT | libc::O_DSYNC);
+#[cfg(not(target_os = "linux"))]
+const DIRECT_FLAGS: Option<i32> = None;
+
 thread_local! {
     /// The aligned buffer for direct writes.
     static ALIGNED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -119,7 +126,7 @@ impl RealDisk {
         }
         let reopen = || {
             let mut options = OpenOptions::new();
-            options.write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(self.path.join(name)).ok()
+            options.write(true).custom_flags(DIRECT_FLAGS?).open(self.path.join(name)).ok()
         };
         let Some(direct) = open.direct.get_or_init(reopen) else { return Ok(false) };
         let written = ALIGNED.with_borrow_mut(|memory| {
@@ -161,7 +168,44 @@ pub(crate) fn free_bytes(directory: &Path) -> io::Result<u64> {
     }
     // SAFETY: the call succeeded, so it has filled the structure.
     let stat = unsafe { stat.assume_init() };
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    #[allow(clippy::useless_conversion, reason = "the fields have 32 bits on some systems")]
+    Ok(u64::from(stat.f_bavail).saturating_mul(stat.f_frsize.into()))
+}
+
+/// Drops the clean cached pages of a file.
+#[cfg(target_os = "linux")]
+fn drop_cached_pages(file: &File) -> io::Result<()> {
+    // SAFETY: the descriptor is open for as long as `file` lives; the call touches no memory of ours.
+    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
+        0 => Ok(()),
+        code => Err(io::Error::from_raw_os_error(code)),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+use invalidate_mapping as drop_cached_pages;
+
+/// Drops the cached pages of a file in the way that POSIX offers.
+#[cfg(any(test, not(target_os = "linux")))]
+fn invalidate_mapping(file: &File) -> io::Result<()> {
+    let length = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+    if length == 0 {
+        return Ok(());
+    }
+    // SAFETY: the mapping is new, is never accessed, and is removed with the same address and length.
+    unsafe {
+        let start =
+            libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0);
+        if start == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        let result = match libc::msync(start, length, libc::MS_SYNC | libc::MS_INVALIDATE) {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        };
+        libc::munmap(start, length);
+        result
+    }
 }
 
 impl Disk for RealDisk {
@@ -252,12 +296,7 @@ impl Disk for RealDisk {
     }
 
     fn evict(&self, name: &str) -> io::Result<()> {
-        let open = self.file(name)?;
-        // SAFETY: the descriptor is open for as long as `open` lives; the call touches no memory of ours.
-        match unsafe { libc::posix_fadvise(open.file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
-            0 => Ok(()),
-            code => Err(io::Error::from_raw_os_error(code)),
-        }
+        drop_cached_pages(&self.file(name)?.file)
     }
 }
 
@@ -285,6 +324,8 @@ mod tests {
         disk.write_durable("a", 0, b"now").expect("enough space");
         disk.rename("a", "b").expect("exists");
         disk.evict("b").expect("supported");
+        invalidate_mapping(&disk.file("b").expect("exists").file).expect("supported");
+        invalidate_mapping(&tempfile::tempfile().expect("a file")).expect("an empty file has no pages");
         let mut found = [0; 8];
         disk.read("b", 0, &mut found).expect("long enough");
         assert_eq!(&found, b"nowlater");
