@@ -9,6 +9,8 @@
 //!   `migrate.rs`: migrate; `generate.rs`: generate.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
+//! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals), `init.rs`
+//!   (process 1 of a container).
 //!
 //! Rules for all commands:
 //!
@@ -32,6 +34,7 @@ mod config;
 mod entries;
 mod generate;
 mod group;
+mod init;
 mod input;
 mod kv;
 mod lease;
@@ -40,8 +43,10 @@ mod migrate;
 mod mr;
 mod node;
 mod output;
+mod process_tree;
 mod progress;
 mod range;
+mod relay;
 mod shard;
 mod signals;
 mod sim;
@@ -160,7 +165,7 @@ pub fn main() -> ExitCode {
     translation.notes.iter().for_each(output::warn);
     output::OLD_FIELDS.get_or_init(|| translation.fields);
     let serves = cli.command.serves();
-    let outcome = cli.command.run();
+    let outcome = init::run_as_init().unwrap_or_else(|| cli.command.run());
     logging::flush();
     match outcome {
         Ok(code) => ExitCode::from(code),

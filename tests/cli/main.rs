@@ -5,11 +5,13 @@ mod common;
 
 mod binary;
 mod config;
+mod deployment;
 mod examples;
 mod input;
 mod launcher;
 mod live;
 mod lock;
+mod lock_processes;
 mod readme;
 mod restarts;
 mod stalled;

@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod addresses;
 mod backup;
 mod capacity;
 mod disk_faults;
@@ -10,6 +11,7 @@ mod expiry;
 mod failover;
 mod groups;
 mod hostile_clients;
+mod http;
 mod members;
 mod random_faults;
 mod raw_connection;
