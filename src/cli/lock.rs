@@ -214,6 +214,7 @@ impl Args {
         command.args(arguments);
         command.env(FENCE_VARIABLE, fence_text(&guard.fence()));
         command.env(TOKEN_VARIABLE, guard.token().to_string());
+        command.envs(crate::compat::commands::lock_variables(&self.name, guard.token()));
         command.env(ENDPOINTS_VARIABLE, target.endpoints.join(","));
         if let Some(certificates) = &target.certificates {
             command.env(CERTIFICATES_VARIABLE, certificates);

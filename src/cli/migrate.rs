@@ -15,7 +15,7 @@ use super::text::{counted, parse_duration};
 use crate::compat::migration::{self, Migrated, Migration, Report};
 use crate::logic::ids::NodeId;
 use crate::net::transport::TcpTransport;
-use crate::node::config::Config;
+use crate::node::config::{Config, check_listening};
 use crate::node::exit::{self, Failure};
 use crate::node::identity::DataDir;
 use crate::node::launcher::check_addresses;
@@ -50,6 +50,9 @@ pub(super) struct Args {
     /// How long to wait for the command on another machine
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     timeout: Duration,
+    /// Listen here, such as on 0.0.0.0:7101, instead of on the address at which others reach this node
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| check_listening(text).map(|()| text.to_owned()))]
+    listen: Option<String>,
     /// Directory with the node's certificates, created by `quorate cert`
     #[arg(long, value_name = "DIR")]
     certificates: Option<PathBuf>,
@@ -68,6 +71,9 @@ impl Args {
         if let Some(certificates) = self.certificates {
             config.security.certificates = certificates;
         }
+        if let Some(listen) = self.listen {
+            config.listen.address = listen;
+        }
         if let Some(node) =
             self.id.iter().chain(&self.without).find(|node| config.cluster_node(**node).is_none())
         {
@@ -83,9 +89,10 @@ impl Args {
                 )));
             }
             Some(node) => {
-                security::check_exposure(&migration.nodes[&node].0, &config.security)?;
+                let listen = config.listen_address(node).unwrap_or_else(|| migration.nodes[&node].0.clone());
+                security::check_exposure(&listen, &config.security)?;
                 let transport = security::node_transport(TcpTransport::shared(), &config.security)?;
-                migration.run_with_peers(node, transport, self.timeout)
+                migration.run_with_peers(node, &listen, transport, self.timeout)
             }
             None => {
                 // Otherwise the directory of a node on another machine would count as lost.

@@ -82,6 +82,11 @@ pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Translatio
     line
 }
 
+/// Returns the environment variables that `quorate lock` gave its command.
+pub(crate) fn lock_variables(name: &str, token: u64) -> [(&'static str, String); 2] {
+    [("QUORATE_LOCK", format!("{name}:{token}")), ("QUORATE_LOCK_TOKEN", token.to_string())]
+}
+
 impl Translation {
     /// Returns the number of words before `--`. Later ones are no options.
     fn end(&self) -> usize {

@@ -51,7 +51,7 @@ fn as_process_1_the_program_reaps_orphans_and_passes_on_signals_and_exit_codes()
         .status()
         .is_ok_and(|status| status.success())
     {
-        return println!("SKIPPED: no PID namespaces on this machine");
+        return crate::common::skip::skip_without("PID namespaces");
     }
     let script = "orphan=$(sh -c 'sleep 0.2 >/dev/null & echo $!')
                   for i in $(seq 300); do test -e /proc/$orphan || exec echo reaped; sleep 0.1; done";

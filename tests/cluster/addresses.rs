@@ -8,6 +8,7 @@ use quorate::logic::ids::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::namespaces::Namespaces;
+use crate::common::skip::skip_without;
 use crate::common::{self, Certificates, Reserved, binary, tail};
 
 /// Runs a node with its own `/etc/hosts`, the file `$0`, and without name servers.
@@ -28,7 +29,7 @@ impl Site {
         let test = move || {
             let namespaces = match Namespaces::enter(machines) {
                 Ok(namespaces) => namespaces,
-                Err(why) => return println!("SKIPPED: no network namespaces on this machine: {why}"),
+                Err(why) => return skip_without(&format!("network namespaces ({why})")),
             };
             let dir = tempfile::tempdir().expect("a directory");
             test(&mut Site { nodes: Vec::new(), namespaces, certificates: Certificates::create(), dir });
@@ -112,8 +113,7 @@ fn nodes_behind_address_translation_serve_a_client_outside() {
     Site::run(4, |site| {
         let public = match site.namespaces.translate() {
             Ok(addresses) => addresses,
-            Err(why) if std::env::var_os("CI").is_some() => panic!("install nftables: {why}"),
-            Err(why) => return println!("SKIPPED: no address translation on this machine: {why}"),
+            Err(why) => return skip_without(&format!("nftables ({why})")),
         };
         let extra =
             "listen.address = '0.0.0.0:7100'\nhttp.address = '0.0.0.0:7200'\nmapreduce.enabled = true";

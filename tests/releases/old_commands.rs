@@ -179,7 +179,7 @@ fn a_batch_can_mix_both_syntaxes_and_reports_lines_that_have_neither() {
 
 /// A fence was the name of the lock and the token.
 fn fences(shell: &Shell) {
-    let put = r#""$QUORATE" put f v --fence l:$QUORATE_FENCING_TOKEN >&2; echo $QUORATE_FENCING_TOKEN"#;
+    let put = r#""$QUORATE" put f v --fence $QUORATE_LOCK >&2; echo $QUORATE_LOCK_TOKEN"#;
     let (code, token, stderr) = shell.run(&format!("lock l --group 1 -- sh -c '{put}'"));
     assert_eq!((code, &*stderr), (Some(0), "version 1\n"));
     let (code, _, stderr) = shell.run(&format!(r#"lock l -- sh -c '"$QUORATE" put f w --fence l:{token}'"#));

@@ -35,10 +35,12 @@ struct Remote<'a> {
 }
 
 impl Migration<'_> {
-    /// Migrates the directory of `node`. Fails if it has to wait for another node for longer than `timeout`.
+    /// Migrates the directory of `node`, and listens on `address` for the others. Fails if it has to wait for another
+    /// node for longer than `timeout`.
     pub(crate) fn run_with_peers(
         &self,
         node: NodeId,
+        address: &str,
         transport: Arc<dyn Transport>,
         timeout: Duration,
     ) -> Result<Migrated, Error> {
@@ -59,10 +61,8 @@ impl Migration<'_> {
         let offer = Offer { cluster, node, without, data: summary(&directory), plan: None };
         let mut served = Served { offer, old, snapshots: None, confirmed: [node].into() };
         publish(&directory, &mut served)?;
-        let address = &self.nodes[&node].0;
-        let exchange = Exchange::listen(transport, address, served).map_err(|error| {
-            Error::Unavailable(format!("cannot listen on {address}, the address of {node}: {error}"))
-        })?;
+        let exchange = Exchange::listen(transport, address, served)
+            .map_err(|error| Error::Unavailable(format!("{node} cannot listen on {address}: {error}")))?;
         Remote {
             migration: self,
             exchange,
