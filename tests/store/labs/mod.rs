@@ -220,8 +220,9 @@ scenarios! {12, 2;
 }
 scenarios! {12, 4;
     TestShutdown5A: 3, reliable, NONE => sharded::shutdown;
-    TestRecoverCtrler5B: 3, reliable, NONE => sharded::recover;
-    TestPartitionRecoveryUnreliableNoClerk5C: 3, unreliable, NONE => sharded::recover;
+    TestRecoverCtrler5B: 3, reliable, NONE => sharded::recover[3];
+    TestPartitionRecoveryReliableNoClerk5C: 3, reliable, NONE => sharded::recover[5];
+    TestPartitionRecoveryUnreliableNoClerk5C: 3, unreliable, NONE => sharded::recover[3];
     TestPartitionRecoveryReliableClerks5C: 3, reliable, NONE => sharded::recover_with_clerks;
     TestPartitionRecoveryUnreliableClerks5C: 3, unreliable, NONE => sharded::recover_with_clerks;
 }

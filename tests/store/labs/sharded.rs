@@ -213,15 +213,15 @@ async fn fail_over(lab: &Rc<Lab>, data: &[(String, String)]) {
     check_all(&lab.main_clerk(), data).await;
 }
 
-/// The number of failovers in a run. The course has five on a reliable network.
-const FAIL_OVERS: u32 = 3;
-
-pub async fn recover(lab: Rc<Lab>) {
+pub async fn recover(lab: Rc<Lab>, fail_overs: u32) {
     let data = setup(&lab).await;
-    for _ in 0..FAIL_OVERS {
+    for _ in 0..fail_overs {
         fail_over(&lab, &data).await;
     }
 }
+
+/// The number of failovers in a run with clerks. The course has five on a reliable network.
+const FAIL_OVERS: u32 = 3;
 
 pub async fn recover_with_clerks(lab: Rc<Lab>) {
     let fail_overs = async {
