@@ -69,6 +69,7 @@ mutants! {
     FollowsOldPlacement: "a leader moves replicas according to an outdated placement";
     PromotesTooEarly: "learners are promoted before they have caught up";
     TakesBackChangesOfOthers: "a leader reverts a membership change that another leader began";
+    DropsReplicaForSilentNode: "a replica is removed although its replacement has never answered";
     VotesOfFormerReplica: "a new replica assumes the vote of an earlier replica on the same node";
     IgnoresBirths: "messages for an earlier replica of a node are delivered to the current one";
     FoundsAlone: "a founder does not wait for the other founders to agree";
@@ -117,6 +118,12 @@ mutants! {
     ServesForeignKeys: "a shard accepts keys of another shard";
     OverwritesConfigurations: "the shard controller overwrites a newer configuration";
     PagesSkipKeys: "a page of keys from several shards ends at the last shard's end instead of the first's";
+    // Changes of the cluster.
+    RemovesReplacedAtOnce: "a replaced node is removed from the cluster while it still votes or leads";
+    RemovesVoters: "the shard controller removes a node that still votes or leads";
+    WaitsForDeadVoters: "a learner that has caught up waits for a voter that is down";
+    DrainsToDeadNode: "a drain ignores which nodes are down";
+    RejectsNewerNodes: "a node rejects the nodes that joined while it was down";
 }
 
 /// Whether this mutant is the selected one.

@@ -20,7 +20,7 @@ use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{AdminReply, AdminRequest, Chaos, NodeStatus, ShardStatus};
 use crate::messages::client::{Answer, RequestBody, ServerError};
-use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage};
+use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::faults::LinkFaults;
 use crate::net::router::Ask;
 use crate::storage::DiskFaults;
@@ -153,10 +153,10 @@ impl Admin {
             if peer.status.role != "leader" {
                 return Err(ServerError::NotLeader { leader: peer.status.leader });
             }
-            if let Some(to) = to.filter(|to| *to == me || !peer.membership.voters.contains(to)) {
-                let text = format!("node {} is not another voter of shard {}", to.0, shard.0);
-                return Err(ServerError::Invalid(text));
+            if to == Some(me) {
+                return reply(AdminReply::Done);
             }
+            check_successor(&peer, me, to).map_err(ServerError::Invalid)?;
             let sent = ports.transfer.tell(PeerMessage::TransferLeader { to });
             sent.map_err(|_| ServerError::NotLeader { leader: None })?;
             reply(AdminReply::Done)
@@ -195,6 +195,25 @@ impl Admin {
         let actors = self.spec.registry.actors();
         let picked = fastrand::choice(actors.iter()).cloned();
         picked.ok_or_else(|| ServerError::Invalid("no actor is running".into()))
+    }
+}
+
+/// Checks that `to`, or any other voter, can take over from the leader `me`. A transfer that cannot succeed would block
+/// writes until it times out.
+fn check_successor(leader: &ReplicaStatus, me: NodeId, to: Option<NodeId>) -> Result<(), String> {
+    let (voters, shard) = (&leader.membership.voters, leader.status.shard.0);
+    let answers = |node: &NodeId| *node != me && !leader.status.unreachable.contains(node);
+    match to {
+        Some(to) if !voters.contains(&to) => {
+            Err(format!("node {} is not another voter of shard {shard}", to.0))
+        }
+        Some(to) if !answers(&to) => {
+            Err(format!("{to} does not answer the leader of shard {shard}; start it, or choose another node"))
+        }
+        None if !voters.iter().any(answers) => {
+            Err(format!("shard {shard} has no other voter that answers; see `quorate status`"))
+        }
+        _ => Ok(()),
     }
 }
 

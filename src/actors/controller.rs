@@ -4,22 +4,27 @@
 //! newest map from the store, computes the next one ([`ClusterMap::change`]), and writes it with a compare-and-swap. It
 //! has no state of its own: if two controllers write at once, one succeeds and the other tries again, and a crash
 //! leaves either the old map or the new one. The leaders of the shards then carry out the change.
+//!
+//! It removes a node only when the replicas of all shards report that the node has left them.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
 
 use super::caller::{Caller, Incoming, Kind};
 use super::store::{LocalStore, StoreError};
 use super::supervision::Port;
 use crate::logic::access::{Access, Token, User, Users};
-use crate::logic::cluster::{ClusterChange, ClusterMap, MAP_KEY};
+use crate::logic::cluster::{ClusterChange, ClusterMap, MAP_KEY, REPLACED_KEY, Replaced};
 use crate::logic::features::USERS;
-use crate::logic::ids::NodeId;
+use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Op, Version};
 use crate::logic::messagepack;
 use crate::messages::admin::{AdminReply, AdminRequest};
@@ -33,10 +38,13 @@ const FIRST_USER: &str = "admin";
 const KEPT_MAPS: u64 = 1000;
 /// How often to try a change while other changes of the map interfere.
 const MAX_ATTEMPTS: usize = 16;
-/// How often to check whether all nodes support a higher feature level, and whether this node has a new address.
+/// How often to check whether all nodes support a higher feature level, whether this node has a new address, and
+/// whether replaced nodes have left.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for the Raft peer's status. Without it, the peer is assumed not to lead.
 const TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for the status of other nodes.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The file with the token of the first administrator. Its methods may block: they run only while a cluster is new.
 pub trait FirstToken: Send + Sync {
@@ -69,12 +77,14 @@ pub struct ControllerSpec {
 /// The shard controller of a node; see the module documentation.
 pub struct Controller {
     spec: ControllerSpec,
+    /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
+    none_replaced_at: Rc<Cell<u64>>,
 }
 
 impl Controller {
     /// Creates a controller.
     pub fn new(spec: ControllerSpec) -> Self {
-        Controller { spec }
+        Controller { spec, none_replaced_at: Rc::default() }
     }
 }
 
@@ -154,6 +164,24 @@ impl ControllerSpec {
         }
     }
 
+    /// Removes the replaced nodes that have left all shards.
+    async fn remove_replaced(self, none_replaced_at: Rc<Cell<u64>>) {
+        let Some(map) = self.router.map().filter(|map| map.number != none_replaced_at.get()) else { return };
+        if !map.members().any(|(node, _)| map.is_unassigned(node)) || self.check_leads().await.is_err() {
+            return;
+        }
+        let Ok(mut replaced) = self.replaced().await else { return };
+        replaced.retain(|node| map.is_unassigned(*node));
+        if replaced.is_empty() {
+            none_replaced_at.set(map.number);
+        }
+        for node in replaced {
+            if let Err(error) = self.change(ClusterChange::Remove { node }).await {
+                tracing::debug!(%node, %error, "cannot remove a replaced node yet; will retry");
+            }
+        }
+    }
+
     /// Creates the first administrator and logs the path of the token. Only the leader does this, and only once all
     /// nodes support users.
     async fn add_first_user(self, first: Arc<dyn FirstToken>) {
@@ -189,6 +217,27 @@ impl ControllerSpec {
         Ok((stored.filter(|map| map.number > known.number).unwrap_or(known), version))
     }
 
+    /// Returns the nodes that were replaced and are not removed yet. They change only together with the map.
+    async fn replaced(&self) -> Result<Replaced, ServerError> {
+        let stored = self.store.get(replaced_key()).await.map_err(|_| ServerError::Unknown)?;
+        Ok(stored.and_then(|record| messagepack::from_slice(&record.value).ok()).unwrap_or_default())
+    }
+
+    /// Asks the nodes for their status, and returns a shard that may still need `node`.
+    async fn shard_that_needs(&self, map: &ClusterMap, node: NodeId) -> Option<ShardId> {
+        let mut responses = self.router.ask_connected(AdminRequest::Status);
+        let (mut reports, deadline) = (Vec::new(), Instant::now() + STATUS_TIMEOUT);
+        loop {
+            let shard = map.shard_that_needs(node, &reports)?;
+            let Ok(Some(response)) = timeout_at(deadline, responses.recv()).await else { return Some(shard) };
+            if let Ok(Answer::Admin(reply)) = response.result
+                && let AdminReply::Status(status) = *reply
+            {
+                reports.extend(status.committed_members());
+            }
+        }
+    }
+
     /// Returns the nodes to which this one is not connected.
     fn down(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
         let (me, connected) = (self.router.me().node, self.router.connected());
@@ -213,11 +262,23 @@ impl ControllerSpec {
         for _ in 0..MAX_ATTEMPTS {
             // If leadership is lost in between, the client repeats the change.
             let (newest, version) = self.newest().await?;
-            let next = newest.change_avoiding(&change, &self.down(&newest)).map_err(ServerError::Invalid)?;
+            let replaced = self.replaced().await?;
+            let changed = newest.change_with_replaced(&change, &self.down(&newest), &replaced);
+            let (next, next_replaced) = changed.map_err(ServerError::Invalid)?;
             if next.number > newest.number {
+                if let ClusterChange::Remove { node } = change
+                    && !mutant!(RemovesVoters)
+                    && let Some(shard) = self.shard_that_needs(&newest, node).await
+                {
+                    // Clients of all versions retry after this error, so they wait for replicas that are moving.
+                    let limit = format!("moving replicas: {node} has not left {shard} yet");
+                    return Err(ServerError::Busy { limit });
+                }
+                let mut ops = record(&newest, &next);
+                ops.extend((next_replaced != replaced).then(|| record_replaced(&next_replaced)));
                 let version =
                     if mutant!(OverwritesConfigurations) { self.newest().await?.1 } else { version };
-                match self.store.change((newest_key(), version), record(&newest, &next)).await {
+                match self.store.change((newest_key(), version), ops).await {
                     Ok(()) => tracing::info!(number = next.number, ?change, "cluster map changed"),
                     Err(StoreError::Outdated) => continue,
                     Err(StoreError::Refused(error)) => return Err(ServerError::Refused(error)),
@@ -239,6 +300,17 @@ fn record(before: &ClusterMap, next: &ClusterMap) -> Vec<Op> {
     ops
 }
 
+fn record_replaced(replaced: &Replaced) -> Op {
+    match replaced.is_empty() {
+        true => Op::Delete { key: replaced_key() },
+        false => Op::put(replaced_key(), rmp_serde::to_vec(replaced).expect("node IDs are plain data")),
+    }
+}
+
+fn replaced_key() -> Bytes {
+    Bytes::from_static(REPLACED_KEY.as_bytes())
+}
+
 fn newest_key() -> Bytes {
     Bytes::from_static(MAP_KEY.as_bytes())
 }
@@ -258,6 +330,9 @@ impl Actor for Controller {
         ctx.run_interval(CHECK_INTERVAL, |controller, ctx| {
             ctx.spawn(controller.spec.clone().raise_level().into_actor(controller));
             ctx.spawn(controller.spec.clone().update_address().into_actor(controller));
+            let remove_replaced =
+                controller.spec.clone().remove_replaced(controller.none_replaced_at.clone());
+            ctx.spawn(remove_replaced.into_actor(controller));
             let Some(map) = controller.spec.router.map() else { return };
             if !map.users.is_empty() {
                 if let Some(first) = controller.spec.first_token.take() {

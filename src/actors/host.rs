@@ -168,10 +168,9 @@ impl Host {
         }
         let Some(map) = self.spec.router.map() else { return self.bootstrap(ctx) };
         let connected = self.spec.router.connected();
-        let others = map.nodes.keys().filter(|node| **node != self.spec.router.me().node);
-        for node in others.filter(|node| !connected.contains(node)) {
+        for node in self.spec.router.peers().into_iter().filter(|node| !connected.contains(node)) {
             // If the link exists already, nothing happens.
-            self.spec.links.start_child((self.spec.link)(*node));
+            self.spec.links.start_child((self.spec.link)(node));
         }
         if map.number > self.saved {
             let before = std::mem::replace(&mut self.saved, map.number);

@@ -89,6 +89,8 @@ pub struct RaftPeer {
     successor: Option<NodeId>,
     /// When this leader may next transfer leadership to the preferred node.
     rebalance_at: Duration,
+    /// The number of the last placement without this node for which it has tried to hand over leadership.
+    handed_over: u64,
     /// How large the store may grow on other members, and when they reported it.
     store_limits: BTreeMap<NodeId, (StoreLimit, Duration)>,
 }
@@ -133,6 +135,7 @@ impl RaftPeer {
             removed: None,
             successor: None,
             rebalance_at: Duration::ZERO,
+            handed_over: 0,
             store_limits: BTreeMap::new(),
         }
     }

@@ -1,16 +1,17 @@
 //! status, tree, leader: show the state of the nodes, and transfer leadership.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use super::cluster::{ClusterArgs, addresses, parse_node};
+use super::group::POLL_INTERVAL;
 use super::output::{self, Output};
 use super::text::{age_text, aligned, size_text};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
-use crate::logic::ids::NodeId;
-use crate::messages::admin::{ActorStatus, NodeStatus};
+use crate::logic::ids::{NodeId, ShardId};
+use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::node::client::Client;
 use crate::node::cluster_status::{
     NodeResponse, ask_all, leaders, missing, notes, shards, status_json, step,
@@ -63,7 +64,7 @@ pub(super) struct LeaderArgs {
 enum LeaderAction {
     /// Transfer the leadership of a shard to another node.
     ///
-    /// Returns immediately. `quorate status` shows the current leader.
+    /// With --to, returns when that node leads; otherwise immediately. `quorate status` shows the current leader.
     #[command(after_help = "Examples:
   quorate leader transfer             to the most up-to-date node
   quorate leader transfer --to 2")]
@@ -274,10 +275,34 @@ fn actor_text(actor: &ActorStatus) -> String {
 impl LeaderArgs {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let LeaderAction::Transfer { to } = self.action;
-        self.cluster.run(async |client| Ok(client.transfer_leader(to).await?))?;
+        self.cluster.run(async |client| {
+            client.transfer_leader(to).await?;
+            match to {
+                Some(to) => self.wait_until_leads(client, to).await,
+                None => Ok(()),
+            }
+        })?;
         let new_leader = to.map_or("the most up-to-date node".into(), |node| node.to_string());
         let text = format!("started leadership transfer to {new_leader}");
         output::print(self.cluster.json, text, &json!({"begun": true, "to": to}))
+    }
+
+    /// Waits for the end of a transfer. The node may have failed so recently that the leader has not noticed it.
+    async fn wait_until_leads(&self, client: &Client, node: NodeId) -> Result<(), Failure> {
+        let (began, shard) = (Instant::now(), ShardId(self.cluster.shard.unwrap_or(1)));
+        // Ask all nodes, because this machine may not reach the new leader.
+        let map = client.cluster().await?;
+        let follows =
+            |(_, status): &(NodeId, &ShardStatus)| status.shard == shard && status.leader == Some(node);
+        while !shards(&self.cluster.statuses(client, &map).await).iter().any(follows) {
+            if began.elapsed() >= self.cluster.timeout {
+                let text =
+                    format!("{node} has not become the leader of shard {}; see `quorate status`", shard.0);
+                return Err(Failure::new(exit::UNAVAILABLE, text));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 }
 
@@ -287,8 +312,7 @@ mod tests {
 
     use super::*;
     use crate::logic::cluster::{Member, founding_groups};
-    use crate::logic::ids::{GroupId, ShardId};
-    use crate::messages::admin::ShardStatus;
+    use crate::logic::ids::GroupId;
     use crate::node::cluster_status::tests::status;
 
     fn actor(name: &str, children: Vec<ActorStatus>) -> ActorStatus {

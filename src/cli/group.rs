@@ -1,7 +1,7 @@
 //! group: changes the replica groups, which share the shards; and `--wait` for replicas that move.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -11,11 +11,11 @@ use super::progress::Progress;
 use crate::logic::cluster::{ClusterChange, ClusterMap};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::node::client::Client;
-use crate::node::cluster_status::{MOVE_COMPLETE, leaders, step};
-use crate::node::exit::Failure;
+use crate::node::cluster_status::{MOVE_COMPLETE, leaders, step, why_needed};
+use crate::node::exit::{self, Failure};
 
 /// The interval at which `--wait` checks the progress of the shards.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Manage replica groups, the sets of nodes that share the shards.
 ///
@@ -44,7 +44,7 @@ enum Action {
     },
     /// Move the shards of a group to the other groups, and dissolve it.
     ///
-    /// The nodes of the group can be shut down afterwards.
+    /// With --wait, the nodes of the group can be shut down afterwards.
     #[command(after_help = "Examples:
   quorate group leave 2 --wait")]
     Leave {
@@ -54,8 +54,8 @@ enum Action {
     },
     /// Replace a node of a group by another node.
     ///
-    /// The new node receives all data before the old one leaves, unless it does not answer for a minute. Group 0 hosts
-    /// the system shard.
+    /// The new node receives all data before the old one leaves. While the new node does not answer, the old one
+    /// stays. Group 0 hosts the system shard.
     #[command(after_help = "Examples:
   quorate group replace 1 --node 3 --with 4 --wait")]
     Replace {
@@ -137,9 +137,15 @@ impl ChangeArgs {
         describe: impl Fn(&ClusterMap) -> String,
     ) -> Result<u8, Failure> {
         let map = self.cluster.run(async |client| {
+            let freed = self.freed_by(client, &change).await?;
+            if let ClusterChange::Remove { .. } = change {
+                // The shard controller checks this, too. But it cannot tell the reason, or may be an older version.
+                self.wait_until_released(client, &freed, client.cluster_at(u64::MAX).await?).await?;
+            }
             let map = client.change_cluster(change).await?;
             if self.wait {
                 self.wait_for_replicas(client, &map).await;
+                self.wait_until_released(client, &freed, map.clone()).await?;
             }
             Ok(map)
         })?;
@@ -153,6 +159,48 @@ impl ChangeArgs {
             "; replicas are still moving, see `quorate shard list`"
         };
         output::print(self.cluster.json, format_args!("{}{rest}", describe(&map)), &value)
+    }
+
+    /// Returns the nodes that the operator may want to switch off after a change.
+    async fn freed_by(&self, client: &Client, change: &ClusterChange) -> Result<Vec<NodeId>, Failure> {
+        Ok(match change {
+            ClusterChange::Drain { node, .. }
+            | ClusterChange::Remove { node }
+            | ClusterChange::Replace { node, .. } => vec![*node],
+            ClusterChange::Leave { groups } if self.wait => {
+                let map = client.cluster_at(u64::MAX).await?;
+                let leaving = groups.iter().filter_map(|group| map.groups.get(group));
+                leaving.flat_map(|group| group.nodes.iter().copied()).collect()
+            }
+            _ => Vec::new(),
+        })
+    }
+
+    /// Waits until no shard needs those of the nodes that belong to no replica group. An earlier change may still be
+    /// moving replicas away from them.
+    ///
+    /// # Errors
+    /// Without `--wait`: the reason, if a shard still needs a node after the timeout.
+    async fn wait_until_released(
+        &self,
+        client: &Client,
+        nodes: &[NodeId],
+        mut map: ClusterMap,
+    ) -> Result<(), Failure> {
+        let (began, mut progress) = (Instant::now(), None);
+        while nodes.iter().any(|node| map.is_unassigned(*node)) {
+            let asked = self.cluster.statuses(client, &map).await;
+            let mut unassigned = nodes.iter().filter(|node| map.is_unassigned(**node));
+            let Some(reason) = unassigned.find_map(|node| why_needed(*node, &asked, &map)) else { break };
+            if !self.wait && began.elapsed() >= self.cluster.timeout {
+                let remedy = "keep it running and try again later, or use --wait; see `quorate status`";
+                return Err(Failure::new(exit::REFUSED, format!("{reason}; {remedy}")));
+            }
+            progress.get_or_insert_with(|| Progress::waiting(String::new())).set(0, reason);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            map = client.cluster().await.ok().filter(|known| known.number > map.number).unwrap_or(map);
+        }
+        Ok(())
     }
 
     /// Waits until all shards that the change moves have the members that the map assigns to them. If the change had

@@ -11,7 +11,7 @@ use super::text::aligned;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;
-use crate::node::cluster_status::NodeResponse;
+use crate::node::cluster_status::{NodeResponse, is_leaving};
 use crate::node::config::{Config, check_address};
 use crate::node::exit::{self, Failure};
 use crate::node::identity::DataDir;
@@ -59,7 +59,7 @@ pub(super) struct Args {
     /// Behave like an older version with this feature level, to test upgrades
     #[arg(long, value_name = "N", env = "QUORATE_LEVEL", hide = true, default_value_t = NEWEST)]
     level: Level,
-    /// With --join: replace this node, which leaves the cluster
+    /// With --join: replace this node, which leaves the cluster when its replicas have moved
     #[arg(long, value_name = "ID", requires = "join", value_parser = parse_node)]
     replace: Option<NodeId>,
 }
@@ -67,6 +67,8 @@ pub(super) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Action {
     /// List the nodes of the cluster.
+    ///
+    /// A node that is leaving belongs to no replica group, but its replicas have not moved yet. Keep it running.
     #[command(after_help = "Examples:
   quorate node list")]
     List {
@@ -75,7 +77,8 @@ enum Action {
     },
     /// Move all replicas away from a node, so that it can be shut down.
     ///
-    /// The replicas move to a node that has none. The command can be interrupted and repeated.
+    /// The replicas move to a node that has none and answers. With --wait, the node can be shut down afterwards. The
+    /// command can be interrupted and repeated.
     #[command(after_help = "Examples:
   quorate node drain 3 --wait")]
     Drain {
@@ -89,6 +92,9 @@ enum Action {
         change: ChangeArgs,
     },
     /// Remove a node without replicas from the cluster, which ends its process.
+    ///
+    /// Waits for replicas that are still moving away from the node: until the timeout, or with --wait until they have
+    /// moved. A removed node can be switched off.
     #[command(after_help = "Examples:
   quorate node remove 3")]
     Remove {
@@ -168,13 +174,21 @@ fn list(args: &ClusterArgs) -> Result<u8, Failure> {
     })?;
     let mut rows = vec![["NODE", "ADDRESS", "STATE", "GROUP"].map(str::to_owned)];
     let mut values = Vec::new();
-    for NodeResponse { node, address, answer } in asked {
-        let (is_up, groups) = (answer.is_ok(), map.groups_of(node).collect::<Vec<_>>());
-        let state = if is_up { "up" } else { "down" };
+    for NodeResponse { node, address, answer } in &asked {
+        let (is_up, groups) = (answer.is_ok(), map.groups_of(*node).collect::<Vec<_>>());
+        let is_leaving = is_leaving(*node, &asked, &map);
+        let state = match (is_leaving, is_up) {
+            (true, true) => "leaving",
+            (true, false) => "leaving, down",
+            (false, true) => "up",
+            (false, false) => "down",
+        };
         let names: Vec<String> = groups.iter().map(|group| group_name(*group)).collect();
         let names = if names.is_empty() { "-".to_owned() } else { names.join(", ") };
-        values.push(json!({"node": node, "address": address, "up": is_up, "groups": groups}));
-        rows.push([node.to_string(), address, state.to_owned(), names]);
+        values.push(
+            json!({"node": node, "address": address, "up": is_up, "leaving": is_leaving, "groups": groups}),
+        );
+        rows.push([node.to_string(), address.clone(), state.to_owned(), names]);
     }
     output::print(args.json, aligned(&rows), &json!({"map": map.number, "nodes": values}))
 }

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::leaving::{CommittedMembers, REPLACED_KEY, Replaced};
 pub use self::rebalance::rebalance;
 use super::access::{User, Users};
 use super::features::{Level, USERS};
@@ -23,6 +24,7 @@ use super::ids::{GroupId, NodeId, ShardId};
 use super::is_default;
 use super::raft::membership::Placement;
 
+mod leaving;
 mod rebalance;
 
 /// A change that leaves fewer replicas than this must be confirmed: three replicas survive the loss of one.
@@ -120,7 +122,7 @@ pub enum ClusterChange {
         store: u64,
         /// The address at which other nodes reach it.
         address: String,
-        /// The node that it replaces, which leaves the cluster as soon as its replicas have moved.
+        /// The node that it replaces. The shard controller removes that node as soon as its replicas have moved.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replace: Option<NodeId>,
     },
@@ -169,7 +171,8 @@ pub enum ClusterChange {
         /// The level.
         level: Level,
     },
-    /// Removes a node without replicas from the cluster permanently.
+    /// Removes a node without replicas from the cluster permanently. The shard controller accepts this only when the
+    /// replicas have moved.
     Remove {
         /// The node.
         node: NodeId,
@@ -255,6 +258,11 @@ impl ClusterMap {
     /// Returns the node with this data directory, even if it was removed.
     pub fn node_of(&self, store: u64) -> Option<NodeId> {
         self.nodes.iter().find(|(_, member)| member.store == store).map(|(node, _)| *node)
+    }
+
+    /// Whether the node is a current member of the cluster.
+    pub(crate) fn is_member(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|member| !member.removed)
     }
 
     /// Whether the node was removed from the cluster.
@@ -350,7 +358,8 @@ impl ClusterMap {
         self.change_avoiding(change, &BTreeSet::new())
     }
 
-    /// Like [`change`](Self::change), but if it has to choose nodes for replicas, it chooses those that are down last.
+    /// Like [`change`](Self::change), but takes into account that these nodes are down: a drained node's replicas do
+    /// not move to them, and a drain must leave a majority without them.
     ///
     /// # Errors
     /// See [`change`](Self::change).
@@ -358,6 +367,15 @@ impl ClusterMap {
         &self,
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
+    ) -> Result<ClusterMap, String> {
+        self.apply(change, down, &Replaced::new())
+    }
+
+    fn apply(
+        &self,
+        change: &ClusterChange,
+        down: &BTreeSet<NodeId>,
+        replaced: &Replaced,
     ) -> Result<ClusterMap, String> {
         let mut next = self.clone();
         match change {
@@ -367,7 +385,7 @@ impl ClusterMap {
             ClusterChange::Move { shard, to } => next.move_shard(*shard, *to)?,
             ClusterChange::Replace { group, node, with } => next.replace(*group, *node, *with)?,
             ClusterChange::Extend { group, node } => next.extend(*group, *node)?,
-            ClusterChange::Drain { node, shrink } => next.drain(*node, *shrink, down)?,
+            ClusterChange::Drain { node, shrink } => next.drain(*node, *shrink, down, replaced)?,
             ClusterChange::Raise { level } => next.level = next.level.max(*level),
             ClusterChange::Remove { node } => next.remove(*node)?,
             ClusterChange::AddUser { name, user } => next.add_user(name, user)?,
@@ -429,9 +447,10 @@ impl ClusterMap {
             self.nodes.entry(node).and_modify(|member| member.address = address.to_owned());
             return Ok(());
         }
-        if let Some(old) = replace {
-            self.member(old)?;
-            // The replacement may be the same machine, at the same address, with a new disk.
+        if let Some(old) = replace
+            && (self.member(old)?.address == address || mutant!(RemovesReplacedAtOnce))
+        {
+            // The replacement is the same machine with a new disk, so the old node is gone already.
             self.nodes.entry(old).and_modify(|member| member.removed = true);
         }
         if let Some((node, _)) = self.members().find(|(_, member)| member.address == address) {
@@ -600,7 +619,13 @@ impl ClusterMap {
         Ok(())
     }
 
-    fn drain(&mut self, node: NodeId, shrink: bool, down: &BTreeSet<NodeId>) -> Result<(), String> {
+    fn drain(
+        &mut self,
+        node: NodeId,
+        shrink: bool,
+        down: &BTreeSet<NodeId>,
+        replaced: &Replaced,
+    ) -> Result<(), String> {
         self.member(node)?;
         // The system shard comes last: it is small, so any node can take it, and it must not occupy a node that could
         // take data.
@@ -609,9 +634,20 @@ impl ClusterMap {
             let is_free = |other: &NodeId| !self.groups_of(*other).any(|group| is_data_group(&group));
             let can_take =
                 |other: &NodeId| !nodes.contains(other) && (is_free(other) || !is_data_group(&group));
-            let candidates = self.members().map(|(other, _)| other).filter(can_take);
-            let spare = candidates.min_by_key(|other| (down.contains(other), !is_free(other), *other));
+            let staying = self.members().map(|(other, _)| other).filter(|other| !replaced.contains(other));
+            let best =
+                staying.filter(can_take).min_by_key(|other| (down.contains(other), !is_free(other), *other));
+            let spare = best.filter(|other| !down.contains(other) || mutant!(DrainsToDeadNode));
             let left = nodes.len() - 1;
+            if let (Some(best), None) = (best, spare)
+                && (!shrink || left == 0)
+            {
+                let or_shrink = if left == 0 { "" } else { ", or use --shrink" };
+                return Err(format!(
+                    "{best} could take the replicas of {node}, but does not answer; start it, or add another node \
+                     with `quorate node --join`{or_shrink}"
+                ));
+            }
             if spare.is_none() && left == 0 {
                 return Err(format!(
                     "{node} has the only replicas; add another node with `quorate node --join` first"
@@ -624,6 +660,14 @@ impl ClusterMap {
                 ));
             }
             self.replace_member(group, Some(node), spare);
+            let nodes = &self.groups[&group].nodes;
+            let silent: Vec<String> = nodes.intersection(down).map(NodeId::to_string).collect();
+            if 2 * silent.len() >= nodes.len() && !mutant!(DrainsToDeadNode) {
+                return Err(format!(
+                    "without {node}, {group} would have no majority that answers; first start or replace {}",
+                    silent.join(", ")
+                ));
+            }
         }
         Ok(())
     }

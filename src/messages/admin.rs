@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::logic::capacity::StoreLimit;
-use crate::logic::cluster::{ClusterChange, ClusterMap};
+use crate::logic::cluster::{ClusterChange, ClusterMap, CommittedMembers};
 use crate::logic::features::Level;
 use crate::logic::ids::{Index, NodeId, ShardId, Term};
 use crate::logic::kv::HeldLock;
@@ -198,9 +198,30 @@ pub struct ShardStatus {
     /// Whether a membership change is in progress.
     #[serde(default)]
     pub is_changing: bool,
+    /// Whether the membership is committed. It may be so during a change, while learners catch up.
+    #[serde(default)]
+    pub is_membership_committed: bool,
+    /// On the leader: the peers that do not answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<NodeId>,
     /// Held locks by name; the list is truncated if there are very many.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub locks: BTreeMap<String, HeldLock>,
+}
+
+impl NodeStatus {
+    /// Returns the committed memberships that the replicas of the node know.
+    pub(crate) fn committed_members(&self) -> impl Iterator<Item = CommittedMembers> {
+        // Older versions report only `is_changing`. A replica that is new or restarting knows no members.
+        let is_committed = |shard: &&ShardStatus| {
+            (shard.is_membership_committed || !shard.is_changing) && !shard.members.is_empty()
+        };
+        self.shards.iter().filter(is_committed).map(|shard| CommittedMembers {
+            shard: shard.shard,
+            placement: shard.placement,
+            members: shard.members.clone(),
+        })
+    }
 }
 
 /// One actor of the supervision tree.

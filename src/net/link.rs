@@ -43,7 +43,14 @@ pub enum LinkEvent {
 /// each other immediately.
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
 
-/// Added to the pause between attempts to reach a peer that has left the cluster.
+/// After this many failed attempts to reach a peer that has left the cluster, it is dialled only when it has connected
+/// to this node.
+const REMOVED_PEER_ATTEMPTS: u32 = 3;
+
+/// In a recovered cluster, removed peers are dialled for this time after the start. They may be running, cut off by a
+/// partition, and must stop as soon as they can be reached.
+const RECOVERY_SEARCH: Duration = Duration::from_secs(24 * 60 * 60);
+/// The pause between these attempts.
 const REMOVED_PEER_PAUSE: Duration = Duration::from_secs(30);
 
 /// A link to a peer node. Each node has a link to every other node, and sends its Raft messages over it. The peer's
@@ -74,6 +81,7 @@ impl Link {
         let log = LogLimiter::default();
         let started = Instant::now();
         let mut backoff = Backoff::new(self.settings.retry_first, self.settings.retry_cap, self.seed);
+        let mut attempts_left = REMOVED_PEER_ATTEMPTS;
         while !self.outbound.is_closed() {
             let mut address = self.router.next_address(self.to);
             if self.has_left() && address == self.router.address(self.router.me().node) {
@@ -93,7 +101,7 @@ impl Link {
                         tracing::info!(peer = %self.to, %address, "link up");
                         on(LinkEvent::Up { store });
                         let sink = |packets| {
-                            on(LinkEvent::Packets(packets));
+                            on(LinkEvent::Packets(self.deliver_responses(packets)));
                             Ok(())
                         };
                         connection.run(&self.outbound, &self.faults, sink).await
@@ -113,21 +121,39 @@ impl Link {
                         tracing::warn!(peer = %self.to, %address, %reason, repeats, "cannot connect to peer");
                     }
                     on(LinkEvent::Failed { reason });
+                    attempts_left = attempts_left.saturating_sub(u32::from(self.has_left()));
                 }
             }
-            let pause = backoff.next();
-            let pause = if self.has_left() { pause + REMOVED_PEER_PAUSE } else { pause };
+            let pause = async {
+                sleep(backoff.next()).await;
+                while attempts_left == 0 && self.has_left() && !self.outbound.is_closed() {
+                    sleep(REMOVED_PEER_PAUSE).await;
+                    let is_recovered = self.router.map().is_some_and(|map| map.recovery != 0);
+                    if is_recovered && started.elapsed() < RECOVERY_SEARCH {
+                        break;
+                    }
+                }
+            };
             tokio::select! {
                 biased;
-                () = self.outbound.dial_requested() => {}
-                () = sleep(pause) => {}
+                () = self.outbound.dial_requested() => attempts_left = REMOVED_PEER_ATTEMPTS,
+                () = pause => {}
             }
         }
     }
 
-    /// Returns whether the peer has left the cluster; it is dialled less often then.
+    /// Passes responses to the router, and returns the packets that it did not take.
+    fn deliver_responses(&self, packets: Vec<Packet>) -> Vec<Packet> {
+        let deliver = |packet| match packet {
+            Packet::Response(response) => self.router.deliver_response(response).map(Packet::Response),
+            other => Some(other),
+        };
+        packets.into_iter().filter_map(deliver).collect()
+    }
+
+    /// Returns whether the peer has left the cluster, or is not listed in the map at all.
     fn has_left(&self) -> bool {
-        self.router.map().is_some_and(|map| map.is_removed(self.to))
+        self.router.map().is_some_and(|map| !map.is_member(self.to))
     }
 }
 

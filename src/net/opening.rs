@@ -168,6 +168,7 @@ pub async fn accept(
                 send(stream, &Packet::Welcome(welcome)).await?;
                 return Err(error);
             }
+            router.introduce(&hello);
         }
         router.check_peer(peer)?;
         // Other nodes are accepted even so: clients must not be able to lock them out.

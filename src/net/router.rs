@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, watch};
 
 use super::handshake::{HandshakeError, Identity, Peer};
@@ -16,7 +16,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
-use crate::messages::wire::Packet;
+use crate::messages::wire::{Hello, Packet};
 
 /// Delivers messages to an actor of this process, in order and without blocking.
 pub type Sink<M> = Arc<dyn Fn(Vec<M>) + Send + Sync>;
@@ -99,6 +99,9 @@ const MAX_ADDRESS: usize = 300;
 /// The maximum number of other addresses to remember for a node.
 const MAX_OTHER_ADDRESSES: usize = 4;
 
+/// The maximum number of accepted nodes that the cluster map of this node does not list yet.
+const MAX_UNLISTED: usize = 64;
+
 /// Routes messages to the services of all nodes. Shared by all connections, links and actors of a node.
 pub struct Router {
     me: Identity,
@@ -116,6 +119,10 @@ struct Table {
     peers: BTreeMap<NodeId, PeerEntry>,
     raft: BTreeMap<ShardId, Sink<Envelope>>,
     services: BTreeMap<Service, Sink<Ask>>,
+    /// The recipients of the responses that this node expects from others, by request ID.
+    asked: BTreeMap<u64, UnboundedSender<Response>>,
+    /// The ID of the last of these requests.
+    last_asked: u64,
 }
 
 #[derive(Default)]
@@ -169,10 +176,15 @@ impl Router {
     /// Returns the addresses of all nodes of the cluster.
     pub fn nodes(&self) -> Vec<(NodeId, String)> {
         let map = self.map();
-        let is_member = |node: &NodeId| map.as_ref().is_none_or(|map| !map.is_removed(*node));
+        let is_member = |node: &NodeId| map.as_ref().is_none_or(|map| map.is_member(*node));
         let table = self.read();
         let members = table.peers.iter().filter(|(node, _)| is_member(node));
         members.map(|(node, entry)| (*node, entry.address.clone())).collect()
+    }
+
+    /// Returns all other nodes that this one knows, including removed ones and those that its map does not list yet.
+    pub(crate) fn peers(&self) -> Vec<NodeId> {
+        self.read().peers.keys().copied().filter(|node| *node != self.me.node).collect()
     }
 
     /// Returns the address of a node; empty if unknown.
@@ -358,6 +370,24 @@ impl Router {
         matches!(*self.announcements.borrow(), Announcement::Founding(_))
     }
 
+    /// Accepts a node that has joined after this one received its map, if it knows the data directory of this node.
+    ///
+    /// All nodes that this one knows may have been replaced while it was down. Then only a new node can send it the
+    /// current map, which lists that node.
+    pub(super) fn introduce(&self, hello: &Hello) {
+        let (Some(node), Some(map)) = (hello.node, self.map()) else { return };
+        let is_newer = map.nodes.keys().all(|known| *known < node);
+        let has_address = (1..=MAX_ADDRESS).contains(&hello.address.len());
+        if !is_newer || !has_address || hello.peer_store != self.me.store || mutant!(RejectsNewerNodes) {
+            return;
+        }
+        let mut table = self.write();
+        if table.peers.len() < map.nodes.len() + MAX_UNLISTED {
+            let entry = PeerEntry { address: hello.address.clone(), ..PeerEntry::default() };
+            table.peers.entry(node).or_insert(entry);
+        }
+    }
+
     /// Checks the data directory and the feature level of a node that connects, and records both. The data directory
     /// must be the same as before, except that founders may change it until the cluster is created. Clients need no
     /// check.
@@ -442,6 +472,34 @@ impl Router {
                 None => asks.iter().for_each(|ask| ask.refuse(not_served(service))),
             }
         }
+    }
+
+    /// Sends a request to this node and to all connected ones. The returned channel ends after the last response. It
+    /// stays open if a response is lost.
+    pub(crate) fn ask_connected(&self, request: AdminRequest) -> UnboundedReceiver<Response> {
+        let (reply, responses) = unbounded_channel();
+        let request = Request { id: 0, shard: ShardId::SYSTEM, body: RequestBody::Admin(request) };
+        let mut table = self.write();
+        let Table { peers, asked, last_asked, .. } = &mut *table;
+        asked.retain(|_, reply| !reply.is_closed());
+        for link in peers.values().filter_map(|entry| entry.link.as_ref()).filter(|link| link.is_connected())
+        {
+            *last_asked += 1;
+            if link.try_send(Request { id: *last_asked, ..request.clone() }).is_ok() {
+                asked.insert(*last_asked, reply.clone());
+            }
+        }
+        drop(table);
+        self.deliver_asks(vec![Ask { request, reply: Responder::Local(reply) }]);
+        responses
+    }
+
+    /// Passes on a response to [`ask_connected`](Self::ask_connected). Returns it if no recipient expects it.
+    pub(super) fn deliver_response(&self, response: Response) -> Option<Response> {
+        let Some(reply) = self.write().asked.remove(&response.id) else { return Some(response) };
+        // The recipient may have stopped waiting.
+        let _ = reply.send(response);
+        None
     }
 
     /// Returns the number of Raft messages that could not be delivered: to nodes without a link, and to shards that

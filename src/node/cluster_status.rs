@@ -106,7 +106,35 @@ pub fn notes(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Ve
         asked.iter().filter_map(|NodeResponse { node, answer, .. }| Some((node, answer.as_ref().ok()?)));
     let of_nodes =
         of_nodes.flat_map(|(node, status)| status.notes.iter().map(move |note| format!("{node} {note}")));
-    of_nodes.chain(nearly_full(asked)).chain(slowed_down(asked)).chain(upgrade_note(asked, map)).collect()
+    let of_shards = nearly_full(asked).into_iter().chain(slowed_down(asked));
+    of_nodes.chain(of_shards).chain(leaving_notes(asked, map)).chain(upgrade_note(asked, map)).collect()
+}
+
+/// Returns a note for each node that is leaving.
+fn leaving_notes(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Vec<String> {
+    let Some(map) = map else { return Vec::new() };
+    let leaving = map.members().map(|(node, _)| node).filter(|node| is_leaving(*node, asked, map));
+    leaving.filter_map(|node| why_needed(node, asked, map)).collect()
+}
+
+/// Whether the node belongs to no replica group, but is still a member of a shard.
+pub(crate) fn is_leaving(node: NodeId, asked: &[NodeResponse<NodeStatus>], map: &ClusterMap) -> bool {
+    let is_listed = || shards(asked).iter().any(|(_, shard)| shard.members.contains(&node));
+    map.is_unassigned(node) && is_listed() && why_needed(node, asked, map).is_some()
+}
+
+/// Explains why the node must not be switched off yet; `None` if all shards have released it.
+pub(crate) fn why_needed(
+    node: NodeId,
+    asked: &[NodeResponse<NodeStatus>],
+    map: &ClusterMap,
+) -> Option<String> {
+    let statuses = asked.iter().filter_map(|asked| asked.answer.as_ref().ok());
+    let reports: Vec<_> = statuses.flat_map(NodeStatus::committed_members).collect();
+    let shard = map.shard_that_needs(node, &reports)?;
+    let leader = leaders(asked).get(&shard).map(|(_, leader)| *leader);
+    let state = step(shard, leader, map).map(|(_, text)| format!(" ({text})")).unwrap_or_default();
+    Some(format!("{node} has not left {shard} yet{state}"))
 }
 
 /// Returns a note if old nodes keep the cluster from using new features.
@@ -186,10 +214,14 @@ pub fn step(shard: ShardId, leader: Option<&ShardStatus>, map: &ClusterMap) -> O
         let text = format!("{shard}: {node} has received {} of {}", size_text(bytes), size_text(all));
         return Some((bytes * MOVE_COMPLETE / all, text));
     }
-    // The leader has heard nothing from it yet.
-    let is_silent = |(node, matched): &&(NodeId, Index)| *matched == 0 && wanted.contains(node);
-    if let Some((node, _)) = leader.peers.iter().find(is_silent) {
-        return Some((0, format!("{shard}: waits for {node}")));
+    // The leader has heard nothing from them yet, or not for a while.
+    let is_silent = |(node, matched): &&(NodeId, Index)| {
+        (*matched == 0 || leader.unreachable.contains(node)) && wanted.contains(node)
+    };
+    let silent: Vec<String> =
+        leader.peers.iter().filter(is_silent).map(|(node, _)| node.to_string()).collect();
+    if !silent.is_empty() {
+        return Some((0, format!("{shard}: waits for {}", silent.join(", "))));
     }
     let is_there = wanted.iter().all(|node| leader.members.contains(node));
     Some((if is_there { MOVE_COMPLETE } else { 0 }, format!("{shard}: changing its members")))

@@ -12,6 +12,7 @@ use super::environment::NodeFiles;
 use super::exit::{Failure, UNAVAILABLE};
 use super::identity::{DataDir, RealFiles};
 use super::security;
+use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::ids::NodeId;
 
@@ -70,7 +71,11 @@ pub async fn join(
         return Err(Failure::usage(text));
     }
     let joined = client.change_cluster(ClusterChange::Admit { store, address, replace }).await;
-    let map = joined.map_err(|error| unavailable(endpoints, &error))?;
+    let map = joined.map_err(|error| match error {
+        // Another attempt would be refused, too.
+        ClerkError::Invalid(reason) => Failure::usage(format!("the cluster refuses this node: {reason}")),
+        error => unavailable(endpoints, &error),
+    })?;
     let node =
         map.node_of(store).ok_or_else(|| Failure::internal("the cluster map does not list this node"))?;
     // The map comes first: a directory with an identity but no map would be that of a founder.

@@ -502,8 +502,10 @@ fn leadership_transfers(shell: &Shell<'_>) {
     );
     while shell.run(&["status", "--json"]).code != Some(0) || leader(shell) != Some(to) {}
     shell.fails(&["leader", "transfer", "--to", "9"], 1, "quorate: node 9 is not another voter of shard 1\n");
-    let refused = format!("node {to} is not another voter of shard 1");
-    shell.error(&["leader", "transfer", "--to", &to.to_string()], 1, "refused", &refused);
+    shell.error(&["leader", "transfer", "--to", "9"], 1, "refused", "node 9 is not another voter of shard 1");
+    // The command can be repeated.
+    assert_eq!(shell.run(&["leader", "transfer", "--to", &to.to_string()]).code, Some(0));
+    assert_eq!(leader(shell), Some(to));
     shell.prints(&["leader", "transfer"], "started leadership transfer to the most up-to-date node\n");
     while shell.run(&["status", "--json"]).code != Some(0) || leader(shell) == Some(to) {}
     let found = shell.json(&["leader", "transfer", "--to", &to.to_string()], 0);

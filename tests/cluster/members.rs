@@ -236,6 +236,83 @@ async fn a_command_stops_waiting_for_replicas_that_another_one_has_moved_on() {
     assert!(ended.expect("it can be reaped").success());
 }
 
+/// Returns the state of a node in `quorate node list`; `None` if it is not listed.
+fn listed_state(endpoints: &str, node: NodeId) -> Option<String> {
+    let list = quorate(endpoints, &["node", "list"]).expect("a node answers");
+    let row = list.lines().find(|line| line.starts_with(&format!("{node} ")))?;
+    row.split_whitespace().nth(2).map(str::to_owned)
+}
+
+async fn wait_for_state(endpoints: &str, node: NodeId, state: Option<&str>) {
+    let since = Instant::now();
+    while listed_state(endpoints, node).as_deref() != state {
+        assert!(since.elapsed() < TIMEOUT, "{node} is not {state:?}: {:?}", quorate(endpoints, &["status"]));
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn the_leader_is_replaced_and_switched_off_while_another_node_is_down() {
+    let mut cluster = Cluster::start_without_launcher(3, CONFIG).await;
+    let writers = Writers::start(&cluster, 2, Duration::from_millis(5)).await;
+    let endpoints = cluster.addresses[..2].join(",");
+    retry_command(&endpoints, &["leader", "transfer", "--to", "3"]).await;
+    // The leader may not have noticed yet that n2 is paused.
+    assert!(cluster.signal(NodeId(2), libc::SIGSTOP));
+    let transfer = ["leader", "transfer", "--to", "2", "--timeout", "2s"];
+    quorate(&cluster.addresses[0], &transfer).expect_err("n2 cannot take over");
+    cluster.kill_node(NodeId(2));
+    let mut machine = Machine::new(&cluster, "new", Some(NodeId(3)));
+    machine.start(&cluster.addresses[0]);
+    wait_for_member(&cluster.client().await, machine.address()).await;
+    let put = ["put", "k", "v", "--timeout", "30s"];
+    quorate(&endpoints, &put).expect("a client that knows only n1 and n2 is served");
+    wait_for_state(&endpoints, NodeId(3), None).await;
+    cluster.kill_node(NodeId(3));
+    quorate(&endpoints, &put).expect("n1 and n4 are a majority");
+    writers.finish(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_node_is_not_given_up_for_one_that_is_down() {
+    let mut cluster = Cluster::start_without_launcher(3, CONFIG).await;
+    let writers = Writers::start(&cluster, 2, Duration::from_millis(5)).await;
+    let (client, endpoints) = (cluster.client().await, cluster.addresses.join(","));
+    let refusal = |args: &[&str]| {
+        let (code, _, stderr) =
+            crate::common::run(&mut crate::common::quorate(std::slice::from_ref(&endpoints), args));
+        assert_eq!(code, Some(1), "{args:?}: {stderr}");
+        stderr
+    };
+    let mut spare = Machine::new(&cluster, "spare", None);
+    spare.start(&endpoints);
+    let new = wait_for_member(&client, spare.address()).await;
+    wait_for_state(&endpoints, new, Some("up")).await;
+    spare.kill();
+    wait_for_state(&endpoints, new, Some("down")).await;
+    let refused = refusal(&["node", "drain", "3"]);
+    assert!(refused.contains("n4 could take the replicas of n3, but does not answer"), "{refused}");
+    assert!(refusal(&["node", "remove", "3"]).contains("n3 still has replicas"));
+
+    // An operator who names the node may start it later.
+    quorate(&endpoints, &["group", "replace", "1", "--node", "3", "--with", "4"]).expect("the change waits");
+    let refused = refusal(&["node", "remove", "3", "--timeout", "3s"]);
+    assert!(refused.contains("n3 has not left s1 yet"), "{refused}");
+    wait_for_state(&endpoints, NodeId(3), Some("leaving")).await;
+    spare.start(&endpoints);
+    quorate(&endpoints, &["node", "remove", "3", "--wait", "--timeout", "30s"]).expect("n4 takes over");
+    cluster.kill_node(NodeId(3));
+    cluster.kill_node(NodeId(1));
+    writers.wait_for_writes_since(Instant::now()).await;
+    writers.finish(&cluster).await;
+    assert!(refusal(&["leader", "transfer", "--to", "1"]).contains("n1 does not answer"));
+
+    let mut stray = Machine::new(&cluster, "stray", Some(NodeId(42)));
+    stray.start(&cluster.addresses[1]);
+    assert_eq!(stray.wait_for_exit().await, Some(2), "{}", stray.log());
+    assert!(stray.log().contains("the cluster has no node n42"), "{}", stray.log());
+}
+
 /// A cluster whose nodes are replaced.
 struct ChangingCluster {
     cluster: Cluster,

@@ -10,6 +10,7 @@ mod embedded;
 mod jobs;
 mod labs;
 mod locks;
+mod members;
 mod scale;
 mod simulation;
 mod support;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{INTERNAL_REQUEST, RaftPeer};
 use crate::logic::ids::NodeId;
 use crate::logic::raft::Input;
+use crate::logic::raft::membership::Placement;
 use crate::logic::raft::message::{Births, Envelope, Message};
 use crate::messages::shard::ReplicaRemoved;
 
@@ -28,12 +29,30 @@ impl RaftPeer {
         if self.core.leaderless_for() >= LEADERLESS {
             self.ask_whether_removed(placement.nodes.clone());
         }
+        self.hand_over_before_leaving(&placement);
         self.core.step(Input::Place(placement));
         if let Some(preferred) = map.preferred_leader(self.replica.shard) {
             self.rebalance_to(preferred);
         }
         let accepts_no_writes = self.replica.log_space.free() == 0 && self.allowance().is_disk_full;
         if let Some(successor) = self.successor_with_space().filter(|_| accepts_no_writes) {
+            self.transfer_to(successor);
+        }
+    }
+
+    /// Transfers leadership to a voter that stays, if this node leaves the shard. Otherwise it would lead until the new
+    /// replicas have caught up. If no voter can take over now, the core hands over at the end of the change.
+    fn hand_over_before_leaving(&mut self, placement: &Placement) {
+        // Only once, because every attempt briefly blocks writes.
+        let is_new =
+            placement.number > self.handed_over && placement.number >= self.core.membership().placement;
+        if !is_new || placement.nodes.contains(&self.replica.router.me().node) {
+            return;
+        }
+        let connected = self.replica.router.connected();
+        let mut staying = placement.nodes.iter().copied().filter(|node| connected.contains(node));
+        if let Some(successor) = staying.find(|node| self.can_lead(*node)) {
+            self.handed_over = placement.number;
             self.transfer_to(successor);
         }
     }

@@ -12,6 +12,8 @@ impl RaftPeer {
     fn status(&self) -> ReplicaStatus {
         let status = self.core.status();
         let (_, max_log_bytes) = self.core.log_bytes();
+        let connected = self.replica.router.connected();
+        let is_unreachable = |node: &NodeId| !connected.contains(node) || self.core.is_unreachable(*node);
         ReplicaStatus {
             status: ShardStatus {
                 shard: self.replica.shard,
@@ -33,6 +35,8 @@ impl RaftPeer {
                 is_changing: status.membership.is_joint()
                     || !status.membership.learners.is_empty()
                     || !status.is_membership_committed,
+                is_membership_committed: status.is_membership_committed,
+                unreachable: status.peers.iter().map(|peer| peer.node).filter(is_unreachable).collect(),
                 // The applier reports the rest.
                 ..ShardStatus::default()
             },

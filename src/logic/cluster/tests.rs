@@ -73,7 +73,53 @@ fn a_machine_with_a_new_disk_can_replace_itself() {
     assert!(map.change(&admit(201, "n5:1", Some(3))).is_err(), "n3 was already replaced");
     let map = map.change(&admit(203, "n5:1", None)).expect("the limit is not reached");
     let map = map.change(&admit(202, "n6:1", Some(5))).expect("n5 is a member");
-    assert_eq!((replicas(&map, 1), map.is_removed(NodeId(5))), (vec![1, 2, 4], true), "n5 had no replicas");
+    assert_eq!(replicas(&map, 1), [1, 2, 4], "n5 had no replicas");
+}
+
+#[test]
+fn a_node_that_is_running_cannot_be_replaced_at_its_address() {
+    let replace = |down| map(3).change_with_replaced(&admit(200, "n3:1", Some(3)), &nodes(down), &nodes(&[]));
+    assert!(replace(&[2]).expect_err("n3 answers").contains("n3 is still running at n3:1"));
+    let (map, replaced) = replace(&[3]).expect("n3 is down");
+    assert!(map.is_removed(NodeId(3)) && replaced.is_empty());
+}
+
+#[test]
+fn a_replaced_node_stays_a_member_until_it_is_removed_or_gets_replicas_again() {
+    let (none, first) = (nodes(&[]), admit(200, "n4:1", Some(3)));
+    let (map, replaced) = map(3).change_with_replaced(&first, &none, &none).expect("n3 is a member");
+    assert_eq!((replicas(&map, 1), map.is_member(NodeId(3)), &replaced), (vec![1, 2, 4], true, &nodes(&[3])));
+    let next = |change| map.change_with_replaced(&change, &none, &replaced);
+    assert_eq!(next(first), Ok((map.clone(), replaced.clone())), "the change is idempotent");
+    assert!(
+        next(admit(201, "n5:1", Some(3))).expect_err("n4 replaces it").contains("already being replaced")
+    );
+    let drain = ClusterChange::Drain { node: NodeId(1), shrink: false };
+    assert!(next(drain).expect_err("n3 is not a spare").contains("no free node"));
+    let replaced_after = |change| next(change).expect("possible").1;
+    assert_eq!(replaced_after(admit(201, "n5:1", Some(4))), nodes(&[3, 4]));
+    assert_eq!(replaced_after(replace(1, 4, 3)), none);
+    assert_eq!(replaced_after(ClusterChange::Remove { node: NodeId(3) }), none);
+}
+
+#[test]
+fn a_node_is_needed_until_each_shard_has_committed_its_placement_without_it() {
+    let map = with_more(sharded(2, &[1, 1, 1, 2, 2, 2]), 1);
+    assert_eq!(map.shard_that_needs(NodeId(7), &[]), None, "no shard has ever moved");
+    assert_eq!(map.shard_that_needs(NodeId(1), &[]), Some(ShardId::SYSTEM));
+    let map = map.change(&replace(1, 3, 7)).expect("n7 is free");
+    let data = map.all_shards().find(|shard| map.group_of(*shard) == Some(GroupId(1))).expect("it has one");
+    let report = |shard, placement, members: &[u64]| CommittedMembers {
+        shard,
+        placement,
+        members: nodes(members).into_iter().collect(),
+    };
+    let needs =
+        |other| map.shard_that_needs(NodeId(3), &[report(ShardId::SYSTEM, map.number, &[1, 2, 7]), other]);
+    assert_eq!(needs(report(data, map.number, &[1, 2, 7])), None);
+    assert_eq!(needs(report(data, map.number, &[1, 2, 3, 7])), Some(data), "it is still a member");
+    assert_eq!(needs(report(data, 0, &[1, 2])), Some(data), "a leader may have added it since");
+    assert_eq!(needs(report(ShardId(3 - data.0), map.number, &[4, 5, 6])), Some(data), "nothing is known");
 }
 
 #[test]
@@ -148,10 +194,27 @@ fn without_a_free_node_a_group_shrinks_only_on_request() {
 fn replicas_of_a_drained_node_move_to_nodes_that_are_up() {
     let map = with_more(sharded(4, &[1, 1, 1]), 2);
     let drain = ClusterChange::Drain { node: NodeId(3), shrink: false };
-    for (down, system, data) in [(vec![], 5, 4), (vec![4], 5, 5), (vec![4, 5], 5, 4)] {
+    for (down, system, data) in [(vec![], 5, 4), (vec![4], 5, 5)] {
         let drained = map.change_avoiding(&drain, &nodes(&down)).expect("two nodes are free");
         assert_eq!((replicas(&drained, 0), replicas(&drained, 1)), (vec![1, 2, system], vec![1, 2, data]));
     }
+}
+
+#[test]
+fn a_drain_does_not_count_on_nodes_that_are_down() {
+    let drained = |map: &ClusterMap, shrink, down| {
+        let drain = ClusterChange::Drain { node: NodeId(3), shrink };
+        map.change_avoiding(&drain, &nodes(down)).map(|map| replicas(&map, 1))
+    };
+    let with_spare = with_more(map(3), 1);
+    let refused = drained(&with_spare, false, &[4]).expect_err("the spare is down");
+    assert!(refused.contains("n4 could take the replicas of n3, but does not answer"), "{refused}");
+    assert_eq!(drained(&with_spare, true, &[4]), Ok(vec![1, 2]));
+    assert_eq!(drained(&with_spare, false, &[2]), Ok(vec![1, 2, 4]));
+    let refused = drained(&map(3), true, &[2]).expect_err("n1 would be alone");
+    assert!(refused.contains("no majority that answers; first start or replace n2"), "{refused}");
+    assert!(drained(&map(5), false, &[1, 2]).is_err(), "two of four are no majority");
+    assert_eq!(drained(&map(5), false, &[1, 3]), Ok(vec![1, 2, 4, 5]));
 }
 
 #[test]

@@ -9,6 +9,9 @@
 //! Each step depends only on the current membership, so a new leader continues where the old one stopped, and a new
 //! placement only changes the target. The membership in the log records the placement that it follows, so a leader
 //! that only knows an older placement does nothing.
+//!
+//! The voters change only if a majority of the new ones has acknowledged an entry that follows the placement. So a node
+//! that was dead when the placement was chosen never counts, however recently it answered before.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +52,7 @@ impl Raft {
         let learners: BTreeSet<NodeId> =
             missing.iter().copied().filter(|node| Some(*node) != silent).collect();
         let same_voters = Membership { learners, placement: number, ..current.clone() };
-        if current.learners != same_voters.learners || (missing.is_empty() && current.voters == wanted) {
+        if *current != same_voters {
             self.append_membership(same_voters);
         } else if self.are_ready(&wanted) {
             let (outgoing, learners) = (current.voters.clone(), BTreeSet::new());
@@ -59,24 +62,44 @@ impl Raft {
         }
     }
 
-    /// Whether the target members can commit entries as soon as the change takes effect: all of them answer and are
-    /// up to date or, after a timeout, a majority.
+    /// Whether the target members can take over: a majority of them answers and is up to date, so that they can commit
+    /// entries as soon as the change takes effect, and the new ones have the data.
+    ///
+    /// A voter that stays is not waited for, because the change does not make its absence worse. A new node that does
+    /// not catch up is waited for forever, unless that holds up other new nodes that have caught up.
     fn are_ready(&self, wanted: &BTreeSet<NodeId>) -> bool {
         let State::Leader(leading) = &self.state else { return false };
-        let last = self.log.last().index;
+        let (last, timeouts) = (self.log.last().index, &self.config.timeouts);
         let is_up_to_date = |progress: &Progress| {
-            matches!(progress.mode, Mode::Replicate(_)) && last - progress.matched <= MAX_PROMOTION_LAG
+            matches!(progress.mode, Mode::Replicate(_))
+                && progress.matched >= self.history.current_index()
+                && last - progress.matched <= MAX_PROMOTION_LAG
         };
-        let is_ready = |node: NodeId| {
-            let progress = leading.progress.get(&node);
-            node == self.config.id || progress.is_some_and(|p| self.has_contact(p) && is_up_to_date(p))
+        let answers = |node: &NodeId| {
+            *node == self.config.id || leading.progress.get(node).is_some_and(|p| self.has_contact(p))
         };
-        let has_waited =
-            self.now.saturating_sub(leading.members_changed_at) >= self.config.timeouts.placement;
-        let majority = quorum::reached(&Membership::of_voters(wanted.iter().copied()), is_ready);
-        mutant!(PromotesTooEarly)
-            || wanted.iter().all(|node| is_ready(*node))
-            || (has_waited && majority == Some(true))
+        let is_ready = |node: &NodeId| answers(node) && leading.progress.get(node).is_none_or(is_up_to_date);
+        let waited = self.now.saturating_sub(leading.members_changed_at);
+        if mutant!(WaitsForDeadVoters) && waited < timeouts.placement && !wanted.iter().all(is_ready) {
+            return false;
+        }
+        let majority =
+            quorum::reached(&Membership::of_voters(wanted.iter().copied()), |node| is_ready(&node));
+        if majority != Some(true) {
+            return mutant!(PromotesTooEarly);
+        }
+        let voters = &self.history.current().voters;
+        let (ready, late): (Vec<NodeId>, Vec<NodeId>) =
+            wanted.difference(voters).copied().partition(is_ready);
+        let is_overdue = |node: &NodeId| {
+            waited >= if answers(node) { timeouts.placement } else { timeouts.learner_contact }
+        };
+        let keeps_live_voters = wanted.iter().filter(|node| is_ready(node)).count()
+            >= voters.iter().filter(|node| answers(node)).count();
+        let holds_up_others = ready.len() > late.len() || (!ready.is_empty() && keeps_live_voters);
+        late.is_empty()
+            || (late.iter().all(is_overdue) && (holds_up_others || mutant!(DropsReplicaForSilentNode)))
+            || mutant!(PromotesTooEarly)
     }
 
     fn has_contact(&self, progress: &Progress) -> bool {

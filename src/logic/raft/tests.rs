@@ -492,19 +492,14 @@ fn a_follower_with_a_full_log_accepts_no_entries_until_it_is_compacted() {
     }
 }
 
-/// Node 4 is lost, but the leader keeps trying to add it.
-#[test]
-fn a_shard_moves_although_a_new_member_never_answers() {
+/// Lets the leader n1 of the voters 1, 2 and 3 follow a placement, while the nodes `dead` do not answer any more.
+/// Returns after how long the voters change, or `None` if they do not.
+fn time_until_moved(wanted: &[u64], dead: &[u64]) -> Option<Duration> {
     let mut raft = start(restored(1, None, vec![])).expect("valid state");
     lead(&mut raft);
-    let wanted = voters(&[2, 3, 4]).voters;
-    raft.step(Input::Place(Placement { number: 1, nodes: wanted.clone() }));
     let timeouts = Config::new(SHARD, NodeId(1), 1).timeouts;
-    let (mut time, elapsed) = (Duration::ZERO, timeouts.heartbeat);
-    while raft.membership().voters != wanted {
-        assert!(time < 2 * timeouts.placement, "{:?}", raft.membership());
-        time += elapsed;
-        for sent in drive(&mut raft, Input::Tick { elapsed }).send {
+    let heartbeat = |raft: &mut Raft, dead: &[u64]| {
+        for sent in drive(raft, Input::Tick { elapsed: timeouts.heartbeat }).send {
             let Message::Append { prev, entries, round, .. } = sent.body else { continue };
             let outcome = AppendOutcome::Accepted { matched: prev.index + entries.len() as u64 };
             let reply = Envelope {
@@ -514,10 +509,56 @@ fn a_shard_moves_although_a_new_member_never_answers() {
                 body: Message::AppendReply { outcome, round },
                 ..sent
             };
-            if reply.from != NodeId(4) {
-                drive(&mut raft, Input::Message(reply));
+            if !dead.contains(&reply.from.0) {
+                drive(raft, Input::Message(reply));
             }
         }
+    };
+    heartbeat(&mut raft, &[]);
+    let (before, wanted) = (raft.membership().voters.clone(), voters(wanted).voters);
+    raft.step(Input::Place(Placement { number: 1, nodes: wanted.clone() }));
+    let mut time = Duration::ZERO;
+    while raft.membership().voters == before && time < 2 * timeouts.placement {
+        time += timeouts.heartbeat;
+        heartbeat(&mut raft, dead);
+    }
+    let has_moved = raft.membership().voters == wanted;
+    assert!(has_moved || raft.role() == Role::Leader, "the shard must stay available");
+    has_moved.then_some(time)
+}
+
+#[test]
+fn a_learner_that_has_caught_up_does_not_wait_for_a_voter_that_is_down() {
+    let timeouts = Config::new(SHARD, NodeId(1), 1).timeouts;
+    for wanted in [&[1, 2, 4][..], &[1, 2, 3, 4], &[1, 3]] {
+        let time = time_until_moved(wanted, &[2]);
+        assert!(time.is_some_and(|time| time <= timeouts.election.start), "{wanted:?}: {time:?}");
+    }
+}
+
+#[test]
+fn a_new_node_that_never_answers_does_not_replace_a_voter() {
+    for (wanted, dead) in
+        [(&[1, 2, 4][..], &[4][..]), (&[1, 2, 4], &[3, 4]), (&[1, 2, 3, 4], &[4]), (&[1, 4, 5], &[5])]
+    {
+        assert_eq!(time_until_moved(wanted, dead), None, "{wanted:?} without {dead:?}");
+    }
+}
+
+/// Node 2 has answered a moment before the placement arrives.
+#[test]
+fn the_voters_do_not_change_to_nodes_without_a_live_majority() {
+    for (wanted, dead) in [(&[1, 2][..], &[2][..]), (&[1, 2, 4], &[2, 4]), (&[4, 5, 6], &[5, 6])] {
+        assert_eq!(time_until_moved(wanted, dead), None, "{wanted:?} without {dead:?}");
+    }
+}
+
+#[test]
+fn a_new_node_that_never_answers_does_not_hold_up_the_others() {
+    let pause = Config::new(SHARD, NodeId(1), 1).timeouts.learner_contact;
+    for (wanted, dead) in [(&[4, 5, 6][..], &[6][..]), (&[1, 4, 5], &[2, 5])] {
+        let time = time_until_moved(wanted, dead);
+        assert!(time.is_some_and(|time| (pause..2 * pause).contains(&time)), "{wanted:?}: {time:?}");
     }
 }
 
@@ -657,6 +698,20 @@ fn messages_of_other_incarnations_are_ignored() {
     assert!(!drive(&mut founder, Input::Message(append)).committed.is_empty());
     assert!(drive(&mut founder, vote(Births { from: at(8, 2), to: birth })).is_empty());
     assert!(granted(&drive(&mut founder, vote(Births { from: later, to: birth }))));
+}
+
+/// A replica that catches up reads the memberships in which an earlier replica on its node was a voter.
+#[test]
+fn a_replica_does_not_campaign_as_an_earlier_incarnation() {
+    let birth = at(7, 2);
+    for (listed, expected) in [(at(1, 1), false), (birth, true)] {
+        let membership = Membership { births: [(NodeId(1), listed)].into(), ..voters(&[1, 2, 3]) };
+        let log = vec![Entry { index: 1, term: 1, payload: Payload::Membership(membership) }];
+        let state = Restored { bootstrap: Membership::default(), ..restored(2, None, log) };
+        let config = Config { birth, ..Config::new(SHARD, NodeId(1), 1) };
+        let mut raft = Raft::new(config, state).expect("valid state");
+        assert_eq!(campaigns(&drive(&mut raft, Input::Campaign)), expected, "{listed}");
+    }
 }
 
 /// Numbers that a broken or malicious peer might send.

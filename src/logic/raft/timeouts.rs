@@ -40,12 +40,12 @@ pub struct Timeouts {
     /// `2t`: the time limit of a leadership transfer.
     pub leadership_transfer: Duration,
     /// `20t`: a new learner that has not answered for this time is added again. It may have been added by an earlier
-    /// leader whose entry was lost, and then ignores messages for an older incarnation.
+    /// leader whose entry was lost, and then ignores messages for an older incarnation. It is also how long new members
+    /// that have caught up wait for one that does not answer.
     pub learner_contact: Duration,
     /// `40t`: log and snapshot are kept for a follower that is catching up until it has made no progress for this time.
     pub catch_up: Duration,
-    /// `200t`: how long to wait until all new members have caught up. After that, a majority of the target members is
-    /// enough.
+    /// `200t`: how long new members that have caught up wait for one that answers, but is still catching up.
     pub placement: Duration,
     /// At least `2t`: a leader whose disk has completed no write for this time transfers leadership. The other replicas
     /// can commit without its disk, but its log could not be compacted and would fill the memory.

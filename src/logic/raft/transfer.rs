@@ -65,15 +65,23 @@ impl Raft {
     pub fn can_transfer_leadership_to(&self, node: NodeId) -> bool {
         let State::Leader(leading) = &self.state else { return false };
         let current = self.history.current();
-        let timeout = self.config.timeouts.follower_contact + self.config.timeouts.idle_grace();
         let is_ready = |progress: &Progress| {
-            self.now.saturating_sub(progress.contact) < timeout
-                && self.log.last().index - progress.matched <= MAX_PROMOTION_LAG
+            !self.is_unreachable(node) && self.log.last().index - progress.matched <= MAX_PROMOTION_LAG
         };
         leading.transfer.is_none()
             && !current.is_joint()
             && is_voter(current, node)
             && leading.progress.get(&node).is_some_and(is_ready)
+    }
+
+    /// Whether this replica is the leader and the member `node` has stopped answering it.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        let State::Leader(leading) = &self.state else { return false };
+        let timeout = self.config.timeouts.follower_contact + self.config.timeouts.idle_grace();
+        leading
+            .progress
+            .get(&node)
+            .is_some_and(|progress| self.now.saturating_sub(progress.contact) >= timeout)
     }
 
     /// Returns the other voter with the highest match index and, among equals, the most recent contact.
