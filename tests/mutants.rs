@@ -45,6 +45,9 @@ const SHARDS: Suite = suite("sharded store", "store", "labs::TestJoinLeave");
 const CONTROLLER: Suite = suite("shard controller", "store", "labs::TestMulti");
 const SERVER: Suite = suite("KV server", "quorate", "actors::kv_server");
 const PAGES: Suite = suite("pages", "quorate", "node::client::pages");
+const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
+const MAP: Suite = suite("cluster map", "quorate", "logic::cluster::");
+const MEMBERS: Suite = suite("changes of nodes", "store", "members::");
 const LOG: Suite = suite("histories of the log", "storage", "histories::acknowledged");
 
 /// The suites that may detect a mutant, in the order in which they run. An entry also applies to the mutants that
@@ -58,6 +61,8 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::NeverSyncs, &[LOG]),
     (Mutant::ServesStaleReads, &[EMBEDDED]),
     (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
+    (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
+    (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
 ];
 
 fn suites(mutant: Mutant) -> &'static [Suite] {

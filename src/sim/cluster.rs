@@ -145,6 +145,16 @@ impl Cluster {
         self.shared.servers.iter().filter_map(is_node).collect()
     }
 
+    /// The number of machines on which a node can still join.
+    pub(super) fn spares(&self) -> usize {
+        self.shared.servers.values().filter(|server| !server.is_node.get()).count()
+    }
+
+    /// The shortest election timeout of the nodes.
+    pub(super) fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.shared.config.raft.election_timeout_ms)
+    }
+
     /// Whether the node is in the initial configuration.
     pub fn is_founder(&self, node: NodeId) -> bool {
         self.shared.config.cluster_node(node).is_some()

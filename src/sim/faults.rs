@@ -50,7 +50,7 @@ pub enum Fault {
     Transfer,
     /// A node loses all its data.
     Wipe,
-    /// Replicas move to another node, which may be new, or nodes leave.
+    /// An operator changes the nodes and replica groups, and machines fail for good.
     Replace,
 }
 

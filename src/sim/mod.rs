@@ -33,7 +33,8 @@
 //!   [`invariants`]: the rules. [`trace`]: the hash and the lines of the timeline.
 //! * [`faults`]: the kinds of faults. `nemesis`: injects them. [`workload`]: the clients. [`panics`]: collects
 //!   unexpected panics.
-//! * [`run`]: a complete run from a [`RunPlan`]. [`timeline`]: its events as text or HTML.
+//! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
+//!   events of a run as text or HTML.
 //!
 //! Invariants:
 //! 1. The same seed gives the same run, with the same hash, in any process.
@@ -47,6 +48,7 @@ pub mod cluster;
 pub mod disk;
 pub mod faults;
 pub mod invariants;
+mod liveness;
 pub mod machine;
 mod nemesis;
 pub mod panics;

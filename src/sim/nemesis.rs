@@ -1,10 +1,13 @@
-//! Injects faults at random times, also several at once, and heals them. `inject` implements each kind of fault.
+//! Injects faults at random times, also several at once, and heals them. `inject` implements each kind of fault,
+//! and `operator` the commands of an operator.
 
 mod inject;
+mod operator;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::spawn_local;
@@ -14,11 +17,15 @@ use super::cluster::Cluster;
 use super::faults::Fault;
 use super::invariants::FASTEST_CLOCK;
 use super::trace::{Kind, Who};
+use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::NodeId;
 use crate::node::exit::{DAMAGED, REMOVED};
 
 /// The probability that a crash or power failure hits all nodes instead of one.
 const ALL_NODES_CHANCE: f64 = 0.15;
+
+/// The longest time for which an actor stalls. Healing the other faults does not end it.
+pub(super) const LONGEST_HANG: Duration = Duration::from_secs(15);
 
 /// Injects faults into a cluster; clones refer to the same nemesis.
 #[derive(Clone)]
@@ -34,8 +41,12 @@ struct Inner {
     down: RefCell<BTreeSet<NodeId>>,
     /// Nodes with a flipped bit on disk, and those that lost all data.
     damaged: RefCell<BTreeSet<NodeId>>,
-    /// Nodes that stay down, because their disk is damaged or they left the cluster.
+    /// Nodes that stay down, because their machine has failed, their disk is damaged or they left the cluster.
     lost: RefCell<BTreeSet<NodeId>>,
+    /// The cluster maps so far, by number. A leader may still follow an earlier one.
+    maps: RefCell<BTreeMap<u64, Arc<ClusterMap>>>,
+    /// The number of commands in progress that may move replicas.
+    commands: Cell<u32>,
     stopped: Cell<bool>,
     injected: Cell<u64>,
 }
@@ -53,6 +64,8 @@ impl Nemesis {
             down: RefCell::default(),
             damaged: RefCell::default(),
             lost: RefCell::default(),
+            maps: RefCell::default(),
+            commands: Cell::new(0),
             stopped: Cell::new(false),
             injected: Cell::new(0),
         }))
@@ -61,6 +74,9 @@ impl Nemesis {
     /// Injects faults for this time, and then heals all of them.
     pub async fn run(&self, time: Duration) {
         spawn_local(self.clone().restart_exited());
+        if self.injects(Fault::Replace) {
+            spawn_local(self.clone().watch_nodes());
+        }
         let end = self.cluster().watch().now() + time;
         if self.0.kinds.contains(&Fault::ClockRate) {
             self.spread_clock_rates();
@@ -80,6 +96,11 @@ impl Nemesis {
             }
         }
         self.heal();
+    }
+
+    /// Whether it injects faults of this kind.
+    pub(super) fn injects(&self, kind: Fault) -> bool {
+        self.0.kinds.contains(&kind)
     }
 
     /// The number of injected faults.

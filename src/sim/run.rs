@@ -7,11 +7,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::task::spawn_local;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{Cluster, ClusterOptions};
 use super::faults::{Fault, Faults};
-use super::nemesis::Nemesis;
+use super::liveness::{check_service, check_under_commands};
+use super::nemesis::{LONGEST_HANG, Nemesis};
 use super::panics::PanicCollector;
 use super::simulate;
 use super::trace::Line;
@@ -23,6 +24,9 @@ use crate::node::client::Client;
 
 /// How long a cluster may take after the last fault until it serves requests and all replicas are equal.
 const RECOVERY: Duration = Duration::from_secs(60);
+
+/// Without faults, replicas must have moved after this many election timeouts.
+const MOVE_ELECTION_TIMEOUTS: u32 = 60;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -158,7 +162,7 @@ fn options(plan: &RunPlan, workload: &WorkloadOptions, random: &mut fastrand::Rn
         options.groups =
             (0..options.nodes).map(|at| GroupId(1 + u32::from(2 * at >= options.nodes))).collect();
     }
-    options.spares = 3;
+    options.spares = 6;
     let config = &mut options.config;
     config.raft.election_timeout_ms = [300, 300, 600, 1000][random.usize(0..4)];
     config.raft.lease_reads = workload.lease_reads;
@@ -180,6 +184,7 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, nemesis: &Nemesis, workload:
         }
     }
     nemesis.run(plan.duration).await;
+    let healed = Instant::now();
     stopped.set(true);
     if watch.is_violated() {
         return;
@@ -194,8 +199,10 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, nemesis: &Nemesis, workload:
     if timeout(RECOVERY, clients_end).await.is_err() {
         watch.violation("progress", format!("clients are still waiting {RECOVERY:?} after the last fault"));
     }
-    if let Err(what) = recover(cluster, nemesis).await {
+    if let Err(what) = recover(cluster, nemesis, RECOVERY).await {
         watch.violation("progress", what);
+    } else if let Err(what) = stays_available(cluster, nemesis, healed).await {
+        watch.violation("liveness", what);
     }
     if watch.is_violated() {
         // The history cannot be checked: it lacks calls that never ended, which may have taken effect.
@@ -205,6 +212,20 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, nemesis: &Nemesis, workload:
     if let Err(what) = check_history(&watch.calls()) {
         watch.violation("linearizability", what);
     }
+}
+
+/// Checks that a cluster that has recovered serves clients in time, also while an operator changes it.
+async fn stays_available(cluster: &Cluster, nemesis: &Nemesis, healed: Instant) -> Result<(), String> {
+    if nemesis.injects(Fault::Hang) {
+        sleep_until(healed + LONGEST_HANG).await;
+    }
+    check_service(cluster).await?;
+    if nemesis.injects(Fault::Replace) {
+        check_under_commands(cluster, nemesis).await?;
+        recover(cluster, nemesis, cluster.election_timeout() * MOVE_ELECTION_TIMEOUTS).await?;
+        check_service(cluster).await?;
+    }
+    Ok(())
 }
 
 /// Whether every replica is on the nodes where it belongs, and on no other node that answers.
@@ -234,23 +255,21 @@ fn unsettled(cluster: &Cluster, shard: ShardId, lost: &BTreeSet<NodeId>) -> Opti
     let states: Vec<_> = there.iter().map(state).collect();
     let is_equal = states.windows(2).all(|pair| pair[0] == pair[1]);
     let members = cluster.members(shard);
-    // A replica on a lost node can never be moved.
-    let is_placed = there.len() < wanted.len() || members == [wanted.clone()];
+    // A move may wait forever for a new node that is lost, or for a majority. It must not wait for other lost nodes.
+    let is_voter = |node: &NodeId| members.iter().all(|voters| voters.contains(node));
+    let can_move = 2 * there.len() > wanted.len() && wanted.intersection(lost).all(is_voter);
+    let is_placed = !can_move || members == [wanted.clone()];
     (!is_equal || !is_placed)
         .then(|| format!("{shard}: {states:?}, members {members:?}, expected {wanted:?}"))
 }
 
 /// Waits after the last fault until all keys can be read and all replicas are equal.
-async fn recover(cluster: &Cluster, nemesis: &Nemesis) -> Result<(), String> {
-    let client = cluster.client("c0", |options| options.deadline = Some(RECOVERY)).await;
+async fn recover(cluster: &Cluster, nemesis: &Nemesis, limit: Duration) -> Result<(), String> {
+    let client = cluster.client("c0", |options| options.deadline = Some(limit)).await;
     let client = client.map_err(|error| format!("cannot start a client: {error}"))?;
     read_all(cluster.watch(), &client).await?;
-    let deadline = Instant::now() + RECOVERY;
+    let deadline = Instant::now() + limit;
     loop {
-        // A node may have been added although the client that added it got no answer.
-        if let Some(map) = cluster.map() {
-            cluster.start_admitted(&map);
-        }
         let lost = nemesis.lost();
         let unsettled = cluster.shards().find_map(|shard| unsettled(cluster, shard, &lost));
         if unsettled.is_none() && is_placed(cluster, &client, &lost).await {
@@ -259,7 +278,7 @@ async fn recover(cluster: &Cluster, nemesis: &Nemesis) -> Result<(), String> {
         if Instant::now() >= deadline {
             let what = unsettled.unwrap_or_else(|| "a node has a replica that belongs elsewhere".to_owned());
             return Err(format!(
-                "replicas are not equal or not in place {RECOVERY:?} after the last fault: {what}"
+                "replicas are not equal or not in place {limit:?} after the last fault: {what}"
             ));
         }
         sleep(Duration::from_millis(50)).await;

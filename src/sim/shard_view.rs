@@ -144,6 +144,16 @@ impl Replica {
         self.memberships.last_key_value().map(|(_, membership)| membership.clone()).unwrap_or_default()
     }
 
+    /// The index of the last membership that it knows to be committed.
+    pub(super) fn committed_membership(&self) -> Index {
+        self.memberships.range(..=self.commit).next_back().map_or(0, |(index, _)| *index)
+    }
+
+    /// The memberships in its log from this index on.
+    pub(super) fn memberships_since(&self, index: Index) -> Vec<Membership> {
+        self.memberships.range(index..).map(|(_, membership)| membership.clone()).collect()
+    }
+
     /// The memberships that may have decided what the current step commits: the step can begin or revert a membership
     /// change and commit by the result.
     pub fn deciding(&self) -> Vec<Membership> {

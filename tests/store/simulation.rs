@@ -158,6 +158,21 @@ fn mixed_faults_violate_no_invariant() {
     assert!(acknowledged > 50 * seeds() && faults > seeds(), "{acknowledged} calls, {faults} faults");
 }
 
+/// With three nodes and one of them dead, each mistake of the cluster costs its majority.
+#[test]
+fn any_command_of_an_operator_is_safe_while_nodes_are_dead() {
+    for seed in 0..seeds() {
+        run_checked(&RunPlan {
+            nodes: 3,
+            shards: Some(1),
+            faults: Faults::Only([Fault::Replace].into()),
+            duration: Duration::from_secs(3),
+            clients: 1,
+            ..RunPlan::new(seed)
+        });
+    }
+}
+
 #[test]
 fn the_same_seed_gives_the_same_run_under_all_faults() {
     let all = (100..102).map(RunPlan::new);

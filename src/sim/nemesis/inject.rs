@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{ALL_NODES_CHANCE, Nemesis};
+use super::{ALL_NODES_CHANCE, LONGEST_HANG, Nemesis};
 use crate::actors::supervision::Registry;
-use crate::logic::cluster::{ClusterChange, ClusterMap};
-use crate::logic::ids::{GroupId, NodeId, ShardId};
+use crate::logic::ids::{NodeId, ShardId};
 use crate::net::faults::LinkFaults;
-use crate::node::client::Client;
 use crate::sim::faults::Fault;
 use crate::sim::panics::INJECTED_PANIC;
 use crate::sim::trace::Kind;
@@ -50,13 +48,13 @@ impl Nemesis {
             Fault::ClockLeap => self.leap(node),
             Fault::Transfer => self.transfer().await,
             Fault::Wipe => self.wipe(node).await,
-            Fault::Replace => self.replace().await,
+            Fault::Replace => self.operate(),
             Fault::ClockRate => {}
         }
     }
 
     /// A random node, with a higher probability for leaders.
-    fn random_node(&self) -> NodeId {
+    pub(super) fn random_node(&self) -> NodeId {
         let nodes = self.cluster().nodes();
         match self.random_leader() {
             Some(leader) if self.chance(0.3) => leader,
@@ -69,7 +67,7 @@ impl Nemesis {
         self.cluster().leader_of(self.random_shard())
     }
 
-    fn random_shard(&self) -> ShardId {
+    pub(super) fn random_shard(&self) -> ShardId {
         let shards: Vec<ShardId> = self.cluster().shards().collect();
         shards[self.draw(shards.len())]
     }
@@ -140,7 +138,7 @@ impl Nemesis {
 
     fn hang(&self, node: NodeId) {
         let Some((registry, path)) = self.random_actor(node) else { return };
-        let time = self.random_time([SECOND, 15 * SECOND][self.draw(2)]);
+        let time = self.random_time([SECOND, LONGEST_HANG][self.draw(2)]);
         self.note(Kind::Fault, format!("{path} on {node} stalls for {time:?}"));
         let _ = registry.stall(&path, time);
     }
@@ -251,7 +249,8 @@ impl Nemesis {
     /// cannot be told from a torn write. Only a minority of nodes is damaged, because a majority must keep committed
     /// data.
     async fn flip_bit(&self, node: NodeId) {
-        if !self.may_lose(node) {
+        // The node may still work for a while, and a command in progress may come to rely on it.
+        if !self.may_lose(node) || self.0.commands.get() > 0 {
             return;
         }
         self.0.down.borrow_mut().insert(node);
@@ -286,7 +285,7 @@ impl Nemesis {
             let members = self.cluster().members(shard);
             is_spared(&self.cluster().replicas(shard)) && !members.is_empty() && members.iter().all(is_spared)
         };
-        is_free && self.cluster().shards().all(may_lose)
+        is_free && self.cluster().shards().all(may_lose) && self.may_fail(node)
     }
 
     /// Deletes all data of a node. It comes back with its old ID, and the other nodes must reject it.
@@ -307,79 +306,6 @@ impl Nemesis {
         self.start_later(node).await;
     }
 
-    /// Changes the placement of replicas, as an operator would.
-    async fn replace(&self) {
-        let Ok(client) = self.cluster().client("operator", |_| {}).await else { return };
-        let client = client.with_deadline(10 * SECOND);
-        let Ok(map) = client.cluster().await else { return };
-        let change = match map.shards > 1 && self.chance(0.5) {
-            true => self.regroup(&client, &map).await,
-            false => self.replace_node(&client, &map).await,
-        };
-        if let Some(change) = change {
-            self.note(Kind::Fault, format!("operator requests {change:?}"));
-            let _ = client.change_cluster(change).await;
-        }
-    }
-
-    fn lost_or_damaged(&self) -> BTreeSet<NodeId> {
-        self.0.lost.borrow().union(&self.0.damaged.borrow()).copied().collect()
-    }
-
-    /// Nodes without data shards, which can take some.
-    fn free_nodes(&self, map: &ClusterMap) -> Vec<NodeId> {
-        let lost = self.lost_or_damaged();
-        let has_none = |node: &NodeId| map.groups_of(*node).all(|group| group == GroupId::SYSTEM);
-        map.members().map(|(node, _)| node).filter(|node| has_none(node) && !lost.contains(node)).collect()
-    }
-
-    /// Adds or removes a replica group, or moves a shard.
-    async fn regroup(&self, client: &Client, map: &ClusterMap) -> Option<ClusterChange> {
-        let groups: Vec<GroupId> =
-            map.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect();
-        let mut free = self.free_nodes(map);
-        if free.len() < 3 && self.chance(0.6) {
-            free.extend(self.cluster().join(client, None).await);
-        }
-        let group = groups[self.draw(groups.len())];
-        Some(match self.draw(4) {
-            0 | 1 if free.len() >= 2 => {
-                let new = (1..).map(GroupId).find(|group| !groups.contains(group))?;
-                free.truncate(3);
-                ClusterChange::Join { groups: [(new, free.into_iter().collect())].into() }
-            }
-            2 if groups.len() > 1 => ClusterChange::Leave { groups: [group].into() },
-            _ => ClusterChange::Move { shard: ShardId(1 + self.draw(map.shards as usize) as u32), to: group },
-        })
-    }
-
-    /// Replaces, adds, removes or drains a node. The replacement may be a new node or one that had replicas before.
-    async fn replace_node(&self, client: &Client, map: &ClusterMap) -> Option<ClusterChange> {
-        let (lost, free) = (self.lost_or_damaged(), self.free_nodes(map));
-        let groups: Vec<GroupId> = map.groups.keys().copied().collect();
-        let group = groups[self.draw(groups.len())];
-        let placed: Vec<NodeId> = map.groups[&group].nodes.iter().copied().collect();
-        // Replace lost nodes first.
-        let broken = placed.iter().copied().find(|node| lost.contains(node));
-        let node = broken.unwrap_or_else(|| placed[self.draw(placed.len())]);
-        let takes_over = self.chance(0.5).then_some(node);
-        let joined = match self.chance(0.5) {
-            true => self.cluster().join(client, takes_over).await,
-            false => None,
-        };
-        if let (Some(joined), Some(node)) = (joined, takes_over) {
-            self.note(Kind::Fault, format!("{joined} replaces {node}"));
-            return None;
-        }
-        let with = joined.or_else(|| free.get(self.draw(free.len().max(1))).copied());
-        Some(match with {
-            Some(with) if self.chance(0.8) => ClusterChange::Replace { group, node, with },
-            Some(with) if placed.len() < 7 => ClusterChange::Extend { group, node: with },
-            Some(with) => ClusterChange::Remove { node: with },
-            None => ClusterChange::Drain { node, shrink: false },
-        })
-    }
-
     fn leap(&self, node: NodeId) {
         let by = self.random_time([SECOND / 2, 20 * SECOND][self.draw(2)]);
         self.note(Kind::Fault, format!("clock of {node} jumps by {by:?}"));
@@ -388,7 +314,7 @@ impl Nemesis {
         }
     }
 
-    async fn transfer(&self) {
+    pub(super) async fn transfer(&self) {
         let to = self.random_node();
         self.note(Kind::Fault, format!("leadership transfer to {to} requested"));
         if let Ok(client) = self.cluster().client("operator", |_| {}).await {

@@ -1,0 +1,69 @@
+//! Checks that the cluster keeps serving while an operator changes it and machines fail for good.
+//!
+//! Other faults may stop a correct cluster for any time, so this runs when they are healed. A majority of each shard
+//! lives then, unless the cluster has given it up itself.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{Cluster, address};
+use super::nemesis::Nemesis;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::op::Command;
+
+/// A client must be served within this many election timeouts, plus [`FIXED_DELAYS`]. A failed leadership transfer, a
+/// reverted change and each round of an election take up to two.
+const ELECTION_TIMEOUTS: u32 = 8;
+/// The delays that do not depend on the election timeout: idle heartbeats, and the pauses of clients and links.
+const FIXED_DELAYS: Duration = Duration::from_secs(2);
+/// The number of commands of the operator.
+const COMMANDS: u32 = 8;
+/// The maximum pause between two clients, in milliseconds.
+const MAX_PAUSE_MS: u64 = 800;
+
+/// Lets the operator issue commands, and checks the service after each.
+///
+/// # Errors
+/// A message, if a client is not served in time.
+pub(super) async fn check_under_commands(cluster: &Cluster, nemesis: &Nemesis) -> Result<(), String> {
+    for _ in 0..COMMANDS {
+        nemesis.operate();
+        for _ in 0..1 + cluster.random() % 4 {
+            sleep(Duration::from_millis(cluster.random() % MAX_PAUSE_MS)).await;
+            check_service(cluster).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that all shards serve a new client that knows a single node of the cluster.
+///
+/// # Errors
+/// A message, if the client is not served in time.
+pub(super) async fn check_service(cluster: &Cluster) -> Result<(), String> {
+    let map = cluster.map().ok_or("the cluster does not exist")?;
+    let is_live = |node: &NodeId| map.is_member(*node) && cluster.is_up(*node);
+    let live: Vec<NodeId> = cluster.nodes().into_iter().filter(is_live).collect();
+    let known = *live.get(cluster.random() as usize % live.len().max(1)).ok_or("no node is running")?;
+    let limit = cluster.election_timeout() * ELECTION_TIMEOUTS + FIXED_DELAYS;
+    let client = cluster.client("newcomer", |options| {
+        (options.endpoints, options.stateless, options.deadline) = (vec![address(known)], true, Some(limit));
+    });
+    let client = client.await.map_err(|error| format!("cannot start a client: {error}"))?;
+    let began = Instant::now();
+    let request = async |shard: ShardId| {
+        let served = match shard {
+            ShardId::SYSTEM => client.cluster_at(u64::MAX).await.map(drop),
+            // A write that may be repeated, and changes no key of the history.
+            _ => client.with_shard(shard).write(Command::Grant { ttl_ms: 500, window: 0 }).await.map(drop),
+        };
+        served.map_err(|error| {
+            format!("{shard} has not served a client that knows {known} after {:?}: {error}", began.elapsed())
+        })
+    };
+    let served = join_all(cluster.shards().map(request)).await.into_iter().collect();
+    // The node may have been removed before the client reached it.
+    if cluster.is_up(known) { served } else { Ok(()) }
+}
