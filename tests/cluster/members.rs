@@ -16,6 +16,7 @@ use quorate::{Client, ClientOptions};
 
 use super::random_faults::{self, Run};
 use crate::common::recorder::Recorder;
+use crate::common::skip::skip_without;
 use crate::common::writers::Writers;
 use crate::common::{Cluster, Reserved, binary, tail};
 
@@ -489,7 +490,10 @@ async fn the_last_node_recovers_the_cluster_after_the_others_are_lost() {
         cluster.kill_node(lost);
     }
     // A service has a user of its own, and root recovers its data. Only root can prepare this.
-    let _ = Command::new("chown").args(["-R", "65534"]).arg(&dir).output();
+    let changed = Command::new("chown").args(["-R", "65534"]).arg(&dir).output();
+    if !changed.is_ok_and(|output| output.status.success()) {
+        skip_without("root, to give the data another owner");
+    }
     let preview = quorate("", &recover[..4]).expect("a dry run succeeds");
     assert!(preview.contains("n1 has s1 up to entry") && preview.contains("Nothing is changed"), "{preview}");
     quorate("", &recover).expect("the other nodes are down");
