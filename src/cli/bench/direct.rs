@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use super::load::{Load, Recorder};
 use crate::cli::cluster::{addresses, token};
+use crate::cli::progress::Progress;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Command, LeaseId, Op, OpResult, Reply, Stamp};
@@ -29,12 +30,31 @@ use crate::node::exit::{self, Failure};
 
 /// The interval at which shards without a leader are checked.
 const ELECTION_INTERVAL: Duration = Duration::from_millis(50);
+/// The time in which a new leader hands its shard over to the preferred node, which would stop the clients.
+const REBALANCE_TIME: Duration = Duration::from_secs(20);
 
-/// Starts all clients.
-pub(super) async fn start(load: &Rc<Load>, recorder: &Recorder) -> Result<Vec<JoinHandle<()>>, Failure> {
+/// A cluster whose leaders are known.
+pub(super) struct Found {
+    client: Client,
+    sharding: Sharding,
+    leaders: Vec<(String, Vec<ShardId>)>,
+}
+
+/// Finds the leaders. This may take a while, so it precedes the measurement.
+pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
     let client = load.target.client(load.timeout, true).await?;
     let sharding = client.sharding().await?;
     let leaders = leaders(&client, sharding, load.timeout).await?;
+    Ok(Found { client, sharding, leaders })
+}
+
+/// Starts all clients.
+pub(super) async fn start(
+    load: &Rc<Load>,
+    found: Found,
+    recorder: &Recorder,
+) -> Result<Vec<JoinHandle<()>>, Failure> {
+    let Found { client, sharding, leaders } = found;
     let mut keys: BTreeMap<ShardId, Vec<Bytes>> = BTreeMap::new();
     load.keys.iter().for_each(|key| keys.entry(sharding.shard_of(key)).or_default().push(key.clone()));
     if let Some(shard) = sharding.all().find(|shard| !keys.contains_key(shard)) {
@@ -66,23 +86,33 @@ fn share(clients: u64, number: u64, conns: u64) -> u64 {
     clients / conns + u64::from(number < clients % conns)
 }
 
-/// Returns the addresses of all leaders, each with its shards. Waits up to `timeout` for elections.
+/// Returns the addresses of all leaders, each with its shards. Waits up to `timeout` for elections, and for
+/// leaders that are about to move.
 async fn leaders(
     client: &Client,
     sharding: Sharding,
     timeout: Duration,
 ) -> Result<Vec<(String, Vec<ShardId>)>, Failure> {
-    let nodes = addresses(&client.cluster().await?);
+    let map = client.cluster().await?;
+    let nodes = addresses(&map);
     let started = Instant::now();
+    let mut last_led = started;
+    let _progress = Progress::waiting("waiting for the leaders".to_owned());
     let asked = loop {
         let asked = ask_all(client, &nodes, |client, node| async move { client.status(node).await }).await;
-        let missing = {
-            let found = cluster_status::leaders(&asked);
-            sharding.all().find(|shard| !found.contains_key(shard))
-        };
-        let Some(shard) = missing else { break asked };
-        if started.elapsed() >= timeout {
-            return Err(Failure::new(exit::UNAVAILABLE, format!("{shard} has no leader; try again")));
+        let found = cluster_status::leaders(&asked);
+        let is_up = |node| asked.iter().any(|response| response.node == node && response.answer.is_ok());
+        let will_move =
+            |shard| map.preferred_leader(shard).is_some_and(|node| node != found[&shard].0 && is_up(node));
+        match sharding.all().find(|shard| !found.contains_key(shard)) {
+            Some(shard) if last_led.elapsed() >= timeout => {
+                return Err(Failure::new(exit::UNAVAILABLE, format!("{shard} has no leader; try again")));
+            }
+            Some(_) => {}
+            None if started.elapsed() < REBALANCE_TIME && sharding.all().any(will_move) => {
+                last_led = Instant::now()
+            }
+            None => break asked,
         }
         sleep(ELECTION_INTERVAL).await;
     };

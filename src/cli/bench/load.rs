@@ -195,11 +195,12 @@ pub(super) async fn fill(client: &Client, load: &Load, progress: impl Fn(u64)) -
 
 /// Runs the clients for the length of the measurement.
 pub(super) async fn measure(load: &Rc<Load>) -> Result<Measured, Failure> {
+    let found = if load.direct { Some(direct::find(load).await?) } else { None };
     let measured = Rc::new(RefCell::new(Measured::new()));
     let recorder = Recorder { measured, start: Instant::now() + load.warmup, length: load.measured };
     let mut connections = Vec::new();
-    let tasks = if load.direct {
-        direct::start(load, &recorder).await?
+    let tasks = if let Some(found) = found {
+        direct::start(load, found, &recorder).await?
     } else {
         for _ in 0..load.conns {
             connections.push(load.target.client(load.timeout, load.stateless).await?);
