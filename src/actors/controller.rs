@@ -7,11 +7,10 @@
 //!
 //! It removes a node only when the replicas of all shards report that the node has left them.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
-use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -78,13 +77,13 @@ pub struct ControllerSpec {
 pub struct Controller {
     spec: ControllerSpec,
     /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
-    none_replaced_at: Rc<Cell<u64>>,
+    none_replaced_at: Arc<AtomicU64>,
 }
 
 impl Controller {
     /// Creates a controller.
     pub fn new(spec: ControllerSpec) -> Self {
-        Controller { spec, none_replaced_at: Rc::default() }
+        Controller { spec, none_replaced_at: Arc::default() }
     }
 }
 
@@ -165,15 +164,19 @@ impl ControllerSpec {
     }
 
     /// Removes the replaced nodes that have left all shards.
-    async fn remove_replaced(self, none_replaced_at: Rc<Cell<u64>>) {
-        let Some(map) = self.router.map().filter(|map| map.number != none_replaced_at.get()) else { return };
+    async fn remove_replaced(self, none_replaced_at: Arc<AtomicU64>) {
+        let Some(map) =
+            self.router.map().filter(|map| map.number != none_replaced_at.load(Ordering::Relaxed))
+        else {
+            return;
+        };
         if !map.members().any(|(node, _)| map.is_unassigned(node)) || self.check_leads().await.is_err() {
             return;
         }
         let Ok(mut replaced) = self.replaced().await else { return };
         replaced.retain(|node| map.is_unassigned(*node));
         if replaced.is_empty() {
-            none_replaced_at.set(map.number);
+            none_replaced_at.store(map.number, Ordering::Relaxed);
         }
         for node in replaced {
             if let Err(error) = self.change(ClusterChange::Remove { node }).await {
