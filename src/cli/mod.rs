@@ -187,13 +187,7 @@ fn parse(
     words: impl Iterator<Item = OsString>,
 ) -> Result<(Cli, Translation), clap::Error> {
     let translation = commands::translate(words);
-    let read = |words: &[OsString]| definition().try_get_matches_from(std::iter::once(&program).chain(words));
-    let matches = read(&translation.words).map_err(|error| match error.kind() {
-        ErrorKind::DisplayHelp => {
-            mistaken_for_help(&translation.words, |words| read(words).is_ok()).unwrap_or(error)
-        }
-        _ => error,
-    })?;
+    let matches = definition().try_get_matches_from(std::iter::once(&program).chain(&translation.words))?;
     Ok((Cli::from_arg_matches(&matches)?, translation))
 }
 
@@ -214,7 +208,8 @@ fn definition() -> clap::Command {
 
 /// Returns an error if the word that asks for help is more likely a key or value, as in `put k "$v"`. The help has exit
 /// code 0, so a script would take it for success.
-fn mistaken_for_help(words: &[OsString], is_valid: impl Fn(&[OsString]) -> bool) -> Option<clap::Error> {
+fn mistaken_for_help(words: &[OsString]) -> Option<Failure> {
+    let is_valid = |words: &[OsString]| parse("quorate".into(), words.iter().cloned()).is_ok();
     let is_help = |word: &OsString| word == "--help" || word.as_encoded_bytes().starts_with(b"-h");
     let word = words.iter().take_while(|word| *word != "--").find(|word| is_help(word))?;
     let as_operand: Vec<_> =
@@ -224,11 +219,9 @@ fn mistaken_for_help(words: &[OsString], is_valid: impl Fn(&[OsString]) -> bool)
     let has_operands = ["put", "append", "cas", "lock"].iter().any(|command| words[0] == *command);
     let is_missing = has_operands && is_valid(&as_operand) && !is_valid(&without);
     (is_missing || word != "-h" && word != "--help").then(|| {
-        let text = format!(
-            "{word:?} looks like the option --help; if it is a key or value, write `--` before it; for the help, leave \
-             out the other arguments\n"
-        );
-        clap::Error::raw(ErrorKind::InvalidValue, text)
+        Failure::usage(format!(
+            "{word:?} was taken for --help; if it is a key or value, write `--` before it"
+        ))
     })
 }
 
@@ -237,6 +230,17 @@ fn handle_parse_error(error: &clap::Error) -> u8 {
     if std::env::args_os().len() < 2 {
         let _ = writeln!(std::io::stderr(), "{INTRODUCTION}");
         return exit::USAGE;
+    }
+    let words: Vec<OsString> = std::env::args_os().skip(1).collect();
+    if error.kind() == ErrorKind::DisplayHelp
+        && let Some(failure) = mistaken_for_help(&words)
+    {
+        // A person who has added --help to an unfinished command still gets the help.
+        if !wants_json() {
+            let _ = error.print();
+        }
+        report(&failure, wants_json());
+        return failure.code;
     }
     if error.use_stderr() && wants_json() {
         let text = error.to_string();

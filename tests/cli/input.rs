@@ -106,7 +106,9 @@ fn options(shell: &Shell) {
     for args in
         [&["put", "k", "-h"][..], &["cas", "-h", "0", "v"], &["append", "k", "--help"], &["del", "-hat"]]
     {
-        says(shell.run(args), 2, "write `--` before");
+        let (code, help, stderr) = shell.run(args);
+        assert!(code == Some(2) && stderr.contains("write `--` before"), "{args:?}: {code:?} {stderr}");
+        assert!(help.contains("Usage:"), "{args:?}: {help}");
     }
     for args in [&["put", "-h"][..], &["put", "k", "v", "--help"], &["get", "--json", "-h"]] {
         assert!(succeeds(shell.run(args)).contains("Usage:"), "{args:?}");
