@@ -48,7 +48,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = parse_node)]
     without: Vec<NodeId>,
     /// How long to wait for the command on another machine
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
     timeout: Duration,
     /// Listen here, such as on 0.0.0.0:7101, instead of on the address at which others reach this node
     #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| check_listening(text).map(|()| text.to_owned()))]

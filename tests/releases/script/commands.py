@@ -41,7 +41,8 @@ ENTRY = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)?\.* ?(?:[<\[]([^>\]]+)[>\]])?
 def help_text(program: Program, words: list[str]) -> str | None:
     """Returns the help, or nothing if the words before `--help` are not accepted."""
     done = subprocess.run([program.binary, *words, "--help"], capture_output=True, text=True, env={}, check=False)
-    return done.stdout if done.returncode == 0 else None
+    # The exit code does not tell: it is 2 if `--help` stands in the place of a key or value.
+    return done.stdout if "\nUsage: " in done.stdout else None
 
 
 def entries(text: str) -> list[tuple[re.Match[str], str]]:

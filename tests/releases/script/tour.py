@@ -133,6 +133,7 @@ def errors(r: Recording) -> None:
 def stopped_nodes(r: Recording) -> None:
     fails(r, "quorate get {t}a --timeout 100ms", 3)
     r.shell("quorate check data/node-2 --json", "types")
+    r.shell("quorate migrate --config cluster.toml --data data --id 2 --json", "types")
     r.shell("quorate shard recover --data data/node-2 --json", "types")
     node = "quorate node --config cluster.toml --data data"
     r.shell(f"QUORATE_NODE=3 {node}", code=66)
