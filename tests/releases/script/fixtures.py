@@ -251,7 +251,8 @@ def record_backup(program: Program, path: Path, number: int, directory: Path, re
         r.start()
         r.quorate("restore keys.backup")
         # Revisions in a restored cluster depend on the clock.
-        listed = r.shell(f'quorate range --json {TIMEOUT} | sed \'s/,"created":[0-9]*,"modified":[0-9]*//\'')
+        without_revisions = """sed -e 's/"created":[0-9]*/"created":0/' -e 's/"modified":[0-9]*/"modified":0/'"""
+        listed = r.shell(f"quorate range --json {TIMEOUT} | {without_revisions}")
         saved = [(found["key"], found["value"]) for found in records if "lease" not in found.get("lifetime", {})]
         restored = [(found["key"], found["value"]) for found in map(json.loads, listed.splitlines())]
         expect(restored, saved, "the restored keys")
