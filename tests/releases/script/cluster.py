@@ -9,6 +9,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import tomllib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -188,6 +189,9 @@ class Cluster:
             return self.attempt(program, "status").returncode == 0
 
         wait_for("a healthy cluster", is_healthy)
+        # The releases refuse jobs until a worker has reported, which is later than the election.
+        if tomllib.loads(self.config.read_text()).get("mapreduce", {}).get("enabled"):
+            wait_for("a worker", lambda: '"slots"' in self.attempt(program, "mr", "workers", "--json").stdout)
 
     def replicas(self, program: Program) -> list[dict[str, Any]]:
         """Returns the status of every replica on the nodes that answer."""
