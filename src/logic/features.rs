@@ -19,5 +19,9 @@ pub const USERS: Level = 3;
 pub const REVISIONS: Level = 4;
 /// Adds [`LogCommand::user`](super::kv::op::LogCommand::user), which gives leases and sessions an owner.
 pub const OWNERS: Level = 5;
+/// Adds the history of the store and the operations on it, and makes revisions count changes instead of entries.
+pub const HISTORY: Level = 6;
+/// Adds the options of jobs that earlier nodes would ignore.
+pub const JOB_OPTIONS: Level = HISTORY;
 /// The highest level that this program supports.
-pub const NEWEST: Level = OWNERS;
+pub const NEWEST: Level = HISTORY;

@@ -16,6 +16,9 @@ pub const MAX_REDUCERS: u32 = 10_000;
 /// The empty file that marks the output as complete.
 pub const SUCCESS: &str = "_SUCCESS";
 
+/// The start of the variables in [`Job::environment`] that are options of the job.
+const OPTION_PREFIX: &str = "QUORATE_MR_OPTION_";
+
 /// A job as the user describes it. Serializable, so that it can be stored and sent to workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
@@ -99,6 +102,25 @@ impl Job {
     /// Returns whether a switch is on.
     pub(crate) fn has(&self, switch: Switch) -> bool {
         self.environment.iter().any(|(name, _)| name == switch.variable())
+    }
+
+    /// Sets an option that has no field, because released programs build a job from its fields.
+    pub(crate) fn set_option(&mut self, name: &str, value: impl Into<String>) {
+        let variable = format!("{OPTION_PREFIX}{name}");
+        self.environment.retain(|(other, _)| *other != variable);
+        self.environment.push((variable, value.into()));
+    }
+
+    /// Returns the value of an option from [`set_option`](Self::set_option).
+    pub(crate) fn option(&self, name: &str) -> Option<&str> {
+        let is_it = |variable: &str| variable.strip_prefix(OPTION_PREFIX) == Some(name);
+        self.environment.iter().find(|(variable, _)| is_it(variable)).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether the job has options that nodes and workers below [`JOB_OPTIONS`](crate::logic::features::JOB_OPTIONS)
+    /// would ignore.
+    pub(crate) fn has_options(&self) -> bool {
+        self.environment.iter().any(|(variable, _)| variable.starts_with(OPTION_PREFIX))
     }
 
     fn commands(&self) -> impl Iterator<Item = &str> {
