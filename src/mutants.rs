@@ -89,6 +89,9 @@ mutants! {
     CursorIgnored: "the next page of a range starts at the first key again";
     LeasesNeverEnd: "keys outlive their lease";
     RenewalsAreLost: "renewing a lease does not extend it";
+    UndoneTxnEmits: "watchers receive the changes of a transaction that was undone";
+    UptoOvertakes: "a reply to a watcher claims a revision whose events it does not have";
+    HidesCompaction: "a watcher whose events were compacted continues after the gap";
     TimeFromLocalClock: "a new leader uses its own clock instead of continuing log time";
     AnswersForOthers: "a client gets the result of another command that was committed at the index of its own";
     // The client.

@@ -1,4 +1,7 @@
-//! The applier of a shard: applies committed entries to the replicated store, and answers reads.
+//! The applier of a shard: applies committed entries to the replicated store, and answers reads. `slow` has the
+//! entries and reads that run on another thread.
+
+mod slow;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,6 +21,7 @@ use crate::messages::shard::{
     ShardState, TakeSnapshot, TakenSnapshot, Work,
 };
 use crate::storage::StorageError;
+use slow::SlowRead;
 
 /// Entries to apply before the thread's other actors run. After a restart there may be hundreds of thousands.
 const APPLY_SLICE: usize = 1024;
@@ -33,6 +37,9 @@ const ANSWER_SLICE: usize = 1 << 20;
 /// Approximate overhead of an answer, and of each record in it, in bytes.
 const ANSWER_OVERHEAD: usize = 128;
 
+/// What a read that searches the history or a range counts for in a slice of answers, in bytes.
+const SEARCH_OVERHEAD: usize = ANSWER_SLICE / 16;
+
 /// The applier of a shard.
 pub struct Applier {
     replica: Replica,
@@ -44,6 +51,8 @@ pub struct Applier {
     waiting: BTreeMap<Index, Vec<Queries>>,
     /// Reads whose index is applied: the ID of each batch, and its remaining operations.
     due: VecDeque<(u64, std::vec::IntoIter<Op>)>,
+    /// Reads that take long. The first one is running.
+    slow_reads: VecDeque<SlowRead>,
     /// Whether another slice of answers is scheduled.
     answering: bool,
     applying: bool,
@@ -52,6 +61,18 @@ pub struct Applier {
     /// A requested snapshot that waits until its index is applied.
     snapshot_wanted: Option<TakeSnapshot>,
     status: SharedJob<ApplierStatus>,
+}
+
+/// What the KV server learns about the entries of a slice.
+#[derive(Default)]
+struct Report {
+    outcomes: Vec<(LogPosition, Outcome)>,
+    deleted: Vec<Bytes>,
+}
+
+/// Returns the keys that the last entry has deleted.
+fn deleted(machine: &Machine) -> impl Iterator<Item = Bytes> {
+    machine.deleted().map(Bytes::copy_from_slice)
 }
 
 impl Applier {
@@ -64,6 +85,7 @@ impl Applier {
             report_upto: 0,
             waiting: BTreeMap::new(),
             due: VecDeque::new(),
+            slow_reads: VecDeque::new(),
             answering: false,
             applying: false,
             is_stuck: false,
@@ -75,7 +97,7 @@ impl Applier {
     /// Applies a slice of the queue, reports it, and schedules the rest after the thread's other actors.
     fn apply_slice(&mut self, ctx: &mut Context<Self>) {
         self.applying = false;
-        let (mut outcomes, mut deleted) = (Vec::new(), Vec::new());
+        let (mut report, mut slow) = (Report::default(), None);
         let (mut entries, mut effort) = (0, 0);
         while entries < APPLY_SLICE
             && effort < APPLY_EFFORT
@@ -83,18 +105,30 @@ impl Applier {
             && let Some(entry) = self.queue.pop_front()
         {
             entries += 1;
+            let expected = self.state.last.index + 1;
+            assert_eq!(entry.index, expected, "committed entries must arrive in index order, without a gap");
             let position = entry.position();
-            let Some(outcome) = self.apply(entry) else { break };
+            let outcome = match entry.payload {
+                Payload::Command(encoded) => {
+                    let Some(command) = self.read_or_stop(position, &encoded) else { break };
+                    if self.state.machine.is_slow(&command) {
+                        slow = Some((position, command));
+                        break;
+                    }
+                    self.state.machine.apply(position.index, command)
+                }
+                other => self.skip(position, other),
+            };
             effort += self.state.machine.effort();
-            deleted.extend(self.state.machine.deleted().map(Bytes::copy_from_slice));
-            if position.index <= self.report_upto {
-                outcomes.push((position, outcome));
-            }
+            report.deleted.extend(deleted(&self.state.machine));
+            self.note_applied(position, outcome, &mut report);
         }
-        self.report(outcomes, deleted);
+        self.report(report);
         self.take_wanted_snapshot();
         self.take_due(ctx);
-        if !self.queue.is_empty() && !self.is_stuck {
+        if let Some((position, command)) = slow {
+            self.apply_slowly(position, command, ctx);
+        } else if !self.queue.is_empty() && !self.is_stuck {
             self.continue_later(ctx);
         }
     }
@@ -107,39 +141,39 @@ impl Applier {
         }
     }
 
-    /// Applies an entry. Returns `None` if it cannot be decoded, which stops the node.
-    fn apply(&mut self, entry: Entry) -> Option<Outcome> {
-        let expected = self.state.last.index + 1;
-        assert_eq!(entry.index, expected, "committed entries must arrive in index order, without a gap");
-        let position = entry.position();
-        let outcome = match entry.payload {
-            Payload::Command(encoded) => match self.read(&encoded) {
-                Ok(command) => self.state.machine.apply(entry.index, command),
-                Err(why) => {
-                    self.is_stuck = true;
-                    (self.replica.stop_node)(format!(
-                        "this program (version {}) cannot read entry {position} of {}: {why}. Start {} with the \
-                         version that the other nodes run; its data is unchanged",
-                        env!("CARGO_PKG_VERSION"),
-                        self.replica.shard,
-                        self.replica.router.me().node
-                    ));
-                    return None;
-                }
-            },
-            other => {
-                self.state.machine.skip(entry.index);
-                if let Payload::Membership(membership) = other {
-                    self.state.membership = membership;
-                }
-                let revision = self.state.machine.stats().revision;
-                Ok(Reply { revision, result: OpResult::Done })
-            }
-        };
+    /// Applies an entry without a command.
+    fn skip(&mut self, position: LogPosition, payload: Payload) -> Outcome {
+        self.state.machine.skip(position.index);
+        if let Payload::Membership(membership) = payload {
+            self.state.membership = membership;
+        }
+        Ok(Reply { revision: self.state.machine.stats().revision, result: OpResult::Done })
+    }
+
+    fn note_applied(&mut self, position: LogPosition, outcome: Outcome, report: &mut Report) {
         self.state.last = position;
         let machine = &self.state.machine;
         self.replica.observer.observe(self.replica.shard, || Observation::Applied { position, machine });
-        Some(outcome)
+        if position.index <= self.report_upto {
+            report.outcomes.push((position, outcome));
+        }
+    }
+
+    /// Decodes a command. If that fails, it stops the node.
+    fn read_or_stop(&mut self, position: LogPosition, encoded: &[u8]) -> Option<LogCommand> {
+        let why = match self.read(encoded) {
+            Ok(command) => return Some(command),
+            Err(why) => why,
+        };
+        self.is_stuck = true;
+        (self.replica.stop_node)(format!(
+            "this program (version {}) cannot read entry {position} of {}: {why}. Start {} with the version that the \
+             other nodes run; its data is unchanged",
+            env!("CARGO_PKG_VERSION"),
+            self.replica.shard,
+            self.replica.router.me().node
+        ));
+        None
     }
 
     fn read(&self, encoded: &[u8]) -> Result<LogCommand, String> {
@@ -156,7 +190,7 @@ impl Applier {
         self.replica.observer.observe(self.replica.shard, || Observation::Loaded { last: *last, machine });
     }
 
-    fn report(&self, outcomes: Vec<(LogPosition, Outcome)>, deleted: Vec<Bytes>) {
+    fn report(&self, Report { outcomes, deleted }: Report) {
         let machine = &self.state.machine;
         self.replica.size.set(machine.stats().bytes);
         let applied = Applied {
@@ -194,7 +228,19 @@ impl Applier {
             while bytes < ANSWER_SLICE
                 && let Some(op) = reads.next()
             {
-                let outcome = self.state.machine.read(&op);
+                let Some(outcome) = self.state.machine.read_quickly(&op) else {
+                    let Op::Select(select) = op else { unreachable!("only selections take long") };
+                    self.slow_reads.push_back((select, id, std::mem::take(&mut reads)));
+                    if self.slow_reads.len() == 1 {
+                        self.read_slowly(ctx);
+                    }
+                    bytes = ANSWER_SLICE;
+                    break;
+                };
+                // These may have looked at far more than they return.
+                if matches!(op, Op::Select(_) | Op::Changes(_)) {
+                    bytes += SEARCH_OVERHEAD;
+                }
                 bytes += outcome.as_ref().map_or(ANSWER_OVERHEAD, |reply| {
                     ANSWER_OVERHEAD * reply.result.parts() + reply.result.payload()
                 });
@@ -266,7 +312,7 @@ impl Actor for Applier {
 
     fn started(&mut self, _: &mut Self::Context) {
         self.show_loaded();
-        self.report(Vec::new(), Vec::new());
+        self.report(Report::default());
     }
 }
 

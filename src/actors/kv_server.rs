@@ -1,7 +1,8 @@
 //! The KV server of a shard: receives client requests and answers them. `reading` handles reads, `waiting` reads that
-//! wait for a key to be deleted, `redirect` requests that arrive at the wrong node, and `quota` the size limit of the
-//! store.
+//! wait for a key to be deleted, `redirect` requests that arrive at the wrong node, `quota` the size limit of the
+//! store, and `history` that of its history.
 
+mod history;
 mod quota;
 mod reading;
 mod redirect;
@@ -22,6 +23,7 @@ use crate::logic::kv::{Limits, Sharding, Stats};
 use crate::logic::requests::batching::{Throttle, should_send_batch};
 use crate::logic::requests::clock::LogClock;
 use crate::logic::requests::pending::{Fate, Pending};
+use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 use crate::messages::shard::{
@@ -73,6 +75,7 @@ pub struct KvServer {
     advancing: bool,
     stats: Stats,
     quota: Quota,
+    retention: Retention,
     pending: Pending<Caller>,
     /// Commands that wait to be proposed.
     proposals: Vec<Proposal>,
@@ -114,6 +117,7 @@ impl KvServer {
             advancing: false,
             stats: Stats::default(),
             quota: Quota::default(),
+            retention: Retention::default(),
             pending,
             proposals: Vec::new(),
             waiting_bytes: 0,
@@ -170,14 +174,10 @@ impl KvServer {
         if let Err(error) = self.check_shard(|sharding| sharding.shard_of_command(&command)) {
             return caller.answer(Err(error));
         }
-        let (needed, used) = (command.level(), self.replica.router.level());
-        if needed > used {
-            let text = format!(
-                "this request needs feature level {needed}, and the cluster uses {used}: some node has an older \
-                 version, or cannot be reached; `quorate status` names it"
-            );
-            return caller.answer(Err(ServerError::Invalid(text)));
-        }
+        let used = match self.check_level(command.level()) {
+            Ok(used) => used,
+            Err(error) => return caller.answer(Err(error)),
+        };
         let user = (used >= OWNERS).then(|| caller.user().unwrap_or_default().to_owned());
         match self.spec.limits.admit(command, &self.expected_stats()) {
             Ok(command) => self.propose(caller, user, stamp, command),
@@ -403,6 +403,7 @@ impl KvServer {
         self.next_deadline = applied.next_deadline.map(|due| due.min(latest));
         self.advancing = false;
         self.stats = applied.stats;
+        self.retention.observe(self.stats, self.replica.clock.now());
         self.note_deleted(&applied.deleted, self.stats.revision);
         // One entry does not remove everything that has expired.
         if self.next_deadline.is_some_and(|due| due <= self.store_time_ms) {
@@ -476,6 +477,8 @@ impl Handler<Incoming> for KvServer {
     type Result = ();
 
     fn handle(&mut self, mut incoming: Incoming, ctx: &mut Self::Context) {
+        // The history starts before the first write that it can have.
+        self.limit_history(ctx);
         while let Some(ask) = incoming.take() {
             self.handle_request(ask);
         }
@@ -495,6 +498,7 @@ impl Handler<ServerMessage> for KvServer {
             ServerMessage::Applied(applied) => self.note_applied(applied, ctx),
             ServerMessage::Answers { id, outcomes } => self.answer_reads(id, outcomes),
         }
+        self.limit_history(ctx);
         self.schedule_check(ctx);
     }
 }

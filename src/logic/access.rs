@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::hex;
-use super::kv::op::{Command, Compare, Op, Range};
+use super::kv::op::{Command, Compare, Op, Range, Txn};
 use super::kv::quoted;
 
 /// The users of a cluster, by name.
@@ -98,20 +98,23 @@ impl Access {
         }
         match command {
             Command::Do(op) => self.check_op(op),
-            Command::Txn(txn) => {
-                txn.compare.iter().try_for_each(|compare| self.check_compare(compare))?;
-                txn.ops().try_for_each(|op| self.check_op(op))
+            Command::Txn(txn) => self.check_txn(txn),
+            Command::RaiseRevision { .. } | Command::Compact { .. } | Command::LimitHistory { .. } => {
+                Err("administer the cluster".to_owned())
             }
-            Command::RaiseRevision { .. } => Err("administer the cluster".to_owned()),
-            // Only writers need leases and sessions.
-            Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => {
-                if self.write.is_empty() {
-                    Err("write".to_owned())
-                } else {
-                    Ok(())
-                }
-            }
+            Command::Grant { .. } | Command::GrantWithId { .. } => self.check_writer(),
+            Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => self.check_writer(),
         }
+    }
+
+    /// Only writers need leases and sessions.
+    fn check_writer(&self) -> Result<(), String> {
+        if self.write.is_empty() { Err("write".to_owned()) } else { Ok(()) }
+    }
+
+    fn check_txn(&self, txn: &Txn) -> Result<(), String> {
+        txn.conditions().try_for_each(|compare| self.check_compare(compare))?;
+        txn.ops().try_for_each(|op| self.check_op(op))
     }
 
     /// Checks whether the user may execute an operation.
@@ -121,7 +124,16 @@ impl Access {
     pub fn check_op(&self, op: &Op) -> Result<(), String> {
         match op {
             _ if self.admin => Ok(()),
-            Op::Range(range) => self.check_range(&range.start, &range.end),
+            Op::Txn(txn) => self.check_txn(txn),
+            Op::Lease { keys: None, .. } => self.check_writer(),
+            Op::Leases { .. } => Err("list the leases".to_owned()),
+            Op::DeleteRange { start, end } => {
+                match self.write.iter().any(|prefix| covers(prefix, start, end)) {
+                    true => Ok(()),
+                    false => Err(format!("delete {}", keys_between(start, end))),
+                }
+            }
+            _ if let Some((start, end)) = op.bounds() => self.check_range(start, end),
             _ if op.is_read() => self.check_key(op.key()),
             _ if begins_with_any(op.key(), &self.write) => Ok(()),
             _ => Err(format!("write {}", quoted(op.key()))),
@@ -144,10 +156,7 @@ impl Access {
 
     /// Checks the keys from `start` to before `end`. An empty `end` means all keys from `start` on.
     fn check_range(&self, start: &[u8], end: &[u8]) -> Result<(), String> {
-        let contains = |prefix: &String| {
-            let all = Range::prefix(prefix.clone().into_bytes());
-            start >= &all.start[..] && (all.end.is_empty() || (!end.is_empty() && end <= &all.end[..]))
-        };
+        let contains = |prefix: &String| covers(prefix, start, end);
         let is_in_queue = |name: &[u8]| {
             let queue = Range::prefix([b"{", name, b"}//"].concat());
             !end.is_empty() && end <= &queue.end[..] && self.check_key(start).is_ok()
@@ -156,9 +165,21 @@ impl Access {
             || lock_in_braces(start).is_some_and(is_in_queue)
         {
             true => Ok(()),
-            false if end.is_empty() => Err(format!("read all keys from {}", quoted(start))),
-            false => Err(format!("read the keys from {} to {}", quoted(start), quoted(end))),
+            false => Err(format!("read {}", keys_between(start, end))),
         }
+    }
+}
+
+/// Whether all keys from `start` to before `end` have the prefix.
+fn covers(prefix: &str, start: &[u8], end: &[u8]) -> bool {
+    let all = Range::prefix(prefix);
+    start >= &all.start[..] && (all.end.is_empty() || (!end.is_empty() && end <= &all.end[..]))
+}
+
+fn keys_between(start: &[u8], end: &[u8]) -> String {
+    match end {
+        [] => format!("all keys from {}", quoted(start)),
+        _ => format!("the keys from {} to {}", quoted(start), quoted(end)),
     }
 }
 
@@ -177,7 +198,7 @@ fn lock_in_braces(key: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::kv::op::{Target, Txn};
+    use crate::logic::kv::op::Target;
 
     fn access(read: &[&str], write: &[&str]) -> Access {
         let set = |prefixes: &[&str]| prefixes.iter().map(ToString::to_string).collect();

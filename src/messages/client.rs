@@ -78,6 +78,10 @@ pub enum Answer {
     Admin(Box<AdminReply>),
     /// To a MapReduce request.
     MapReduce(MapReduceReply),
+    /// Never sent: the clerk returns this for a rejection that [`ClerkError`](crate::logic::clerk::ClerkError) has no
+    /// variant for. Only requests of feature level [`HISTORY`](crate::logic::features::HISTORY) get one.
+    #[serde(skip)]
+    Rejected(KvError),
 }
 
 /// Why a request failed, by what the client should do next.

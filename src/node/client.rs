@@ -21,11 +21,13 @@
 //! | `kv` | operations on keys and leases |
 //! | `lock` | locks and fencing |
 //! | `pages` | ranges of keys, page by page |
+//! | `errors` | requests with more detailed errors |
 //! | `admin` | status and administration of nodes |
 //! | `mapreduce` | MapReduce jobs |
 //! | `runtime` | the thread and the supervisor behind a client |
 
 mod admin;
+mod errors;
 mod kv;
 mod lock;
 mod mapreduce;
@@ -40,6 +42,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+pub use self::errors::RequestError;
 pub use self::kv::Lease;
 pub use self::lock::{Fence, Lock, LockGuard, LockHolder, LockStatus};
 pub use self::pages::{Page, Pages};
@@ -265,10 +268,7 @@ impl Client {
 }
 
 fn reply(answer: Answer) -> Result<Reply, ClerkError> {
-    match answer {
-        Answer::Kv(reply) => Ok(reply),
-        Answer::Admin(_) | Answer::MapReduce(_) => Err(unexpected_response()),
-    }
+    Ok(errors::detailed_reply(answer)?)
 }
 
 /// The error for a response of the wrong type.

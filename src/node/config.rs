@@ -55,6 +55,7 @@ pub struct Config {
     pub http: HttpConfig,
     pub storage: StorageConfig,
     pub limits: LimitsConfig,
+    pub history: HistoryConfig,
     pub net: NetConfig,
     pub supervision: SupervisionConfig,
     pub runtime: RuntimeConfig,
@@ -150,6 +151,13 @@ pub struct LimitsConfig {
     pub max_leases: u64,
     pub max_lease_ttl_ms: u64,
     pub max_connections: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct HistoryConfig {
+    pub max_bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -2,6 +2,7 @@
 //!
 //! Each section is destructured field by field, so that an unused key does not compile.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config::{
@@ -95,6 +96,7 @@ pub(super) fn limits(config: &Config) -> Limits {
         session_ttl_ms,
         max_leases,
         max_lease_ttl_ms,
+        history_bytes: history_bytes(config),
         ..Limits::default()
     }
 }
@@ -130,4 +132,12 @@ pub(super) fn restart_policy(config: &Config) -> RestartPolicy {
     RestartPolicy::intensity(max_restarts, window)
         .delays(Duration::ZERO, ms(5), ms(2000))
         .stable_after(window)
+}
+
+/// Returns the budget for the history of one shard.
+fn history_bytes(config: &Config) -> u64 {
+    const LEAST: u64 = 1 << 20;
+    let groups: BTreeSet<_> = config.cluster.nodes.iter().map(|node| node.group).collect();
+    let shards_of_node = u64::from(config.cluster.shards).div_ceil(groups.len().max(1) as u64).max(1);
+    (config.history.max_bytes / shards_of_node).max(config.history.max_bytes.min(LEAST))
 }

@@ -22,6 +22,9 @@ impl KvServer {
         if let Err(error) = self.check_shard(|sharding| Ok(sharding.shard_of_read(&op))) {
             return caller.answer(Err(error));
         }
+        if let Err(error) = self.check_history(&op) {
+            return caller.answer(Err(error));
+        }
         let op = match self.spec.limits.admit_read(op) {
             Ok(op) => op,
             Err(error) => return caller.answer(Err(ServerError::Refused(error))),
@@ -68,6 +71,19 @@ impl KvServer {
     pub(super) fn send_to_applier(&mut self, (callers, reads): ReadBatch, index: Index) {
         if callers.is_empty() {
             return;
+        }
+        // A batch is answered in order, and a selection may take long.
+        if callers.len() > 1 && reads.iter().any(|op| matches!(op, Op::Select(_))) {
+            let mut others = ReadBatch::default();
+            for (caller, op) in callers.into_iter().zip(reads) {
+                if matches!(op, Op::Select(_)) {
+                    self.send_to_applier((vec![caller], vec![op]), index);
+                } else {
+                    others.0.push(caller);
+                    others.1.push(op);
+                }
+            }
+            return self.send_to_applier(others, index);
         }
         let id = self.next_batch();
         if self.replica.applier.tell(ApplierMessage::Queries(Queries { id, index, reads })).is_ok() {

@@ -34,7 +34,7 @@ impl Expected {
                 self.outcome(&reply.result).transpose().map_err(ServerError::Refused)?.map(Answer::Kv)
             }
             client::Answer::Admin(reply) => admin_reply(reply).map(Answer::Admin),
-            client::Answer::MapReduce(_) => None,
+            client::Answer::MapReduce(_) | client::Answer::Rejected(_) => None,
         };
         let text = "the reply belongs to another request; use each ID and each sequence number only once";
         answer.ok_or_else(|| ServerError::Invalid(text.to_owned()))

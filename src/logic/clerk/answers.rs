@@ -115,8 +115,15 @@ impl Clerk {
         // A session covers every attempt, but a limit may have been enforced before the session was checked, which
         // says nothing about earlier attempts.
         let certain = !pending.unknown || (pending.stamp.is_some() && !is_limit(&error));
-        let error = rules::refusal(&pending.action, certain, error);
-        self.finish(serial, Err(error), out);
+        let has_no_variant = matches!(
+            error.cause(),
+            KvError::Compacted { .. } | KvError::FutureRevision { .. } | KvError::LeaseExists { .. }
+        );
+        let outcome = match has_no_variant && (certain || !pending.action.has_effect()) {
+            true => Ok(Answer::Rejected(error)),
+            false => Err(rules::refusal(&pending.action, certain, error)),
+        };
+        self.finish(serial, outcome, out);
     }
 
     /// Retries a command for whose reply the session has no space, although its window is not full: the stored replies

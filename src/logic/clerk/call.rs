@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::error::ClerkError;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
+use crate::logic::kv::limits::check_depth;
 use crate::logic::kv::op::{Command, LeaseId, Op};
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Answer, Consistency};
@@ -152,6 +153,10 @@ impl Action {
                 Some("send this request directly to a worker")
             }
             Action::Write(Command::Advance) => Some("only the leader may propose `Advance`"),
+            // A node closes the connection when a frame is nested too deeply.
+            Action::Write(command) if command.txn().is_some_and(|txn| check_depth(txn).is_err()) => {
+                Some("transactions can be nested at most 12 deep; flatten this one")
+            }
             _ => None,
         }
     }

@@ -103,6 +103,7 @@ impl From<KvError> for ClerkError {
             KvError::Limit { limit, what, max, asked } => ClerkError::Limit { limit, what, max, asked },
             KvError::SessionExpired | KvError::Duplicate => ClerkError::Maybe,
             KvError::LeaseExpired => ClerkError::LeaseExpired,
+            KvError::KeyNotFound { key } => ClerkError::NotFound { key },
             error => ClerkError::Invalid(error.to_string()),
         }
     }

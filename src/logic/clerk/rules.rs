@@ -29,8 +29,12 @@ pub(super) fn is_retryable(action: &Action) -> bool {
             | Command::Renew { .. }
             | Command::Revoke { .. }
             | Command::Advance
-            | Command::RaiseRevision { .. },
+            | Command::RaiseRevision { .. }
+            | Command::Compact { .. }
+            | Command::LimitHistory { .. },
         ) => true,
+        // A retry could grant it again after its end.
+        Action::Write(Command::GrantWithId { .. }) => false,
     }
 }
 
@@ -41,6 +45,10 @@ fn guards(compare: &Compare, txn: &Txn) -> bool {
     else {
         return false;
     };
+    // These may or may not change the key.
+    if txn.then.iter().any(|op| matches!(op, Op::Txn(_) | Op::DeleteRange { .. })) {
+        return false;
+    }
     let mut writes = txn.then.iter().filter(|op| !op.is_read() && op.key() == key);
     match (writes.next(), writes.next()) {
         // Deleting a key that must be absent does not change its version.

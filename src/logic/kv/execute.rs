@@ -1,44 +1,149 @@
 //! Executes single operations and transactions.
 
-use super::key::Key;
-use super::limits::{at_most, at_position, caps};
+use std::collections::BTreeMap;
+
+use super::journal::{Change, State};
+use super::key::{Key, is_reserved};
+use super::limits::{at_most, at_position, caps, check_depth};
 use super::machine::Machine;
-use super::op::{Compare, KvError, Lifetime, Op, OpResult, Target, Txn};
+use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
 use super::read::rows_between;
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
+use super::select::Stop;
 
-/// The replaced records of a transaction. Restoring them in reverse order undoes it.
-type Undo = Vec<(Key, Option<Row>)>;
+/// What a transaction decides before its first write.
+struct Plan<'a> {
+    succeeded: bool,
+    ops: &'a [Op],
+    /// One for each nested transaction and each read of the past among the operations.
+    decided: Vec<Result<Decided<'a>, KvError>>,
+}
+
+enum Decided<'a> {
+    Txn(Plan<'a>),
+    Read(OpResult),
+}
+
+/// Whether an operation is in a transaction, which may have to be undone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Within {
+    Nothing,
+    Txn,
+}
 
 impl Machine {
+    /// Executes an operation on its own.
+    pub(super) fn execute_alone(&mut self, op: &Op) -> Result<OpResult, KvError> {
+        let result = self.execute_op(op, Within::Nothing)?;
+        self.commit();
+        Ok(result)
+    }
+
     /// Executes a transaction atomically. An undo log is cheaper than working on a clone of the map, which would copy
     /// every node that the transaction touches.
     pub(super) fn txn(&mut self, txn: &Txn) -> Result<OpResult, KvError> {
+        check_depth(txn)?;
         at_most("max_txn_ops", "number of transaction operations", caps::TXN_OPS, txn.len() as u64)?;
         at_most("max_txn_bytes", "transaction size", caps::TXN_BYTES, txn.payload() as u64)?;
+        let plan = self.plan(txn)?;
+        let result = self.carry_out(plan);
+        if result.is_err() {
+            self.undo();
+            return result;
+        }
+        // A deleted key may have been created again.
+        let rows = &self.rows;
+        self.deleted.retain(|key| rows.get(key.as_slice()).is_none());
+        self.merge_changes();
+        self.commit();
+        result
+    }
+
+    fn plan<'a>(&mut self, txn: &'a Txn) -> Result<Plan<'a>, KvError> {
         let mut succeeded = true;
         for compare in &txn.compare {
             succeeded = succeeded && self.holds(compare)?;
         }
         let ops = if succeeded { &txn.then } else { &txn.or_else };
+        let decided = ops.iter().filter_map(|op| match op {
+            Op::Txn(nested) => Some(self.plan(nested).map(Decided::Txn)),
+            // The history does not have the changes of this transaction yet, so it cannot lead back past them.
+            Op::Select(select) if select.at != 0 => Some(self.select(select).map(Decided::Read)),
+            _ => None,
+        });
+        Ok(Plan { succeeded, ops, decided: decided.collect() })
+    }
+
+    fn carry_out(&mut self, Plan { succeeded, ops, decided }: Plan<'_>) -> Result<OpResult, KvError> {
+        let mut decided = decided.into_iter();
         let mut results = Vec::with_capacity(ops.len());
-        let mut undo = Undo::with_capacity(ops.len());
         for (position, op) in ops.iter().enumerate() {
-            match self.execute_op(op, Some(&mut undo)) {
-                Ok(result) => results.push(result),
-                Err(error) => {
-                    if !mutant!(TxnByHalves) {
-                        undo.into_iter().rev().for_each(|(key, row)| drop(self.rows.replace(key, row)));
-                    }
-                    self.deleted.clear();
-                    return Err(at_position(position, error));
-                }
+            let is_decided = matches!(op, Op::Txn(_)) || matches!(op, Op::Select(select) if select.at != 0);
+            let result = match is_decided.then(|| decided.next().expect("the plan has it")) {
+                Some(Ok(Decided::Txn(nested))) => self.carry_out(nested),
+                Some(Ok(Decided::Read(result))) => Ok(result),
+                Some(Err(error)) => Err(error),
+                None => self.execute_op(op, Within::Txn),
+            };
+            results.push(result.map_err(|error| at_position(position, error))?);
+        }
+        Ok(OpResult::Txn { succeeded, results })
+    }
+
+    /// Restores the records that the current transaction has replaced.
+    fn undo(&mut self) {
+        self.deleted.clear();
+        if mutant!(TxnByHalves) {
+            return self.commit();
+        }
+        for change in self.changes.iter().rev() {
+            let old = match &change.old {
+                State::Absent => None,
+                State::Whole(row) => Some(row.clone()),
+                State::Prefix(..) => unreachable!("a transaction keeps the records that it replaces"),
+            };
+            self.rows.replace(Key::new(change.key()), old);
+        }
+        if mutant!(UndoneTxnEmits) { self.commit() } else { self.changes.clear() }
+    }
+
+    /// Leaves one change for each key that the current transaction has changed, at the place of its first change.
+    fn merge_changes(&mut self) {
+        if self.changes.len() < 2 || !self.has_history {
+            return;
+        }
+        let (mut merged, mut places) = (Vec::<Change>::new(), BTreeMap::new());
+        for change in self.changes.drain(..) {
+            match *places.entry(Key::new(change.key())).or_insert(merged.len()) {
+                place if place == merged.len() => merged.push(change),
+                place => merged[place].new = change.new,
             }
         }
-        // A deleted key may have been created again.
-        let rows = &self.rows;
-        self.deleted.retain(|key| rows.get(key.as_slice()).is_none());
-        Ok(OpResult::Txn { succeeded, results })
+        self.changes = merged;
+    }
+
+    /// Returns the revision of the changes that are being made.
+    fn now(&self) -> Revision {
+        self.revision + Revision::from(self.has_history)
+    }
+
+    /// Notes a change of the store, for [`commit`](Self::commit) or [`undo`](Self::undo).
+    fn note(&mut self, old: State, new: State) {
+        self.changes.push(Change { revision: self.now(), old, new });
+    }
+
+    /// Ends a revision: moves its changes, if there are any, to the history.
+    pub(super) fn commit(&mut self) {
+        if self.has_history && !self.changes.is_empty() {
+            self.revision += 1;
+            self.history.reach(self.revision);
+            // A key that a transaction has created and deleted was never there.
+            let changes =
+                self.changes.drain(..).filter(|change| change.old.head().or(change.new.head()).is_some());
+            changes.enumerate().for_each(|(position, change)| self.history.push(change, position));
+        }
+        self.changes.clear();
+        self.changes.shrink_to(caps::TXN_OPS as usize);
     }
 
     /// Whether a condition holds.
@@ -50,34 +155,48 @@ impl Machine {
             return Ok(matches_row(compare, self.rows.get(&compare.key)));
         }
         let mut checked = 0;
-        let holds = rows_between(self.rows.map(), &compare.key, &compare.range_end).all(|row| {
-            checked += 1;
-            matches_row(compare, Some(row))
-        });
+        let mut rows =
+            rows_between(self.rows.map(), &compare.key, &compare.range_end).inspect(|_| checked += 1);
+        let holds = match compare.target {
+            Target::Empty(_) => matches_row(compare, rows.find(|row| !is_reserved(row.key()))),
+            _ => rows.all(|row| matches_row(compare, Some(row))),
+        };
+        drop(rows);
         self.effort += checked * RECORD_OVERHEAD;
         self.spend(0)?;
         Ok(holds)
     }
 
-    /// Executes an operation. The replaced record is added to `undo`. Without `undo`, appending to a long value changes
-    /// it in place.
-    pub(super) fn execute_op(&mut self, op: &Op, undo: Option<&mut Undo>) -> Result<OpResult, KvError> {
+    /// Executes an operation, and notes its changes. Outside a transaction, appending to a long value changes it in
+    /// place.
+    fn execute_op(&mut self, op: &Op, within: Within) -> Result<OpResult, KvError> {
         let key = op.key();
         at_most("max_key_bytes", "key size", caps::KEY_BYTES, key.len() as u64)?;
         self.effort += RECORD_OVERHEAD;
+        let not_found = || KvError::KeyNotFound { key: key.clone() };
         match op {
             Op::Get { .. } | Op::Range(_) => {
                 let result = self.read(op)?.result;
                 self.spend(result.payload())?;
                 Ok(result)
             }
+            Op::Select(select) => self.select(select),
             Op::Put { value, lifetime, .. } => {
                 let expiry = self.expiry(key, *lifetime)?;
-                self.write(key, expiry, value, undo)
+                self.write(key, expiry, value)
+            }
+            Op::SetValue { value, .. } => {
+                let expiry = self.rows.get(key).ok_or_else(not_found)?.expiry();
+                self.write(key, expiry, value)
+            }
+            Op::SetLifetime { lifetime, .. } => {
+                let row = self.rows.get(key).ok_or_else(not_found)?.clone();
+                let expiry = self.expiry(key, *lifetime)?;
+                self.write(key, expiry, row.value())
             }
             Op::Append { value, .. } => match self.rows.get(key).map(|row| row.value().len()) {
-                Some(length) => self.append(key, length, value, undo),
-                None => self.write(key, Expiry::Never, value, undo),
+                Some(length) => self.append(key, length, value, within),
+                None => self.write(key, Expiry::Never, value),
             },
             Op::Incr { by, .. } => {
                 let (number, expiry) = match self.rows.get(key) {
@@ -88,7 +207,7 @@ impl Machine {
                 };
                 let sum = number.and_then(|number: i64| number.checked_add(*by));
                 let sum = sum.ok_or_else(|| KvError::NotANumber { key: key.clone() })?;
-                self.write(key, expiry, sum.to_string().as_bytes(), undo)?;
+                self.write(key, expiry, sum.to_string().as_bytes())?;
                 Ok(self.get(key))
             }
             Op::Delete { .. } => {
@@ -96,37 +215,61 @@ impl Machine {
                     return Ok(OpResult::Deleted(false));
                 }
                 if mutant!(DeleteLeavesTheKey) {
-                    return self.write(key, Expiry::Never, &[], undo).map(|_| OpResult::Deleted(true));
+                    return self.write(key, Expiry::Never, &[]).map(|_| OpResult::Deleted(true));
                 }
-                let key = Key::new(key);
-                self.deleted.push(key.clone());
-                let old = self.rows.replace(key.clone(), None);
-                undo.into_iter().for_each(|undo| undo.push((key.clone(), old.clone())));
+                self.delete(Key::new(key));
                 Ok(OpResult::Deleted(true))
+            }
+            Op::DeleteRange { start, end } => {
+                let rows = rows_between(self.rows.map(), start, end).filter(|row| !is_reserved(row.key()));
+                let keys: Vec<Key> = rows.map(|row| Key::new(row.key())).collect();
+                let count = keys.len() as u64;
+                keys.into_iter().for_each(|key| self.delete(key));
+                self.unlimited_effort += count * RECORD_OVERHEAD;
+                Ok(OpResult::DeletedRange(count))
+            }
+            Op::Txn(_) => unreachable!("transactions are planned"),
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => {
+                Err(KvError::Malformed("changes and leases can be read only by a read request".to_owned()))
             }
         }
     }
 
-    fn write(
-        &mut self,
-        key: &[u8],
-        expiry: Expiry,
-        value: &[u8],
-        undo: Option<&mut Undo>,
-    ) -> Result<OpResult, KvError> {
+    /// Executes a selection within the effort that the entry has left.
+    fn select(&mut self, select: &Select) -> Result<OpResult, KvError> {
+        let most = caps::TXN_EFFORT.saturating_sub(self.effort) / RECORD_OVERHEAD;
+        let (result, steps) = match self.source().select(select, most) {
+            Ok(selected) => selected,
+            Err(Stop::Rejected(error)) => return Err(error),
+            Err(Stop::TooLong) => (OpResult::Done, most + 1),
+        };
+        self.effort += steps * RECORD_OVERHEAD;
+        self.spend(result.payload())?;
+        Ok(result)
+    }
+
+    /// Deletes an existing key, and notes the change.
+    pub(super) fn delete(&mut self, key: Key) {
+        let old = self.rows.replace(key.clone(), None);
+        assert!(old.is_some(), "only existing keys are deleted");
+        self.note(old.into(), State::Absent);
+        self.deleted.push(key);
+    }
+
+    fn write(&mut self, key: &[u8], expiry: Expiry, value: &[u8]) -> Result<OpResult, KvError> {
         at_most("max_value_bytes", "value size", caps::VALUE_BYTES, value.len() as u64)?;
         self.spend(value.len())?;
-        let now = self.revision;
-        let mut meta = Meta { version: 1, created: now, modified: now, expiry };
+        let now = self.now();
+        let (mut meta, mut new) = (Meta { version: 1, created: now, modified: now, expiry }, State::Absent);
         let old = self.rows.put(Key::new(key), |old| {
             if let Some(old) = old {
                 (meta.version, meta.created) = (old.version() + 1, old.created());
             }
-            Row::new(key, meta, value)
+            let row = Row::new(key, meta, value);
+            new = State::of(&row);
+            row
         });
-        if let Some(undo) = undo {
-            undo.push((Key::new(key), old));
-        }
+        self.note(old.into(), new);
         Ok(OpResult::Version(meta.version))
     }
 
@@ -136,19 +279,21 @@ impl Machine {
         key: &[u8],
         length: usize,
         more: &[u8],
-        undo: Option<&mut Undo>,
+        within: Within,
     ) -> Result<OpResult, KvError> {
         let asked = (length + more.len()) as u64;
         if asked > self.max_value_bytes {
             let what = format!("appending to a value of {length} bytes: size");
             at_most("max_value_bytes", &what, self.max_value_bytes, asked)?;
         }
-        let copied = if undo.is_some() { length } else { length.min(BLOCK) };
+        let copied = if within == Within::Txn { length } else { length.min(BLOCK) };
         self.spend(copied + more.len())?;
-        if let Some(undo) = undo {
-            undo.push((Key::new(key), self.rows.get(key).cloned()));
-        }
-        Ok(OpResult::Version(self.rows.append(key, self.revision, more)))
+        let old = self.rows.get(key).expect("the record exists");
+        let old = if within == Within::Txn { State::Whole(old.clone()) } else { State::of(old) };
+        let row = self.rows.append(key, self.now(), more);
+        let (version, new) = (row.version(), State::of(row));
+        self.note(old, new);
+        Ok(OpResult::Version(version))
     }
 
     /// Adds bytes that are read or written to the cost of the entry.
@@ -163,6 +308,9 @@ impl Machine {
             Lifetime::Ttl(ttl_ms) => Ok(Expiry::At(self.time_ms.saturating_add(ttl_ms))),
             Lifetime::Lease(lease) if self.leases.table().contains_key(&lease) => {
                 let expiry = Expiry::Lease(lease);
+                if self.has_history {
+                    return Ok(expiry);
+                }
                 let is_new = self.rows.get(key).is_none_or(|row| row.expiry() != expiry);
                 let asked = (self.rows.keys_of_lease(lease).count() + usize::from(is_new)) as u64;
                 at_most("max_lease_keys", "number of keys of the lease", caps::LEASE_KEYS, asked)?;
@@ -183,6 +331,11 @@ fn matches_row(compare: &Compare, row: Option<&Row>) -> bool {
             Some(row) => row.value().cmp(value),
             None => return false,
         },
+        Target::Lease(lease) => match row.map(Row::expiry) {
+            Some(Expiry::Lease(found)) => Some(found).cmp(lease),
+            _ => None.cmp(lease),
+        },
+        Target::Empty(is_empty) => row.is_none().cmp(is_empty),
     };
     compare.result.holds(order)
 }

@@ -4,6 +4,8 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use crate::logic::cluster::RESERVED_KEYS;
+
 /// Maximum length of an inline key, which makes [`Key`] three words long.
 pub(super) const INLINE: usize = 22;
 
@@ -31,6 +33,11 @@ impl Key {
             Key::Shared(bytes) => bytes,
         }
     }
+}
+
+/// Whether the key belongs to the cluster itself.
+pub(super) fn is_reserved(key: &[u8]) -> bool {
+    key.starts_with(RESERVED_KEYS.as_bytes())
 }
 
 /// Quotes a key or value for an error message, truncated if it is long.

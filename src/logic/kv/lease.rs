@@ -149,6 +149,11 @@ impl Leases {
         true
     }
 
+    /// Returns the leases that have expired at this time, the earliest first.
+    pub(super) fn due(&self, now_ms: u64) -> impl Iterator<Item = LeaseId> {
+        self.by_deadline.iter().take_while(move |(at, _)| *at <= now_ms).map(|(_, id)| *id)
+    }
+
     /// Returns the earliest deadline and its lease.
     pub(super) fn next_deadline(&self) -> Option<(u64, LeaseId)> {
         self.by_deadline.first().copied()

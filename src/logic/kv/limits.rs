@@ -25,6 +25,8 @@ pub mod caps {
     pub const VALUE_BYTES: u64 = 8 << 20;
     /// Maximum number of conditions and operations in a transaction.
     pub const TXN_OPS: u64 = 16_384;
+    /// Maximum number of transactions within each other. Deeper ones would exceed the nesting that a frame may have.
+    pub const TXN_DEPTH: u64 = 12;
     /// Maximum size of the keys and values in a transaction, in bytes.
     pub const TXN_BYTES: u64 = 16 << 20;
     /// Maximum cost of a transaction, as counted by [`Machine::effort`](crate::logic::kv::Machine::effort). Each
@@ -41,7 +43,7 @@ pub mod caps {
     pub const REPLY_BYTES: u64 = 8 << 20;
     /// Maximum number of records in the reply to a range.
     pub const REPLY_RECORDS: usize = 65_536;
-    /// Maximum number of keys per lease, because they are removed together.
+    /// Maximum number of keys per lease below feature level [`HISTORY`](crate::logic::features::HISTORY).
     pub const LEASE_KEYS: u64 = 1024;
     /// Number of keys and leases after which an `Advance` stops. It can remove more, because a lease is removed with
     /// all its keys.
@@ -56,6 +58,7 @@ pub mod caps {
             "max_key_bytes" => KEY_BYTES,
             "max_value_bytes" => VALUE_BYTES,
             "max_txn_ops" => TXN_OPS,
+            "max_txn_depth" => TXN_DEPTH,
             "max_txn_bytes" => TXN_BYTES,
             "max_txn_effort" => TXN_EFFORT,
             "max_reply_bytes" => REPLY_BYTES,
@@ -107,6 +110,8 @@ pub struct Limits {
     pub max_leases: u64,
     /// Maximum TTL of a lease in milliseconds.
     pub max_lease_ttl_ms: u64,
+    /// The size of the history that the leader keeps, as [`Stats::history_bytes`] counts it.
+    pub history_bytes: u64,
 }
 
 impl Default for Limits {
@@ -125,6 +130,7 @@ impl Default for Limits {
             session_ttl_ms: 60_000,
             max_leases: 200_000,
             max_lease_ttl_ms: DAY_MS,
+            history_bytes: 64 << 20,
         }
     }
 }
@@ -144,18 +150,20 @@ impl Limits {
         let growth = match &mut command {
             Command::Do(op) => self.check_op(op)?,
             Command::Txn(txn) => self.check_txn(txn)?,
-            Command::Grant { ttl_ms, window } => {
+            Command::Grant { ttl_ms, window: window @ 1.. } => {
                 at_most("max_leases", "number of leases", self.max_leases, stats.leases + 1)?;
-                if *window > 0 {
-                    (*ttl_ms, *window) = (self.session_ttl_ms, self.session_window.min(*window));
-                } else {
-                    at_most("max_lease_ttl_ms", "lease TTL", self.max_lease_ttl_ms, *ttl_ms)?;
-                    *ttl_ms = MIN_LEASE_TTL_MS.max(*ttl_ms);
-                }
+                (*ttl_ms, *window) = (self.session_ttl_ms, self.session_window.min(*window));
+                0
+            }
+            Command::Grant { ttl_ms, .. } | Command::GrantWithId { ttl_ms, .. } => {
+                at_most("max_leases", "number of leases", self.max_leases, stats.leases + 1)?;
+                at_most("max_lease_ttl_ms", "lease TTL", self.max_lease_ttl_ms, *ttl_ms)?;
+                *ttl_ms = MIN_LEASE_TTL_MS.max(*ttl_ms);
                 0
             }
             Command::Renew { .. } | Command::Revoke { .. } => 0,
             Command::Advance | Command::RaiseRevision { .. } => 0,
+            Command::Compact { .. } | Command::LimitHistory { .. } => 0,
         };
         if growth > 0 {
             let asked = stats.bytes.saturating_add(growth);
@@ -181,15 +189,27 @@ impl Limits {
 
     /// Checks an operation. Returns the maximum growth of the store.
     fn check_op(&self, op: &mut Op) -> Result<u64, KvError> {
-        if let Op::Range(range) = op {
+        if let Op::Txn(txn) = op {
+            return self.check_txn(txn);
+        }
+        if let Some((start, end)) = op.bounds() {
             // A range that starts or ends right after a key has a bound that is one byte longer than the key.
-            for bound in [&range.start, &range.end] {
+            for bound in [start, end] {
                 self.check_key(bound.strip_suffix(b"\0").unwrap_or(bound))?;
             }
-            let most = u32::try_from(self.max_reply_bytes).unwrap_or(u32::MAX);
-            range.max_bytes = if range.max_bytes == 0 { most } else { range.max_bytes.min(most) };
         } else {
             self.check_key(op.key())?;
+        }
+        let max_bytes = match op {
+            Op::Range(range) => Some(&mut range.max_bytes),
+            Op::Select(select) => Some(&mut select.range.max_bytes),
+            Op::Changes(changes) => Some(&mut changes.max_bytes),
+            Op::Lease { keys: Some(range), .. } => Some(&mut range.max_bytes),
+            _ => None,
+        };
+        if let Some(max_bytes) = max_bytes {
+            let most = u32::try_from(self.max_reply_bytes).unwrap_or(u32::MAX);
+            *max_bytes = if *max_bytes == 0 { most } else { most.min(*max_bytes) };
         }
         if let Some(Lifetime::Ttl(ttl_ms)) = op.lifetime() {
             at_most("max_key_ttl_ms", "key TTL", MAX_KEY_TTL_MS, ttl_ms)?;
@@ -202,6 +222,7 @@ impl Limits {
 
     /// Like [`check_op`](Self::check_op). Only one of the two lists of operations is executed.
     fn check_txn(&self, txn: &mut Txn) -> Result<u64, KvError> {
+        check_depth(txn)?;
         let count = txn.len() as u64;
         at_most("max_txn_ops", "number of transaction operations", self.max_txn_ops, count)?;
         at_most("max_txn_bytes", "transaction size", self.max_txn_bytes, txn.payload() as u64)?;
@@ -216,7 +237,12 @@ impl Limits {
 
 /// Whether an operation concerns a cluster map in the store.
 fn is_of_cluster_map(op: &Op) -> bool {
-    !matches!(op, Op::Range(_)) && op.key().starts_with(MAP_KEY.as_bytes())
+    op.bounds().is_none() && !matches!(op, Op::Txn(_)) && op.key().starts_with(MAP_KEY.as_bytes())
+}
+
+/// Checks that transactions are not nested too deeply.
+pub(crate) fn check_depth(txn: &Txn) -> Result<(), KvError> {
+    at_most("max_txn_depth", "depth of nested transactions", caps::TXN_DEPTH, txn.depth() as u64)
 }
 
 /// Returns the error of a transaction whose operation at `position` has failed.

@@ -5,16 +5,23 @@ use std::collections::btree_map::Entry;
 
 use serde::{Deserialize, Serialize};
 
+use super::history::History;
+use super::journal::{Change, Journal};
 use super::key::Key;
 use super::lease::{Lease, Leases};
 use super::limits::{at_most, caps};
 use super::op::{
-    Command, KvError, LeaseId, Lifetime, LogCommand, OpResult, Outcome, Record, Reply, Revision, Stamp,
+    Command, KvError, LeaseId, Lifetime, LogCommand, Op, OpResult, Outcome, Record, Reply, Revision, Stamp,
 };
+use super::read::rows_between;
 use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
 use super::state_hash::StateHash;
+use crate::logic::features;
 use crate::logic::ids::{Index, ShardId};
+
+/// The number of keys or changes that an entry can remove without blocking its thread for more than a few milliseconds.
+const QUICK_REMOVALS: usize = 16_384;
 
 /// The replicated store of one shard. It is deterministic: the same commands at the same indices give the same state
 /// and the same outcomes.
@@ -25,6 +32,14 @@ pub struct Machine {
     pub(super) time_ms: u64,
     pub(super) rows: Rows,
     pub(super) leases: Leases,
+    /// Whether an entry of feature level [`HISTORY`](features::HISTORY) was applied. Earlier entries have no history,
+    /// each has its own revision, and that is also the number of the lease that it grants.
+    pub(super) has_history: bool,
+    pub(super) history: History,
+    /// The highest number that the shard has chosen for a lease, once it has a history.
+    pub(super) last_lease: u64,
+    /// The changes of the revision that is being made. They are also the undo log of a transaction.
+    pub(super) changes: Vec<Change>,
     /// The maximum size of a value after an append, as stored in the current entry.
     pub(super) max_value_bytes: u64,
     /// The user of the current entry.
@@ -33,6 +48,8 @@ pub struct Machine {
     pub(super) deleted: Vec<Key>,
     /// The cost of the last entry; see [`effort`](Self::effort).
     pub(super) effort: u64,
+    /// The part of that cost which does not count for [`caps::TXN_EFFORT`].
+    pub(super) unlimited_effort: u64,
 }
 
 /// Statistics of a store, for limits, status and metrics.
@@ -47,8 +64,14 @@ pub struct Stats {
     pub leases: u64,
     /// Log time in milliseconds: the latest time of all commands so far.
     pub time_ms: u64,
-    /// The revision of the last applied entry.
+    /// The current revision.
     pub revision: Revision,
+    /// The oldest revision that can be read; 0 until the shard keeps a history.
+    #[serde(default)]
+    pub oldest_revision: Revision,
+    /// The memory for the history, in bytes. It is not part of `bytes`, because the history gives way to records.
+    #[serde(default)]
+    pub history_bytes: u64,
 }
 
 /// A lock that is held.
@@ -74,10 +97,15 @@ impl Machine {
             time_ms: 0,
             rows: Rows::default(),
             leases: Leases::default(),
+            has_history: false,
+            history: History::default(),
+            last_lease: 0,
+            changes: Vec::new(),
             max_value_bytes: caps::VALUE_BYTES,
             user: None,
             deleted: Vec::new(),
             effort: 0,
+            unlimited_effort: 0,
         }
     }
 
@@ -86,6 +114,9 @@ impl Machine {
     /// # Panics
     /// If `index` does not follow [`applied`](Self::applied). No content of `command` causes a panic.
     pub fn apply(&mut self, index: Index, command: LogCommand) -> Outcome {
+        if !self.has_history && command.level() >= features::HISTORY {
+            self.start_history();
+        }
         self.skip(index);
         self.time_ms = self.time_ms.max(command.time_ms);
         self.max_value_bytes = command.max_value_bytes.unwrap_or(u64::MAX).min(caps::VALUE_BYTES);
@@ -104,9 +135,58 @@ impl Machine {
     pub fn skip(&mut self, index: Index) {
         assert_eq!(index, self.applied + 1, "entries must be applied one by one, in order");
         self.applied = index;
-        self.revision += 1;
+        if !self.has_history {
+            self.revision += 1;
+            self.forget_history();
+        }
         self.deleted.clear();
-        self.effort = 0;
+        self.deleted.shrink_to(QUICK_REMOVALS);
+        (self.effort, self.unlimited_effort) = (0, 0);
+    }
+
+    fn start_history(&mut self) {
+        let is_new = self.revision <= 1 && self.rows.map().is_empty();
+        self.has_history = true;
+        self.last_lease = self.revision;
+        // In requests, revision 0 means the current one.
+        self.revision = self.revision.max(1);
+        self.history = History::new(if is_new { 0 } else { self.revision }, self.revision, self.revision);
+    }
+
+    /// Lets the history begin at the current revision.
+    pub(super) fn forget_history(&mut self) {
+        self.history = History::new(self.revision, self.revision, self.revision);
+    }
+
+    /// Whether a command may remove so many keys or changes that it should be applied on a thread that may block.
+    pub fn is_slow(&self, LogCommand { command, time_ms, .. }: &LogCommand) -> bool {
+        fn is_many(mut removed: impl Iterator) -> bool {
+            removed.nth(QUICK_REMOVALS).is_some()
+        }
+        match command {
+            Command::Do(Op::DeleteRange { .. } | Op::Txn(_)) | Command::Txn(_) => {
+                let ranges = command.ops().filter(|op| !op.is_read()).filter_map(Op::bounds);
+                is_many(ranges.flat_map(|(start, end)| rows_between(self.rows.map(), start, end)))
+            }
+            Command::Revoke { lease } => is_many(self.rows.keys_of_lease(*lease)),
+            Command::Advance => {
+                let due = self.leases.due(self.time_ms.max(*time_ms)).take(caps::EXPIRIES);
+                is_many(due.flat_map(|lease| self.rows.keys_of_lease(lease)))
+            }
+            Command::Compact { below } => {
+                self.history.journal().position_after(below.saturating_sub(1)) > QUICK_REMOVALS
+            }
+            Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
+            Command::RaiseRevision { .. } => self.history.journal().changes.len() > QUICK_REMOVALS,
+            Command::Do(_) | Command::Grant { .. } | Command::GrantWithId { .. } | Command::Renew { .. } => {
+                false
+            }
+        }
+    }
+
+    /// Returns the keys that have changed within the history. Cloning it is cheap.
+    pub fn journal(&self) -> &Journal {
+        self.history.journal()
     }
 
     /// Returns the last index that was applied or skipped; initially 0.
@@ -122,6 +202,8 @@ impl Machine {
             leases: self.leases.table().len() as u64,
             time_ms: self.time_ms,
             revision: self.revision,
+            oldest_revision: if self.has_history { self.history.oldest() } else { 0 },
+            history_bytes: self.history.bytes(),
         }
     }
 
@@ -129,7 +211,7 @@ impl Machine {
     /// operation, each key that a condition checked, and each expired key or lease that was removed. An append in a
     /// transaction copies the whole value; other appends copy at most its last block.
     pub fn effort(&self) -> u64 {
-        self.effort
+        self.effort + self.unlimited_effort
     }
 
     /// Returns the keys that the last entry deleted, for clients that wait for a deletion.
@@ -188,9 +270,8 @@ impl Machine {
             if let Some((_, id)) = self.leases.next_deadline().filter(|(at, _)| *at <= now_ms) {
                 removed += 1 + self.end_lease(id);
             } else if let Some((_, key)) = self.rows.next_deadline().filter(|(at, _)| *at <= now_ms) {
-                let key = key.clone();
-                self.rows.replace(key.clone(), None);
-                self.deleted.push(key);
+                self.delete(key.clone());
+                self.commit();
                 removed += 1;
             } else {
                 break;
@@ -206,11 +287,9 @@ impl Machine {
             return 0;
         }
         let keys: Vec<Key> = self.rows.keys_of_lease(id).cloned().collect();
-        for key in &keys {
-            self.rows.replace(key.clone(), None);
-        }
         let count = keys.len();
-        self.deleted.extend(keys);
+        keys.into_iter().for_each(|key| self.delete(key));
+        self.commit();
         count
     }
 
@@ -225,8 +304,11 @@ impl Machine {
     }
 
     fn execute_once(&mut self, stamp: Stamp, command: Command) -> Outcome {
-        self.check_owner(stamp.session)?;
         let is_session = self.leases.table().get(&stamp.session).is_some_and(|lease| lease.window > 0);
+        // Another user may have chosen the ID of an expired session for a lease.
+        if is_session || !self.has_history {
+            self.check_owner(stamp.session)?;
+        }
         if !is_session {
             return Err(KvError::SessionExpired);
         }
@@ -254,9 +336,11 @@ impl Machine {
             }
         }
         let result = match command {
-            Command::Do(op) => self.execute_op(&op, None)?,
+            Command::Do(Op::Txn(txn)) => self.txn(&txn)?,
+            Command::Do(op) => self.execute_alone(&op)?,
             Command::Txn(txn) => self.txn(&txn)?,
-            Command::Grant { ttl_ms, window } => self.grant(ttl_ms, window)?,
+            Command::Grant { ttl_ms, window } => self.grant(None, ttl_ms, window)?,
+            Command::GrantWithId { lease, ttl_ms } => self.grant(Some(lease), ttl_ms, 0)?,
             Command::Renew { lease } => match self.leases.renew(lease, self.time_ms, 0) {
                 Some(found) => OpResult::Lease { lease, ttl_ms: found.ttl_ms, window: found.window },
                 None => return Err(KvError::LeaseExpired),
@@ -273,18 +357,55 @@ impl Machine {
                 OpResult::Done
             }
             Command::RaiseRevision { to } => {
-                self.revision = self.revision.max(to.min(caps::RAISED_REVISION));
+                let to = to.min(caps::RAISED_REVISION);
+                if self.has_history {
+                    self.last_lease = self.last_lease.max(to);
+                }
+                // The revisions in between may have had other changes in the cluster that was lost.
+                if to > self.revision {
+                    self.revision = to;
+                    self.forget_history();
+                }
+                OpResult::Done
+            }
+            Command::Compact { below } => OpResult::Compacted(self.history.compact(below)?),
+            Command::LimitHistory { bytes } => {
+                self.history.limit(bytes);
                 OpResult::Done
             }
         };
         Ok(Reply { revision: self.revision, result })
     }
 
-    /// Grants a lease, whose ID contains the current revision.
-    fn grant(&mut self, ttl_ms: u64, window: u32) -> Result<OpResult, KvError> {
+    /// Returns an ID that the shard has never chosen, and that no client has chosen for an existing lease.
+    fn next_lease(&mut self) -> LeaseId {
+        if !self.has_history {
+            return LeaseId { shard: self.shard, revision: self.revision };
+        }
+        loop {
+            self.last_lease += 1;
+            let lease = LeaseId { shard: self.shard, revision: self.last_lease };
+            if !self.leases.table().contains_key(&lease) {
+                return lease;
+            }
+        }
+    }
+
+    /// Grants a lease with the chosen ID, or with a new one.
+    fn grant(&mut self, chosen: Option<LeaseId>, ttl_ms: u64, window: u32) -> Result<OpResult, KvError> {
         let asked = self.leases.table().len() as u64 + 1;
         at_most("max_leases", "number of leases", caps::LEASES, asked)?;
-        let lease = LeaseId { shard: self.shard, revision: self.revision };
+        let lease = match chosen {
+            Some(lease) if lease.shard != self.shard || lease.revision == 0 => {
+                let text = format!("{lease} is not a valid lease ID; use {}:N, with N above 0", self.shard.0);
+                return Err(KvError::Malformed(text));
+            }
+            Some(lease) if self.leases.table().contains_key(&lease) => {
+                return Err(KvError::LeaseExists { lease });
+            }
+            Some(lease) => lease,
+            None => self.next_lease(),
+        };
         let window = window.min(caps::SESSION_WINDOW);
         let mut granted = Lease::new(ttl_ms, window, self.time_ms);
         granted.owner = self.user.clone();

@@ -12,6 +12,8 @@
 //! * `lease`: leases, and sessions, which are leases that store replies.
 //! * `key`, `row`, `rows`: the records, in one persistent map, and their indices.
 //! * `read`: reads, with a size limit and a cursor.
+//! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
+//!   them, with the arguments in `query`.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
 //! * `seed`: builds a store from data that comes from elsewhere.
 //! * [`state_hash`]: a hash that detects diverging replicas.
@@ -20,9 +22,11 @@
 //!
 //! # Rules
 //!
-//! * The *replicated state* consists of the records, the leases with their stored replies, the log time, the applied
-//!   index and the revision. All of it is in snapshots and in the state hash. Everything else, such as indices and
-//!   sums, is derived from it and recomputed by a restore.
+//! * The *replicated state* consists of the records, the leases with their stored replies, the history, the log time,
+//!   the applied index and the revision. All of it is in snapshots and in the state hash. Everything else, such as
+//!   indices and sums, is derived from it and recomputed by a restore.
+//! * The history starts with the first entry of feature level [`HISTORY`](super::features::HISTORY), and only entries
+//!   shorten it. So it is the same on all replicas, and earlier entries keep their results.
 //! * A key or lease exists until an entry removes it. When something has expired, the leader proposes
 //!   [`Command::Advance`](op::Command::Advance), which removes a bounded number of keys and leases. So expiry may be
 //!   slightly late, but never early.
@@ -40,21 +44,27 @@
 //! In the code, `mutant!(...)` is a bug that a test can enable. It is `false` in normal builds.
 
 mod blob;
+mod changes;
 mod execute;
+mod history;
+mod journal;
 mod key;
 mod lease;
 pub mod limits;
 pub mod machine;
 pub mod op;
+mod query;
 mod read;
 pub mod reply;
 mod row;
 mod rows;
 mod seed;
+mod select;
 pub mod slot;
 pub mod snapshot;
 pub mod state_hash;
 
+pub use journal::Journal;
 pub use key::quoted;
 pub use limits::Limits;
 pub use machine::{HeldLock, Machine, Stats};

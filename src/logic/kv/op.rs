@@ -13,7 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::blob;
 use super::limits::caps;
-pub use super::reply::{KvError, OpResult, Outcome, Record, Reply};
+pub use super::query::{Changes, Order, Revisions, Select};
+pub use super::reply::{Event, KvError, LeaseStatus, OpResult, Outcome, Record, Reply};
 use crate::logic::features::{self, Level};
 use crate::logic::ids::ShardId;
 use crate::logic::is_default;
@@ -25,17 +26,18 @@ pub(super) const NUMBER_BYTES: usize = 20;
 /// The version of a key: 1 after the first put, and one more after each change; 0 if the key does not exist.
 pub type Version = u64;
 
-/// The revision of a shard, which increases by one with each log entry, and by more with
-/// [`Command::RaiseRevision`]. A change has the revision of its entry, so later changes have higher revisions.
+/// The revision of a shard. It increases by one with each command that changes keys, each key that expires, and each
+/// lease that ends with keys, and by more with [`Command::RaiseRevision`]. Below feature level
+/// [`HISTORY`](features::HISTORY) it increases with each log entry.
 pub type Revision = u64;
 
-/// The ID of a lease: the shard that granted it, and the revision. It is unique, because a revision is used only once.
-/// So a delayed duplicate can never be mistaken for a command of a later session.
+/// The ID of a lease: the shard that granted it, and a number. The shard never gives a number twice, so a delayed
+/// duplicate can never be mistaken for a command of a later session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId {
     /// The shard that granted the lease.
     pub shard: ShardId,
-    /// The revision of the shard when it granted the lease.
+    /// The number of the lease. Below feature level [`HISTORY`](features::HISTORY), it is the revision of the grant.
     pub revision: Revision,
 }
 
@@ -153,6 +155,52 @@ pub enum Op {
         /// The increment, which may be negative.
         by: i64,
     },
+    /// Reads several keys, with more options than a range.
+    Select(Box<Select>),
+    /// Deletes all keys of a range, except those of the cluster itself.
+    DeleteRange {
+        /// The first key.
+        #[serde(with = "blob")]
+        start: Bytes,
+        /// The exclusive end; empty for no end.
+        #[serde(with = "blob")]
+        end: Bytes,
+    },
+    /// Sets the value of an existing key, and keeps its lifetime.
+    SetValue {
+        /// The key.
+        #[serde(with = "blob")]
+        key: Bytes,
+        /// The new value.
+        #[serde(with = "blob")]
+        value: Bytes,
+    },
+    /// Sets the lifetime of an existing key, and keeps its value.
+    SetLifetime {
+        /// The key.
+        #[serde(with = "blob")]
+        key: Bytes,
+        /// The new lifetime.
+        lifetime: Lifetime,
+    },
+    /// A transaction within a transaction. Its conditions are evaluated before the first write of the outermost one.
+    Txn(Box<Txn>),
+    /// Reads the changes of a range from the history. It cannot be part of a command.
+    Changes(Box<Changes>),
+    /// Reads the state of a lease. It cannot be part of a command.
+    Lease {
+        /// The lease.
+        lease: LeaseId,
+        /// Also returns the keys of the lease that are in this range, without their values.
+        #[serde(default)]
+        keys: Option<Box<Range>>,
+    },
+    /// Lists the leases of a shard, without the sessions. It cannot be part of a command.
+    Leases {
+        /// The last lease of the previous page.
+        #[serde(default)]
+        after: Option<LeaseId>,
+    },
 }
 
 /// A range of keys in byte order, up to the size limits of a reply.
@@ -197,7 +245,10 @@ fn end_of_prefix(prefix: &[u8]) -> Bytes {
     end.into()
 }
 
-// Permissions, limits and routing follow from these methods, and treat every operation except `Range` as one on a
+/// The key of an operation that has none.
+static NO_KEY: Bytes = Bytes::new();
+
+// Permissions, limits and routing follow from these methods, and treat every operation without `bounds` as one on a
 // single key. The matches list all variants, so that the compiler reports each one that a new operation needs.
 impl Op {
     /// Creates a put without a limited lifetime.
@@ -205,70 +256,145 @@ impl Op {
         Op::Put { key: key.into().into(), value: value.into().into(), lifetime: Lifetime::Forever }
     }
 
-    /// Returns the key, or the first key of a range.
+    /// Creates the deletion of all keys with this prefix.
+    pub fn delete_prefix(prefix: impl Into<Vec<u8>>) -> Op {
+        let Range { start, end, .. } = Range::prefix(prefix);
+        Op::DeleteRange { start, end }
+    }
+
+    /// Returns the key, or the first key of a range or a transaction. It is empty if the operation has no keys.
     pub fn key(&self) -> &Bytes {
         match self {
             Op::Get { key } | Op::Put { key, .. } | Op::Append { key, .. } => key,
             Op::Delete { key } | Op::Incr { key, .. } => key,
-            Op::Range(range) => &range.start,
+            Op::SetValue { key, .. } | Op::SetLifetime { key, .. } => key,
+            Op::Range(_) | Op::Select(_) | Op::DeleteRange { .. } | Op::Changes(_) | Op::Lease { .. } => {
+                self.bounds().map_or(&NO_KEY, |(start, _)| start)
+            }
+            Op::Txn(txn) => {
+                let compared = txn.conditions().next().map(|compare| &compare.key);
+                compared.or_else(|| txn.ops().next().map(Op::key)).unwrap_or(&NO_KEY)
+            }
+            Op::Leases { .. } => &NO_KEY,
+        }
+    }
+
+    /// Returns the first key and the exclusive end, if the operation concerns a range. An empty end means no end.
+    pub fn bounds(&self) -> Option<(&Bytes, &Bytes)> {
+        match self {
+            Op::Range(range) => Some((&range.start, &range.end)),
+            Op::Select(select) => Some((&select.range.start, &select.range.end)),
+            Op::DeleteRange { start, end } => Some((start, end)),
+            Op::Changes(changes) => Some((&changes.start, &changes.end)),
+            Op::Lease { keys, .. } => keys.as_ref().map(|range| (&range.start, &range.end)),
+            Op::Get { .. } | Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
+            Op::SetValue { .. } | Op::SetLifetime { .. } | Op::Txn(_) | Op::Leases { .. } => None,
         }
     }
 
     /// Returns the value in the operation, if any.
     pub fn value(&self) -> Option<&Bytes> {
         match self {
-            Op::Put { value, .. } | Op::Append { value, .. } => Some(value),
-            Op::Get { .. } | Op::Range(_) | Op::Delete { .. } | Op::Incr { .. } => None,
+            Op::Put { value, .. } | Op::Append { value, .. } | Op::SetValue { value, .. } => Some(value),
+            Op::Get { .. } | Op::Range(_) | Op::Delete { .. } | Op::Incr { .. } | Op::Select(_) => None,
+            Op::DeleteRange { .. } | Op::SetLifetime { .. } | Op::Txn(_) => None,
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => None,
         }
     }
 
     /// Returns the lifetime that the operation gives its key, if any.
-    pub(super) fn lifetime(&self) -> Option<Lifetime> {
+    pub(crate) fn lifetime(&self) -> Option<Lifetime> {
         match self {
-            Op::Put { lifetime, .. } => Some(*lifetime),
+            Op::Put { lifetime, .. } | Op::SetLifetime { lifetime, .. } => Some(*lifetime),
             Op::Get { .. } | Op::Range(_) | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
+            Op::Select(_) | Op::DeleteRange { .. } | Op::SetValue { .. } | Op::Txn(_) => None,
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => None,
         }
     }
 
     /// Returns the maximum number of bytes that the operation adds to a value; `None` if it stores nothing.
     pub(super) fn stored_bytes(&self) -> Option<usize> {
-        match self {
-            Op::Put { value, .. } | Op::Append { value, .. } => Some(value.len()),
-            Op::Incr { .. } => Some(NUMBER_BYTES),
-            Op::Get { .. } | Op::Range(_) | Op::Delete { .. } => None,
-        }
+        if matches!(self, Op::Incr { .. }) { Some(NUMBER_BYTES) } else { self.value().map(Bytes::len) }
     }
 
-    /// Whether the operation is read-only.
+    /// Whether the operation is read-only. A transaction never counts as such.
     pub fn is_read(&self) -> bool {
         match self {
-            Op::Get { .. } | Op::Range(_) => true,
+            Op::Get { .. } | Op::Range(_) | Op::Select(_) => true,
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => true,
             Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => false,
+            Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } | Op::Txn(_) => false,
         }
     }
 
     /// Whether the operation is an append.
     fn appends(&self) -> bool {
-        match self {
-            Op::Append { .. } => true,
-            Op::Get { .. } | Op::Range(_) | Op::Put { .. } | Op::Delete { .. } | Op::Incr { .. } => false,
-        }
+        matches!(self, Op::Append { .. })
     }
 
     /// Returns the feature level that the operation requires.
-    fn level(&self) -> Level {
+    pub fn level(&self) -> Level {
         match self {
-            Op::Incr { .. } => features::INCR,
             Op::Get { .. } | Op::Range(_) | Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } => {
                 features::FIRST
             }
+            Op::Incr { .. } => features::INCR,
+            Op::Select(_) | Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } => {
+                features::HISTORY
+            }
+            Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => features::HISTORY,
         }
     }
 
     /// Returns the size of the keys and values in bytes.
     pub fn payload(&self) -> usize {
-        let end = if let Op::Range(range) = self { range.end.len() } else { 0 };
+        if let Op::Txn(txn) = self {
+            return txn.payload();
+        }
+        let end = self.bounds().map_or(0, |(_, end)| end.len());
         self.key().len() + self.value().map_or(0, Bytes::len) + end
+    }
+}
+
+/// Iterates over operations, and after each transaction among them over its own.
+struct Nested<'a> {
+    first: std::slice::Iter<'a, Op>,
+    second: &'a [Op],
+    /// The lists to continue with, the innermost last.
+    outer: Vec<(std::slice::Iter<'a, Op>, &'a [Op])>,
+}
+
+impl<'a> Nested<'a> {
+    fn new(first: &'a [Op], second: &'a [Op]) -> Self {
+        Nested { first: first.iter(), second, outer: Vec::new() }
+    }
+
+    fn without_transactions(self) -> impl Iterator<Item = &'a Op> {
+        self.filter(|op| !matches!(op, Op::Txn(_)))
+    }
+
+    fn conditions(self) -> impl Iterator<Item = &'a Compare> {
+        self.flat_map(|op| if let Op::Txn(txn) = op { &txn.compare[..] } else { &[] })
+    }
+}
+
+impl<'a> Iterator for Nested<'a> {
+    type Item = &'a Op;
+
+    fn next(&mut self) -> Option<&'a Op> {
+        loop {
+            if let Some(op) = self.first.next() {
+                if let Op::Txn(txn) = op {
+                    let rest = std::mem::replace(&mut self.first, txn.then.iter());
+                    self.outer.push((rest, std::mem::replace(&mut self.second, &txn.or_else)));
+                }
+                return Some(op);
+            }
+            match self.second {
+                [] => (self.first, self.second) = self.outer.pop()?,
+                _ => self.first = std::mem::take(&mut self.second).iter(),
+            }
+        }
     }
 }
 
@@ -301,6 +427,10 @@ pub enum Target {
     Modified(Revision),
     /// The value. Every comparison with the value of an absent key is false.
     Value(#[serde(with = "blob")] Bytes),
+    /// The lease. An absent key has none, and none is less than any lease.
+    Lease(Option<LeaseId>),
+    /// Whether there is no key in the whole range, other than those of the cluster itself.
+    Empty(bool),
 }
 
 /// A relation between two values.
@@ -371,9 +501,9 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Returns the number of conditions and operations.
+    /// Returns the number of conditions and operations, including those of nested transactions.
     pub fn len(&self) -> usize {
-        self.compare.len() + self.then.len() + self.or_else.len()
+        self.conditions().count() + Nested::new(&self.then, &self.or_else).count()
     }
 
     /// Whether there are neither conditions nor operations.
@@ -381,14 +511,25 @@ impl Txn {
         self.len() == 0
     }
 
-    /// Returns all operations of both lists.
+    /// Returns all operations of both lists, with each nested transaction replaced by its operations.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
-        self.then.iter().chain(&self.or_else)
+        Nested::new(&self.then, &self.or_else).without_transactions()
+    }
+
+    /// Returns all conditions, including those of nested transactions.
+    pub fn conditions(&self) -> impl Iterator<Item = &Compare> {
+        self.compare.iter().chain(Nested::new(&self.then, &self.or_else).conditions())
+    }
+
+    /// Returns the number of transactions within each other; 1 if none is nested.
+    pub fn depth(&self) -> usize {
+        let nested = |op: &Op| if let Op::Txn(txn) = op { txn.depth() } else { 0 };
+        1 + self.then.iter().chain(&self.or_else).map(nested).max().unwrap_or(0)
     }
 
     /// Returns the size of the keys and values in bytes.
     pub fn payload(&self) -> usize {
-        self.compare.iter().map(Compare::payload).chain(self.ops().map(Op::payload)).sum()
+        self.conditions().map(Compare::payload).chain(self.ops().map(Op::payload)).sum()
     }
 }
 
@@ -426,6 +567,24 @@ pub enum Command {
         /// The new revision. It has no effect if the current one is higher.
         to: Revision,
     },
+    /// Grants a lease with an ID that the client has chosen. It fails if the lease exists.
+    GrantWithId {
+        /// The ID, whose number is not 0.
+        lease: LeaseId,
+        /// The time to live in milliseconds of log time.
+        ttl_ms: u64,
+    },
+    /// Forgets the history below a revision. The changes of that revision itself are kept.
+    Compact {
+        /// The oldest revision that can be read afterwards.
+        below: Revision,
+    },
+    /// Forgets the oldest revisions until the history has at most this size. The leader proposes this, also to start
+    /// the history.
+    LimitHistory {
+        /// The size, as [`Stats::history_bytes`](super::Stats::history_bytes) counts it.
+        bytes: u64,
+    },
 }
 
 impl Command {
@@ -433,23 +592,47 @@ impl Command {
     pub fn level(&self) -> Level {
         match self {
             Command::Do(op) => op.level(),
-            Command::Txn(txn) => txn.ops().map(Op::level).max().unwrap_or(features::FIRST),
+            Command::Txn(txn) => {
+                let is_new =
+                    |compare: &Compare| matches!(compare.target, Target::Lease(_) | Target::Empty(_));
+                let of_ops =
+                    txn.then.iter().chain(&txn.or_else).map(Op::level).max().unwrap_or(features::FIRST);
+                if txn.compare.iter().any(is_new) { of_ops.max(features::HISTORY) } else { of_ops }
+            }
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => {
                 features::FIRST
             }
             Command::RaiseRevision { .. } => features::REVISIONS,
+            Command::GrantWithId { .. } | Command::Compact { .. } | Command::LimitHistory { .. } => {
+                features::HISTORY
+            }
         }
     }
 
-    /// Returns all operations of the command.
+    /// Returns the transaction that the command executes, if any.
+    pub fn txn(&self) -> Option<&Txn> {
+        match self {
+            Command::Txn(txn) => Some(txn),
+            Command::Do(Op::Txn(txn)) => Some(txn),
+            _ => None,
+        }
+    }
+
+    /// Returns all operations of the command, with each transaction replaced by its operations.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
-        let (one, txn) = match self {
-            Command::Do(op) => (Some(op), None),
-            Command::Txn(txn) => (None, Some(txn)),
-            Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => (None, None),
-            Command::Advance | Command::RaiseRevision { .. } => (None, None),
+        let (first, second): (&[Op], &[Op]) = match self {
+            Command::Do(op) => (std::slice::from_ref(op), &[]),
+            Command::Txn(txn) => (&txn.then, &txn.or_else),
+            Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => (&[], &[]),
+            Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => (&[], &[]),
+            Command::Compact { .. } | Command::LimitHistory { .. } => (&[], &[]),
         };
-        one.into_iter().chain(txn.into_iter().flat_map(Txn::ops))
+        Nested::new(first, second).without_transactions()
+    }
+
+    /// Returns all conditions of the command, including those of nested transactions.
+    pub fn conditions(&self) -> impl Iterator<Item = &Compare> {
+        self.txn().into_iter().flat_map(Txn::conditions)
     }
 
     /// Whether the command contains an append, so that a value can exceed the size of the values in the command.
@@ -463,7 +646,8 @@ impl Command {
             Command::Do(op) => op.payload(),
             Command::Txn(txn) => txn.payload(),
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => 0,
-            Command::Advance | Command::RaiseRevision { .. } => 0,
+            Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => 0,
+            Command::Compact { .. } | Command::LimitHistory { .. } => 0,
         }
     }
 }

@@ -7,25 +7,92 @@ use std::ops::Bound;
 use bytes::Bytes;
 use imbl::OrdMap;
 
+use super::history::Past;
 use super::key::Key;
+use super::lease::Lease;
 use super::limits::caps;
 use super::machine::Machine;
-use super::op::{KvError, Op, OpResult, Outcome, Range, Record, Reply};
+use super::op::{KvError, LeaseId, LeaseStatus, Op, OpResult, Outcome, Range, Record, Reply};
 use super::row::Row;
+use super::select::{Source, Stop};
+
+/// The number of leases in a reply.
+const PAGE_OF_LEASES: usize = 8192;
+
+/// The number of keys and changes that a quick read may look at. It takes a few milliseconds.
+const QUICK_STEPS: u64 = 16_384;
 
 impl Machine {
     /// Executes a read-only operation. Servers first pass it through
     /// [`Limits::admit_read`](super::limits::Limits::admit_read), which sets its size limit.
     ///
     /// # Errors
-    /// [`KvError::Malformed`] if the operation is not a read.
+    /// [`KvError::Malformed`] if the operation is not a read. [`KvError::Compacted`] or [`KvError::FutureRevision`] if
+    /// the history does not have its revision.
     pub fn read(&self, op: &Op) -> Outcome {
+        self.read_within(op, u64::MAX).expect("no read takes that long")
+    }
+
+    /// Like [`read`](Self::read), but returns `None` for a selection that would block the thread for long. Execute that
+    /// on a [frozen copy](super::Frozen::select), on another thread.
+    pub fn read_quickly(&self, op: &Op) -> Option<Outcome> {
+        self.read_within(op, QUICK_STEPS)
+    }
+
+    fn read_within(&self, op: &Op, steps: u64) -> Option<Outcome> {
         let result = match op {
-            Op::Get { key } => self.get(key),
-            Op::Range(range) => read_range(self.rows.map(), self.time_ms, range),
-            _ => return Err(KvError::Malformed("the operation is not a read".to_owned())),
+            Op::Get { key } => Ok(self.get(key)),
+            Op::Range(range) => Ok(read_range(self.rows.map(), self.time_ms, range)),
+            Op::Select(select) => match self.source().select(select, steps) {
+                Ok((result, _)) => Ok(result),
+                Err(Stop::Rejected(error)) => Err(error),
+                Err(Stop::TooLong) => return None,
+            },
+            Op::Changes(changes) => self.source().changes(changes),
+            Op::Lease { lease, keys } => Ok(self.read_lease(*lease, keys.as_deref())),
+            Op::Leases { after } => Ok(self.list_leases(*after)),
+            _ => Err(KvError::Malformed("the operation is not a read".to_owned())),
         };
-        Ok(Reply { revision: self.revision, result })
+        Some(result.map(|result| Reply { revision: self.revision, result }))
+    }
+
+    pub(super) fn source(&self) -> Source<'_> {
+        Source { rows: self.rows.map(), history: &self.history, time_ms: self.time_ms }
+    }
+
+    fn lease_status(&self, id: LeaseId, lease: &Lease) -> LeaseStatus {
+        let left_ms = lease.deadline_ms().saturating_sub(self.time_ms);
+        LeaseStatus {
+            lease: id,
+            ttl_ms: lease.ttl_ms,
+            left_ms,
+            owner: lease.owner.clone().unwrap_or_default(),
+        }
+    }
+
+    fn read_lease(&self, id: LeaseId, keys: Option<&Range>) -> OpResult {
+        let status = self.leases.table().get(&id).map(|lease| self.lease_status(id, lease));
+        let Some(range) = keys else {
+            return OpResult::LeaseStatus { status, records: Vec::new(), next: Bytes::new() };
+        };
+        let is_within = |(lease, key): &(LeaseId, &Key)| {
+            *lease == id && (range.end.is_empty() || *key.as_slice() < *range.end)
+        };
+        let keys = self.rows.leased_from_key(id, &range.start).take_while(is_within);
+        let mut page = Page::new(&Range { keys_only: true, ..range.clone() }, self.time_ms);
+        let next =
+            keys.filter_map(|(_, key)| self.rows.get(key.as_slice())).find(|row| !page.add((*row).into()));
+        let next = next.map_or_else(Bytes::new, |row| Bytes::copy_from_slice(row.key()));
+        OpResult::LeaseStatus { status, records: page.records, next }
+    }
+
+    fn list_leases(&self, after: Option<LeaseId>) -> OpResult {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let all = self.leases.table().range((from, Bound::Unbounded));
+        let mut all =
+            all.filter(|(_, lease)| lease.window == 0).map(|(id, lease)| self.lease_status(*id, lease));
+        let leases = all.by_ref().take(PAGE_OF_LEASES).collect();
+        OpResult::Leases { leases, more: all.next().is_some() }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> OpResult {
@@ -39,26 +106,50 @@ pub(super) fn rows_between<'a>(
     rows: &'a OrdMap<Key, Row>,
     start: &[u8],
     end: &[u8],
-) -> impl Iterator<Item = &'a Row> + use<'a> {
+) -> impl DoubleEndedIterator<Item = &'a Row> + use<'a> {
     // The map panics if a range ends before it starts.
     let to = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.max(start)) };
     rows.range::<_, [u8]>((Bound::Included(start), to)).map(|(_, row)| row)
 }
 
+/// The records of a reply, up to the limits of a range, but at least one.
+pub(super) struct Page {
+    pub(super) records: Vec<Record>,
+    most: usize,
+    /// The bytes that are left for keys and values.
+    budget: u64,
+    keys_only: bool,
+    time_ms: u64,
+}
+
+impl Page {
+    pub(super) fn new(range: &Range, time_ms: u64) -> Page {
+        let Range { max_keys, max_bytes, keys_only, .. } = *range;
+        let most =
+            if max_keys == 0 { caps::REPLY_RECORDS } else { caps::REPLY_RECORDS.min(max_keys as usize) };
+        let budget = if max_bytes == 0 { caps::REPLY_BYTES } else { caps::REPLY_BYTES.min(max_bytes.into()) };
+        Page { records: Vec::new(), most, budget, keys_only, time_ms }
+    }
+
+    /// Adds a record. Returns `false` if it does not fit.
+    pub(super) fn add(&mut self, record: Past<'_>) -> bool {
+        let bytes = (record.head.key().len() + if self.keys_only { 0 } else { record.value().len() }) as u64;
+        if !self.records.is_empty() && (self.records.len() >= self.most || bytes > self.budget) {
+            return false;
+        }
+        self.budget = self.budget.saturating_sub(bytes);
+        self.records.push(record.record(self.time_ms, self.keys_only));
+        true
+    }
+}
+
 /// Returns the records of a range up to its limits, but at least one.
 pub(super) fn read_range(rows: &OrdMap<Key, Row>, time_ms: u64, range: &Range) -> OpResult {
-    let Range { start, end, max_keys, max_bytes, keys_only } = range;
-    let most = if *max_keys == 0 { caps::REPLY_RECORDS } else { caps::REPLY_RECORDS.min(*max_keys as usize) };
-    let budget = if *max_bytes == 0 { caps::REPLY_BYTES } else { caps::REPLY_BYTES.min((*max_bytes).into()) };
-    let (mut records, mut bytes) = (Vec::new(), 0);
-    for row in rows_between(rows, start, end) {
-        let value = if *keys_only { 0 } else { row.value().len() };
-        bytes += (row.key().len() + value) as u64;
-        if !records.is_empty() && (records.len() >= most || bytes > budget) {
-            let next = if mutant!(CursorIgnored) { start } else { row.key() };
-            return OpResult::Records { records, next: Bytes::copy_from_slice(next) };
-        }
-        records.push(row.record(time_ms, *keys_only));
-    }
-    OpResult::Records { records, next: Bytes::new() }
+    let mut page = Page::new(range, time_ms);
+    let next = match rows_between(rows, &range.start, &range.end).find(|row| !page.add((*row).into())) {
+        Some(_) if mutant!(CursorIgnored) => range.start.clone(),
+        Some(row) => Bytes::copy_from_slice(row.key()),
+        None => Bytes::new(),
+    };
+    OpResult::Records { records: page.records, next }
 }

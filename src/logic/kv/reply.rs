@@ -32,10 +32,51 @@ pub struct Record {
     pub lifetime: Lifetime,
 }
 
+/// A change of a key. If a transaction changes a key several times, its event shows the overall effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Event {
+    /// The record after the change. After a deletion, it has only the key and `modified`, and its version is 0.
+    pub record: Record,
+    /// The record before the change, if that was requested and the key existed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Record>,
+}
+
+impl Event {
+    /// Returns the revision of the change.
+    pub fn revision(&self) -> Revision {
+        self.record.modified
+    }
+
+    /// Whether the key was deleted, or has expired.
+    pub fn is_deletion(&self) -> bool {
+        self.record.version == 0
+    }
+
+    /// Returns the size of the keys and values in bytes.
+    pub fn payload(&self) -> usize {
+        self.record.payload() + self.previous.as_ref().map_or(0, Record::payload)
+    }
+}
+
+/// The state of a lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LeaseStatus {
+    /// The lease.
+    pub lease: LeaseId,
+    /// The time to live after a renewal, in milliseconds.
+    pub ttl_ms: u64,
+    /// The time that is left without a renewal, in milliseconds.
+    pub left_ms: u64,
+    /// The user that owns it; empty if an administrator has granted it.
+    pub owner: String,
+}
+
 /// The reply to a successful command or read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The revision of the command, or the revision at which a read was executed.
+    /// The revision of the shard after the command, or when a read was executed.
     #[serde(default)]
     pub revision: Revision,
     /// The result.
@@ -78,6 +119,45 @@ pub enum OpResult {
     },
     /// For revoking a lease.
     Done,
+    /// For a selection.
+    Selected {
+        /// The records, in the requested order.
+        records: Vec<Record>,
+        /// Whether more records were selected than the limits allow.
+        more: bool,
+        /// The number of keys in the range, if it was requested.
+        count: Option<u64>,
+    },
+    /// For deleting a range: the number of deleted keys.
+    DeletedRange(u64),
+    /// For a compaction: whether the history began at an earlier revision.
+    Compacted(bool),
+    /// For the changes of a range.
+    Changes {
+        /// The events, by revision, and within a revision in the order of the operations.
+        events: Vec<Event>,
+        /// The revision up to which all events were returned. It is never below the `after` of the request.
+        upto: Revision,
+        /// If not 0, the events end within the revision after `upto`, which is too large for one reply.
+        skip: u64,
+    },
+    /// For reading a lease.
+    LeaseStatus {
+        /// The state of the lease, if it exists.
+        status: Option<LeaseStatus>,
+        /// The requested keys, without values.
+        records: Vec<Record>,
+        /// The `start` of the next range of keys, if this one was incomplete; otherwise empty.
+        #[serde(with = "blob")]
+        next: Bytes,
+    },
+    /// For listing leases.
+    Leases {
+        /// The leases, in the order of their IDs.
+        leases: Vec<LeaseStatus>,
+        /// Whether more leases follow.
+        more: bool,
+    },
 }
 
 impl OpResult {
@@ -85,11 +165,14 @@ impl OpResult {
     pub fn payload(&self) -> usize {
         match self {
             OpResult::Record(record) => record.as_ref().map_or(0, Record::payload),
-            OpResult::Records { records, next } => {
+            OpResult::Records { records, next } | OpResult::LeaseStatus { records, next, .. } => {
                 next.len() + records.iter().map(Record::payload).sum::<usize>()
             }
             OpResult::Txn { results, .. } => results.iter().map(OpResult::payload).sum(),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => 0,
+            OpResult::Selected { records, .. } => records.iter().map(Record::payload).sum(),
+            OpResult::Changes { events, .. } => events.iter().map(Event::payload).sum(),
+            OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Leases { .. } => 0,
         }
     }
 
@@ -103,27 +186,43 @@ impl OpResult {
             OpResult::Records { .. } => true,
             OpResult::Txn { results, .. } => results.iter().all(OpResult::is_of_reads),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => false,
+            OpResult::Selected { .. } | OpResult::Changes { .. } => true,
+            OpResult::LeaseStatus { .. } | OpResult::Leases { .. } => true,
+            OpResult::DeletedRange(_) | OpResult::Compacted(_) => false,
         }
     }
 
-    /// Shortens the remaining time to live of the records of a read.
+    /// Shortens the remaining time to live of the records and leases of a read.
     pub fn age_by(&mut self, elapsed_ms: u64) {
-        let records = match self {
-            OpResult::Record(record) => record.as_mut_slice(),
-            OpResult::Records { records, .. } => records,
-            _ => return,
-        };
-        for record in records {
+        let age_record = |record: &mut Record| {
             if let Lifetime::Ttl(ttl_ms) = &mut record.lifetime {
                 *ttl_ms = ttl_ms.saturating_sub(elapsed_ms);
             }
+        };
+        let age_lease = |lease: &mut LeaseStatus| lease.left_ms = lease.left_ms.saturating_sub(elapsed_ms);
+        match self {
+            OpResult::Record(record) => record.iter_mut().for_each(age_record),
+            OpResult::Records { records, .. } | OpResult::Selected { records, .. } => {
+                records.iter_mut().for_each(age_record);
+            }
+            OpResult::Changes { events, .. } => {
+                for Event { record, previous } in events {
+                    std::iter::once(record).chain(previous).for_each(age_record);
+                }
+            }
+            OpResult::LeaseStatus { status, .. } => status.iter_mut().for_each(age_lease),
+            OpResult::Leases { leases, .. } => leases.iter_mut().for_each(age_lease),
+            _ => {}
         }
     }
 
     /// Returns the number of contained records and results, including itself.
     pub fn parts(&self) -> usize {
         match self {
-            OpResult::Records { records, .. } => 1 + records.len(),
+            OpResult::Records { records, .. } | OpResult::Selected { records, .. } => 1 + records.len(),
+            OpResult::LeaseStatus { records, .. } => 1 + records.len(),
+            OpResult::Changes { events, .. } => 1 + events.len(),
+            OpResult::Leases { leases, .. } => 1 + leases.len(),
             OpResult::Txn { results, .. } => 1 + results.iter().map(OpResult::parts).sum::<usize>(),
             _ => 1,
         }
@@ -213,9 +312,46 @@ pub enum KvError {
     /// The command is invalid.
     #[error("malformed command: {0}")]
     Malformed(String),
+    /// The history no longer has this revision.
+    #[error(
+        "revision {asked} has been compacted; the history begins at revision {oldest}. Read the current keys, and \
+         continue from their revision"
+    )]
+    Compacted {
+        /// The first revision that the request needs.
+        asked: Revision,
+        /// The oldest revision that such a request can have.
+        oldest: Revision,
+    },
+    /// The shard has not reached this revision.
+    #[error("revision {asked} is in the future; the current revision is {current}")]
+    FutureRevision {
+        /// The revision in the request.
+        asked: Revision,
+        /// The revision of the shard.
+        current: Revision,
+    },
+    /// The operation needs an existing key.
+    #[error("no such key: {}", quoted(.key))]
+    KeyNotFound {
+        /// The key.
+        #[serde(with = "blob")]
+        key: Bytes,
+    },
+    /// A lease with the chosen ID exists.
+    #[error("the lease {lease} exists; choose another ID")]
+    LeaseExists {
+        /// The lease.
+        lease: LeaseId,
+    },
 }
 
 impl KvError {
+    /// Returns the error itself, or that of the failed operation if this is the error of a transaction.
+    pub fn cause(&self) -> &KvError {
+        if let KvError::Operation { error, .. } = self { error.cause() } else { self }
+    }
+
     /// Returns the size of the keys and texts in bytes.
     pub(super) fn payload(&self) -> usize {
         match self {
@@ -225,6 +361,8 @@ impl KvError {
             KvError::ForeignLease { key } | KvError::NotANumber { key } => key.len(),
             KvError::Malformed(text) | KvError::NotOwner { user: text, .. } => text.len(),
             KvError::SessionExpired | KvError::Duplicate | KvError::LeaseExpired => 0,
+            KvError::KeyNotFound { key } => key.len(),
+            KvError::Compacted { .. } | KvError::FutureRevision { .. } | KvError::LeaseExists { .. } => 0,
         }
     }
 }

@@ -180,6 +180,20 @@ impl Row {
         }
     }
 
+    pub(super) fn meta(&self) -> Meta {
+        Meta {
+            version: self.version(),
+            created: self.created(),
+            modified: self.modified(),
+            expiry: self.expiry(),
+        }
+    }
+
+    /// Whether the value is so long that an append changes the record in place.
+    pub(super) fn is_long(&self) -> bool {
+        self.value().len() > BLOCK
+    }
+
     pub(super) fn key(&self) -> &[u8] {
         &self.bytes()[HEADER..value_start(self.bytes())]
     }

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use imbl::OrdMap;
 
-use super::key::{INLINE, Key};
-use super::op::{LeaseId, Revision, Version};
+use super::key::{INLINE, Key, is_reserved};
+use super::op::{LeaseId, Revision};
 use super::row::{Expiry, Row};
-use crate::logic::cluster::RESERVED_KEYS;
 
 /// The records. `map` is the replicated state; everything else is derived from it. The map is persistent, so cloning
 /// it is cheap.
@@ -21,10 +20,6 @@ pub(super) struct Rows {
     reserved: u64,
     /// The records that can expire: first those with a deadline, then those with a lease.
     by_expiry: BTreeSet<(Expiry, Key)>,
-}
-
-fn is_reserved(key: &Key) -> bool {
-    key.as_slice().starts_with(RESERVED_KEYS.as_bytes())
 }
 
 impl Rows {
@@ -50,15 +45,15 @@ impl Rows {
         self.map.len() as u64 - self.reserved
     }
 
-    /// Appends to the value of an existing record, whose lifetime does not change. Returns the new version.
-    pub(super) fn append(&mut self, key: &[u8], now: Revision, more: &[u8]) -> Version {
+    /// Appends to the value of an existing record, whose lifetime does not change. Returns the new record.
+    pub(super) fn append(&mut self, key: &[u8], now: Revision, more: &[u8]) -> &Row {
         let row = self.map.get_mut(key).expect("the record exists");
         self.digest = self.digest.wrapping_sub(row.digest());
         self.bytes -= row.footprint();
         row.append(now, more);
         self.digest = self.digest.wrapping_add(row.digest());
         self.bytes += row.footprint();
-        row.version()
+        row
     }
 
     /// Replaces or removes a record, and returns the old one. `row` must have the key `key`. Replacing it again with
@@ -68,7 +63,7 @@ impl Rows {
             Some(row) => self.put(key, |_| row),
             None => {
                 let old = self.map.remove(&key);
-                self.reserved -= u64::from(old.is_some() && is_reserved(&key));
+                self.reserved -= u64::from(old.is_some() && is_reserved(key.as_slice()));
                 self.note_replaced(key, old.as_ref(), Expiry::Never);
                 old
             }
@@ -87,7 +82,7 @@ impl Rows {
             Some(old) => Some(std::mem::replace(old, row)),
             None => self.map.insert(key.clone(), row),
         };
-        self.reserved += u64::from(old.is_none() && is_reserved(&key));
+        self.reserved += u64::from(old.is_none() && is_reserved(key.as_slice()));
         self.note_replaced(key, old.as_ref(), expiry);
         old
     }
@@ -117,7 +112,16 @@ impl Rows {
 
     /// Returns the records with this lease or a later one, sorted by lease.
     pub(super) fn leased_from(&self, lease: LeaseId) -> impl Iterator<Item = (LeaseId, &Key)> {
-        let leased = self.by_expiry.range((Expiry::Lease(lease), Key::new(b""))..);
+        self.leased_from_key(lease, b"")
+    }
+
+    /// Like [`leased_from`](Self::leased_from), without the records of this lease before `start`.
+    pub(super) fn leased_from_key<'a>(
+        &'a self,
+        lease: LeaseId,
+        start: &[u8],
+    ) -> impl Iterator<Item = (LeaseId, &'a Key)> + use<'a> {
+        let leased = self.by_expiry.range((Expiry::Lease(lease), Key::new(start))..);
         leased.filter_map(|(expiry, key)| match expiry {
             Expiry::Lease(lease) => Some((*lease, key)),
             _ => None,

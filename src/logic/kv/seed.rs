@@ -23,6 +23,7 @@ impl Seed {
     pub(crate) fn new(shard: ShardId, applied: Index, revision: Revision, time_ms: u64) -> Seed {
         let mut machine = Machine::new(shard);
         (machine.applied, machine.revision, machine.time_ms) = (applied, revision, time_ms);
+        machine.forget_history();
         Seed(machine)
     }
 

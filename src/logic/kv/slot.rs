@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::key::quoted;
-use super::op::{Command, Compare, KvError, LeaseId, Lifetime, Op, Range};
+use super::op::{Command, Compare, KvError, LeaseId, Lifetime, Op};
 use crate::logic::ids::ShardId;
 
 /// The number of slots.
@@ -59,12 +59,15 @@ impl Sharding {
     pub fn shard_of_command(self, command: &Command) -> Result<Option<ShardId>, KvError> {
         match command {
             Command::Renew { lease } | Command::Revoke { lease } => return Ok(Some(lease.shard)),
+            Command::GrantWithId { lease, .. } => return Ok(Some(lease.shard)),
             Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
+            Command::Compact { .. } | Command::LimitHistory { .. } => return Ok(None),
             Command::Do(_) if self.is_single() => return Ok(Some(ShardId(1))),
+            // Each shard can be asked to delete its own keys of a range.
+            Command::Do(op @ Op::DeleteRange { .. }) => return Ok(self.shard_of_read(op)),
             Command::Do(_) | Command::Txn(_) => {}
         }
-        let compared = if let Command::Txn(txn) = command { &txn.compare[..] } else { &[] };
-        let compared = compared.iter().map(|compare| (&compare.key, compare.slot()));
+        let compared = command.conditions().map(|compare| (&compare.key, compare.slot()));
         let mut named = compared.chain(command.ops().map(|op| (op.key(), op.slot())));
         let Some((first, slot)) = named.next() else { return Ok(None) };
         let shard = self.shard_of(first);
@@ -94,16 +97,20 @@ impl Sharding {
 
     /// Returns the shard of a read, or `None` if it concerns all shards.
     pub fn shard_of_read(self, op: &Op) -> Option<ShardId> {
-        (self.is_single() || op.slot().is_some()).then(|| self.shard_of(op.key()))
+        match op {
+            Op::Lease { lease, .. } => Some(lease.shard),
+            Op::Leases { .. } => self.is_single().then_some(ShardId(1)),
+            _ => (self.is_single() || op.slot().is_some()).then(|| self.shard_of(op.key())),
+        }
     }
 }
 
 impl Op {
     /// The slot of its keys; `None` when they may have several.
     fn slot(&self) -> Option<u16> {
-        match self {
-            Op::Range(Range { start, end, .. }) => slot_between(start, end),
-            _ => Some(slot_of(self.key())),
+        match self.bounds() {
+            Some((start, end)) => slot_between(start, end),
+            None => Some(slot_of(self.key())),
         }
     }
 }
@@ -153,7 +160,7 @@ const CRC_TABLE: [u16; 256] = {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::kv::op::Txn;
+    use crate::logic::kv::op::{Range, Txn};
 
     /// Examples from the Redis specification, and slots that its clients compute.
     #[test]

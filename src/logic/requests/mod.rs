@@ -3,6 +3,7 @@
 //! * [`pending`]: the bounded table of commands in flight, from proposal to result.
 //! * [`batching`]: when waiting requests are sent on, and the throttling of writes.
 //! * [`clock`]: the log clock.
+//! * [`retention`]: when the history of the store is started and shortened.
 //! * [`waits`]: clients that wait until a key is deleted.
 //!
 //! Invariants:
@@ -16,4 +17,5 @@
 pub mod batching;
 pub mod clock;
 pub mod pending;
+pub mod retention;
 pub mod waits;

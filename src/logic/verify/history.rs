@@ -31,7 +31,8 @@ impl History {
     ///
     /// # Errors
     /// An explanation, if the operation is invalid or not supported.
-    pub fn add(&mut self, number: u64, operation: Operation) -> Result<(), String> {
+    pub fn add(&mut self, number: u64, mut operation: Operation) -> Result<(), String> {
+        operation.move_to_its_revision();
         let keys: Vec<Bytes> = operation.keys()?.into_iter().cloned().collect();
         let mut first = None;
         for key in keys {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::logic::clerk::ClerkError;
-use crate::logic::kv::op::{Command, Lifetime, Op, OpResult, Range, Record, Reply};
+use crate::logic::kv::op::{Command, Lifetime, Op, OpResult, Record, Reply, Txn};
 
 /// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,14 +73,12 @@ impl Operation {
         if self.returned < self.call && !matches!(self.answer, Answer::Unknown | Answer::Failed) {
             return Err(format!("the return time {} is before the call time {}", self.returned, self.call));
         }
-        let compared = match &self.command {
-            Command::Do(_) => &[][..],
-            Command::Txn(txn) => &txn.compare,
-            _ => return Err("leases and `advance` are not supported".into()),
-        };
+        if !matches!(self.command, Command::Do(_) | Command::Txn(_)) {
+            return Err("leases and `advance` are not supported".into());
+        }
         let several_keys = || "conditions and reads that span several keys are not supported".to_owned();
         let mut keys = Vec::new();
-        for compare in compared {
+        for compare in self.command.conditions() {
             if !compare.range_end.is_empty() {
                 return Err(several_keys());
             }
@@ -88,10 +86,16 @@ impl Operation {
         }
         for op in self.command.ops() {
             match op {
-                Op::Put { lifetime, .. } if *lifetime != Lifetime::Forever => {
+                Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => {
+                    return Err("reads of changes and of leases are not supported".into());
+                }
+                Op::Select(select) if select.at != 0 => {
+                    return Err("reads of the past are not supported in transactions".into());
+                }
+                _ if op.lifetime().is_some_and(|lifetime| lifetime != Lifetime::Forever) => {
                     return Err("keys that expire are not supported".into());
                 }
-                Op::Range(Range { start, end, .. }) if end.strip_suffix(b"\0") != Some(start) => {
+                _ if op.bounds().is_some_and(|(start, end)| end.strip_suffix(b"\0") != Some(start)) => {
                     return Err(several_keys());
                 }
                 op => keys.push(op.key()),
@@ -100,22 +104,41 @@ impl Operation {
         Ok(keys)
     }
 
+    /// Turns a read of the past into a read that may have happened at any time before its answer, and that saw the
+    /// revision that it asked for.
+    pub(super) fn move_to_its_revision(&mut self) {
+        let Command::Do(Op::Select(select)) = &mut self.command else { return };
+        let at = std::mem::take(&mut select.at);
+        if let (1.., Answer::Ok(reply)) = (at, &mut self.answer) {
+            (self.call, reply.revision) = (0, at);
+        }
+    }
+
     /// Whether the answer shows that the operation changed nothing.
     pub(super) fn is_observation(&self) -> bool {
         let Answer::Ok(Reply { result, .. }) = &self.answer else { return false };
-        let changed_nothing =
-            |(op, result): (&Op, &OpResult)| op.is_read() || *result == OpResult::Deleted(false);
-        match (&self.command, result) {
-            (Command::Do(op), result) => changed_nothing((op, result)),
-            (Command::Txn(txn), OpResult::Txn { succeeded, results }) => {
-                let ops = if *succeeded { &txn.then } else { &txn.or_else };
-                // The results of the operations may be missing.
-                let observed = results.len() == ops.len() && ops.iter().zip(results).all(changed_nothing);
-                observed || ops.iter().all(Op::is_read)
-            }
+        match &self.command {
+            Command::Do(op) => changed_nothing(op, result),
+            Command::Txn(txn) => txn_changed_nothing(txn, result),
             _ => false,
         }
     }
+}
+
+fn changed_nothing(op: &Op, result: &OpResult) -> bool {
+    match op {
+        Op::Txn(txn) => txn_changed_nothing(txn, result),
+        _ => op.is_read() || matches!(result, OpResult::Deleted(false) | OpResult::DeletedRange(0)),
+    }
+}
+
+fn txn_changed_nothing(txn: &Txn, result: &OpResult) -> bool {
+    let OpResult::Txn { succeeded, results } = result else { return false };
+    let ops = if *succeeded { &txn.then } else { &txn.or_else };
+    // The results of the operations may be missing.
+    let observed =
+        results.len() == ops.len() && ops.iter().zip(results).all(|(op, result)| changed_nothing(op, result));
+    observed || ops.iter().all(Op::is_read)
 }
 
 /// Whether an answer is consistent with the expected one; the answer may contain less information.
@@ -139,7 +162,13 @@ pub(super) fn is_consistent(actual: &OpResult, expected_result: &OpResult) -> bo
             actual.value.is_empty() && actual.version == 0
         }
         (OpResult::Record(Some(actual)), OpResult::Record(Some(expected))) => record(actual, expected),
-        (OpResult::Records { records: actual, .. }, OpResult::Records { records: expected, .. }) => {
+        (OpResult::Selected { count: actual, .. }, OpResult::Selected { count: expected, .. })
+            if actual != expected =>
+        {
+            false
+        }
+        (OpResult::Records { records: actual, .. }, OpResult::Records { records: expected, .. })
+        | (OpResult::Selected { records: actual, .. }, OpResult::Selected { records: expected, .. }) => {
             actual.len() == expected.len()
                 && actual.iter().zip(expected).all(|(actual, expected)| record(actual, expected))
         }

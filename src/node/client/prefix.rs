@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Client;
 use crate::logic::clerk::Action;
-use crate::logic::kv::op::{Command, Op, OpResult, Range};
+use crate::logic::kv::op::{Command, Event, Op, OpResult, Range, Txn};
 
 impl Client {
     /// Returns a clone of this client that sees only the keys with this prefix, and sees them without it.
@@ -20,15 +20,7 @@ impl KeyPrefix {
     pub(super) fn add_to(&self, action: &mut Action) {
         match action {
             Action::Read { op, .. } | Action::Write(Command::Do(op)) => self.add_to_op(op),
-            Action::Write(Command::Txn(txn)) => {
-                for compare in &mut txn.compare {
-                    self.add(&mut compare.key);
-                    if !compare.range_end.is_empty() {
-                        self.add(&mut compare.range_end);
-                    }
-                }
-                txn.then.iter_mut().chain(&mut txn.or_else).for_each(|op| self.add_to_op(op));
-            }
+            Action::Write(Command::Txn(txn)) => self.add_to_txn(txn),
             _ => {}
         }
     }
@@ -36,24 +28,53 @@ impl KeyPrefix {
     pub(super) fn remove_from(&self, result: &mut OpResult) {
         match result {
             OpResult::Record(record) => record.iter_mut().for_each(|record| self.remove(&mut record.key)),
-            OpResult::Records { records, next } => {
+            OpResult::Records { records, next } | OpResult::LeaseStatus { records, next, .. } => {
                 records.iter_mut().for_each(|record| self.remove(&mut record.key));
                 self.remove(next);
             }
+            OpResult::Selected { records, .. } => {
+                records.iter_mut().for_each(|record| self.remove(&mut record.key))
+            }
+            OpResult::Changes { events, .. } => {
+                for Event { record, previous } in events {
+                    std::iter::once(record).chain(previous).for_each(|record| self.remove(&mut record.key));
+                }
+            }
             OpResult::Txn { results, .. } => results.iter_mut().for_each(|result| self.remove_from(result)),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => {}
+            OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Leases { .. } => {}
         }
+    }
+
+    fn add_to_txn(&self, txn: &mut Txn) {
+        for compare in &mut txn.compare {
+            self.add(&mut compare.key);
+            if !compare.range_end.is_empty() {
+                self.add(&mut compare.range_end);
+            }
+        }
+        txn.then.iter_mut().chain(&mut txn.or_else).for_each(|op| self.add_to_op(op));
     }
 
     fn add_to_op(&self, op: &mut Op) {
         match op {
             Op::Get { key } | Op::Put { key, .. } | Op::Append { key, .. } => self.add(key),
             Op::Delete { key } | Op::Incr { key, .. } => self.add(key),
-            Op::Range(Range { start, end, .. }) => {
-                self.add(start);
-                if end.is_empty() { *end = Range::prefix(self.0.clone()).end } else { self.add(end) }
+            Op::SetValue { key, .. } | Op::SetLifetime { key, .. } => self.add(key),
+            Op::Range(Range { start, end, .. }) | Op::DeleteRange { start, end } => {
+                self.add_to_range(start, end)
             }
+            Op::Select(select) => self.add_to_range(&mut select.range.start, &mut select.range.end),
+            Op::Changes(changes) => self.add_to_range(&mut changes.start, &mut changes.end),
+            Op::Lease { keys: Some(range), .. } => self.add_to_range(&mut range.start, &mut range.end),
+            Op::Txn(txn) => self.add_to_txn(txn),
+            Op::Lease { keys: None, .. } | Op::Leases { .. } => {}
         }
+    }
+
+    fn add_to_range(&self, start: &mut Bytes, end: &mut Bytes) {
+        self.add(start);
+        if end.is_empty() { *end = Range::prefix(self.0.clone()).end } else { self.add(end) }
     }
 
     fn add(&self, key: &mut Bytes) {

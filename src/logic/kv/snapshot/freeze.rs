@@ -6,14 +6,20 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::{CHECKSUM_BYTES, END, FORMAT, HEADER, ITEM_PREFIX, LEASE, MAGIC, RECORD, REPLY};
+use super::{
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, MAGIC, PREFIX, RECORD,
+    REPLY, WHOLE,
+};
 use crate::logic::ids::{Index, ShardId};
+use crate::logic::kv::history::History;
+use crate::logic::kv::journal::{Change, State};
 use crate::logic::kv::key::Key;
 use crate::logic::kv::lease::Lease;
 use crate::logic::kv::machine::Machine;
-use crate::logic::kv::op::{LeaseId, Outcome, Range, Reply, Revision};
+use crate::logic::kv::op::{LeaseId, Outcome, Range, Reply, Revision, Select};
 use crate::logic::kv::read::read_range;
 use crate::logic::kv::row::Row;
+use crate::logic::kv::select::{Source, Stop};
 use crate::logic::kv::state_hash::StateHash;
 
 /// A copy of the replicated state at one applied index. It shares memory with the machine until the machine changes
@@ -27,6 +33,9 @@ pub struct Frozen {
     rows: OrdMap<Key, Row>,
     rows_digest: u128,
     leases: OrdMap<LeaseId, Arc<Lease>>,
+    has_history: bool,
+    history: History,
+    last_lease: u64,
 }
 
 impl Machine {
@@ -41,6 +50,9 @@ impl Machine {
             rows: self.rows.map().clone(),
             rows_digest: self.rows.digest(),
             leases: self.leases.table().clone(),
+            has_history: self.has_history,
+            history: self.history.clone(),
+            last_lease: self.last_lease,
         }
     }
 }
@@ -56,11 +68,28 @@ impl Frozen {
         Reply { revision: self.revision, result: read_range(&self.rows, self.time_ms, range) }
     }
 
+    /// Executes a selection on the copy, like [`Machine::read`].
+    ///
+    /// # Errors
+    /// If the history does not have its revision.
+    pub fn select(&self, select: &Select) -> Outcome {
+        let source = Source { rows: &self.rows, history: &self.history, time_ms: self.time_ms };
+        match source.select(select, u64::MAX) {
+            Ok((result, _)) => Ok(Reply { revision: self.revision, result }),
+            Err(Stop::Rejected(error)) => Err(error),
+            Err(Stop::TooLong) => unreachable!("no read takes that long"),
+        }
+    }
+
     /// Returns the hash of the state, which is that of [`Machine::hash`] when the copy was taken.
     pub fn hash(&self) -> StateHash {
         let mut hasher = Xxh3::new();
         let mut item = Vec::new();
         put_header(&mut item, self);
+        if self.has_history {
+            put_history(&mut item, self);
+            item.extend_from_slice(&self.history.digest().to_le_bytes());
+        }
         hasher.update(&item);
         hasher.update(&(self.rows.len() as u64).to_le_bytes());
         hasher.update(&self.rows_digest.to_le_bytes());
@@ -87,8 +116,10 @@ impl Frozen {
             iter::once(Item::Lease(*id, lease)).chain(replies)
         });
         iter::once(Item::Header(self))
+            .chain(self.has_history.then_some(Item::History(self)))
             .chain(leases)
             .chain(self.rows.values().map(Item::Record))
+            .chain(self.history.journal().changes.iter().map(Item::Change))
             .chain(iter::once(Item::End(self)))
     }
 
@@ -122,10 +153,12 @@ impl Frozen {
 /// An item of a snapshot.
 enum Item<'a> {
     Header(&'a Frozen),
+    History(&'a Frozen),
     Lease(LeaseId, &'a Lease),
     /// A stored reply of the preceding lease, and its sequence number.
     Reply(u64, &'a Outcome),
     Record(&'a Row),
+    Change(&'a Change),
     End(&'a Frozen),
 }
 
@@ -150,6 +183,14 @@ impl Item<'_> {
                 out.extend_from_slice(row.body());
                 RECORD
             }
+            Item::History(frozen) => {
+                put_history(out, frozen);
+                HISTORY
+            }
+            Item::Change(change) => {
+                put_change(out, change);
+                CHANGE
+            }
             Item::End(frozen) => {
                 out.extend_from_slice(&frozen.hash().to_bytes());
                 END
@@ -169,6 +210,31 @@ fn put_header(out: &mut Vec<u8>, frozen: &Frozen) {
     // Programs that do not know `RaiseRevision` expect no revision here.
     if frozen.revision != frozen.applied {
         out.extend_from_slice(&frozen.revision.to_le_bytes());
+    }
+}
+
+fn put_history(out: &mut Vec<u8>, frozen: &Frozen) {
+    for number in [frozen.last_lease, frozen.history.journal().floor(), frozen.history.oldest()] {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+}
+
+fn put_change(out: &mut Vec<u8>, change: &Change) {
+    out.extend_from_slice(&change.revision.to_le_bytes());
+    match &change.old {
+        State::Absent => {
+            out.push(ABSENT);
+            out.extend_from_slice(change.key());
+        }
+        State::Whole(row) => {
+            out.push(WHOLE);
+            out.extend_from_slice(row.body());
+        }
+        State::Prefix(head, length) => {
+            out.push(PREFIX);
+            out.extend_from_slice(&length.to_le_bytes());
+            out.extend_from_slice(head.body());
+        }
     }
 }
 

@@ -7,15 +7,20 @@
 //! chunk    := checksum(u64, xxh3 of the rest) number(u32: 0, 1, ...) item ...
 //! item     := tag(u8) length(u32) body
 //! 1 HEADER := MAGIC(4) format(u32) shard(u32) applied(u64) time_ms(u64) [revision(u64)]         once, first
+//! 6 HISTORY := last lease(u64) floor(u64) oldest(u64)                      once, if the shard keeps a history
 //! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)
 //!             [owner(MessagePack)]                                                             in order of IDs
 //! 3 REPLY  := seq(u64) outcome(MessagePack)                          of the preceding lease, in order of seq
 //! 4 RECORD := see `row.rs`, without the digest                                                 in order of keys
+//! 7 CHANGE := revision(u64) (0 key | 1 record | 2 length(u32) record without value)            in order of changes
 //! 5 END    := state hash(16)                                                                   once, last
 //! ```
 //!
 //! Numbers are little-endian. The revision is omitted if it equals the applied index. A chunk exceeds the requested
 //! size only if it consists of a single large item.
+//!
+//! A change has only the state of its key before it. The state after it is that before the next change of the key, or
+//! the current record. So each record is written once, and shared again after a restore.
 
 mod freeze;
 mod restore;
@@ -34,6 +39,13 @@ const LEASE: u8 = 2;
 const REPLY: u8 = 3;
 const RECORD: u8 = 4;
 const END: u8 = 5;
+const HISTORY: u8 = 6;
+const CHANGE: u8 = 7;
+
+/// The kinds of the state before a change.
+const ABSENT: u8 = 0;
+const WHOLE: u8 = 1;
+const PREFIX: u8 = 2;
 
 const CHECKSUM_BYTES: usize = 8;
 /// The size of the tag and the length of an item.

@@ -1,10 +1,16 @@
 //! Restores a state machine from a snapshot.
 
+use std::collections::BTreeMap;
+
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{CHECKSUM_BYTES, END, FORMAT, HEADER, LEASE, MAGIC, RECORD, REPLY};
+use super::{
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, MAGIC, PREFIX, RECORD, REPLY, WHOLE,
+};
 use crate::logic::ids::ShardId;
+use crate::logic::kv::history::History;
+use crate::logic::kv::journal::{Change, State};
 use crate::logic::kv::key::Key;
 use crate::logic::kv::lease::Lease;
 use crate::logic::kv::machine::Machine;
@@ -24,37 +30,64 @@ pub struct Restorer {
     /// The number of the next chunk.
     number: u32,
     previous: Previous,
+    /// The changes so far with their keys. Their new states are known only at the end.
+    changes: Vec<(Key, Change)>,
 }
 
 /// The previous item, which determines what may follow.
 enum Previous {
     Nothing,
     Header,
+    History,
     /// A lease, and the sequence number of its last reply so far.
     Lease(LeaseId, Option<u64>),
     Record(Key),
+    Change,
     End(StateHash),
 }
 
 impl Restorer {
     /// Starts to restore the store of `shard`.
     pub fn new(shard: ShardId) -> Restorer {
-        Restorer { machine: Machine::new(shard), number: 0, previous: Previous::Nothing }
+        Restorer { machine: Machine::new(shard), number: 0, previous: Previous::Nothing, changes: Vec::new() }
     }
 
     /// Returns the machine after the last chunk.
     ///
     /// # Errors
     /// A [`RestoreError`] if chunks are missing or the state differs from the saved one.
-    pub fn finish(self) -> Result<Machine, RestoreError> {
+    pub fn finish(mut self) -> Result<Machine, RestoreError> {
         let Previous::End(expected) = self.previous else {
             return Err(RestoreError("the snapshot is incomplete".to_owned()));
         };
+        self.restore_history()?;
         let actual = self.machine.hash();
         if actual != expected {
             return Err(RestoreError(format!("the restored state has hash {actual}, expected {expected}")));
         }
         Ok(self.machine)
+    }
+
+    fn restore_history(&mut self) -> Result<(), RestoreError> {
+        let mut later: BTreeMap<&Key, State> = BTreeMap::new();
+        for (key, change) in self.changes.iter_mut().rev() {
+            change.new = match later.insert(key, change.old.clone()) {
+                Some(State::Whole(row)) => State::of(&row),
+                Some(state) => state,
+                None => self.machine.rows.get(key.as_slice()).map_or(State::Absent, State::of),
+            };
+            if change.old.head().or(change.new.head()).is_none() {
+                return Err(RestoreError("the history has a change of a key that never existed".to_owned()));
+            }
+        }
+        drop(later);
+        let (mut revision, mut position) = (0, 0);
+        for (_, change) in std::mem::take(&mut self.changes) {
+            position = if change.revision == revision { position + 1 } else { 0 };
+            revision = change.revision;
+            self.machine.history.push(change, position);
+        }
+        Ok(())
     }
 
     /// Reads the next chunk. After an error, the restore cannot be continued.
@@ -104,13 +137,35 @@ impl Restorer {
                 machine.applied = body.u64()?;
                 machine.time_ms = body.u64()?;
                 machine.revision = if body.0.is_empty() { machine.applied } else { body.u64()? };
+                machine.forget_history();
                 Previous::Header
             }
             (_, Previous::Nothing) => return Err("the header is missing".to_owned()),
-            (LEASE, previous @ (Previous::Header | Previous::Lease(..))) => {
+            (HISTORY, Previous::Header) => {
+                let (last_lease, floor, oldest) = (body.u64()?, body.u64()?, body.u64()?);
+                if floor > oldest || oldest == 0 || oldest > machine.revision {
+                    return Err("a history outside the revisions".to_owned());
+                }
+                (machine.has_history, machine.last_lease) = (true, last_lease);
+                machine.history = History::new(floor, oldest, machine.revision);
+                Previous::History
+            }
+            (CHANGE, _) if machine.has_history => {
+                let revision = body.u64()?;
+                let first = machine.history.journal().floor().saturating_add(1);
+                let lowest = self.changes.last().map_or(first, |(_, last)| last.revision);
+                if revision < lowest || revision > machine.revision {
+                    return Err("the changes are out of order".to_owned());
+                }
+                let (key, old) = body.state()?;
+                self.changes.push((key, Change { revision, old, new: State::Absent }));
+                Previous::Change
+            }
+            (RECORD, Previous::Change) => return Err("a record after the changes".to_owned()),
+            (LEASE, previous @ (Previous::Header | Previous::History | Previous::Lease(..))) => {
                 let id = LeaseId { shard: ShardId(body.u32()?), revision: body.u64()? };
-                // Lease IDs of this shard contain its revision, so none can exceed the current one.
-                if id.shard == machine.shard && id.revision > machine.revision {
+                // Without a history, the IDs of this shard contain its revision, so none can exceed the current one.
+                if !machine.has_history && id.shard == machine.shard && id.revision > machine.revision {
                     return Err("a lease ID above the revision".to_owned());
                 }
                 if matches!(previous, Previous::Lease(before, _) if *before >= id) {
@@ -167,6 +222,19 @@ impl<'a> Reader<'a> {
 
     fn u64(&mut self) -> Result<u64, &'static str> {
         self.array().map(u64::from_le_bytes)
+    }
+
+    /// Reads the rest as the state of a key before a change.
+    fn state(&mut self) -> Result<(Key, State), &'static str> {
+        let length = match self.array()? {
+            [ABSENT] => return Ok((Key::new(std::mem::take(&mut self.0)), State::Absent)),
+            [WHOLE] => None,
+            [PREFIX] => Some(self.u32()?),
+            _ => return Err("an unknown kind of change"),
+        };
+        let row = Row::from_body(std::mem::take(&mut self.0)).ok_or("an invalid record")?;
+        let key = Key::new(row.key());
+        Ok((key, if let Some(length) = length { State::Prefix(row, length) } else { State::Whole(row) }))
     }
 
     fn item(&mut self) -> Result<(u8, &'a [u8]), &'static str> {

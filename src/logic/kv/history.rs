@@ -1,0 +1,245 @@
+//! The history of the store: its [journal](super::journal), and what makes reads of the past fast.
+//!
+//! To find a key as of revision R, start from its first *checkpoint* after R, or else from its current record. While
+//! that record was changed after R, find that change in the journal, and take its old record. A checkpoint is the old
+//! record of a change, in an index by key. Most changes have none, so that a put does not pay for a second tree.
+
+use std::ops::Bound;
+
+use imbl::OrdMap;
+
+use super::journal::{Change, Journal, State};
+use super::key::Key;
+use super::op::{KvError, Record, Revision};
+use super::row::Row;
+
+/// Every version that is a multiple of this is a checkpoint, which limits the steps from a checkpoint to any version.
+const VERSIONS: u64 = 64;
+
+/// The changes of a revision from this position on are checkpoints, which limits the search within a revision.
+const POSITIONS: usize = 16;
+
+/// The approximate memory of a change in the journal, and of a checkpoint, without their records.
+const CHANGE_BYTES: u64 = 64;
+const CHECKPOINT_BYTES: u64 = 64;
+
+/// The history. The journal and `oldest` are replicated state; everything else is derived from them. All its
+/// collections are persistent, so a clone is cheap.
+#[derive(Clone, Default)]
+pub(super) struct History {
+    journal: Journal,
+    /// The oldest revision that can be read.
+    oldest: Revision,
+    checkpoints: OrdMap<(Key, Revision), Row>,
+    /// The sum of the digests of the changes.
+    digest: u128,
+    bytes: u64,
+}
+
+/// A record as of some revision.
+#[derive(Clone, Copy)]
+pub(super) struct Past<'a> {
+    /// Has the key and the metadata.
+    pub(super) head: &'a Row,
+    /// Its value begins with the `length` bytes of this one.
+    body: &'a Row,
+    length: usize,
+}
+
+impl<'a> From<&'a Row> for Past<'a> {
+    fn from(row: &'a Row) -> Self {
+        Past { head: row, body: row, length: row.value().len() }
+    }
+}
+
+impl<'a> Past<'a> {
+    /// Returns the record of a state. `later` returns the next whole record of its key.
+    pub(super) fn of(state: &'a State, later: impl FnOnce() -> Option<&'a Row>) -> Option<Self> {
+        match state {
+            State::Absent => None,
+            State::Whole(row) => Some(row.into()),
+            State::Prefix(head, length) => {
+                let body = later()?;
+                Some(Past { head, body, length: body.value().len().min(*length as usize) })
+            }
+        }
+    }
+
+    pub(super) fn value(self) -> &'a [u8] {
+        &self.body.value()[..self.length]
+    }
+
+    /// Returns the record for a reply; see [`Row::record`].
+    pub(super) fn record(self, now_ms: u64, keys_only: bool) -> Record {
+        if keys_only || std::ptr::eq(self.head, self.body) {
+            return self.head.record(now_ms, keys_only);
+        }
+        let value = self.body.record(now_ms, false).value.slice(..self.length);
+        Record { value, ..self.head.record(now_ms, false) }
+    }
+}
+
+impl History {
+    /// Creates a history that has all changes after `floor`, and in which `oldest` can be read.
+    pub(super) fn new(floor: Revision, oldest: Revision, revision: Revision) -> History {
+        History { journal: Journal { floor, revision, ..Journal::default() }, oldest, ..History::default() }
+    }
+
+    pub(super) fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    pub(super) fn oldest(&self) -> Revision {
+        self.oldest
+    }
+
+    pub(super) fn digest(&self) -> u128 {
+        self.digest
+    }
+
+    /// Returns the approximate memory that the history needs beside the current records, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Notes that the store has reached a revision.
+    pub(super) fn reach(&mut self, revision: Revision) {
+        self.journal.revision = revision;
+    }
+
+    /// Adds a change, which has this position within its revision.
+    pub(super) fn push(&mut self, change: Change, position: usize) {
+        self.digest = self.digest.wrapping_add(change.digest(position));
+        self.bytes += footprint(&change, position);
+        if let Some(row) = checkpoint(&change, position) {
+            self.checkpoints.insert((Key::new(row.key()), change.revision), row.clone());
+        }
+        self.journal.changes.push_back(change);
+    }
+
+    /// Forgets the revisions below this one. Returns whether any of them could be read.
+    pub(super) fn compact(&mut self, below: Revision) -> Result<bool, KvError> {
+        self.check_not_future(below)?;
+        if below <= self.oldest {
+            return Ok(false);
+        }
+        while self.journal.changes.front().is_some_and(|change| change.revision < below) {
+            self.forget_revision();
+        }
+        (self.journal.floor, self.oldest) = (below - 1, below);
+        Ok(true)
+    }
+
+    /// Forgets the oldest revisions until at most `bytes` are left.
+    pub(super) fn limit(&mut self, bytes: u64) {
+        while self.bytes > bytes {
+            self.forget_revision();
+        }
+    }
+
+    /// Forgets the oldest revision that has changes.
+    fn forget_revision(&mut self) {
+        let revision = self.journal.changes.front().expect("the history is not empty").revision;
+        let mut position = 0;
+        while self.journal.changes.front().is_some_and(|change| change.revision == revision) {
+            let change = self.journal.changes.pop_front().expect("it was just seen");
+            self.digest = self.digest.wrapping_sub(change.digest(position));
+            self.bytes -= footprint(&change, position);
+            if let Some(row) = checkpoint(&change, position) {
+                self.checkpoints.remove(&(Key::new(row.key()), revision));
+            }
+            position += 1;
+        }
+        self.journal.floor = revision;
+        self.oldest = self.oldest.max(revision);
+    }
+
+    /// Whether [`limit`](Self::limit) would forget more than about `most` changes.
+    pub(super) fn limit_forgets_more_than(&self, bytes: u64, most: usize) -> bool {
+        let Some(last) = self.journal.changes.get(most) else { return false };
+        let before = self.journal.from(0).take_while(|change| change.revision < last.revision);
+        let mut freed = before.scan(0, |freed, change| {
+            *freed += footprint(change, 0);
+            Some(*freed)
+        });
+        self.bytes > bytes && !freed.any(|freed| self.bytes - freed <= bytes)
+    }
+
+    /// Checks that a revision can be read.
+    pub(super) fn check_readable(&self, at: Revision) -> Result<(), KvError> {
+        if at < self.oldest {
+            return Err(KvError::Compacted { asked: at, oldest: self.oldest });
+        }
+        self.check_not_future(at)
+    }
+
+    fn check_not_future(&self, asked: Revision) -> Result<(), KvError> {
+        let current = self.journal.revision;
+        if asked > current { Err(KvError::FutureRevision { asked, current }) } else { Ok(()) }
+    }
+
+    /// Returns the first checkpoint of a key after a revision.
+    pub(super) fn checkpoint_after(&self, key: &[u8], after: Revision) -> Option<&Row> {
+        let from = Bound::Excluded((Key::new(key), after));
+        let ((found, _), row) = self.checkpoints.range((from, Bound::Unbounded)).next()?;
+        (found.as_slice() == key).then_some(row)
+    }
+
+    /// Returns the first key from `start` on that has a checkpoint.
+    pub(super) fn first_key_from(&self, start: Bound<&[u8]>) -> Option<&[u8]> {
+        let from = match start {
+            Bound::Included(key) => Bound::Included((Key::new(key), 0)),
+            Bound::Excluded(key) => Bound::Excluded((Key::new(key), Revision::MAX)),
+            Bound::Unbounded => Bound::Unbounded,
+        };
+        self.checkpoints.range((from, Bound::Unbounded)).next().map(|(_, row)| row.key())
+    }
+
+    /// Returns the last key before `end`, or the last of all, that has a checkpoint.
+    pub(super) fn last_key_before(&self, end: Option<&[u8]>) -> Option<&[u8]> {
+        let to = end.map_or(Bound::Unbounded, |key| Bound::Excluded((Key::new(key), 0)));
+        self.checkpoints.range((Bound::Unbounded, to)).next_back().map(|(_, row)| row.key())
+    }
+
+    /// Returns a key as of a revision that can be read. `current` is its record in the store. Each change that has to
+    /// be looked up is added to `steps`.
+    pub(super) fn read<'a>(
+        &'a self,
+        key: &[u8],
+        current: Option<&'a Row>,
+        at: Revision,
+        steps: &mut u64,
+    ) -> Option<Past<'a>> {
+        if let Some(row) = current.filter(|row| row.modified() <= at) {
+            return Some(row.into());
+        }
+        let mut past = Past::from(self.checkpoint_after(key, at).or(current)?);
+        if past.head.created() > at {
+            return None;
+        }
+        while past.head.modified() > at {
+            *steps += 1;
+            let revision = self.journal.from(self.journal.position_after(past.head.modified() - 1));
+            let change = revision.take(POSITIONS).find(|change| change.key() == key)?;
+            // Only a forged snapshot has a change that does not lead back in time.
+            past = Past::of(&change.old, || Some(past.body))
+                .filter(|older| older.head.modified() < past.head.modified())?;
+        }
+        Some(past)
+    }
+}
+
+/// Returns the old record of a change, if it is a checkpoint.
+fn checkpoint(change: &Change, position: usize) -> Option<&Row> {
+    let State::Whole(old) = &change.old else { return None };
+    // No later record leads back to one whose key was deleted. Earlier changes need the bytes of a long one.
+    let is_deleted = change.new.head().is_none_or(|new| new.created() != old.created());
+    (is_deleted || old.is_long() || position >= POSITIONS || old.version() % VERSIONS == 0).then_some(old)
+}
+
+/// Returns the memory of a change. A whole new record is counted in the store, or by the next change.
+fn footprint(change: &Change, position: usize) -> u64 {
+    let old = change.old.head().map_or(0, Row::footprint);
+    let new = if let State::Prefix(head, _) = &change.new { head.footprint() } else { 0 };
+    CHANGE_BYTES + old + new + checkpoint(change, position).map_or(0, |_| CHECKPOINT_BYTES)
+}
