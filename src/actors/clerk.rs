@@ -69,6 +69,11 @@ pub struct Invoke {
 #[rtype(result = "Option<Sharding>")]
 pub struct KnownSharding;
 
+/// Returns the addresses of the nodes that the clerk knows.
+#[derive(Debug, Message)]
+#[rtype(result = "Vec<String>")]
+pub(crate) struct KnownAddresses;
+
 /// Returns the open sessions.
 #[derive(Debug, Message)]
 #[rtype(result = "Vec<LeaseId>")]
@@ -313,6 +318,14 @@ impl Handler<KnownSharding> for ClerkActor {
 
     fn handle(&mut self, _: KnownSharding, _: &mut Context<Self>) -> Self::Result {
         self.clerk.sharding()
+    }
+}
+
+impl Handler<KnownAddresses> for ClerkActor {
+    type Result = Vec<String>;
+
+    fn handle(&mut self, _: KnownAddresses, _: &mut Context<Self>) -> Self::Result {
+        self.clerk.addresses()
     }
 }
 

@@ -21,6 +21,7 @@
 //! | `kv` | operations on keys and leases |
 //! | `lock` | locks and fencing |
 //! | `pages` | ranges of keys, page by page |
+//! | `watch` | the changes of keys as a stream |
 //! | `errors` | requests with more detailed errors |
 //! | `admin` | status and administration of nodes |
 //! | `mapreduce` | MapReduce jobs |
@@ -36,6 +37,7 @@ mod prefix;
 mod runtime;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +49,7 @@ pub use self::kv::Lease;
 pub use self::lock::{Fence, Lock, LockGuard, LockHolder, LockStatus};
 pub use self::pages::{Page, Pages};
 use self::runtime::ClerkRuntime;
+pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, WatchOptions};
 use crate::actors::clerk::{ClerkSettings, Invoke};
 use crate::logic::access::Token;
 use crate::logic::clerk::{Action, ClerkError, ClerkOptions};

@@ -179,6 +179,11 @@ impl Clerk {
         self.sharding
     }
 
+    /// Returns the addresses of the known nodes.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.endpoints.addresses().map(str::to_owned).collect()
+    }
+
     /// Returns the open sessions.
     pub fn sessions(&self) -> Vec<LeaseId> {
         self.shards.values().filter_map(|shard| Some(shard.session.as_ref()?.id())).collect()

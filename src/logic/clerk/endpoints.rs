@@ -113,6 +113,11 @@ impl Endpoints {
         self.table.iter().filter(|(_, e)| e.link == Link::Up).map(|(id, _)| *id)
     }
 
+    /// Returns all addresses, in the order of the table.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.table.values().map(|e| &*e.address)
+    }
+
     /// Returns the connected endpoint of this node.
     pub(super) fn of_node(&self, node: NodeId) -> Option<EndpointId> {
         self.table.iter().find(|(_, e)| e.link == Link::Up && e.node == Some(node)).map(|(id, _)| *id)

@@ -7,7 +7,8 @@ use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::ClientOptions;
-use crate::actors::clerk::{ClerkActor, Invoke, KnownSharding, OpenSessions};
+use super::watch::Lanes;
+use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions};
 use crate::actors::supervision::{ActorSlot, ChildSpec, Exit, Port, Registry, Strategy, Supervisor};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::Sharding;
@@ -32,6 +33,10 @@ pub(super) struct ClerkRuntime {
     /// Limits the reads that wait at the server, because each occupies a request slot of its connection for a long
     /// time.
     pub(super) waits: Semaphore,
+    /// The connections on which watches wait.
+    pub(super) lanes: Lanes,
+    addresses: Port<KnownAddresses>,
+    options: ClientOptions,
     /// Starts tasks. Dropping it stops the clerk and its thread.
     tasks: mpsc::UnboundedSender<Task>,
 }
@@ -94,8 +99,23 @@ impl ClerkRuntime {
             sharding: slot.port(),
             locks: watch::Sender::new(()),
             waits: Semaphore::new((max_in_flight / 2).max(1)),
+            lanes: Lanes::new(max_in_flight),
+            addresses: slot.port(),
+            options: options.clone(),
             tasks,
         })
+    }
+
+    /// Starts another clerk with the same options on the thread of this one, which must outlive it.
+    pub(super) async fn start_another(&self) -> Result<ClerkRuntime, ClerkError> {
+        let mut options = self.options.clone();
+        // The nodes that the user has named may be gone by now.
+        options.endpoints.extend(self.addresses.ask(KnownAddresses, QUERY_TIMEOUT).await.unwrap_or_default());
+        let (reply, started) = oneshot::channel();
+        let start = async move { drop(reply.send(ClerkRuntime::start(&options, false).await)) };
+        // If the thread has ended, the reply is dropped.
+        let _ = self.tasks.send(Box::pin(start));
+        started.await.map_err(|_| unavailable("the client's thread has ended"))?
     }
 }
 

@@ -1,0 +1,306 @@
+//! Watches: the changes of a range of keys as a stream. `cursor` has their position, `listing` a watch that begins with
+//! the current keys, and `lanes` the connections on which they wait.
+
+mod cursor;
+mod lanes;
+mod listing;
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
+
+pub use self::cursor::{Cursor, CursorError};
+pub(super) use self::lanes::Lanes;
+use self::lanes::Seat;
+pub use self::listing::{ListAndWatch, Update};
+use super::errors::detailed_reply;
+use super::{Client, RequestError, unexpected_response};
+use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Changes, Event, Op, OpResult, Range, Reply, Revision};
+
+/// How long a poll waits at the server, unless [`WatchOptions::progress`] sets another time. A leader that hangs is
+/// noticed about a second later.
+const WAIT: Duration = Duration::from_secs(5);
+/// No server lets a poll wait longer.
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// The delay after a request that has failed for a reason that may pass.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// What to watch, and from where.
+#[derive(Clone, Debug)]
+pub struct WatchOptions {
+    range: Range,
+    after: Option<Cursor>,
+    allows_future: bool,
+    previous: bool,
+    progress: Option<Duration>,
+}
+
+impl WatchOptions {
+    /// Watches one key.
+    pub fn key(key: impl Into<Vec<u8>>) -> WatchOptions {
+        Range { keys_only: false, ..Range::version_of(&key.into().into()) }.into()
+    }
+
+    /// Watches all keys with this prefix.
+    pub fn prefix(prefix: impl Into<Vec<u8>>) -> WatchOptions {
+        Range::prefix(prefix).into()
+    }
+
+    /// Begins after this position instead of at the current revision.
+    pub fn after(self, cursor: Cursor) -> WatchOptions {
+        WatchOptions { after: Some(cursor), ..self }
+    }
+
+    /// Accepts a cursor that its shard has not reached yet. By default that is an error, because such a cursor usually
+    /// belongs to another cluster.
+    pub fn allow_future(self) -> WatchOptions {
+        WatchOptions { allows_future: true, ..self }
+    }
+
+    /// Adds to each event the record before the change.
+    pub fn previous(self) -> WatchOptions {
+        WatchOptions { previous: true, ..self }
+    }
+
+    /// Also yields batches without events, for each shard at least at about this interval (at most 10 s). Their cursor
+    /// keeps up with the changes of other keys.
+    pub fn progress(self, interval: Duration) -> WatchOptions {
+        WatchOptions { progress: Some(interval.clamp(Duration::from_millis(1), LONGEST_WAIT)), ..self }
+    }
+}
+
+impl From<Range> for WatchOptions {
+    /// Watches the keys of a range. Its `max_bytes` limits the size of a batch; its other limits are ignored.
+    fn from(range: Range) -> WatchOptions {
+        WatchOptions { range, after: None, allows_future: false, previous: false, progress: None }
+    }
+}
+
+/// Consecutive events of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Batch {
+    /// The shard.
+    pub shard: ShardId,
+    /// The events, by revision, and within a revision in the order of the operations.
+    pub events: Vec<Event>,
+    /// The revision up to which the watch has yielded all events of the shard.
+    pub upto: Revision,
+    /// Whether the events end within the revision after `upto`, which is too large for one batch. The next batches of
+    /// the shard have the rest, which may be nothing.
+    pub is_partial: bool,
+    /// The revision of the shard when the batch was read. If it is above `upto`, the watch is catching up.
+    pub revision: Revision,
+}
+
+impl Batch {
+    /// Returns the events in groups of the same revision: the changes of one request, or of the end of one lease.
+    pub fn revisions(&self) -> impl Iterator<Item = &[Event]> {
+        self.events.chunk_by(|one, other| one.revision() == other.revision())
+    }
+}
+
+impl Client {
+    /// Watches keys: returns a stream with each later change of them, once, and in order within a shard.
+    ///
+    /// The deadline of the client applies to this call. The stream has none: it reconnects for as long as it takes.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> Result<(), quorate::Error> {
+    /// use quorate::node::client::WatchOptions;
+    ///
+    /// let mut watch = client.watch(WatchOptions::prefix("config/")).await?;
+    /// while let Some(batch) = watch.next().await {
+    ///     for event in batch?.events {
+    ///         println!("{:?} changed at revision {}", event.record.key, event.revision());
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`RequestError`]. [`Invalid`](ClerkError::Invalid) if the cursor lacks a shard of the range.
+    pub async fn watch(&self, options: impl Into<WatchOptions>) -> Result<Watch, RequestError> {
+        let options: WatchOptions = options.into();
+        let shards = self.shards_of(&options.range).await?;
+        let now = self.current_cursor(&options.range, &shards).await?;
+        let cursor = match &options.after {
+            Some(cursor) => resume(cursor, &now, options.allows_future)?,
+            None => now,
+        };
+        let seats = self.take_seats(&shards).await?;
+        Ok(Watch::new(options, seats, cursor))
+    }
+
+    /// Returns the shards that may have keys of the range.
+    async fn shards_of(&self, range: &Range) -> Result<Vec<ShardId>, ClerkError> {
+        if let Some(shard) = self.shard {
+            return Ok(vec![shard]);
+        }
+        let sharding = self.sharding().await?;
+        let range = Range { start: range.start.clone(), end: range.end.clone(), ..Range::default() };
+        let mut read =
+            Action::Read { op: Op::Range(range), consistency: self.consistency, wait_ms: 0, node: None };
+        if let Some(prefix) = &self.key_prefix {
+            prefix.add_to(&mut read);
+        }
+        let Action::Read { op, .. } = read else { unreachable!("a prefix changes only keys") };
+        Ok(match op {
+            Op::Range(Range { start, end, .. }) if is_one_key(&start, &end) => {
+                vec![sharding.shard_of(&start)]
+            }
+            op => sharding.shard_of_read(&op).map_or_else(|| sharding.all().collect(), |shard| vec![shard]),
+        })
+    }
+
+    /// Returns the current revision of each shard. This also checks that the range can be watched.
+    async fn current_cursor(&self, range: &Range, shards: &[ShardId]) -> Result<Cursor, RequestError> {
+        let asked = shards.iter().map(|&shard| {
+            let (client, op) =
+                (self.with_shard(shard), Op::Changes(Box::new(Changes::of(range, Revision::MAX))));
+            async move { Ok::<_, RequestError>((shard, client.try_read(op).await?.revision)) }
+        });
+        Ok(try_join_all(asked).await?.into_iter().collect())
+    }
+}
+
+fn is_one_key(start: &Bytes, end: &Bytes) -> bool {
+    end.strip_suffix(b"\0") == Some(&start[..])
+}
+
+/// Returns the positions of `cursor` in the shards of `now`.
+fn resume(cursor: &Cursor, now: &Cursor, allows_future: bool) -> Result<Cursor, RequestError> {
+    let mut resumed = Cursor::default();
+    for (shard, current) in now.revisions() {
+        let (asked, skip) = cursor.position(shard).ok_or_else(|| {
+            ClerkError::Invalid(format!(
+                "the cursor {cursor} has no revision for shard {}; use a cursor of a watch of the same keys, such as \
+                 {now}",
+                shard.0
+            ))
+        })?;
+        if asked > current && !allows_future {
+            return Err(RequestError::FutureRevision { asked, current });
+        }
+        resumed.set(shard, asked, skip);
+    }
+    Ok(resumed)
+}
+
+/// Whether a request may succeed later.
+fn may_pass(error: &RequestError) -> bool {
+    use ClerkError::{Overloaded, Timeout, Unavailable};
+    matches!(error, RequestError::Other(Timeout { .. } | Unavailable(_) | Overloaded { .. }))
+}
+
+/// A request in progress, which does not depend on what has started it.
+type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// The changes of a range of keys; see [`Client::watch`].
+///
+/// It has no queue: it asks for the next batch of a shard only when it is polled. So a watch that is not read holds at
+/// most one batch for each shard. The stream ends only after an error: [`RequestError::Compacted`] if it has fallen
+/// behind the history, or [`PermissionDenied`](ClerkError::PermissionDenied).
+#[must_use = "a watch does nothing unless it is read"]
+pub struct Watch {
+    options: WatchOptions,
+    cursor: Cursor,
+    /// The shards whose next poll has not started.
+    idle: Vec<Arc<Seat>>,
+    polls: FuturesUnordered<Running<(Arc<Seat>, Result<Reply, RequestError>)>>,
+}
+
+impl Watch {
+    fn new(options: WatchOptions, seats: Vec<Arc<Seat>>, cursor: Cursor) -> Watch {
+        Watch { options, cursor, idle: seats, polls: FuturesUnordered::new() }
+    }
+
+    /// Returns the position after all events so far. [`WatchOptions::after`] continues from it, also in another
+    /// process.
+    pub fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+
+    /// Returns the next batch, as the stream does. Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Option<Result<Batch, RequestError>> {
+        StreamExt::next(self).await
+    }
+
+    fn start_poll(&self, seat: Arc<Seat>) {
+        let WatchOptions { range, previous, progress, .. } = &self.options;
+        let (after, skip) = self.cursor.position(seat.shard).expect("the cursor has each shard of the watch");
+        let changes =
+            Changes { skip, previous: *previous, max_bytes: range.max_bytes, ..Changes::of(range, after) };
+        let wait = progress.unwrap_or(WAIT);
+        self.polls.push(Box::pin(async move {
+            let outcome = poll(&seat, Op::Changes(Box::new(changes)), wait).await;
+            (seat, outcome)
+        }));
+    }
+
+    /// Advances the cursor by a reply. Returns its batch, unless that is of no interest.
+    fn accept(&mut self, shard: ShardId, reply: Reply) -> Result<Option<Batch>, RequestError> {
+        let OpResult::Changes { events, upto, skip } = reply.result else {
+            return Err(unexpected_response().into());
+        };
+        let ends_a_part = skip == 0 && self.cursor.position(shard).is_some_and(|(_, skip)| skip > 0);
+        self.cursor.set(shard, upto, skip);
+        let is_wanted = !events.is_empty() || ends_a_part || self.options.progress.is_some();
+        Ok(is_wanted.then_some(Batch { shard, events, upto, is_partial: skip > 0, revision: reply.revision }))
+    }
+}
+
+/// Repeats a poll until it has an answer, or an error that will not pass.
+async fn poll(seat: &Seat, op: Op, wait: Duration) -> Result<Reply, RequestError> {
+    let Client { consistency, node, .. } = seat.client;
+    loop {
+        let read = Action::Read { op: op.clone(), consistency, wait_ms: wait.as_millis() as u32, node };
+        match seat.call(read, wait).await.map_err(RequestError::from).and_then(detailed_reply) {
+            Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_DELAY).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Batch, RequestError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            while let Some(seat) = self.idle.pop() {
+                self.start_poll(seat);
+            }
+            let Some((seat, outcome)) = ready!(self.polls.poll_next_unpin(context)) else {
+                return Poll::Ready(None);
+            };
+            match outcome.and_then(|reply| self.accept(seat.shard, reply)) {
+                Ok(batch) => {
+                    self.idle.push(seat);
+                    if let Some(batch) = batch {
+                        return Poll::Ready(Some(Ok(batch)));
+                    }
+                }
+                Err(error) => {
+                    self.polls.clear();
+                    return Poll::Ready(Some(Err(error)));
+                }
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Watch { options, cursor, .. } = self;
+        f.debug_struct("Watch").field("options", options).field("cursor", cursor).finish_non_exhaustive()
+    }
+}
