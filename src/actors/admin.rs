@@ -4,6 +4,7 @@ mod copies;
 mod disk_use;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -240,7 +241,11 @@ async fn status(spec: AdminSpec) -> NodeStatus {
         Presence::Creating | Presence::Deleting | Presence::Absent => false,
     };
     for ports in spec.shards.iter().filter(is_here) {
-        shards.push(shard_status(ports).await);
+        let mut status = shard_status(ports).await;
+        let watches = spec.host_state.watches(ports.shard);
+        status.watchers = watches.waiting.load(Ordering::Relaxed);
+        status.watch_events = watches.events.load(Ordering::Relaxed);
+        shards.push(status);
     }
     NodeStatus {
         node: spec.node,
@@ -267,6 +272,9 @@ async fn shard_status(ports: &ShardPorts) -> ShardStatus {
         status.bytes = applier.stats.bytes;
         status.leases = applier.stats.leases;
         status.time_ms = applier.stats.time_ms;
+        status.revision = applier.stats.revision;
+        status.oldest_revision = applier.stats.oldest_revision;
+        status.history_bytes = applier.stats.history_bytes;
         status.hash = applier.hash;
         status.locks = applier.locks;
     }

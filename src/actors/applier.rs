@@ -1,6 +1,7 @@
 //! The applier of a shard: applies committed entries to the replicated store, and answers reads. `slow` has the
-//! entries and reads that run on another thread.
+//! entries and reads that run on another thread, `feed` the work for watches.
 
+mod feed;
 mod slow;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,6 +22,7 @@ use crate::messages::shard::{
     ShardState, TakeSnapshot, TakenSnapshot, Work,
 };
 use crate::storage::StorageError;
+use feed::Feed;
 use slow::SlowRead;
 
 /// Entries to apply before the thread's other actors run. After a restart there may be hundreds of thousands.
@@ -61,6 +63,7 @@ pub struct Applier {
     /// A requested snapshot that waits until its index is applied.
     snapshot_wanted: Option<TakeSnapshot>,
     status: SharedJob<ApplierStatus>,
+    feed: Feed,
 }
 
 /// What the KV server learns about the entries of a slice.
@@ -91,6 +94,7 @@ impl Applier {
             is_stuck: false,
             snapshot_wanted: None,
             status: SharedJob::default(),
+            feed: Feed::default(),
         }
     }
 
@@ -111,6 +115,7 @@ impl Applier {
             let outcome = match entry.payload {
                 Payload::Command(encoded) => {
                     let Some(command) = self.read_or_stop(position, &encoded) else { break };
+                    self.send_journal_before(&command.command);
                     if self.state.machine.is_slow(&command) {
                         slow = Some((position, command));
                         break;
@@ -124,6 +129,7 @@ impl Applier {
             self.note_applied(position, outcome, &mut report);
         }
         self.report(report);
+        self.send_journal();
         self.take_wanted_snapshot();
         self.take_due(ctx);
         if let Some((position, command)) = slow {

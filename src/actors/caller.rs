@@ -7,6 +7,8 @@ use actix::Message;
 use prometheus::{Histogram, HistogramTimer};
 
 use super::supervision::Port;
+use crate::logic::access::Users;
+use crate::logic::kv::op::Op;
 use crate::messages::client::{Answer, Response, ServerError};
 use crate::net::router::{Ask, Responder, Sink};
 
@@ -58,7 +60,7 @@ pub(crate) struct Caller {
 pub(crate) enum Kind {
     /// A query, which can be repeated.
     Read,
-    /// A read that waits up to this many milliseconds for its key to be deleted.
+    /// A read that waits up to this many milliseconds for its key to be deleted, or for changes.
     Wait(u32),
     /// A command of a session: the client retries it, and it takes effect once.
     Stamped,
@@ -100,6 +102,26 @@ impl Caller {
     /// See [`Responder::user`].
     pub(crate) fn user(&self) -> Option<&str> {
         self.reply.as_ref()?.user()
+    }
+
+    /// Returns whether the client can no longer receive an answer.
+    pub(crate) fn is_disconnected(&self) -> bool {
+        match &self.reply {
+            Some(Responder::Local(client)) => client.is_closed(),
+            Some(Responder::Remote { outbound, .. }) => outbound.is_closed(),
+            None => true,
+        }
+    }
+
+    /// Checks that the user of a read that has waited still exists, and may still execute it.
+    pub(crate) fn check_again(&self, users: &Users, op: impl FnOnce() -> Op) -> Result<(), ServerError> {
+        let Some(Responder::Remote { outbound, .. }) = &self.reply else { return Ok(()) };
+        let Some((name, token)) = outbound.login() else { return Ok(()) };
+        let checked = match users.get(name).filter(|user| user.token == token) {
+            Some(user) => user.access.check_op(&op()).map_err(|what| format!("may no longer {what}")),
+            None => Err("was removed".to_owned()),
+        };
+        checked.map_err(|why| ServerError::PermissionDenied(format!("the user {name} {why}")))
     }
 
     pub(crate) fn kind(&self) -> Kind {

@@ -1,8 +1,9 @@
 //! The replicas of a node, and what it has heard about its cluster.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::watching::WatchCounts;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::founding::Founding;
 use crate::logic::ids::{NodeId, ShardId};
@@ -34,6 +35,7 @@ pub struct HostState {
     founding: Mutex<Option<Founding>>,
     /// The newest map that other nodes have sent and the host has not processed.
     received_map: Mutex<Option<ClusterMap>>,
+    watches: Mutex<BTreeMap<ShardId, Arc<WatchCounts>>>,
 }
 
 impl HostState {
@@ -44,6 +46,11 @@ impl HostState {
     ) -> Self {
         let (replicas, founding) = (Mutex::new(replicas.into_iter().collect()), Mutex::new(founding));
         HostState { replicas, founding, ..HostState::default() }
+    }
+
+    /// Returns the statistics of the watches of a shard. They outlive its replica.
+    pub(crate) fn watches(&self, shard: ShardId) -> Arc<WatchCounts> {
+        lock(&self.watches).entry(shard).or_default().clone()
     }
 
     /// Records an event on the link to a node. Returns whether the host should act on it immediately.

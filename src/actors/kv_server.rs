@@ -15,7 +15,9 @@ use actix::prelude::*;
 
 use super::caller::{Caller, Incoming, Kind};
 use super::replica::Replica;
+use super::supervision::Port;
 use super::timings::Timings;
+use super::watching::WatchMessage;
 use crate::logic::features::OWNERS;
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{Command, KvError, LogCommand, Outcome, Stamp};
@@ -96,6 +98,8 @@ pub struct KvServer {
     confirming: usize,
     /// Callers that wait for the deletion of a key.
     waits: Waits<Caller>,
+    /// The watch server, which gets the polls that wait for changes.
+    watches: Option<Port<WatchMessage>>,
     redirects: Redirects,
     rejections: LogLimiter,
     flushing: bool,
@@ -132,6 +136,7 @@ impl KvServer {
             reading: 0,
             confirming: 0,
             waits: Waits::default(),
+            watches: None,
             redirects: Redirects::default(),
             rejections: LogLimiter::default(),
             flushing: false,
@@ -382,6 +387,7 @@ impl KvServer {
             for caller in self.pending.give_up(|caller| caller.kind() == Kind::Stamped) {
                 caller.answer(Err(ServerError::Unknown));
             }
+            self.end_polls();
             // The next leader will know when their keys are deleted.
             for caller in self.waits.take_all().collect::<Vec<_>>() {
                 self.redirect(caller);

@@ -9,6 +9,7 @@
 //! * [`caller`]: incoming requests, and the obligation to answer them.
 //! * [`kv_server`], [`raft_peer`], [`applier`]: the three actors of a replica, which restart together.
 //!   [`replica`]: what they share.
+//! * `watch_server`: the polls that wait at a replica. `watching`: its messages.
 //! * [`log_space`], [`store_size`]: free space in the log, which slows writers down, and the size of the store.
 //! * [`snapshots`], [`restore`], [`background`]: blocking work, on separate threads.
 //! * `snapshot_schedule`: when a shard takes a snapshot.
@@ -52,3 +53,5 @@ pub mod store;
 pub mod store_size;
 pub mod supervision;
 pub mod timings;
+pub(crate) mod watch_server;
+pub(crate) mod watching;

@@ -1,7 +1,7 @@
 //! The `quorate` command line, with one file per command or family of commands.
 //!
 //! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
-//!   lease; `lock.rs`: lock. `entries.rs` divides the input of batch and verify.
+//!   lease; `lock.rs`: lock; `watch.rs`: watch. `entries.rs` divides the input of batch and verify.
 //! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim.
 //! * `mr/`: mr.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
@@ -54,6 +54,7 @@ mod text;
 mod up;
 mod user;
 mod verify;
+mod watch;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -135,6 +136,7 @@ enum Command {
     #[command(flatten)]
     Change(kv::ChangeCommand<kv::OnCluster>),
     Range(range::Args),
+    Watch(watch::Args),
     Batch(batch::Args),
     Lease(lease::Args),
     Lock(lock::Args),
@@ -289,6 +291,7 @@ impl Command {
             Self::Get(args) => args.run(),
             Self::Change(args) => args.run(),
             Self::Range(args) => args.run(),
+            Self::Watch(args) => args.run(),
             Self::Batch(args) => args.run(),
             Self::Lease(args) => args.run(),
             Self::Lock(args) => args.run(),

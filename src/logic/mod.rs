@@ -15,6 +15,7 @@
 //! * [`founding`]: bootstrapping a new cluster.
 //! * [`kv`]: the replicated key/value store, which applies the entries of the log.
 //! * [`requests`]: pending requests at the leader, and the log clock.
+//! * `watch`: polls that wait for changes of the store.
 //! * [`clerk`]: the client. It finds the leader, retries, and classifies failures.
 //! * [`mapreduce`]: the MapReduce coordinator: which worker runs which task.
 //! * [`capacity`]: how much data a node may store on its machine.
@@ -47,6 +48,7 @@ pub mod raft;
 pub mod requests;
 pub mod restart;
 pub mod verify;
+pub(crate) mod watch;
 
 /// Whether a field has its default value and can be omitted.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

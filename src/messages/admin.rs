@@ -207,6 +207,21 @@ pub struct ShardStatus {
     /// Held locks by name; the list is truncated if there are very many.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub locks: BTreeMap<String, HeldLock>,
+    /// The revision of the store.
+    #[serde(default)]
+    pub revision: Revision,
+    /// The oldest revision that can be read; 0 until the shard keeps a history.
+    #[serde(default)]
+    pub oldest_revision: Revision,
+    /// The memory for the history in bytes.
+    #[serde(default)]
+    pub history_bytes: u64,
+    /// The watchers that wait for a change at this replica.
+    #[serde(default)]
+    pub watchers: u64,
+    /// The events that this node has sent to watchers since it started.
+    #[serde(default)]
+    pub watch_events: u64,
 }
 
 impl NodeStatus {

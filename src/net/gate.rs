@@ -55,6 +55,7 @@ impl<'a> Gate<'a> {
             // A user without an entry was removed a moment ago: the first request fails.
             let known = users.borrow().get(&name).cloned();
             let user = known.unwrap_or_else(|| User { token: String::new(), access: Access::default() });
+            outbound.set_login(&name, &user.token);
             Login { name: name.into(), user, users }
         });
         Gate { router, peer, login, log, outbound, max_in_flight, in_flight: Arc::default() }

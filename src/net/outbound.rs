@@ -1,7 +1,7 @@
 //! The send queue of a connection: bounded by packets and by bytes, and usable from any thread.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use thiserror::Error;
 use tokio::sync::Notify;
@@ -62,6 +62,8 @@ struct Shared {
     ended: Notify,
     /// Tells the link that the peer can be reached.
     reachable: Notify,
+    /// The name of the client's user, and the digest of its token.
+    login: OnceLock<(String, String)>,
 }
 
 struct State {
@@ -100,8 +102,20 @@ impl Outbound {
             wake: Notify::new(),
             ended: Notify::new(),
             reachable: Notify::new(),
+            login: OnceLock::new(),
         };
         Outbound { shared: Arc::new(shared) }
+    }
+
+    /// Records the user that receives the responses.
+    pub(super) fn set_login(&self, name: &str, token: &str) {
+        self.shared.login.get_or_init(|| (name.to_owned(), token.to_owned()));
+    }
+
+    /// Returns the name of the user that receives the responses, and the digest of its token; `None` for unrestricted
+    /// access. A request that waits needs them, because the user may be removed in the meantime.
+    pub(crate) fn login(&self) -> Option<(&str, &str)> {
+        self.shared.login.get().map(|(name, token)| (&**name, &**token))
     }
 
     /// Makes a link that waits before its next attempt dial immediately, because the peer was heard from.

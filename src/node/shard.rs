@@ -1,4 +1,4 @@
-//! Assembles the actors of one shard: applier, Raft peer and KV server under one supervisor.
+//! Assembles the actors of one shard: applier, Raft peer, KV server and watch server under one supervisor.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,6 +24,7 @@ use crate::actors::snapshot_schedule::Schedule;
 use crate::actors::snapshots::SnapshotIo;
 use crate::actors::store_size::StoreSize;
 use crate::actors::supervision::{ActorSlot, ChildSpec, Place, Strategy, Supervisor};
+use crate::actors::watch_server::{WatchServer, WatchServerSpec};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::raft::entry::Incarnation;
@@ -95,6 +96,7 @@ pub(super) struct Shard {
     applier: ActorSlot<Applier>,
     peer: ActorSlot<RaftPeer>,
     server: ActorSlot<KvServer>,
+    watches: ActorSlot<WatchServer>,
     log_space: Arc<LogSpace>,
 }
 
@@ -108,6 +110,7 @@ impl Shard {
             applier: ActorSlot::new(format!("{shard}/applier")),
             peer: ActorSlot::new(format!("{shard}/raft")),
             server: ActorSlot::new(format!("{shard}/kv")),
+            watches: ActorSlot::new(format!("{shard}/watch/server")),
             log_space: Arc::default(),
         };
         shard.register();
@@ -192,18 +195,37 @@ impl Shard {
             .place(self.place.clone())
             .child(self.applier_child(replica.clone(), disk.clone()))
             .child(self.peer_child(replica.clone(), disk))
-            .child(self.server_child(replica))
+            .child(self.server_child(replica.clone()))
+            .child(self.watch_child(replica))
+    }
+
+    /// The watch server has a supervisor of its own, which never gives up. So it restarts with the other actors of the
+    /// replica, but they do not restart with it.
+    fn watch_child(&self, replica: Replica) -> Supervisor {
+        let counts = self.shared.host_state.watches(replica.shard);
+        let spec = WatchServerSpec {
+            replica,
+            applier: self.applier.port(),
+            counts,
+            max_polls: MAX_PENDING_REQUESTS,
+        };
+        let server =
+            ChildSpec::new("server", move |context| WatchServer::new(spec.clone(), context.generation));
+        Supervisor::new("watch", Strategy::OneForOne)
+            .policy(settings::restart_policy(&self.shared.config))
+            .child(server.slot(&self.watches).unlimited_restarts())
     }
 
     fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> ChildSpec<Applier> {
+        let watches = self.watches.port();
         ChildSpec::prepared("applier", move |_| {
-            let (replica, disk) = (replica.clone(), disk.clone());
+            let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
             async move {
                 let state = disk.read().await?;
                 let restored = restore_newest(&replica, &state).await?;
                 disk.state_bytes.store(restored.machine.stats().bytes, Ordering::Relaxed);
                 disk.put(state);
-                Ok::<_, String>(Applier::new(replica, restored))
+                Ok::<_, String>(Applier::new(replica, restored).with_watches(watches))
             }
         })
         .slot(&self.applier)
@@ -249,7 +271,11 @@ impl Shard {
             max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
             timings: self.shared.timings.clone(),
         };
-        ChildSpec::new("kv", move |_| KvServer::new(replica.clone(), spec.clone())).slot(&self.server)
+        let watches = self.watches.port();
+        ChildSpec::new("kv", move |_| {
+            KvServer::new(replica.clone(), spec.clone()).with_watches(watches.clone())
+        })
+        .slot(&self.server)
     }
 }
 

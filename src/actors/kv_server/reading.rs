@@ -29,6 +29,7 @@ impl KvServer {
             Ok(op) => op,
             Err(error) => return caller.answer(Err(ServerError::Refused(error))),
         };
+        let Some((caller, op)) = self.pass_on_poll(caller, op, consistency) else { return };
         if self.reading >= self.spec.max_pending_requests {
             return caller.answer(Err(ServerError::Busy { limit: "pending requests".into() }));
         }

@@ -1,4 +1,4 @@
-//! Reads that wait for a key to be deleted.
+//! Reads that wait for a key to be deleted. Polls, which wait for any change, are passed on to the watch server.
 
 use std::time::Duration;
 
@@ -6,6 +6,8 @@ use bytes::Bytes;
 
 use super::{KvServer, to_result};
 use crate::actors::caller::{Caller, Kind};
+use crate::actors::supervision::Port;
+use crate::actors::watching::{WatchMessage, Watcher};
 use crate::logic::kv::op::{Op, OpResult, Outcome, Reply, Revision};
 use crate::messages::client::Consistency;
 use crate::messages::shard::ProposalError;
@@ -14,6 +16,44 @@ use crate::messages::shard::ProposalError;
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
 impl KvServer {
+    /// Sets the watch server of the replica. Without one, polls do not wait.
+    pub(crate) fn with_watches(mut self, server: Port<WatchMessage>) -> Self {
+        self.watches = Some(server);
+        self
+    }
+
+    /// Passes a poll that may wait on to the watch server, and returns any other read. A poll needs no barrier: the
+    /// changes that this replica has applied are committed, and later ones follow in this answer or the next.
+    pub(super) fn pass_on_poll(
+        &mut self,
+        caller: Caller,
+        op: Op,
+        consistency: Consistency,
+    ) -> Option<(Caller, Op)> {
+        match (op, caller.kind(), &self.watches) {
+            (Op::Changes(changes), Kind::Wait(wait_ms), Some(server)) if server.is_up() => {
+                let wait = Duration::from_millis(wait_ms.into()).min(LONGEST_WAIT);
+                let watcher = Watcher { caller, needs_leader: consistency != Consistency::Stale };
+                // If this fails, the caller is answered when it is dropped.
+                let _ = server.tell(WatchMessage::Poll(*changes, wait, watcher));
+            }
+            // A redirection would make the client search for the leader, which delays its other requests.
+            (Op::Changes(_), Kind::Wait(_), Some(_)) => {
+                self.refuse_caller(caller, ProposalError::Busy("watchers while their actor restarts"));
+            }
+            (op, ..) => return Some((caller, op)),
+        }
+        None
+    }
+
+    /// Ends the polls that need the leader.
+    pub(super) fn end_polls(&self) {
+        if let Some(server) = &self.watches {
+            // A restarting watch server has no polls.
+            let _ = server.tell(WatchMessage::Deposed);
+        }
+    }
+
     /// Answers a read, unless it waits for the deletion of a key that still exists.
     pub(super) fn answer_read(&mut self, caller: Caller, outcome: Outcome) {
         match (caller.kind(), outcome) {

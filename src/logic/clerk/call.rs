@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::error::ClerkError;
+use crate::logic::features::{FIRST, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
@@ -119,6 +120,15 @@ impl Action {
             ClerkError::Invalid(format!("the cluster has several shards; choose one with `{option}`"))
         };
         named.or(only).map(Some).ok_or_else(several)
+    }
+
+    /// Returns the feature level that a node needs to decode the request.
+    pub(super) fn level(&self) -> Level {
+        match self {
+            Action::Write(command) => command.level(),
+            Action::Read { op, .. } => op.level(),
+            Action::Admin { .. } | Action::MapReduce(_) => FIRST,
+        }
     }
 
     /// Returns for how long the server may delay the response (long polling).

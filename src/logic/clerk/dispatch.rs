@@ -115,27 +115,42 @@ impl Clerk {
 
     /// Sends the queued calls of a shard, as far as possible.
     pub(super) fn flush(&mut self, id: ShardId, out: &mut Output) {
+        // A call that has failed leaves its sequence number, or the role of the probe, to the next one.
+        while !self.try_flush(id, out) {}
+    }
+
+    /// Like [`flush`](Self::flush), but returns `false` after a call that has failed instead of being sent.
+    fn try_flush(&mut self, id: ShardId, out: &mut Output) -> bool {
         self.stamp_waiting(id);
-        let Some(shard) = self.shards.get_mut(&id) else { return };
+        let Some(shard) = self.shards.get_mut(&id) else { return true };
         if shard.ready.is_empty() {
-            return;
+            return true;
         }
         if let Some(leader) = shard.route.leader(&self.endpoints) {
             while self.endpoints.has_capacity(leader)
                 && let Some(serial) = self.shards.get_mut(&id).and_then(|shard| shard.ready.pop_first())
             {
-                self.transmit(serial, leader, out);
+                if !self.transmit(serial, leader, out) {
+                    return false;
+                }
             }
-        } else if let Some(target) = shard.route.probe_target(&self.endpoints, self.now) {
+        } else if let Some(mut target) = shard.route.probe_target(&self.endpoints, self.now) {
             if let Some(serial) = shard.ready.pop_first() {
+                // A node that is too old for the request may not be the leader.
+                if let Some(pending) = self.pending.get(&serial)
+                    && shard.route.hinted() != self.endpoints.node(target)
+                {
+                    target = self.endpoints.with_level(target, pending.action.level());
+                }
                 shard.route.probing(serial, target);
-                self.transmit(serial, target, out);
+                return self.transmit(serial, target, out);
             }
         } else if let Some(at) = shard.route.waits_until()
             && at > self.now
         {
             self.wake_by(at);
         }
+        true
     }
 
     /// Sends queued calls of all shards to a leader that has capacity again, the oldest first. Otherwise a shard with
@@ -206,7 +221,10 @@ impl Clerk {
                 // Spread the calls over the nodes; a retry goes to the next node.
                 let count = self.endpoints.up().count().max(1) as u64;
                 let turn = (serial + u64::from(pending.attempts)) % count;
-                self.endpoints.up().nth(turn as usize)
+                self.endpoints
+                    .up()
+                    .nth(turn as usize)
+                    .map(|id| self.endpoints.with_level(id, pending.action.level()))
             }
         };
         if let Some(target) = target {
@@ -220,8 +238,20 @@ impl Clerk {
         }
     }
 
-    fn transmit(&mut self, serial: u64, to: EndpointId, out: &mut Output) {
-        let Some(pending) = self.pending.get_mut(&serial) else { return };
+    /// Sends a request. Returns `false` if the call has failed instead: a node closes the connection at a request that
+    /// it does not know.
+    fn transmit(&mut self, serial: u64, to: EndpointId, out: &mut Output) -> bool {
+        let Some(pending) = self.pending.get_mut(&serial) else { return true };
+        let needed = pending.action.level();
+        if let Some(level) = self.endpoints.level_below(to, needed) {
+            let text = format!(
+                "this request needs feature level {needed}, and {} has an older version, with level {level}; upgrade \
+                 all nodes",
+                self.endpoints.name(to)
+            );
+            self.on_final_error(serial, ClerkError::Invalid(text), out);
+            return false;
+        }
         pending.state = State::Sent { to, at: self.now };
         self.endpoints.sent(to);
         pending.attempts = pending.attempts.saturating_add(1);
@@ -246,6 +276,7 @@ impl Clerk {
         if let Some(due) = pending.due(self.options.attempt_timeout) {
             self.wake_by(due);
         }
+        true
     }
 
     /// Delays the next attempt of a call.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::backoff;
+use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 use crate::messages::wire::Welcome;
 
@@ -28,6 +29,8 @@ struct Endpoint {
     node: Option<NodeId>,
     /// The ID of its data directory when it was last connected.
     store: Option<u64>,
+    /// The feature level of its program when it was last connected; 0 if it has not named one.
+    level: Level,
     link: Link,
     /// The number of failures since it was last connected.
     failures: u32,
@@ -75,6 +78,7 @@ impl Endpoints {
             configured,
             node,
             store: None,
+            level: 0,
             link: Link::Down { dial_at: now },
             failures: 0,
             failure: None,
@@ -87,6 +91,17 @@ impl Endpoints {
     /// Whether the endpoint is connected.
     pub(super) fn is_up(&self, id: EndpointId) -> bool {
         self.table.get(&id).is_some_and(|e| e.link == Link::Up)
+    }
+
+    /// Returns the feature level of the node at this address, if it is below `needed`.
+    pub(super) fn level_below(&self, id: EndpointId, needed: Level) -> Option<Level> {
+        self.table.get(&id).map(|e| e.level).filter(|level| (1..needed).contains(level))
+    }
+
+    /// Returns the first connected endpoint from `id` on that has this feature level; `id` if none has.
+    pub(super) fn with_level(&self, id: EndpointId, needed: Level) -> EndpointId {
+        let able = self.up().filter(|other| self.level_below(*other, needed).is_none());
+        able.min_by_key(|other| *other < id).unwrap_or(id)
     }
 
     /// Whether another request may be sent to the endpoint.
@@ -150,6 +165,7 @@ impl Endpoints {
         let Some(endpoint) = self.table.get_mut(&id) else { return vec![id] };
         endpoint.node = Some(welcome.node);
         endpoint.store = Some(welcome.store);
+        endpoint.level = welcome.level;
         endpoint.failures = 0;
         endpoint.failure = None;
         self.rejected = None;

@@ -55,6 +55,11 @@ impl Route {
             .or_else(|| endpoints.up().next())
     }
 
+    /// Returns the node that another one has named as the leader.
+    pub(super) fn hinted(&self) -> Option<NodeId> {
+        self.hinted
+    }
+
     /// Returns the earliest time of the next probe, unless one is in flight.
     pub(super) fn waits_until(&self) -> Option<Duration> {
         self.probe.is_none().then_some(self.resume_at)

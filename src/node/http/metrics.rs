@@ -111,6 +111,17 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     gauge("quorate_shard_members_changing", "1 while replicas are added or removed.", &|shard| {
         is(shard.is_changing)
     });
+    gauge("quorate_revision", "The revision of the store.", &|shard| shard.revision as f64);
+    let help = "The oldest revision that can be read or watched; 0 until the shard keeps a history.";
+    gauge("quorate_oldest_revision", help, &|shard| shard.oldest_revision as f64);
+    gauge("quorate_history_bytes", "Bytes of memory for past revisions.", &|shard| {
+        shard.history_bytes as f64
+    });
+    gauge("quorate_watchers", "Watchers that wait for a change at this node.", &|shard| {
+        shard.watchers as f64
+    });
+    let events = shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.watch_events));
+    metrics.counter("quorate_watch_events_total", "Events sent to watchers.", &["shard"], events);
     let limits =
         shards.iter().filter_map(|shard| Some((vec![shard.shard.0.to_string()], shard.limit?.bytes as f64)));
     let help = "Maximum bytes of keys and values in the store on this node.";

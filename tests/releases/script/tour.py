@@ -26,6 +26,7 @@ def keys(r: Recording) -> None:
         r.quorate(words)
     for words in ["get {t}a", "get {t}ttl", "get --hex 00ff", "incr {t}n 5", "range", "range --keys-only"]:
         r.quorate(words, "types")
+    r.quorate("watch {t}a --initial --count 0", "types", wait=True)
     for words in ["get {t}a", "put {t}c one", "incr {t}n", "del {t}c", "range", "range --keys-only"]:
         r.shell(f"quorate {words} {TIMEOUT}")
     lines = "printf 'put {t}b 1\\nget {t}b\\nincr {t}b\\ndel {t}b\\nget {t}b\\n'"

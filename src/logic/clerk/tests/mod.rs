@@ -1,6 +1,7 @@
 //! Scripted tests of each rule, and random histories with a model of the server.
 
 mod leader;
+mod levels;
 mod model;
 mod rig;
 mod sessions;

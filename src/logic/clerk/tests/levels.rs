@@ -1,0 +1,55 @@
+//! Requests that some nodes are too old for.
+
+use super::super::*;
+use super::rig::*;
+use crate::logic::features::{HISTORY, Level, OWNERS};
+use crate::logic::kv::op::{Command, Op};
+use crate::messages::client::Consistency;
+use crate::messages::wire::Welcome;
+
+fn rig(levels: [Level; 3]) -> Rig {
+    let mut rig = Rig::new(ClerkOptions { stateless: true, ..Default::default() });
+    for (node, level) in (1..).zip(levels) {
+        let welcome = Welcome { level, ..welcome(node, &[1, 2, 3]) };
+        rig.step(Input::LinkUp { endpoint: rig.endpoint(node), welcome });
+    }
+    rig
+}
+
+fn poll(consistency: Consistency) -> Action {
+    Action::Read { op: Op::Changes(Box::default()), consistency, wait_ms: 0, node: None }
+}
+
+fn assert_too_old(outcome: Outcome) {
+    let Err(ClerkError::Invalid(text)) = outcome else { panic!("{outcome:?}") };
+    assert!(text.contains("needs feature level 6, and n1 has an older version"), "{text}");
+}
+
+#[test]
+fn a_request_is_not_sent_to_a_node_that_does_not_know_it() {
+    let mut rig = rig([OWNERS; 3]);
+    rig.call(1, poll(Consistency::Linearizable), None);
+    assert_too_old(rig.result());
+    rig.call(2, get(), None);
+    let probe = rig.sent1();
+    rig.call(3, Action::Write(Command::Do(Op::delete_prefix("k"))), None);
+    rig.call(4, get(), None);
+    rig.answer(&probe, absent());
+    assert!(matches!(rig.results()[..], [(2, Ok(_)), (3, Err(ClerkError::Invalid(_)))]));
+    assert_eq!(rig.sent1().0, probe.0, "the call after it is sent");
+}
+
+#[test]
+fn a_newer_node_is_asked_instead_until_it_names_the_old_one_as_the_leader() {
+    let mut rig = rig([OWNERS, OWNERS, HISTORY]);
+    for id in 1..=3 {
+        rig.call(id, poll(Consistency::Stale), None);
+        assert_eq!(rig.sent1().0, 3);
+    }
+    rig.call(4, poll(Consistency::Linearizable), None);
+    let probe = rig.sent1();
+    assert_eq!(probe.0, 3);
+    rig.answer(&probe, not_leader(Some(1)));
+    assert_too_old(rig.result());
+    assert!(rig.sent().is_empty());
+}
