@@ -166,7 +166,7 @@ impl Args {
     async fn run_command(&self, input: Vec<u8>, cursor: &Cursor) -> Result<u8, Failure> {
         let mut command = std::process::Command::new(&self.command[0]);
         command.args(&self.command[1..]).env(CURSOR_VARIABLE, cursor.to_string()).stdin(Stdio::piped());
-        end_with_parent(&mut command);
+        end_with_parent(&mut command, libc::SIGTERM);
         let cannot_run = |error| Failure::usage(format!("cannot run {:?}: {error}", self.command[0]));
         let mut child = tokio::process::Command::from(command).spawn().map_err(cannot_run)?;
         let mut stdin = child.stdin.take().expect("it is piped");

@@ -15,3 +15,4 @@ mod lock_processes;
 mod readme;
 mod restarts;
 mod stalled;
+mod watch;

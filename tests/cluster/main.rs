@@ -18,3 +18,4 @@ mod raw_connection;
 mod security;
 mod snapshots;
 mod upgrade;
+mod watches;

@@ -245,8 +245,8 @@ impl Clerk {
         let needed = pending.action.level();
         if let Some(level) = self.endpoints.level_below(to, needed) {
             let text = format!(
-                "this request needs feature level {needed}, and {} has an older version, with level {level}; upgrade \
-                 all nodes",
+                "this request needs feature level {needed}, and the cluster uses {level} at most: {} has an older \
+                 version; upgrade all nodes",
                 self.endpoints.name(to)
             );
             self.on_final_error(serial, ClerkError::Invalid(text), out);

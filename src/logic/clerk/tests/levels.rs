@@ -22,7 +22,10 @@ fn poll(consistency: Consistency) -> Action {
 
 fn assert_too_old(outcome: Outcome) {
     let Err(ClerkError::Invalid(text)) = outcome else { panic!("{outcome:?}") };
-    assert!(text.contains("needs feature level 6, and n1 has an older version"), "{text}");
+    assert!(
+        text.contains("needs feature level 6, and the cluster uses 5 at most: n1 has an older"),
+        "{text}"
+    );
 }
 
 #[test]
