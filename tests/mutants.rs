@@ -46,6 +46,7 @@ const CONTROLLER: Suite = suite("shard controller", "store", "labs::TestMulti");
 const SERVER: Suite = suite("KV server", "quorate", "actors::kv_server");
 const PAGES: Suite = suite("pages", "quorate", "node::client::pages");
 const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
+const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
 const MAP: Suite = suite("cluster map", "quorate", "logic::cluster::");
 const MEMBERS: Suite = suite("changes of nodes", "store", "members::");
 const LOG: Suite = suite("histories of the log", "storage", "histories::acknowledged");
@@ -56,6 +57,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::VotesTwice, &[GOLDEN, CORE, RANDOM, LAB]),
     (Mutant::FoundsAlone, &[FOUNDING]),
     (Mutant::RetriesAgain, &[STORE]),
+    (Mutant::UndoneTxnEmits, &[WATCHERS]),
     (Mutant::TimeFromLocalClock, &[PENDING]),
     (Mutant::NewNumberPerRetry, &[CLERK]),
     (Mutant::NeverSyncs, &[LOG]),

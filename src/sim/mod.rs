@@ -33,6 +33,7 @@
 //!   [`invariants`]: the rules. [`trace`]: the hash and the lines of the timeline.
 //! * [`faults`]: the kinds of faults. `nemesis`: injects them. [`workload`]: the clients. [`panics`]: collects
 //!   unexpected panics.
+//! * `watchers`, `past`: clients that watch keys and read the past. `oracle`: what they must see.
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
 //!
@@ -51,13 +52,16 @@ pub mod invariants;
 mod liveness;
 pub mod machine;
 mod nemesis;
+mod oracle;
 pub mod panics;
+mod past;
 pub mod process;
 mod run;
 pub mod shard_view;
 pub mod timeline;
 pub mod trace;
 pub mod watch;
+mod watchers;
 pub mod workload;
 
 use std::future::Future;

@@ -14,9 +14,11 @@ use super::faults::{Fault, Faults};
 use super::liveness::{check_service, check_under_commands};
 use super::nemesis::{LONGEST_HANG, Nemesis};
 use super::panics::PanicCollector;
+use super::past::PastClient;
 use super::simulate;
 use super::trace::Line;
 use super::watch::Violation;
+use super::watchers::{self, Watcher};
 use super::workload::{WorkloadClient, WorkloadOptions, check_history, read_all};
 use crate::actors::supervision::panic_text;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
@@ -27,6 +29,9 @@ const RECOVERY: Duration = Duration::from_secs(60);
 
 /// Without faults, replicas must have moved after this many election timeouts.
 const MOVE_ELECTION_TIMEOUTS: u32 = 60;
+
+/// The number of watchers in a run.
+const WATCHERS: u32 = 2;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -115,6 +120,7 @@ fn simulate_run(plan: &RunPlan) -> Outcome {
         let kinds = plan.faults.draw(&mut random);
         let workload = workload(&kinds, &mut random);
         let cluster = Cluster::start(options(plan, &workload, &mut random));
+        cluster.watch().start_oracle();
         let nemesis = Nemesis::new(&cluster, kinds.clone());
         execute(plan, &cluster, &nemesis, workload).await;
         let watch = cluster.watch();
@@ -171,6 +177,7 @@ fn options(plan: &RunPlan, workload: &WorkloadOptions, random: &mut fastrand::Rn
     config.internal.max_inflight_appends = [1, 4, 256][random.usize(0..3)];
     config.internal.max_append_bytes = [200, 4 << 10, 1 << 20][random.usize(0..3)];
     config.limits.session_ttl_ms = [3000, 60_000][random.usize(0..2)];
+    config.history.max_bytes = [2 << 10, 32 << 10, 64 << 20][random.usize(0..3)];
     options
 }
 
@@ -181,6 +188,17 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, nemesis: &Nemesis, workload:
         match WorkloadClient::new(cluster, number, workload).await {
             Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
             Err(error) => watch.violation("clients", format!("client {number} cannot start: {error}")),
+        }
+    }
+    match PastClient::new(cluster).await {
+        Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
+        Err(error) => watch.violation("clients", format!("the reader of the past cannot start: {error}")),
+    }
+    let mut watchers = Vec::new();
+    for number in 1..=WATCHERS {
+        match Watcher::start(cluster, number, stopped.clone()).await {
+            Ok(watcher) => watchers.push(watcher),
+            Err(error) => watch.violation("clients", format!("watcher {number} cannot start: {error}")),
         }
     }
     nemesis.run(plan.duration).await;
@@ -203,6 +221,13 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, nemesis: &Nemesis, workload:
         watch.violation("progress", what);
     } else if let Err(what) = stays_available(cluster, nemesis, healed).await {
         watch.violation("liveness", what);
+    }
+    for watcher in watchers {
+        if !watch.is_violated()
+            && let Err(what) = watcher.catch_up(cluster, RECOVERY).await
+        {
+            watch.violation(watchers::RULE, what);
+        }
     }
     if watch.is_violated() {
         // The history cannot be checked: it lacks calls that never ended, which may have taken effect.

@@ -8,8 +8,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::invariants::{self, Invariant, Rule, Step};
+use super::oracle::Oracle;
 use super::shard_view::{Replica, ShardView};
 use super::trace::{Kind, Line, Who, describe, mix};
+use super::watchers;
 use super::workload::Call;
 use crate::actors::observer::{Observation, ObserverHandle};
 use crate::logic::ids::{NodeId, ShardId};
@@ -46,6 +48,8 @@ struct State {
     /// The completed calls, and the invariants about them.
     calls: Vec<Call>,
     invariants: Vec<Rule>,
+    /// `None` unless a run has asked for it: the model has no limits, which other scenarios reach.
+    oracle: Option<Oracle>,
     violations: Vec<Violation>,
     /// `None`: the timeline is not recorded.
     timeline: Option<Vec<Line>>,
@@ -62,6 +66,7 @@ impl Watch {
             events: 0,
             calls: Vec::new(),
             invariants: invariants::all(),
+            oracle: None,
             violations: Vec::new(),
             timeline: timeline.then(Vec::new),
         })))
@@ -71,6 +76,16 @@ impl Watch {
     pub fn observer(&self, node: NodeId) -> ObserverHandle {
         let watch = self.clone();
         ObserverHandle::new(move |shard, seen| watch.state().observe(shard, node, &seen))
+    }
+
+    /// Keeps a model of each shard from now on. No entry may have been committed yet.
+    pub(super) fn start_oracle(&self) {
+        self.state().oracle = Some(Oracle::default());
+    }
+
+    /// Reads the models.
+    pub(super) fn oracle<T>(&self, look: impl FnOnce(&Oracle) -> T) -> T {
+        look(self.state().oracle.as_ref().expect("the oracle was started"))
     }
 
     /// Adds an event to the timeline and the hash.
@@ -209,6 +224,9 @@ impl State {
             shard_view.note_committed(&output.committed);
         }
         self.report(broken.into_iter().map(|(rule, what)| (rule, format!("{shard}: {what}"))).collect());
+        if let Some(Err(what)) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, seen)) {
+            self.report(vec![(watchers::RULE.to_owned(), what)]);
+        }
         if self.timeline.is_some()
             && let Some((kind, text)) = describe(seen)
         {

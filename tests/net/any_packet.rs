@@ -120,21 +120,38 @@ fn lifetime(rng: &mut Rng) -> Lifetime {
 }
 
 fn op(rng: &mut Rng) -> Op {
-    match rng.u8(0..7) {
+    match rng.u8(0..15) {
         0 => Op::Get { key: blob(rng) },
         1 => Op::Range(range(rng)),
         2 => Op::Append { key: blob(rng), value: blob(rng) },
         3 => Op::Delete { key: blob(rng) },
         4 => Op::Incr { key: blob(rng), by: number(rng) as i64 },
+        5 => Op::Select(Box::new(Select {
+            range: range(rng),
+            at: number(rng),
+            count: rng.bool(),
+            order: if rng.bool() { Order::Key } else { Order::Value },
+            modified: Revisions { min: number(rng), max: number(rng) },
+            ..Select::default()
+        })),
+        6 => Op::DeleteRange { start: blob(rng), end: blob(rng) },
+        7 => Op::SetValue { key: blob(rng), value: blob(rng) },
+        8 => Op::SetLifetime { key: blob(rng), lifetime: lifetime(rng) },
+        9 => Op::Txn(Box::new(Txn { compare: list(rng, compare), then: vec![op(rng)], or_else: Vec::new() })),
+        10 => Op::Changes(Box::new(Changes { skip: number(rng), ..Changes::of(&range(rng), number(rng)) })),
+        11 => Op::Lease { lease: lease(rng), keys: some(rng, range).map(Box::new) },
+        12 => Op::Leases { after: some(rng, lease) },
         _ => Op::Put { key: blob(rng), value: blob(rng), lifetime: lifetime(rng) },
     }
 }
 
 fn compare(rng: &mut Rng) -> Compare {
-    let target = match rng.u8(0..4) {
+    let target = match rng.u8(0..6) {
         0 => Target::Version(number(rng)),
         1 => Target::Created(number(rng)),
         2 => Target::Modified(number(rng)),
+        3 => Target::Lease(some(rng, lease)),
+        4 => Target::Empty(rng.bool()),
         _ => Target::Value(blob(rng)),
     };
     let result = [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater][rng.usize(0..4)];
@@ -143,7 +160,7 @@ fn compare(rng: &mut Rng) -> Compare {
 }
 
 pub fn command(rng: &mut Rng) -> Command {
-    match rng.u8(0..9) {
+    match rng.u8(0..12) {
         0 | 1 => {
             Command::Txn(Txn { compare: list(rng, compare), then: list(rng, op), or_else: list(rng, op) })
         }
@@ -152,6 +169,9 @@ pub fn command(rng: &mut Rng) -> Command {
         4 => Command::Revoke { lease: lease(rng) },
         5 => Command::Advance,
         6 => Command::RaiseRevision { to: number(rng) },
+        7 => Command::GrantWithId { lease: lease(rng), ttl_ms: number(rng) },
+        8 => Command::Compact { below: number(rng) },
+        9 => Command::LimitHistory { bytes: number(rng) },
         _ => Command::Do(op(rng)),
     }
 }
@@ -180,7 +200,7 @@ fn record(rng: &mut Rng) -> Record {
 }
 
 fn op_result(rng: &mut Rng) -> OpResult {
-    match rng.u8(0..7) {
+    match rng.u8(0..10) {
         0 => OpResult::Record(some(rng, record)),
         1 => OpResult::Records { records: list(rng, record), next: blob(rng) },
         2 => OpResult::Version(number(rng)),
@@ -190,6 +210,12 @@ fn op_result(rng: &mut Rng) -> OpResult {
             results: (0..rng.u8(0..3)).map(|_| op_result(rng)).collect(),
         },
         5 => OpResult::Lease { lease: lease(rng), ttl_ms: number(rng), window: number(rng) as u32 },
+        6 => OpResult::Selected { records: list(rng, record), more: rng.bool(), count: some(rng, number) },
+        7 => OpResult::DeletedRange(number(rng)),
+        8 => {
+            let events = list(rng, |rng| Event { record: record(rng), previous: some(rng, record) });
+            OpResult::Changes { events, upto: number(rng), skip: number(rng) }
+        }
         _ => OpResult::Done,
     }
 }

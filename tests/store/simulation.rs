@@ -273,3 +273,13 @@ fn a_new_leader_of_an_idle_shard_does_not_restart_the_time_to_live() {
         assert_eq!(client.get("k").await, Ok(None));
     });
 }
+
+/// The rule of the watchers holds in every run; these runs have enough events to notice a wrong history.
+#[test]
+fn watchers_receive_exactly_the_committed_changes() {
+    for seed in 0..8 {
+        let faults = Faults::Only([Fault::Crash, Fault::Partition, Fault::Transfer, Fault::Wipe].into());
+        let plan = RunPlan { nodes: 3, shards: Some(1), clients: 1, faults, ..RunPlan::new(seed) };
+        assert_eq!(run(&plan).violations, [], "{}", plan.command());
+    }
+}

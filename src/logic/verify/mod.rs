@@ -8,6 +8,7 @@
 //!
 //! * [`operation`]: an operation of a client with its times and answer; a line of a history file (`docs/history.md`).
 //! * [`model`]: the specification of the store.
+//! * `store`: the same with leases, sessions and past revisions, for checking the state machine and watches.
 //! * [`history`]: collects operations, and splits them into independent parts.
 //! * `search`: searches for an order that explains all answers.
 //! * [`report`]: the result of a check.
@@ -29,6 +30,7 @@ pub mod model;
 pub mod operation;
 pub mod report;
 mod search;
+pub(crate) mod store;
 
 pub use history::{History, Part};
 pub use model::Model;
@@ -36,7 +38,7 @@ pub use operation::{Answer, Operation};
 pub use report::{Report, Violation};
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 /// The default limit of search steps per part. A part that needs more can rarely be decided at all.
 pub const DEFAULT_BUDGET: u64 = 1_000_000;

@@ -38,16 +38,16 @@ impl Model {
     /// The same as those of the store.
     pub fn execute(&mut self, command: &Command) -> Outcome {
         self.written.clear();
-        let before = command.txn().map(|_| self.clone());
-        let result = match (command, &before) {
-            (_, Some(before)) => self.txn(command.txn().expect("it is a transaction"), before),
-            (Command::Do(op), None) => self.execute_op(op),
+        let result = match (command, command.txn()) {
+            (_, Some(txn)) => {
+                let before = Model { records: self.records.clone(), ..Model::default() };
+                let result = self.txn(txn, &before);
+                result.inspect_err(|_| (self.records, self.written) = (before.records, Vec::new()))?
+            }
+            (Command::Do(op), None) => self.execute_op(op)?,
             _ => return Err(KvError::Malformed("the model supports only operations".to_owned())),
         };
-        if let (Err(_), Some(before)) = (&result, before) {
-            *self = before;
-        }
-        Ok(Reply { revision: self.revision, result: result? })
+        Ok(Reply { revision: self.revision, result })
     }
 
     /// Executes a transaction, whose conditions concern the store `before` the outermost one.
@@ -154,7 +154,7 @@ impl Model {
         }
     }
 
-    fn select(&self, select: &Select) -> Result<OpResult, KvError> {
+    pub(super) fn select(&self, select: &Select) -> Result<OpResult, KvError> {
         let Select { range, at: asked, count, count_only, order, reverse, offset, created, modified } =
             select.clone();
         let bounds = (self.past.keys().next().copied(), self.past.keys().next_back().copied());
@@ -196,7 +196,7 @@ impl Model {
     }
 
     /// Returns the record for a reply, with its remaining TTL.
-    pub(crate) fn for_reply(&self, record: &Record) -> Record {
+    pub(super) fn for_reply(&self, record: &Record) -> Record {
         let mut record = record.clone();
         if let Lifetime::Ttl(deadline) = &mut record.lifetime {
             *deadline = deadline.saturating_sub(self.now_ms);
@@ -225,10 +225,10 @@ impl Model {
 }
 
 /// Whether the key is at least `start`, and before `end` unless that is empty.
-fn is_between(key: &Bytes, start: &Bytes, end: &Bytes) -> bool {
+pub(super) fn is_between(key: &Bytes, start: &Bytes, end: &Bytes) -> bool {
     key >= start && (end.is_empty() || key < end)
 }
 
-fn is_reserved(key: &Bytes) -> bool {
+pub(super) fn is_reserved(key: &Bytes) -> bool {
     key.starts_with(RESERVED_KEYS.as_bytes())
 }

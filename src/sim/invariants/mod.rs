@@ -13,7 +13,8 @@
 //! | `exactly_once` | a command of a session takes effect once, even if it is retried |
 //! | `lease_exclusion` | no client gets a lock while the lease of its holder is valid |
 //!
-//! In addition, [`verify`](crate::logic::verify) checks at the end of a run that the history is linearizable.
+//! In addition, [`verify`](crate::logic::verify) checks at the end of a run that the history is linearizable, and
+//! `sim::watchers` compares what watchers receive with a model.
 //!
 //! Rules about replicas check each [`Step`], rules about clients each completed [`Call`].
 

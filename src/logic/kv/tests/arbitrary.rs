@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const KEYS: &[&str] = &["", "a", "ab", "b", "a key that is too long to be stored inline"];
+const KEYS: &[&str] = &["", "a", "ab", "b", "a key that is too long to be stored inline", "_quorate/x"];
 
 fn key() -> impl Strategy<Value = Bytes> {
     proptest::sample::select(KEYS).prop_map(bytes)
@@ -50,6 +50,77 @@ fn op() -> impl Strategy<Value = Op> {
         2 => (key(), prop_oneof![-9..9i64, Just(i64::MAX)]).prop_map(|(key, by)| Op::Incr { key, by }),
         1 => key().prop_map(|key| Op::Get { key }),
         1 => range().prop_map(Op::Range),
+    ]
+}
+
+fn revisions() -> impl Strategy<Value = Revisions> {
+    let bounded = (0..40u64, 0..60u64).prop_map(|(min, max)| Revisions { min, max });
+    prop_oneof![3 => Just(Revisions::default()), 1 => bounded]
+}
+
+pub(in crate::logic::kv) fn select() -> impl Strategy<Value = Select> {
+    let order = proptest::sample::select(vec![
+        Order::Key,
+        Order::Version,
+        Order::Created,
+        Order::Modified,
+        Order::Value,
+    ]);
+    let at = prop_oneof![1 => Just(0), 2 => 0..50u64];
+    let flags = (any::<bool>(), proptest::bool::weighted(0.1), any::<bool>());
+    (range(), at, flags, order, 0..2u64, revisions(), revisions()).prop_map(
+        |(range, at, (count, count_only, reverse), order, offset, created, modified)| Select {
+            range,
+            at,
+            count,
+            count_only,
+            order,
+            reverse,
+            offset,
+            created,
+            modified,
+        },
+    )
+}
+
+/// Any operation that a command can have, with transactions nested up to this depth.
+fn any_op(depth: u32) -> BoxedStrategy<Op> {
+    let flat = prop_oneof![
+        12 => op(),
+        2 => select().prop_map(|select| Op::Select(Box::new(select))),
+        1 => (key(), key()).prop_map(|(start, end)| Op::DeleteRange { start, end }),
+        1 => (key(), small_bytes()).prop_map(|(key, value)| Op::SetValue { key, value }),
+        1 => (key(), lifetime()).prop_map(|(key, lifetime)| Op::SetLifetime { key, lifetime }),
+    ];
+    match depth {
+        0 => flat.boxed(),
+        _ => prop_oneof![6 => flat, 1 => any_txn(depth - 1).prop_map(|txn| Op::Txn(Box::new(txn)))].boxed(),
+    }
+}
+
+fn any_txn(depth: u32) -> impl Strategy<Value = Txn> {
+    let target = prop_oneof![
+        proptest::option::of(lease()).prop_map(Target::Lease),
+        any::<bool>().prop_map(Target::Empty)
+    ];
+    let any_compare = prop_oneof![2 => compare(), 1 => (compare(), target).prop_map(|(compare, target)| Compare { target, ..compare })];
+    let ops = || proptest::collection::vec(any_op(depth), 0..4);
+    (proptest::collection::vec(any_compare, 0..2), ops(), ops()).prop_map(|(compare, then, or_else)| Txn {
+        compare,
+        then,
+        or_else,
+    })
+}
+
+/// Any command, also those that start the history.
+fn any_command() -> impl Strategy<Value = Command> {
+    prop_oneof![
+        20 => command(),
+        10 => any_op(2).prop_map(Command::Do),
+        10 => any_txn(2).prop_map(Command::Txn),
+        1 => (lease(), 1..80u64).prop_map(|(lease, ttl_ms)| Command::GrantWithId { lease, ttl_ms }),
+        1 => (0..40u64).prop_map(|below| Command::Compact { below }),
+        1 => (0..8000u64).prop_map(|bytes| Command::LimitHistory { bytes }),
     ]
 }
 
@@ -106,7 +177,7 @@ pub(in crate::logic::kv) fn log_command() -> impl Strategy<Value = LogCommand> {
     let max = proptest::option::of(10_000..1_000_000u64);
     let user =
         proptest::option::of(proptest::sample::select(&["", "", "ann", "bob"][..]).prop_map(String::from));
-    (0..200u64, proptest::option::of(stamp()), max, command(), user).prop_map(
+    (0..200u64, proptest::option::of(stamp()), max, any_command(), user).prop_map(
         |(time_ms, stamp, max_value_bytes, command, user)| LogCommand {
             time_ms,
             stamp,
@@ -120,9 +191,14 @@ pub(in crate::logic::kv) fn log_command() -> impl Strategy<Value = LogCommand> {
 /// A log whose first entries open sessions and grant leases, and whose time advances slowly and sometimes goes
 /// backwards.
 pub(in crate::logic::kv) fn log(length: usize) -> impl Strategy<Value = Vec<LogCommand>> {
-    proptest::collection::vec((log_command(), -3..6i64), 1..length).prop_map(|steps| {
+    let steps = proptest::collection::vec((log_command(), command(), -3..6i64), 1..length);
+    // The first entries are those of a cluster below the feature level of the history.
+    (steps, prop_oneof![0..20usize, 0..2 * length]).prop_map(|(steps, old_entries)| {
         let mut now = 0i64;
-        let steps = steps.into_iter().enumerate().map(|(position, (mut command, step))| {
+        let steps = steps.into_iter().enumerate().map(|(position, (mut command, old_command, step))| {
+            if position < old_entries {
+                command.command = old_command;
+            }
             now = (now + step).max(0);
             command.time_ms = now as u64;
             if position < 6 {

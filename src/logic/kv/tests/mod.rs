@@ -1,6 +1,7 @@
 //! Tests of the whole machine: each rule, and random logs compared with the model in `logic/verify`.
 
 pub(super) mod arbitrary;
+mod history;
 mod model;
 mod reads;
 mod sessions;
@@ -88,6 +89,25 @@ pub(super) fn restored(machine: &Machine, chunk_bytes: usize) -> Machine {
         restorer = restorer.chunk(&chunk).expect("the chunk is valid");
     }
     restorer.finish().expect("the snapshot is complete")
+}
+
+/// Reads changes up to the current revision, in as many replies as the limits need.
+pub(super) fn all_changes(machine: &Machine, mut request: Changes) -> Result<Vec<Event>, KvError> {
+    let mut all = Vec::new();
+    loop {
+        let reply = machine.read(&Op::Changes(Box::new(request.clone())))?;
+        let OpResult::Changes { events, upto, skip } = reply.result else { panic!("unexpected {reply:?}") };
+        assert!(
+            events.iter().all(|event| event.revision() <= upto + u64::from(skip > 0)),
+            "{events:?} {upto}"
+        );
+        all.extend(events);
+        if upto == reply.revision {
+            return Ok(all);
+        }
+        assert!((upto, skip) > (request.after, request.skip), "each reply makes progress");
+        (request.after, request.skip) = (upto, skip);
+    }
 }
 
 pub(super) fn bytes(text: &str) -> Bytes {

@@ -2,9 +2,10 @@
 
 use proptest::prelude::*;
 
-use super::arbitrary::{log, log_command};
+use super::arbitrary::{log, log_command, select};
 use super::*;
-use crate::logic::verify::tests::store::StoreModel;
+use crate::logic::kv::Stats;
+use crate::logic::verify::store::StoreModel;
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() })]
@@ -17,12 +18,44 @@ proptest! {
         for (index, command) in (1..).zip(log) {
             let outcome = machine.apply(index, command.clone());
             prop_assert_eq!(&outcome, &model.apply(&command), "entry {}: {:?}", index, command);
+            if let Command::LimitHistory { .. } = command.command {
+                model.compact(machine.stats().oldest_revision);
+            }
             let contents = machine.read(&Op::Range(Range::default()));
             prop_assert_eq!(contents, model.execute(&all), "after entry {}: {:?}", index, command);
             let exists = |key: &[u8]| machine.rows.get(key).is_some();
             prop_assert!(!machine.deleted().any(exists), "after entry {}: {:?}", index, command);
         }
         prop_assert_eq!(machine.stats().time_ms, model.model.now_ms);
+    }
+
+    #[test]
+    fn the_past_and_the_changes_are_those_of_the_model(
+        log in log(90),
+        selects in proptest::collection::vec(select(), 4),
+        restore_at in 1..90u64,
+        max_bytes in 1..400u32,
+    ) {
+        let (mut machine, mut model) = (Machine::new(SHARD), StoreModel::new(SHARD));
+        let start = LogCommand::new(0, None, Command::LimitHistory { bytes: u64::MAX });
+        for (index, command) in (1..).zip(log.into_iter().chain([start])) {
+            prop_assert_eq!(machine.apply(index, command.clone()), model.apply(&command));
+            model.compact(machine.stats().oldest_revision);
+            if index == restore_at {
+                machine = restored(&machine, 300);
+            }
+        }
+        let Stats { oldest_revision, revision, .. } = machine.stats();
+        for select in selects.into_iter().chain([Select::default()]) {
+            for at in oldest_revision - 1..=revision + 1 {
+                let select = Select { at, ..select.clone() };
+                let found = machine.read(&Op::Select(Box::new(select.clone()))).map(|reply| reply.result);
+                prop_assert_eq!(found, model.select(&select), "{:?}", select);
+            }
+            let previous = select.count;
+            let request = Changes { previous, max_bytes, ..Changes::of(&select.range, machine.journal().floor()) };
+            prop_assert_eq!(all_changes(&machine, request.clone()), Ok(model.changes(&request, revision)));
+        }
     }
 
     #[test]

@@ -2,7 +2,6 @@
 
 mod known;
 mod random;
-pub(crate) mod store;
 
 use super::*;
 use crate::logic::kv::op::{Command, Compare, Op, OpResult, Record, Reply, Revision, Txn, Version};

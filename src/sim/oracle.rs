@@ -1,0 +1,119 @@
+//! What watchers and reads of the past must see: a model of each shard that applies the committed entries, and forgets
+//! nothing.
+
+use std::collections::BTreeMap;
+
+use crate::actors::observer::Observation;
+use crate::logic::ids::{Index, ShardId};
+use crate::logic::kv::op::{
+    Changes, Command, Event, Lifetime, LogCommand, OpResult, Record, Revision, Select,
+};
+use crate::logic::raft::entry::{Entry, Payload};
+use crate::logic::verify::store::StoreModel;
+
+/// The models of all data shards.
+#[derive(Default)]
+pub(super) struct Oracle(BTreeMap<ShardId, Shard>);
+
+struct Shard {
+    model: StoreModel,
+    applied: Index,
+    /// The highest revision whose changes any replica has forgotten.
+    forgotten: Revision,
+}
+
+impl Oracle {
+    /// Follows a replica.
+    ///
+    /// # Errors
+    /// A message, if the replica counts its revisions differently.
+    pub(super) fn observe(&mut self, shard: ShardId, seen: &Observation<'_>) -> Result<(), String> {
+        if shard == ShardId::SYSTEM {
+            return Ok(());
+        }
+        let new = || Shard { model: StoreModel::new(shard), applied: 0, forgotten: 0 };
+        let known = self.0.entry(shard).or_insert_with(new);
+        match seen {
+            Observation::Output { output, .. } => {
+                output.committed.iter().for_each(|entry| known.apply(entry))
+            }
+            Observation::Applied { position, machine } => {
+                known.forgotten = known.forgotten.max(machine.journal().floor());
+                let (found, expected) = (machine.stats().revision, known.model.model.revision);
+                if position.index == known.applied && found != expected {
+                    return Err(format!("{shard} has revision {found} at {position}, expected {expected}"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the newest committed revision.
+    pub(super) fn revision(&self, shard: ShardId) -> Revision {
+        self.0.get(&shard).map_or(0, |known| known.model.model.revision)
+    }
+
+    /// Returns the committed events of a request up to a revision, [without their TTLs](without_ttls).
+    pub(super) fn changes(&self, shard: ShardId, request: &Changes, upto: Revision) -> Vec<Event> {
+        without_ttls(self.0.get(&shard).map_or_else(Vec::new, |known| known.model.changes(request, upto)))
+    }
+
+    /// Checks the result of a selection at a revision.
+    pub(super) fn check_select(
+        &self,
+        shard: ShardId,
+        select: &Select,
+        mut found: OpResult,
+    ) -> Result<(), String> {
+        let mut expected = self.0[&shard].model.select(select).map_err(|error| error.to_string())?;
+        found.age_by(u64::MAX);
+        expected.age_by(u64::MAX);
+        if found == expected {
+            Ok(())
+        } else {
+            Err(format!("{select:?} returns {found:?}, expected {expected:?}"))
+        }
+    }
+
+    /// Checks an error which says that the history begins at `oldest`, after the revision `asked`.
+    pub(super) fn check_compacted(
+        &self,
+        shard: ShardId,
+        asked: Revision,
+        oldest: Revision,
+    ) -> Result<(), String> {
+        let forgotten = self.0[&shard].forgotten;
+        if asked < oldest && oldest <= forgotten + 1 {
+            return Ok(());
+        }
+        Err(format!("revision {asked} is said to be before {oldest}, but {shard} has all after {forgotten}"))
+    }
+}
+
+impl Shard {
+    fn apply(&mut self, entry: &Entry) {
+        if entry.index != self.applied + 1 {
+            return;
+        }
+        self.applied = entry.index;
+        let Payload::Command(encoded) = &entry.payload else { return self.model.skip() };
+        let mut command = LogCommand::decode(encoded).expect("the nodes propose valid commands");
+        if let Command::Compact { .. } = command.command {
+            command.command = Command::LimitHistory { bytes: u64::MAX };
+        }
+        let _ = self.model.apply(&command);
+    }
+}
+
+/// Sets each remaining TTL to 0, because it depends on the time of the read.
+pub(super) fn without_ttls(mut events: Vec<Event>) -> Vec<Event> {
+    for Event { record, previous } in &mut events {
+        for Record { lifetime, .. } in std::iter::once(record).chain(previous) {
+            if let Lifetime::Ttl(left_ms) = lifetime {
+                *left_ms = 0;
+            }
+        }
+    }
+    events
+}
