@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Command;
-use crate::logic::verify::tests::store::StoreModel;
+use crate::logic::verify::store::StoreModel;
 use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus};
 use crate::messages::client::{Answer, Request, RequestBody, Response, ServerError};
 use crate::messages::wire::Packet;
