@@ -8,6 +8,7 @@ use super::task::Control;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Limits;
 use crate::logic::mapreduce::problems::FileProblems;
+use crate::logic::mapreduce::reading::Reading;
 use crate::logic::mapreduce::split::{Compression, FileRange};
 
 /// Calls `line` for each line of the inputs, without its line ending. `bytes` selects the lines that begin in this
@@ -20,17 +21,33 @@ pub fn cat<E>(
     inputs: &[String],
     bytes: Option<Range<u64>>,
     to_error: impl Fn(String) -> E,
+    line: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<FileProblems, E> {
+    cat_with(inputs, bytes, Reading::default(), to_error, line)
+}
+
+/// Like [`cat`], with the options of a job.
+pub(crate) fn cat_with<E>(
+    inputs: &[String],
+    bytes: Option<Range<u64>>,
+    reading: Reading,
+    to_error: impl Fn(String) -> E,
     mut line: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<FileProblems, E> {
-    let Found { files, skipped } = find(inputs, &[]).map_err(&to_error)?;
-    if bytes.is_some() && files.len() != 1 {
-        return Err(to_error(format!(
-            "a byte range requires exactly one input file, but there are {}",
-            files.len()
-        )));
-    }
-    let bytes = bytes.unwrap_or(0..u64::MAX);
+    let mut found = find(inputs, &[]).map_err(&to_error)?;
     let control = Control::default();
+    if bytes.is_some() {
+        if found.files.len() != 1 {
+            return Err(to_error(format!(
+                "a byte range requires exactly one input file, but there are {}",
+                found.files.len()
+            )));
+        }
+        found.inspect_objects(0, &control).map_err(&to_error)?;
+    }
+    let Found { files, skipped, has_new_formats } = found;
+    let reading = Reading { has_new_formats, ..reading };
+    let bytes = bytes.unwrap_or(0..u64::MAX);
     for file in files {
         let mut range = FileRange::from(file);
         if range.compression == Compression::Plain {
@@ -41,12 +58,16 @@ pub fn cat<E>(
             continue;
         }
         let failed = |failure: TaskFailure| to_error(failure.message);
-        let mut records = LineReader::open(&range, *Limits::RECORD_BYTES.end(), &control).map_err(failed)?;
+        let mut records =
+            LineReader::open(&range, reading, *Limits::RECORD_BYTES.end(), &control).map_err(failed)?;
+        if reading.header {
+            records.repeat_header(reading).map_err(failed)?;
+        }
         while let Some((at, text)) = records.next().map_err(failed)? {
             if at >= bytes.end {
                 break;
             }
-            if at >= bytes.start {
+            if at >= bytes.start || (at == 0 && reading.header) {
                 line(text)?;
             }
         }

@@ -67,7 +67,7 @@ pub struct Record<'a> {
     pub file: &'a str,
     /// The offset of the line in the uncompressed file, in bytes.
     pub offset: u64,
-    /// The line without its line ending (`\n` or `\r\n`).
+    /// The line without its line ending (`\n` or `\r\n`). If the file has another encoding, it is converted to UTF-8.
     pub line: &'a [u8],
 }
 

@@ -69,6 +69,7 @@ pub(super) fn run_mapper(
                 command.map(&mut records, control, out)?;
             }
         }
+        records.doubts().for_each(|(name, amount)| out.counter(TASK, name, amount));
         lines += records.lines();
         bytes += records.offset() - start;
         done += range.length;
@@ -90,13 +91,18 @@ pub(super) fn run_mapper(
 
 /// Opens an input. If this worker cannot open it, another worker may.
 fn open<'a>(task: &Task, range: &'a FileRange, control: &'a Control) -> Result<LineReader<'a>, TaskFailure> {
-    let records = LineReader::open(range, task.setup.job.limits.max_record_bytes, control);
-    records.map_err(|failure| match task.worker {
+    let reading = task.setup.job.reading().map_err(TaskFailure::permanent)?;
+    let records = LineReader::open(range, reading, task.setup.job.limits.max_record_bytes, control);
+    let mut records = records.map_err(|failure| match task.worker {
         Some(worker) if failure.cause != Cause::Cancelled => {
             TaskFailure::machine(format!("worker {worker} cannot open an input: {}", failure.message))
         }
         _ => failure,
-    })
+    })?;
+    if reading.header {
+        records.repeat_header(reading)?;
+    }
+    Ok(records)
 }
 
 fn run_function(

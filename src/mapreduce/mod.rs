@@ -14,7 +14,7 @@
 //! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
 //! * [`function`]: the traits of mappers and reducers, and the table that finds them by name. [`builtin`] contains
 //!   those that come with Quorate. `stream` runs shell commands.
-//! * `line_reader`, `zstd`: read the lines of a split. [`cat`] reads those of whole inputs.
+//! * `line_reader`, `decompress`: read the lines of a split. [`cat`] reads those of whole inputs.
 //! * `sink`: receives the pairs that a function emits. `collector`: those of a mapper. `sorter` and `aggregator` buffer
 //!   them, `combine` combines them.
 //! * [`run_file`], `block`: the file format of sorted pairs.
@@ -41,6 +41,7 @@ pub mod cat;
 pub mod checksum;
 mod collector;
 mod combine;
+mod decompress;
 pub mod function;
 pub mod generate;
 mod groups;
@@ -61,4 +62,3 @@ mod sorter;
 mod stream;
 pub mod task;
 mod task_pool;
-mod zstd;

@@ -14,6 +14,7 @@ use super::task::{Control, Task};
 use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::{Attempt, Function, Job, Plan, Setup, TaskId};
 use crate::logic::mapreduce::partition::{Partitioner, Partitioning, boundaries};
+use crate::logic::mapreduce::reading::Reading;
 use crate::logic::mapreduce::split::{self, Compression, FileRange, InputFile, Split};
 
 /// The maximum number of splits that are sampled, evenly spaced.
@@ -40,21 +41,27 @@ const MAX_SPLITS: usize = 1_000_000;
 /// If the job or its inputs are invalid. The message is for the user.
 pub fn plan(
     id: String,
-    job: Job,
+    mut job: Job,
     slots: u32,
     functions: &Functions,
     control: &Control,
 ) -> Result<Plan, String> {
     job.check()?;
-    let Found { files, skipped } = find(&job.inputs, &job.exclude)?;
+    let mut found = find(&job.inputs, &job.exclude)?;
     check_functions(&job, functions)?;
-    let bytes = files.iter().map(uncompressed_bytes).sum();
-    let splits = match job.limits.lines_per_task {
-        Some(lines) => cut_by_lines(&files, lines, job.limits.max_record_bytes, control)?,
-        None => {
-            let split_bytes = job.limits.split_bytes.unwrap_or_else(|| split::split_bytes(bytes, slots));
-            split::cut(&files, split_bytes, slots)
-        }
+    let bytes = found.files.iter().map(uncompressed_bytes).sum();
+    let split_bytes = job.limits.split_bytes.unwrap_or_else(|| split::split_bytes(bytes, slots));
+    found.inspect_objects(if job.limits.lines_per_task.is_some() { 0 } else { split_bytes }, control)?;
+    let Found { files, skipped, has_new_formats } = found;
+    if has_new_formats {
+        job.note_new_formats();
+    }
+    let reading = job.reading()?;
+    let splits = match (job.limits.lines_per_task, job.keeps_files_whole()) {
+        (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
+        (Some(lines), false) => cut_by_lines(&files, lines, reading, job.limits.max_record_bytes, control)?,
+        (None, true) => split::cut_between_files(&files, split_bytes, slots),
+        (None, false) => split::cut(&files, split_bytes, slots),
     };
     if splits.len() > MAX_SPLITS {
         return Err(format!(
@@ -127,6 +134,7 @@ impl<T> Drop for Planning<T> {
 fn cut_by_lines(
     files: &[InputFile],
     lines: u64,
+    reading: Reading,
     max_line: u32,
     control: &Control,
 ) -> Result<Vec<Split>, String> {
@@ -144,14 +152,14 @@ fn cut_by_lines(
             splits.push(Split::new(&[FileRange { offset, length: end - offset, ..file.clone() }]));
         };
         let to_text = |failure: TaskFailure| failure.message;
-        let mut records = LineReader::open(&file, max_line, control).map_err(to_text)?;
+        let mut records = LineReader::open(&file, reading, max_line, control).map_err(to_text)?;
         let (mut start, mut count) = (0, 0);
         while let Some((offset, _)) = records.next().map_err(to_text)? {
             if count == lines {
                 add(&mut splits, start, offset);
                 (start, count) = (offset, 0);
             }
-            count += 1;
+            count += u64::from(offset > 0 || !reading.header);
         }
         records.finish().map_err(to_text)?;
         add(&mut splits, start, file.length);

@@ -122,7 +122,7 @@ fn unreadable_and_damaged_files_are_reported() {
     let test = JobTest::new(1, FileSystems::Shared);
     let input = test.path().join("input");
     std::fs::write(input.join("a.txt"), "one\n").expect("written");
-    std::fs::write(input.join("b.bz2"), "BZh").expect("written");
+    std::fs::write(input.join("b.zip"), "PK").expect("written");
     std::fs::write(input.join("c.gz"), "no gzip").expect("written");
     let _workers = [test.worker("w1"), test.worker("w2")];
     test.wait_for_workers(2);

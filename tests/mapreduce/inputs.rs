@@ -81,21 +81,21 @@ fn unreadable_files_in_a_directory_are_skipped_and_reported() {
     let dir = TestDir::new();
     dir.write("in/a.txt", "word\n");
     for number in 0..12 {
-        dir.write(&format!("in/{number:02}.bz2"), "BZh");
+        dir.write(&format!("in/{number:02}.zip"), "PK");
     }
     let (report, output) = dir.run(&["run", "sort"]);
     assert_eq!((output.as_str(), &report["skipped_files"]["count"]), ("word\n", &12.into()));
     let run = dir.mr(&["run", "sort"]);
     let lines: Vec<&str> = run.stderr.lines().collect();
     assert_eq!((lines.len(), lines[0], lines[11]), (12, "warning: skipped input files: 12", "  and 2 more"));
-    assert!(lines[1].starts_with("  in/00.bz2 has an unsupported"), "{}", run.stderr);
+    assert!(lines[1].starts_with("  in/00.zip has an unsupported"), "{}", run.stderr);
     assert!(run.stdout.contains("\n  skipped input files = 12\n"), "{}", run.stdout);
     fs::remove_dir_all(dir.path("out")).expect("removed");
 
     let (report, _) = dir.run(&["run", "sort", "--exclude", "0?.*", "--exclude", "*/x"]);
     assert_eq!(report["skipped_files"]["count"], 2);
-    let error = dir.fail(&["run", "sort", "--input", "in/00.bz2"]);
-    assert!(error.starts_with("quorate: the input in/00.bz2 has an unsupported"), "{error}");
+    let error = dir.fail(&["run", "sort", "--input", "in/00.zip"]);
+    assert!(error.starts_with("quorate: the input in/00.zip has an unsupported"), "{error}");
 }
 
 #[test]
@@ -104,8 +104,7 @@ fn a_damaged_file_fails_the_job_unless_it_is_allowed() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(text.as_bytes()).expect("no I/O error in memory");
     let gzip = gzip.finish().expect("no I/O error in memory");
-    let zstd =
-        ruzstd::encoding::compress_to_vec(text.as_bytes(), ruzstd::encoding::CompressionLevel::Fastest);
+    let zstd = zstd::encode_all(text.as_bytes(), 1).expect("no I/O error in memory");
     for (name, whole) in [("in/cut.gz", gzip), ("in/cut.zst", zstd)] {
         let dir = TestDir::new();
         dir.write(name, &whole[..whole.len() * 2 / 3]);
@@ -135,7 +134,7 @@ fn small_files_share_tasks_and_keep_their_names() {
     let (report, output) = dir.run(&job);
     assert_eq!(report["map"]["tasks"], 8);
     assert_eq!(output, format!("in\t100 {}\n", names.join(",")));
-    let mapper = "read name; [ $name = $mapreduce_map_input_file ] && echo $name";
+    let mapper = "read name; [ $(pwd -P)/$name = $mapreduce_map_input_file ] && echo $name";
     let (_, output) = dir.run(&["run", "--slots", "2", "--reducers", "0", "--mapper", mapper]);
     assert!(output.lines().eq(&names), "{output}");
 

@@ -313,9 +313,7 @@ fn compressed_inputs_are_read_and_damaged_ones_are_errors() {
         encoder.write_all(text.as_bytes()).expect("no I/O error in memory");
         encoder.finish().expect("no I/O error in memory")
     };
-    let zstd = |text: &str| {
-        ruzstd::encoding::compress_to_vec(text.as_bytes(), ruzstd::encoding::CompressionLevel::Fastest)
-    };
+    let zstd = |text: &str| zstd::encode_all(text.as_bytes(), 1).expect("no I/O error in memory");
     // Files with several members or frames, and a skippable frame.
     dir.write("in/a.gz", [gzip(&text), gzip("end\n")].concat());
     let skippable = [&0x184D_2A50u32.to_le_bytes()[..], &3u32.to_le_bytes(), b"xyz"].concat();

@@ -10,6 +10,7 @@ mod examples;
 mod failures;
 mod faults;
 mod files;
+mod formats;
 mod inputs;
 mod local;
 #[cfg(feature = "object-store")]
@@ -19,5 +20,7 @@ mod reference;
 mod scenarios;
 mod secure;
 mod shared;
+#[cfg(feature = "object-store")]
+mod store_clients;
 mod survival;
 mod text;

@@ -118,7 +118,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn zstd(bytes: &[u8]) -> Vec<u8> {
-    ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest)
+    zstd::encode_all(bytes, 1).expect("no I/O error in memory")
 }
 
 /// Generates text that cannot be compressed well, so that a compressed object has several chunks.
@@ -284,8 +284,8 @@ fn a_small_split_needs_a_single_request() {
     let (_, report) = dir.count("memory://thrifty/a.txt", Some(100_000));
     assert_eq!(
         (report.status.map.tasks, store.requests.load(Ordering::Relaxed)),
-        (10, 10),
-        "one request for each split"
+        (10, 11),
+        "one request for each split, and one for the format of the object"
     );
 }
 
@@ -413,14 +413,14 @@ fn replacing_an_object_between_two_tasks_fails_the_job() {
 #[test]
 fn unsupported_objects_below_a_prefix_are_skipped_and_excluded_ones_are_left_out() {
     let store = InMemory::new();
-    ["d/a.txt", "d/b.bz2", "d/tmp/c.txt"].iter().for_each(|key| put(&store, key, *key));
+    ["d/a.txt", "d/b.zip", "d/tmp/c.txt"].iter().for_each(|key| put(&store, key, *key));
     register("memory://mixed", Arc::new(store)).expect("a URL of a store");
     let found = |key: &str| find(&[format!("memory://mixed/{key}")], &["tmp".to_string()]);
     for input in ["d", "d/**"] {
         let found = found(input).expect("an object is left");
         assert_eq!((found.files.len(), found.skipped.count), (1, 1), "{input}");
     }
-    assert!(found("d/b.bz2").expect_err("it was named").contains("has an unsupported"));
+    assert!(found("d/b.zip").expect_err("it was named").contains("has an unsupported"));
 }
 
 /// Writes an object from within a request, where blocking is not possible.

@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use super::problems;
+use super::reading::ReadingArgs;
 use crate::cli::output::Output;
-use crate::mapreduce::cat::cat;
+use crate::mapreduce::cat::cat_with;
 use crate::node::exit::{self, Failure};
 
 /// Print the lines of files, directories, patterns or objects, decompressed.
@@ -22,13 +23,15 @@ pub(super) struct Args {
     /// Print only lines that begin at or after byte FROM and before byte TO of the decompressed file
     #[arg(long, value_name = "FROM-TO", value_parser = parse_range)]
     bytes: Option<Range<u64>>,
+    #[command(flatten)]
+    reading: ReadingArgs,
 }
 
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let mut out = Output::new(false);
         let to_error = |text| Failure::new(exit::REFUSED, text);
-        let written = cat(&self.inputs, self.bytes, to_error, |line| {
+        let written = cat_with(&self.inputs, self.bytes, self.reading.reading(), to_error, |line| {
             out.raw(line)?;
             out.raw(b"\n")
         });

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::reading::warn_about_input;
 use super::show;
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{Output, print, warn};
@@ -151,7 +152,12 @@ fn collect_job(JobArgs { job, cluster }: &JobArgs, output: Option<PathBuf>) -> R
     let directory = output.unwrap_or_else(|| summary.output.directory.into());
     let files =
         with_output_directory(cluster, &directory, &Cell::new(Some(*job)), async |client, output| {
-            collect_output(client, *job, output).await
+            let files = collect_output(client, *job, output).await?;
+            // The output is complete, so a failed query must not fail the command.
+            if let Ok(finished) = client.job(*job).await {
+                warn_about_input(&finished.status.counters);
+            }
+            Ok(files)
         })?;
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let text = format!("job {job}: {} in {}", counted(files.len() as u64, "file"), directory.display());

@@ -13,6 +13,7 @@ mod jobs;
 mod local;
 mod options;
 mod problems;
+mod reading;
 mod run;
 mod show;
 mod submit;

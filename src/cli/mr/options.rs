@@ -30,6 +30,9 @@ pub(super) struct WorkArgs {
     /// Maximum number of lines of a map task, for few lines that take long
     #[arg(long, value_name = "N", conflicts_with = "split")]
     lines_per_task: Option<u64>,
+    /// Never divide a file, for records that span lines, such as CSV with line breaks between quotes
+    #[arg(long, conflicts_with = "lines_per_task")]
+    whole_files: bool,
     /// Leave out input files whose name, or path below the input, matches this pattern. Can be repeated
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
@@ -63,6 +66,9 @@ impl WorkArgs {
         job.allow_damaged = self.allow_damaged;
         job.limits.split_bytes = self.split;
         job.limits.lines_per_task = self.lines_per_task;
+        if self.whole_files {
+            job.keep_files_whole();
+        }
         job.limits.max_record_bytes = u32::try_from(self.max_record).unwrap_or(u32::MAX);
         job.limits.attempts = self.attempts;
         job.limits.task_timeout_ms = u64::try_from(self.task_timeout.as_millis()).unwrap_or(u64::MAX);

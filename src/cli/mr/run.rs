@@ -6,6 +6,7 @@ use clap::builder::Resettable;
 use clap::{Arg, ArgGroup};
 
 use super::options::WorkArgs;
+use super::reading::{ReadingArgs, warn_about_input};
 use super::{files, local, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::print;
@@ -70,13 +71,15 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// File, directory, quoted pattern such as 'books/*.txt', or object (s3://bucket/key); .gz and .zst files are
+    /// File, directory, quoted pattern such as 'books/*.txt', or object (s3://bucket/key); compressed files are
     /// decompressed. Can be repeated. All workers of a cluster must find it under the same path
     #[arg(long, short, required = true, value_name = "PATH", help_heading = "Files")]
     input: Vec<String>,
     /// Directory for the output on this machine; it must not exist
     #[arg(long, short, value_name = "DIR", help_heading = "Files")]
     output: String,
+    #[command(flatten)]
+    reading: ReadingArgs,
 
     /// Command that reads lines and writes lines KEY TAB VALUE. Commands are run by `sh -c`, so they may contain pipes
     #[arg(long, group = "functions", value_name = "COMMAND", help_heading = COMMANDS)]
@@ -144,6 +147,8 @@ fn restrict(arg: Arg) -> Arg {
         // These options of all commands have no effect on jobs.
         ("shard" | "stateless", _) => arg.requires("on_cluster").hide(true),
         ("mapper", _) => arg,
+        // Built-in applications would take each copy of the header for data.
+        ("header", _) => arg.conflicts_with("application"),
         (_, Some(COMMANDS)) => arg.conflicts_with("application"),
         (_, Some(LOCAL)) => arg.conflicts_with("on_cluster"),
         (_, Some(CLUSTER)) => arg.requires("on_cluster").help_heading("Only with --cluster"),
@@ -175,6 +180,7 @@ impl Args {
             (None, report)
         };
         problems::warn("damaged input files, read up to the damage", &report.status.damaged);
+        warn_about_input(&report.status.counters);
         let text = show::report(finished.as_ref().map(|finished| finished.job), &report);
         print(self.cluster.json, text, &show::report_value(finished, &report))
     }
@@ -193,6 +199,7 @@ impl Args {
             job.name.clone_from(name);
         }
         job.output.shared = self.shared_output.then(|| fastrand::u64(..));
+        self.reading.apply(&mut job);
         self.work.apply(&mut job)?;
         Ok(job)
     }

@@ -8,6 +8,7 @@
 //!
 //! * `job`: jobs with their functions and limits; tasks and attempts.
 //! * `split`: divides inputs into splits, and chooses the number of reducers.
+//! * `reading`: the options of a job for its input. `text`: encodings and line ends.
 //! * `order`: the order of keys. `partition`: distributes keys over reducers.
 //! * `loser_tree`: the order of merging sorted sources.
 //! * `counters`: the counters of tasks and jobs.
@@ -35,10 +36,12 @@ pub mod loser_tree;
 pub mod order;
 pub mod partition;
 pub mod problems;
+pub(crate) mod reading;
 pub mod record;
 pub mod report;
 pub mod shipped;
 pub mod shuffle;
 pub mod split;
 pub mod table;
+pub mod text;
 pub mod uploads;

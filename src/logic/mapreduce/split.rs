@@ -6,6 +6,7 @@
 //! split.
 
 mod encoding;
+mod format;
 
 use std::fmt;
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::encoding::{FileRanges, InvalidSplit};
+pub(crate) use self::format::Format;
 
 /// The maximum size of a split, unless there would be too many. Its pairs should fit into the memory of a task, so that
 /// they are sorted only once.
@@ -34,18 +36,12 @@ const MAX_BYTES_PER_REDUCER: u64 = 1 << 30;
 /// The maximum number of files that the description of a split names.
 const MAX_NAMED: usize = 5;
 
-/// File name suffixes of formats that are not supported.
-const UNSUPPORTED: [&str; 13] = [
-    ".bz2", ".xz", ".lzma", ".lz4", ".lzo", ".snappy", ".Z", ".zip", ".7z", ".tar", ".tgz", ".tar.gz",
-    ".tar.zst",
-];
-
 /// The compression of a file. Compressed files cannot be split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compression {
     /// Not compressed.
     Plain,
-    /// `.gz`
+    /// `.gz`. It also stands for `.bz2`, `.xz` and `.deflate`, which the reader of a file tells apart.
     Gzip,
     /// `.zst`
     Zstd,
@@ -54,16 +50,12 @@ pub enum Compression {
 impl Compression {
     /// Returns the compression that a file name suggests.
     pub fn of(path: &str) -> Self {
-        match path.rsplit_once('.') {
-            Some((_, "gz")) => Self::Gzip,
-            Some((_, "zst")) => Self::Zstd,
-            _ => Self::Plain,
-        }
+        Format::of_name(path).compression()
     }
 
     /// Returns whether a file name suggests an unsupported format.
     pub fn is_unsupported(path: &str) -> bool {
-        UNSUPPORTED.iter().any(|end| path.ends_with(end))
+        Format::is_unsupported(path)
     }
 
     /// The number of bytes at the start of a file that identify its format.
@@ -72,15 +64,7 @@ impl Compression {
     /// Returns the compression of a file by its first [`HEAD`](Self::HEAD) bytes, or `None` if the format is not
     /// supported.
     pub fn of_head(head: &[u8]) -> Option<Self> {
-        let is_bzip2 = head.starts_with(b"BZh") && head.get(4..10) == Some(b"1AY&SY");
-        let is_tar = head.get(257..262) == Some(b"ustar");
-        match head {
-            [0x1f, 0x8b, 8, ..] => Some(Self::Gzip),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(Self::Zstd),
-            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] | [b'P', b'K', 3, 4, ..] => None,
-            _ if is_bzip2 || is_tar => None,
-            _ => Some(Self::Plain),
-        }
+        Format::of_head(head).map(Format::compression)
     }
 }
 
@@ -205,13 +189,22 @@ pub fn reducers(input_bytes: u64, slots: u32) -> u32 {
 ///
 /// Small files that follow each other share a split, but only as many that there are still enough tasks for all slots.
 pub fn cut(files: &[InputFile], split_bytes: u64, slots: u32) -> Vec<Split> {
-    let split_bytes = split_bytes.max(1);
+    group(files, split_bytes.max(1), split_bytes.max(1), slots)
+}
+
+/// Like [`cut`], but a large file becomes one large split.
+pub(crate) fn cut_between_files(files: &[InputFile], split_bytes: u64, slots: u32) -> Vec<Split> {
+    group(files, u64::MAX, split_bytes.max(1), slots)
+}
+
+/// Divides files into ranges of about `range_bytes`, and joins these to splits.
+fn group(files: &[InputFile], range_bytes: u64, split_bytes: u64, slots: u32) -> Vec<Split> {
     let tasks = u64::from(slots.max(1)) * TASKS_PER_SLOT;
     let max_files = (files.len() as u64).div_ceil(tasks);
     let mut splits = Vec::new();
     let mut pending: Vec<FileRange> = Vec::new();
     let mut pending_bytes = 0;
-    for range in files.iter().flat_map(|file| ranges(file, split_bytes)) {
+    for range in files.iter().flat_map(|file| ranges(file, range_bytes)) {
         let is_full = pending.len() as u64 >= max_files || range.length > split_bytes - pending_bytes;
         if is_full && !pending.is_empty() {
             splits.push(Split::new(&pending));

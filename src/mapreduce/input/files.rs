@@ -9,26 +9,45 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use glob::Pattern;
+
 use super::exclude::Exclusions;
-use super::{Found, OpenInput, UNSUPPORTED_FORMAT};
+use super::new_formats::is_new;
+use super::{Found, HIDDEN, OpenInput, UNSUPPORTED_FORMAT, WILDCARDS};
 use crate::logic::mapreduce::failure::TaskFailure;
-use crate::logic::mapreduce::split::{Compression, FileRange, FileVersion, InputFile};
+use crate::logic::mapreduce::split::{Compression, FileRange, FileVersion, Format, InputFile};
+
+const NOT_UTF8: &str = "has a name that is not UTF-8; rename it";
 
 /// Adds the files that match an input, sorted by name.
 pub(super) fn find(input: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), String> {
     let path = Path::new(input);
     let mut search = Search { exclusions, found, seen: None };
-    if !path.exists() && input.contains(super::WILDCARDS) {
-        return search.add_matches(input);
+    let (base, rest) = split_at_existing(input);
+    if !path.exists() && rest.contains(WILDCARDS) {
+        return search.add_matches(base, rest);
     }
     let unreadable = |problem: String| format!("the input {} {problem}", path.display());
     if path.is_dir() {
         let entries = sorted_entries(path).map_err(unreadable)?;
         return search.add_entries(&entries, "");
     }
-    let file = inspect(path).map_err(unreadable)?;
+    let inspected = inspect(path).map_err(unreadable)?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    if exclusions.matches(&name) { Ok(()) } else { search.found.add(file) }
+    if exclusions.matches(&name) { Ok(()) } else { search.add_file(inspected) }
+}
+
+/// Divides an input after its leading directories that exist. Their names are no patterns, even if they look like
+/// some, as that of the current directory may.
+fn split_at_existing(input: &str) -> (&str, &str) {
+    let ends = input.match_indices('/').map(|(at, _)| at + 1);
+    input.split_at(ends.take_while(|end| Path::new(&input[..*end]).is_dir()).last().unwrap_or(0))
+}
+
+/// A file that can be an input.
+struct Inspected {
+    file: InputFile,
+    has_new_format: bool,
 }
 
 /// Searches an input. Methods return an error only if there are too many files.
@@ -40,15 +59,17 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn add_matches(&mut self, pattern: &str) -> Result<(), String> {
-        let (prefix, recursive) = without_trailing_stars(pattern);
+    /// Adds the matches of a pattern in the directory `base`, which is empty or ends with a slash.
+    fn add_matches(&mut self, base: &str, rest: &str) -> Result<(), String> {
+        let (input, escaped) = (format!("{base}{rest}"), Pattern::escape(base));
+        let pattern = format!("{escaped}{rest}");
+        let (prefix, recursive) = without_trailing_stars(&pattern);
         let matches = glob::glob(prefix).map_err(|error| {
-            format!("the input pattern {pattern:?} is invalid at character {}: {}", error.pos, error.msg)
+            let position = error.pos.saturating_sub(escaped.len() - base.len());
+            format!("the input pattern {input:?} is invalid at character {position}: {}", error.msg)
         })?;
-        let literal = pattern.split(super::WILDCARDS).next().unwrap_or_default();
-        let base = literal.rsplit_once('/').map_or("", |(base, _)| base);
         self.seen = Some(HashSet::new());
-        let mut has_matches = false;
+        let mut has_matches = self.skip_matches_that_are_not_utf8(prefix, base);
         for path in matches {
             let path = match path {
                 Ok(path) if recursive && !path.is_dir() => continue,
@@ -59,14 +80,35 @@ impl Search<'_> {
                     continue;
                 }
             };
-            if matches_dot(prefix, &path.to_string_lossy()) {
+            if matches_hidden(prefix, &path.to_string_lossy()) {
                 continue;
             }
             has_matches = true;
             let relative = path.strip_prefix(base).unwrap_or(&path).to_string_lossy().into_owned();
             self.add(&path, &relative)?;
         }
-        if has_matches { Ok(()) } else { Err(format!("no file matches the input {pattern:?}")) }
+        if has_matches { Ok(()) } else { Err(format!("no file matches the input {input:?}")) }
+    }
+
+    /// Lists the names that match the last part of a pattern, but that the crate `glob` passes over. Returns whether
+    /// there are any.
+    fn skip_matches_that_are_not_utf8(&mut self, pattern: &str, base: &str) -> bool {
+        let (parents, last) = pattern.split_at(pattern.rfind('/').map_or(0, |at| at + 1));
+        let parents = glob::glob(if parents.is_empty() { "." } else { parents });
+        let (Ok(parents), Ok(last)) = (parents, Pattern::new(last)) else { return false };
+        let before = self.found.skipped.count;
+        for entry in parents.flatten().filter_map(|parent| fs::read_dir(parent).ok()).flatten().flatten() {
+            let Err(name) = entry.file_name().into_string() else { continue };
+            let path = entry.path();
+            let relative = path.strip_prefix(if base.is_empty() { "." } else { base }).unwrap_or(&path);
+            let relative = relative.to_string_lossy();
+            let text = if base.is_empty() { relative.clone() } else { path.to_string_lossy() };
+            let is_match = last.matches(&name.to_string_lossy()) && !matches_hidden(pattern, &text);
+            if is_match && !self.exclusions.matches(&relative) && self.is_first_visit(&path) {
+                self.skip(&path, NOT_UTF8);
+            }
+        }
+        self.found.skipped.count > before
     }
 
     fn add_entries(&mut self, entries: &[DirEntry], directory: &str) -> Result<(), String> {
@@ -89,8 +131,7 @@ impl Search<'_> {
 
     /// Adds a file, or all files below a directory. `relative` is its path below the input.
     fn add(&mut self, path: &Path, relative: &str) -> Result<(), String> {
-        let is_new = self.seen.as_mut().is_none_or(|seen| seen.insert(path.to_owned()));
-        if !is_new || self.exclusions.matches(relative) {
+        if !self.is_first_visit(path) || self.exclusions.matches(relative) {
             return Ok(());
         }
         if path.is_dir() {
@@ -100,11 +141,20 @@ impl Search<'_> {
             }
         } else {
             match inspect(path) {
-                Ok(file) => return self.found.add(file),
+                Ok(inspected) => return self.add_file(inspected),
                 Err(problem) => self.skip(path, &problem),
             }
         }
         Ok(())
+    }
+
+    fn is_first_visit(&mut self, path: &Path) -> bool {
+        self.seen.as_mut().is_none_or(|seen| seen.insert(path.to_owned()))
+    }
+
+    fn add_file(&mut self, Inspected { file, has_new_format }: Inspected) -> Result<(), String> {
+        self.found.has_new_formats |= has_new_format;
+        self.found.add(file)
     }
 
     fn skip(&mut self, path: &Path, problem: &str) {
@@ -112,14 +162,15 @@ impl Search<'_> {
     }
 }
 
-/// Returns whether a wildcard has matched the leading dot of a name: the path then has more such names than the
-/// pattern. The crate `glob` has an option against it, but then it does not find `.a` with the pattern `.*` either.
-fn matches_dot(pattern: &str, path: &str) -> bool {
-    let count = |text: &str, is_special: bool| {
-        let dotted = text.split('/').filter(|name| name.starts_with('.'));
-        dotted.filter(|name| matches!(*name, "." | "..") == is_special).count()
+/// Returns whether a wildcard has matched the leading `.` or `_` of a name: the path then has more such names than the
+/// pattern. The crate `glob` has an option for dots, but then it does not find `.a` with the pattern `.*` either.
+fn matches_hidden(pattern: &str, path: &str) -> bool {
+    let count = |text: &str, first: char, is_special: bool| {
+        let hidden = text.split('/').filter(|name| name.starts_with(first));
+        hidden.filter(|name| matches!(*name, "." | "..") == is_special).count()
     };
-    [false, true].into_iter().any(|is_special| count(path, is_special) > count(pattern, is_special))
+    let mut kinds = HIDDEN.into_iter().flat_map(|first| [(first, false), (first, true)]);
+    kinds.any(|(first, is_special)| count(path, first, is_special) > count(pattern, first, is_special))
 }
 
 /// Removes `/**` from the end of a pattern, and returns whether there was one. The crate `glob` would find only
@@ -146,26 +197,23 @@ fn sorted_entries(path: &Path) -> Result<Vec<DirEntry>, String> {
 }
 
 /// Checks that a file can be read, and finds out its format. Returns the problem if it cannot be an input.
-fn inspect(path: &Path) -> Result<InputFile, String> {
+fn inspect(path: &Path) -> Result<Inspected, String> {
     // Opening a named pipe would wait for a writer.
     if !fs::metadata(path).map_err(|error| problem(&error))?.is_file() {
         return Err("is neither a file nor a directory".into());
     }
-    let name = path.to_str().ok_or("has a name that is not UTF-8; rename it")?;
+    let name = path.to_str().ok_or(NOT_UTF8)?;
     let read = || {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
-        Ok((sample(&file, metadata.len())?, metadata))
+        Ok((sample(&file, metadata.len())?, metadata, file))
     };
-    let (sample, metadata) = read().map_err(|error| problem(&error))?;
-    let compression = match Compression::of(name) {
-        _ if Compression::is_unsupported(name) => None,
-        Compression::Plain => Compression::of_head(&sample),
-        named => Some(named),
-    };
-    let compression = compression.ok_or(UNSUPPORTED_FORMAT)?;
+    let (sample, metadata, file) = read().map_err(|error| problem(&error))?;
+    let format = Format::of(name, &sample).ok_or(UNSUPPORTED_FORMAT)?;
+    let has_new_format = !sample.is_empty() && is_new(format, &sample, file);
     let version = FileVersion { size: metadata.len(), fingerprint: fingerprint(&sample) };
-    Ok(InputFile { path: name.to_string(), compression, version })
+    let file = InputFile { path: name.to_string(), compression: format.compression(), version };
+    Ok(Inspected { file, has_new_format })
 }
 
 fn problem(error: &io::Error) -> String {
@@ -192,7 +240,7 @@ fn fingerprint(sample: &[u8]) -> u16 {
 
 /// Opens a file one byte before a range, or at its beginning.
 pub(super) fn open(range: &FileRange) -> io::Result<OpenInput<'static>> {
-    let mut file = Arc::new(File::open(&range.file)?);
+    let mut file = Arc::new(File::open(super::local_path(&range.file).unwrap_or(&range.file))?);
     let (path, version) = (range.file.clone(), range.version);
     let mut changes = ChangeDetector { file: file.clone(), path, version, modified: None };
     changes.check()?;
@@ -228,7 +276,9 @@ impl ChangeDetector {
             Ordering::Equal => self.modified.is_none(),
             Ordering::Greater => true,
         };
-        if !may_be_equal || fingerprint(&sample(&self.file, expected.size)?) != expected.fingerprint {
+        if !may_be_equal
+            || ![0, fingerprint(&sample(&self.file, expected.size)?)].contains(&expected.fingerprint)
+        {
             return Err(io::Error::other(TaskFailure::permanent(format!(
                 "{} changed during the job; run the job again, and do not change its inputs while it runs",
                 self.path
@@ -285,9 +335,7 @@ mod tests {
         for pattern in ["d/**", "d/**/", "d/**/**", "?/**", "d/[df]*"] {
             assert_eq!(names(dir.path(), &[pattern]).expect("found"), all, "{pattern}");
         }
-        let mut found = names(dir.path(), &["d/**/*"]).expect("found");
-        found.retain(|name| !name.starts_with("d/_"));
-        assert_eq!(found, all);
+        assert_eq!(names(dir.path(), &["d/**/*"]).expect("found"), all);
         assert_eq!(
             names(dir.path(), &["d/f", "d/**"]).expect("found").len(),
             4,
@@ -319,8 +367,8 @@ mod tests {
         tar[257..262].copy_from_slice(b"ustar");
         for (name, bytes) in [
             ("tar", &tar[..]),
-            ("bzip2", b"BZh91AY&SY..."),
-            ("old.bz2", b"BZh"),
+            ("zip", b"PK\x03\x04..."),
+            ("old.lz4", b"text"),
             ("x.tgz", b""),
             ("y.tar.gz", b""),
         ] {
@@ -338,7 +386,7 @@ mod tests {
         use std::os::unix::fs::symlink;
         let dir = tree();
         let path = |name: &str| dir.path().join("d").join(name);
-        fs::write(path("old.bz2"), "BZh").expect("written");
+        fs::write(path("old.lz4"), "text").expect("written");
         symlink("nowhere", path("dangling")).expect("linked");
         symlink("deep", path("link")).expect("linked");
         fs::write(path("").join(std::ffi::OsString::from_vec(b"latin-\xe9".into())), "x").expect("written");
@@ -352,7 +400,7 @@ mod tests {
             "/d/dangling does not exist",
             "/d/latin-\u{fffd} has a name that is not UTF-8; rename it",
             "/d/link is a link to a directory, which is not followed",
-            &format!("/d/old.bz2 {UNSUPPORTED_FORMAT}"),
+            &format!("/d/old.lz4 {UNSUPPORTED_FORMAT}"),
             "/d/pipe is neither a file nor a directory",
         ];
         for input in ["d", "?", "d/**"] {
@@ -364,8 +412,8 @@ mod tests {
         let found_without = found("d", &["*[!f]"]).expect("f is left");
         assert_eq!((found_without.files.len(), found_without.skipped.count), (1, 0));
         assert_eq!(found("d", &["*"]).expect_err("nothing"), "no input file is left; check --exclude");
-        let error = found("d/*.bz2", &[]).expect_err("nothing is readable");
-        assert_eq!(error, format!("no input file can be read: /d/old.bz2 {UNSUPPORTED_FORMAT}"));
+        let error = found("d/*.lz4", &[]).expect_err("nothing is readable");
+        assert_eq!(error, format!("no input file can be read: /d/old.lz4 {UNSUPPORTED_FORMAT}"));
     }
 
     /// Opens a file, and checks it after a change.
@@ -377,7 +425,7 @@ mod tests {
         // The clock of file systems may be coarse.
         let time = SystemTime::now() - std::time::Duration::from_secs(10);
         File::options().append(true).open(&path).and_then(|file| file.set_modified(time)).expect("set");
-        let range = inspect(&path).expect("readable").into();
+        let range = inspect(&path).expect("readable").file.into();
         let opened = is_open.then(|| open(&range).expect("unchanged"));
         change(&path);
         let opened = opened.map_or_else(|| open(&range), Ok);

@@ -2,11 +2,12 @@
 
 use std::io::{self, Write};
 
-use super::process;
+use super::{line_ends, process};
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::{Attempt, EMPTY_VALUE, Phase, Setup, Switch};
 use crate::logic::mapreduce::split::FileRange;
 use crate::mapreduce::groups::Pairs;
+use crate::mapreduce::input;
 use crate::mapreduce::line_reader::LineReader;
 use crate::mapreduce::part_writer::write_pair;
 use crate::mapreduce::sink::Sink;
@@ -55,10 +56,10 @@ impl Command<'_> {
         ];
         if let Some(range) = self.range {
             variables.extend([
-                ("mapreduce_map_input_file", range.file.clone()),
+                ("mapreduce_map_input_file", input::absolute(&range.file)),
                 ("mapreduce_map_input_start", range.offset.to_string()),
                 ("mapreduce_map_input_length", range.length.to_string()),
-                ("map_input_file", range.file.clone()),
+                ("map_input_file", input::absolute(&range.file)),
                 ("map_input_start", range.offset.to_string()),
                 ("map_input_length", range.length.to_string()),
             ]);
@@ -113,7 +114,9 @@ impl Command<'_> {
     ) -> Result<(), TaskFailure> {
         let setup = &self.task.setup;
         let is_output = self.role == "reducer" || setup.is_map_only();
+        let mut is_first = true;
         let add_line = |line: &[u8]| {
+            let line = if is_output { line } else { line_ends::trim(line, std::mem::take(&mut is_first)) };
             let (key, value) = if is_output { (line, &[][..]) } else { setup.job.fields.cut(line) };
             out.push(key, value)
         };

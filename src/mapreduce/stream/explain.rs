@@ -4,7 +4,11 @@ use std::fmt::Write;
 
 use super::command::Command;
 use crate::logic::mapreduce::failure::TaskFailure;
+use crate::logic::mapreduce::job::Job;
+use crate::logic::mapreduce::reading::Reading;
 use crate::logic::mapreduce::split::{Compression, FileRange};
+use crate::logic::mapreduce::text::Encoding;
+use crate::mapreduce::input;
 
 /// Returns the failure of a command. `tail` is the end of its standard error.
 pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFailure {
@@ -27,7 +31,8 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
         } else {
             " in a directory with the files of --file"
         };
-        let command_line = format!("{} | {}", read_range(range), shell_command(command, range));
+        let command_line =
+            format!("{} | {}", read_range(&command.task.setup.job, range), shell_command(command, range));
         let _ = write!(text, "\n  to reproduce it{place}: {command_line}");
     } else if command.role == "reducer" {
         let setup = &command.task.setup;
@@ -41,19 +46,27 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
     TaskFailure::function(text)
 }
 
-fn read_range(range: &FileRange) -> String {
+fn read_range(job: &Job, range: &FileRange) -> String {
     let bytes = match range.compression {
         Compression::Plain => format!(" --bytes {}-{}", range.offset, range.offset + range.length),
         _ => String::new(),
     };
-    format!("quorate mr cat {}{bytes}", quote(&range.file))
+    let Reading { header, cr_ends_lines, encoding, .. } = job.reading().unwrap_or_default();
+    let options = [
+        (header, " --header".to_owned()),
+        (cr_ends_lines, " --cr-ends-lines".to_owned()),
+        (encoding != Encoding::Utf8, format!(" --encoding {}", encoding.name())),
+    ];
+    let options: String = options.into_iter().filter_map(|(is_set, text)| is_set.then_some(text)).collect();
+    format!("quorate mr cat {}{bytes}{options}", quote(&range.file))
 }
 
 fn shell_command(command: &Command<'_>, range: &FileRange) -> String {
     let job_variables = &command.task.setup.job.environment;
     let job_variables: String =
         job_variables.iter().map(|(name, value)| format!("{name}={} ", quote(value))).collect();
-    format!("mapreduce_map_input_file={} {job_variables}sh -c {}", quote(&range.file), quote(command.line))
+    let file = quote(&input::absolute(&range.file));
+    format!("mapreduce_map_input_file={file} {job_variables}sh -c {}", quote(command.line))
 }
 
 /// Quotes a word for the shell.

@@ -18,6 +18,7 @@
 
 mod command;
 mod explain;
+mod line_ends;
 mod process;
 mod stderr;
 

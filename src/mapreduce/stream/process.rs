@@ -6,6 +6,7 @@ use std::process::{Child, ExitStatus, Stdio};
 
 use super::command::Command;
 use super::explain::explain;
+use super::line_ends::LineEnds;
 use super::stderr::read_stderr;
 use crate::logic::mapreduce::counters::Counters;
 use crate::logic::mapreduce::failure::TaskFailure;
@@ -146,6 +147,7 @@ fn read_lines(
     mut each: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<(), TaskFailure> {
     let limit = u64::from(command.task.setup.job.limits.max_record_bytes) + 1;
+    let stdout = LineEnds::new(stdout, command.task.setup.job.cr_ends_lines());
     let mut stdout = BufReader::with_capacity(BUFFER, stdout);
     let mut line = Vec::new();
     loop {

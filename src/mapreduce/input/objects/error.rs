@@ -103,7 +103,7 @@ fn variables(url: &str) -> &'static str {
     match url.split(':').next().unwrap_or_default() {
         "gs" => "GOOGLE_SERVICE_ACCOUNT, GOOGLE_APPLICATION_CREDENTIALS",
         "az" | "abfs" | "abfss" => "AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY",
-        _ => "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY",
+        _ => "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read",
     }
 }
 

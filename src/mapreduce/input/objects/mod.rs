@@ -1,7 +1,8 @@
-//! Reads objects (`s3://bucket/key`, `gs://`, `az://`, `http://`, `file:///`) with the crate `object_store`.
+//! Reads objects (`s3://bucket/key`, `gs://`, `az://`, `http://`) with the crate `object_store`.
 //!
 //! * `url`: parses URLs. `stores`: creates the client of a store from the environment, or finds a registered store.
-//! * `search`: finds the objects of an input. `reader`: reads an object in chunks.
+//! * `search`: finds the objects of an input. `listing`: marks keys that cannot be read. `reader`: reads an object in
+//!   chunks.
 //! * `background`: runs requests on a background thread. `error`: errors, and what they mean for a job.
 //!
 //! Invariants:
@@ -15,6 +16,7 @@
 
 mod background;
 mod error;
+mod listing;
 mod reader;
 mod search;
 mod stores;
@@ -28,11 +30,14 @@ use self::url::ObjectUrl;
 use super::exclude::Exclusions;
 use super::{Found, OpenInput, UNSUPPORTED_FORMAT};
 use crate::logic::mapreduce::failure::TaskFailure;
-use crate::logic::mapreduce::split::{Compression, FileRange, FileVersion};
+use crate::logic::mapreduce::split::{Compression, FileRange, FileVersion, Format, InputFile};
 use crate::mapreduce::task::Control;
 
 pub(super) use self::reader::MEMORY;
 pub use self::stores::register;
+
+const UNREADABLE_KEY: &str =
+    "has a key with an empty part, a part . or .., or a control character; rename it";
 
 /// Adds the objects that match an input, sorted by key.
 pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), String> {
@@ -48,14 +53,19 @@ pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Res
         }
         Objects::Named(object) => {
             let name = object.path.rsplit('/').next().unwrap_or_default();
-            if exclusions.matches(name) { Ok(()) } else { found.add(object) }
+            if exclusions.matches(name) { Ok(()) } else { add(found, object) }
         }
         Objects::Found(objects) => {
             for object in objects {
-                if Compression::is_unsupported(&object.path) {
+                if let Some(url) = listing::unreadable(&object.path) {
+                    // An empty one has no lines, and usually stands for a directory.
+                    if object.version.size > 0 {
+                        found.skipped.add(format!("{url} {UNREADABLE_KEY}"));
+                    }
+                } else if Compression::is_unsupported(&object.path) {
                     found.skipped.add(format!("{} {UNSUPPORTED_FORMAT}", object.path));
                 } else {
-                    found.add(object)?;
+                    add(found, object)?;
                 }
             }
             Ok(())
@@ -63,20 +73,24 @@ pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Res
     }
 }
 
+fn add(found: &mut Found, object: InputFile) -> Result<(), String> {
+    found.has_new_formats |=
+        !matches!(Format::of_name(&object.path), Format::Plain | Format::Gzip | Format::Zstd);
+    found.add(object)
+}
+
 /// Opens an object one byte before a range, or at its beginning.
 pub(super) fn open<'a>(range: &FileRange, control: &'a Control) -> io::Result<OpenInput<'a>> {
     let permanent = |text: String| io::Error::other(TaskFailure::permanent(text));
     let url = ObjectUrl::parse(&range.file).map_err(permanent)?;
     let (store, path) = (stores::find(&url).map_err(permanent)?, url.path().map_err(permanent)?);
-    let reader = Reader::new(store, path, url, range, control);
+    let reader = Reader::new(store, path, range, control);
     Ok(OpenInput { reader: Box::new(reader), changes: None })
 }
 
 /// Returns the version of an object. Stores write the same tag in different ways when they list objects and when they
 /// return one.
-fn version(url: &ObjectUrl, tag: Option<&str>, size: u64) -> FileVersion {
+fn version(tag: Option<&str>, size: u64) -> FileVersion {
     let tag = tag.map(|tag| tag.trim_start_matches("W/").trim_matches('"')).filter(|tag| !tag.is_empty());
-    // The tag of a file contains the inode and the modification time, which differ on other machines.
-    let tag = tag.filter(|_| url.scheme != "file");
     FileVersion { size, fingerprint: tag.map_or(0, |tag| crc32fast::hash(tag.as_bytes()) as u16) }
 }

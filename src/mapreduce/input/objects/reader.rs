@@ -13,7 +13,6 @@ use object_store::{GetOptions, ObjectStore};
 
 use super::background::{self, Pending, with_timeout};
 use super::error::StoreError;
-use super::url::ObjectUrl;
 use super::version;
 use crate::logic::mapreduce::split::{Compression, FileRange, FileVersion};
 use crate::mapreduce::task::Control;
@@ -30,7 +29,6 @@ pub(in crate::mapreduce::input) const MEMORY: usize = 2 * CHUNK_BYTES as usize;
 pub(super) struct Reader<'a> {
     store: Arc<dyn ObjectStore>,
     path: Path,
-    url: ObjectUrl,
     /// The URL as the user wrote it.
     file: String,
     control: &'a Control,
@@ -64,7 +62,6 @@ impl<'a> Reader<'a> {
     pub(super) fn new(
         store: Arc<dyn ObjectStore>,
         path: Path,
-        url: ObjectUrl,
         range: &FileRange,
         control: &'a Control,
     ) -> Self {
@@ -75,7 +72,6 @@ impl<'a> Reader<'a> {
         Self {
             store,
             path,
-            url,
             file: range.file.clone(),
             control,
             chunk: Bytes::new(),
@@ -112,7 +108,7 @@ impl<'a> Reader<'a> {
 
     /// Returns whether this can be the version with which the job was planned.
     fn is_planned(&self, found: &Version) -> bool {
-        let (planned, found) = (self.planned, version(&self.url, found.tag.as_deref(), found.size));
+        let (planned, found) = (self.planned, version(found.tag.as_deref(), found.size));
         planned.size == found.size
             && (planned.fingerprint == 0
                 || found.fingerprint == 0

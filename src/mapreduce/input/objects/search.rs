@@ -9,11 +9,12 @@ use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt as _};
 
 use super::background::with_timeout;
 use super::error::StoreError;
+use super::listing::unreadable;
 use super::url::ObjectUrl;
 use super::version;
 use crate::logic::mapreduce::split::{Compression, InputFile};
-use crate::mapreduce::input::WILDCARDS;
 use crate::mapreduce::input::exclude::{Exclusions, OPTIONS};
+use crate::mapreduce::input::{HIDDEN, WILDCARDS};
 
 /// The objects of an input.
 pub(super) enum Objects {
@@ -55,7 +56,8 @@ pub(super) async fn find_objects(
         let key = object.location.as_ref();
         if filter.matches(key) {
             has_matches = true;
-            if !exclusions.matches(&key[filter.prefix.as_ref().len()..]) {
+            let relative = &key[filter.prefix.as_ref().len()..];
+            if !exclusions.matches(unreadable(relative).as_deref().unwrap_or(relative)) {
                 found.push(input(&url, &object));
             }
         }
@@ -73,7 +75,7 @@ pub(super) async fn find_objects(
 fn input(url: &ObjectUrl, object: &ObjectMeta) -> InputFile {
     let path = url.url(&object.location);
     let compression = Compression::of(&path);
-    InputFile { path, compression, version: version(url, object.e_tag.as_deref(), object.size) }
+    InputFile { path, compression, version: version(object.e_tag.as_deref(), object.size) }
 }
 
 /// Selects objects by prefix or pattern.
@@ -104,7 +106,10 @@ impl Filter {
             Some(pattern) => {
                 let options = MatchOptions { require_literal_leading_dot: true, ..OPTIONS };
                 let mut ends = key.match_indices('/').map(|(at, _)| at).chain([key.len()]);
-                ends.any(|end| pattern.matches_with(&key[..end], options) && is_visible(&key[end..]))
+                // With more such names than the pattern, a wildcard has matched the `_` of one.
+                let underscored = |path: &str| path.split('/').filter(|name| name.starts_with('_')).count();
+                underscored(key) <= underscored(pattern.as_str())
+                    && ends.any(|end| pattern.matches_with(&key[..end], options) && is_visible(&key[end..]))
             }
         }
     }
@@ -112,7 +117,7 @@ impl Filter {
 
 /// Returns whether no part of the path begins with `.` or `_`.
 fn is_visible(suffix: &str) -> bool {
-    !suffix.split('/').any(|name| name.starts_with(['.', '_']))
+    !suffix.split('/').any(|name| name.starts_with(HIDDEN))
 }
 
 #[cfg(test)]
@@ -132,7 +137,8 @@ mod tests {
     fn prefixes_and_patterns_work_as_for_files() {
         assert_eq!(find("*.txt"), ["a.txt", "b.txt", "odd[1].txt"]);
         assert_eq!(find("d"), ["d/deep/e.txt", "d/f"]);
-        assert_eq!(find("d/*"), ["d/deep/e.txt", "d/f", "d/_tmp/g.txt"]);
+        assert_eq!(find("d/*"), ["d/deep/e.txt", "d/f"]);
+        assert_eq!(find("d/_*"), ["d/_tmp/g.txt"]);
         assert_eq!(find("d/.h*"), ["d/.hidden"]);
         assert_eq!(find("**/e.txt"), ["d/deep/e.txt"]);
         assert_eq!(find("?.[lt]*"), ["a.txt", "b.txt", "c.log"]);

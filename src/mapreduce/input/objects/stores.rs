@@ -8,11 +8,11 @@ use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::http::HttpBuilder;
-use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 
 use super::error::summary;
+use super::listing::Connector;
 use super::url::ObjectUrl;
 use crate::mapreduce::input::unknown_scheme;
 
@@ -69,8 +69,9 @@ pub(super) fn find(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, String> {
 /// Creates a client that is configured by the environment variables with this prefix. The builders would also accept
 /// names without a prefix, but a variable such as `TOKEN` is probably not meant for the store.
 macro_rules! client {
-    ($builder:ty, $url:expr, $prefix:expr) => {{
-        let builder = <$builder>::new()
+    ($builder:expr, $url:expr, $prefix:expr) => {{
+        let builder = $builder
+            .with_http_connector(Connector)
             .with_url(format!("{}/", $url.root()))
             .with_retry(retries())
             .with_client_options(options());
@@ -84,10 +85,9 @@ macro_rules! client {
 
 fn build(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, object_store::Error> {
     Ok(match url.scheme.as_str() {
-        "s3" | "s3a" => client!(AmazonS3Builder, url, "AWS_"),
-        "gs" => client!(GoogleCloudStorageBuilder, url, "GOOGLE_"),
-        "az" | "abfs" | "abfss" => client!(MicrosoftAzureBuilder, url, "AZURE_"),
-        "file" => Arc::new(LocalFileSystem::new()),
+        "s3" | "s3a" => client!(AmazonS3Builder::new(), url, "AWS_"),
+        "gs" => client!(GoogleCloudStorageBuilder::new(), url, "GOOGLE_"),
+        "az" | "abfs" | "abfss" => client!(azure_builder(), url, "AZURE_"),
         "memory" => Arc::new(InMemory::new()),
         _ => {
             let options = options().with_allow_http(url.scheme == "http");
@@ -95,6 +95,14 @@ fn build(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, object_store::Error> {
             Arc::new(builder.with_retry(retries()).with_client_options(options).build()?)
         }
     })
+}
+
+/// App Service, Functions and Container Apps announce their identity service in a variable without the prefix.
+fn azure_builder() -> MicrosoftAzureBuilder {
+    match std::env::var("IDENTITY_ENDPOINT") {
+        Ok(endpoint) => MicrosoftAzureBuilder::new().with_msi_endpoint(endpoint),
+        Err(_) => MicrosoftAzureBuilder::new(),
+    }
 }
 
 /// Returns the environment variables with this prefix. The names are in lower case, as the builders expect them.

@@ -37,9 +37,6 @@ impl ObjectUrl {
                 "the input {url} has a pattern in the bucket name; patterns are supported only in keys"
             ));
         }
-        if parsed.scheme == "file" && !parsed.bucket.is_empty() {
-            return Err(format!("the input {url} contains a host; write local files as file:///path"));
-        }
         Ok(parsed)
     }
 
@@ -79,7 +76,7 @@ mod tests {
         for (url, bucket, path) in [
             ("s3://b/a key/50%/x.txt", "b", "a key/50%/x.txt"),
             ("gs://b/x", "b", "x"),
-            ("file:///tmp/x#1.gz", "", "tmp/x#1.gz"),
+            ("az://c/tmp/x#1.gz", "c", "tmp/x#1.gz"),
             (
                 "abfss://container@account.dfs.core.windows.net/x",
                 "container@account.dfs.core.windows.net",
@@ -110,7 +107,6 @@ mod tests {
     #[test]
     fn invalid_urls_are_rejected() {
         assert!(ObjectUrl::parse("s3://b*/x").expect_err("a pattern").contains("in the bucket name"));
-        assert!(ObjectUrl::parse("file://tmp/x").expect_err("a host").contains("file:///path"));
         let result = ObjectUrl::parse("s3://b/a//x").expect("a URL").path();
         assert!(result.expect_err("an empty part").contains("the input s3://b/a//x is invalid"));
     }

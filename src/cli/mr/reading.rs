@@ -1,0 +1,71 @@
+//! Options that decide which lines a mapper gets, and warnings about input that it may have misread.
+
+use crate::cli::output::warn;
+use crate::logic::mapreduce::counters::{Counters, TASK};
+use crate::logic::mapreduce::job::Job;
+use crate::logic::mapreduce::reading::{
+    FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS, Reading,
+};
+use crate::logic::mapreduce::text::Encoding;
+
+/// The counters of doubtful input, each with its effect and the remedy.
+const WARNINGS: [(&str, &str); 4] = [
+    (
+        LINES_NOT_UTF8,
+        "their bytes beyond ASCII were not read as letters; if the input is Latin-1 or Windows-1252, use --encoding \
+         latin1",
+    ),
+    (
+        LINES_WITH_INVALID_CHARACTERS,
+        "they are not valid in the encoding of their file, and were replaced by U+FFFD",
+    ),
+    (FILES_WITH_CR, "only LF and CRLF end a line; if CR is their line end, use --cr-ends-lines"),
+    (
+        FILES_LIKE_UTF16,
+        "they have no byte order mark, so they were not decoded; use --encoding utf-16le or utf-16be",
+    ),
+];
+
+// Not a doc comment, which would replace the descriptions of the commands.
+#[derive(Debug, clap::Args)]
+pub(super) struct ReadingArgs {
+    /// Begin each part of a divided file with the first line of the file, such as the column names of CSV
+    #[arg(long, help_heading = "Files")]
+    header: bool,
+    /// Encoding of files without a byte order mark: utf-8, latin1, utf-16le, utf-16be, utf-32le or utf-32be [default:
+    /// utf-8]
+    #[arg(long, value_name = "ENCODING", help_heading = "Files")]
+    encoding: Option<Encoding>,
+    /// Let a CR end a line also if no LF follows
+    #[arg(long, help_heading = "Files")]
+    cr_ends_lines: bool,
+}
+
+impl ReadingArgs {
+    pub(super) fn apply(&self, job: &mut Job) {
+        if self.header {
+            job.repeat_header();
+        }
+        if self.cr_ends_lines {
+            job.end_lines_at_cr();
+        }
+        if let Some(encoding) = self.encoding.filter(|encoding| *encoding != Encoding::Utf8) {
+            job.set_input_encoding(encoding);
+        }
+    }
+
+    pub(super) fn reading(&self) -> Reading {
+        let encoding = self.encoding.unwrap_or_default();
+        Reading { header: self.header, cr_ends_lines: self.cr_ends_lines, encoding, has_new_formats: false }
+    }
+}
+
+/// Prints a warning for each kind of doubtful input that a job has counted.
+pub(super) fn warn_about_input(counters: &Counters) {
+    for (name, advice) in WARNINGS {
+        match counters.get(TASK, name) {
+            0 => {}
+            count => warn(format_args!("{name}: {count}; {advice}")),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Lets a listing succeed although it has keys that `object_store` cannot represent: those with an empty part
+//! (`a//b`), a part `.` or `..`, or a control character. The crate fails the whole listing at the first of them, so
+//! they are marked in the response of the server, before it is parsed.
+
+use std::sync::LazyLock;
+
+use futures_util::future::BoxFuture;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+};
+use regex::{Captures, Regex};
+
+/// Marks a part of a key that cannot be read. Unicode reserves this code point for such uses within a program.
+const MARK: &str = "\u{fdd0}";
+
+/// The key of an object: S3 and Google Cloud have the first element, Azure has the second.
+static KEY: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new("<(Key|Name)>([^<]*)<").expect("a regular expression"));
+/// A control character in XML.
+static CONTROL: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?i)[\x00-\x1f\x7f]|&#0*([12]?[0-9]|3[01]|127);|&#x0*(1?[0-9a-f]|7f);")
+        .expect("a regular expression")
+});
+
+/// Returns a key or URL without its marks, if it has any.
+pub(super) fn unreadable(key: &str) -> Option<String> {
+    key.contains(MARK).then(|| key.replace(MARK, ""))
+}
+
+/// Creates HTTP clients that mark keys.
+#[derive(Debug)]
+pub(super) struct Connector;
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(Marking(ReqwestConnector::default().connect(options)?)))
+    }
+}
+
+#[derive(Debug)]
+struct Marking(HttpClient);
+
+impl HttpService for Marking {
+    fn call<'a, 'future>(
+        &'a self,
+        request: HttpRequest,
+    ) -> BoxFuture<'future, Result<HttpResponse, HttpError>>
+    where
+        'a: 'future,
+        Self: 'future,
+    {
+        Box::pin(async move {
+            let query = request.uri().query().unwrap_or_default();
+            let is_listing = query.split('&').any(|pair| ["list-type=2", "comp=list"].contains(&pair));
+            let response = self.0.execute(request).await?;
+            if !is_listing || !response.status().is_success() {
+                return Ok(response);
+            }
+            let (head, body) = response.into_parts();
+            let marked = mark_keys(&String::from_utf8_lossy(&body.bytes().await?));
+            Ok(HttpResponse::from_parts(head, marked.into()))
+        })
+    }
+}
+
+fn mark_keys(listing: &str) -> String {
+    let mark_key = |element: &Captures<'_>| {
+        let key = CONTROL.replace_all(&element[2], format!("{MARK}\u{fffd}"));
+        // A key that ends with a slash stands for a directory.
+        let mark_part = |part: &str| match part.trim_end_matches('/') {
+            "" | "." | ".." => format!("{MARK}{part}"),
+            _ => part.to_owned(),
+        };
+        format!("<{}>{}<", &element[1], key.split_inclusive('/').map(mark_part).collect::<String>())
+    };
+    KEY.replace_all(listing, mark_key).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_keys_that_cannot_be_read_are_marked() {
+        let marked = |key: &str| mark_keys(&format!("<Key>{key}</Key>")).replace(MARK, "!");
+        for key in ["a/b", "a/", "a/.b/c..", "a&amp;b&#32;&#x20;&#100;"] {
+            assert_eq!(marked(key), format!("<Key>{key}</Key>"));
+        }
+        for (key, expected) in [
+            ("a//b", "a/!/b"),
+            ("/a//", "!/a/!/"),
+            ("a/../b", "a/!../b"),
+            ("a\tb&#xA;&#13;", "a!\u{fffd}b!\u{fffd}!\u{fffd}"),
+        ] {
+            assert_eq!(marked(key), format!("<Key>{expected}</Key>"));
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The clients of S3 and Azure, with a server that answers like these services.
+//!
+//! The server is also the proxy of the clients, so no request leaves this machine, whatever its URL.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::process::Command;
+
+use crate::processes;
+
+const CONTENT: &str = "text\n";
+const MODIFIED: &str = "Tue, 05 Nov 2024 15:01:15 GMT";
+
+/// Starts a server on which every object whose key ends with `.txt` has the same content. `answer` gets the head of each
+/// request first. Returns its URL.
+fn serve(answer: impl Fn(&str) -> Option<(u16, String)> + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let request = lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n");
+            let (status, body) = answer(&request).unwrap_or_else(|| match request.contains(".txt HTTP/") {
+                true if request.starts_with("GET") => (206, CONTENT.to_owned()),
+                true => (200, CONTENT.to_owned()),
+                false => (404, String::new()),
+            });
+            let _ = write!(
+                stream,
+                "HTTP/1.1 {status} -\r\nContent-Length: {}\r\nContent-Range: bytes 0-4/5\r\nETag: \"1\"\r\n\
+                 Last-Modified: {MODIFIED}\r\nConnection: close\r\n\r\n{}",
+                body.len(),
+                if request.starts_with("HEAD") { "" } else { &body }
+            );
+        }
+    });
+    url
+}
+
+/// Runs a command with only these variables. Returns its output and its warnings.
+fn quorate(args: &[&str], variables: &[(&str, &str)]) -> (String, String) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(processes::binary());
+    let run = command.args(args).env_clear().envs(variables.iter().copied()).current_dir(dir.path()).output();
+    let run = run.expect("the binary runs");
+    let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
+    let (output, warnings) = (text(run.stdout), text(run.stderr));
+    assert!(run.status.success(), "{args:?}: {warnings}");
+    (output, warnings)
+}
+
+#[test]
+fn a_key_with_an_empty_part_is_skipped_or_excluded() {
+    let server = serve(|request| {
+        let object = |(key, size)| {
+            let time = "<LastModified>2024-11-05T15:01:15Z</LastModified>";
+            format!("<Contents><Key>{key}</Key><Size>{size}</Size>{time}</Contents>")
+        };
+        let objects = [("d/a.txt", 5), ("d/old//", 0), ("d/old//b.txt", 5), ("d/z.txt", 5)].map(object);
+        let listing = format!("<ListBucketResult><Name>bucket</Name>{}</ListBucketResult>", objects.concat());
+        request.contains("list-type=2").then_some((200, listing))
+    });
+    let variables = [
+        ("AWS_ENDPOINT", server.as_str()),
+        ("AWS_PROXY_URL", &server),
+        ("AWS_ALLOW_HTTP", "true"),
+        ("AWS_ACCESS_KEY_ID", "name"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ];
+    let (output, warnings) = quorate(&["mr", "cat", "s3://bucket/d"], &variables);
+    assert_eq!(output, CONTENT.repeat(2));
+    let expected = "warning: skipped input files: 1\n  s3://bucket/d/old//b.txt has a key with an empty part";
+    assert!(warnings.starts_with(expected), "{warnings}");
+
+    let job = ["mr", "run", "sort", "-i", "s3://bucket/d", "-o", "out", "--exclude", "old"];
+    let (report, warnings) = quorate(&job, &variables);
+    assert!(report.starts_with("out: 2 lines") && warnings.is_empty(), "{report}{warnings}");
+}
+
+#[test]
+fn azure_gets_its_token_from_the_identity_endpoint() {
+    let server = serve(|request| {
+        if request.contains("/identity?") && request.contains("x-identity-header: proof") {
+            return Some((200, r#"{"access_token":"granted","expires_on":"9999999999"}"#.to_owned()));
+        }
+        (!request.contains("Bearer granted")).then(|| (403, String::new()))
+    });
+    let variables = [
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+        ("AZURE_ENDPOINT", &server),
+        ("AZURE_PROXY_URL", &server),
+        ("AZURE_ALLOW_HTTP", "true"),
+        ("IDENTITY_ENDPOINT", &format!("{server}/identity")),
+        ("IDENTITY_HEADER", "proof"),
+    ];
+    assert_eq!(quorate(&["mr", "cat", "az://container/a.txt"], &variables).0, CONTENT);
+}
