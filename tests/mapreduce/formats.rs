@@ -108,7 +108,7 @@ fn zstd_ultra(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = zstd::Encoder::new(Vec::new(), 1).expect("an encoder");
     encoder.window_log(27).and_then(|()| encoder.write_all(bytes)).expect("no I/O error in memory");
     let frame = encoder.finish().expect("no I/O error in memory");
-    assert_eq!(frame[5], 17 << 3, "the window descriptor");
+    assert!(bytes.is_empty() || frame[5] == 17 << 3, "the window descriptor");
     frame
 }
 

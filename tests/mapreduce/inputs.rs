@@ -104,7 +104,12 @@ fn a_damaged_file_fails_the_job_unless_it_is_allowed() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(text.as_bytes()).expect("no I/O error in memory");
     let gzip = gzip.finish().expect("no I/O error in memory");
-    let zstd = zstd::encode_all(text.as_bytes(), 1).expect("no I/O error in memory");
+    let mut zstd = zstd::Encoder::new(Vec::new(), 1).expect("an encoder");
+    // A block is decoded as a whole or not at all, so they must be small.
+    for block in text.as_bytes().chunks(16 << 10) {
+        zstd.write_all(block).and_then(|()| zstd.flush()).expect("no I/O error in memory");
+    }
+    let zstd = zstd.finish().expect("no I/O error in memory");
     for (name, whole) in [("in/cut.gz", gzip), ("in/cut.zst", zstd)] {
         let dir = TestDir::new();
         dir.write(name, &whole[..whole.len() * 2 / 3]);
