@@ -287,6 +287,13 @@ fn latin1_is_reported_or_decoded(place: &Place<'_>) {
     for job in [&["wc"][..], &["indexer"], &["grep", "naïve"]] {
         assert_contains(&place.warned(job).1, &["lines that are not UTF-8: 2;", "--encoding latin1"]);
     }
+    if let Some(test) = place.cluster {
+        let submitted = String::from_utf8(place.start(&["wc", "--detach"]).stdout).expect("UTF-8");
+        let job = submitted.trim().trim_start_matches("job ");
+        let mut collect = processes::command(&test.cluster, &["mr", "collect", job, "-o", "collected"]);
+        let collected = collect.current_dir(&place.dir).output().expect("the binary runs");
+        assert_contains(&String::from_utf8_lossy(&collected.stderr), &["lines that are not UTF-8: 2;"]);
+    }
     place.write("in/b", "\u{feff}naïve\n");
     assert_eq!(place.run(&["wc", "--encoding", "latin1"]), "naïve\t2\nplain\t1\nœuvre\t1\n");
 }

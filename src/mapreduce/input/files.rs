@@ -94,6 +94,9 @@ impl Search<'_> {
     /// there are any.
     fn skip_matches_that_are_not_utf8(&mut self, pattern: &str, base: &str) -> bool {
         let (parents, last) = pattern.split_at(pattern.rfind('/').map_or(0, |at| at + 1));
+        if !last.contains(WILDCARDS) {
+            return false;
+        }
         let parents = glob::glob(if parents.is_empty() { "." } else { parents });
         let (Ok(parents), Ok(last)) = (parents, Pattern::new(last)) else { return false };
         let before = self.found.skipped.count;
