@@ -14,6 +14,8 @@ use crate::logic::kv::quoted;
 use crate::logic::mapreduce::counters::{self, Counters};
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Function;
+use crate::logic::mapreduce::key_fields::Order;
+use crate::logic::mapreduce::partition::Partitions;
 use crate::logic::mapreduce::record::TaskResult;
 
 /// The aggregator gets this fraction of the memory, as a divisor. Its content is copied to the sorter before it is
@@ -29,6 +31,7 @@ pub(super) struct Collector<'a> {
     control: &'a Control,
     memory: usize,
     aggregator: Option<Aggregator>,
+    partitions: Partitions<'a>,
     sorter: Sorter,
     /// Sorted runs that were written to disk when the memory was full.
     runs: Vec<(PathBuf, Index)>,
@@ -58,7 +61,8 @@ impl<'a> Collector<'a> {
             control,
             memory,
             aggregator: fold.map(|fold| Aggregator::new(fold, for_aggregator)),
-            sorter: Sorter::new(memory - for_aggregator, task.setup.job.order),
+            partitions: Partitions::of(&task.setup),
+            sorter: Sorter::new(memory - for_aggregator, Order::of(&task.setup.job)),
             runs: Vec::new(),
             pairs: 0,
             counters: Counters::default(),
@@ -69,7 +73,7 @@ impl<'a> Collector<'a> {
         if !self.sorter.has_room(key.len() + value.len()) {
             self.spill()?;
         }
-        let partition = self.task.setup.partitioner.partition(key, self.task.setup.reducers);
+        let partition = self.partitions.partition(key);
         self.sorter.push(partition, key, value);
         Ok(())
     }
@@ -127,7 +131,7 @@ impl<'a> Collector<'a> {
         } else {
             self.spill()?;
             // Free the memory for the merge.
-            self.sorter = Sorter::new(0, self.task.setup.job.order);
+            self.sorter = Sorter::new(0, Order::Bytes);
             self.aggregator = None;
             self.merge_runs()?
         };
@@ -141,7 +145,7 @@ impl<'a> Collector<'a> {
 
     fn merge_runs(&mut self) -> Result<(PathBuf, Index), TaskFailure> {
         let (setup, scratch) = (&self.task.setup, &self.env.scratch);
-        let (order, compress) = (setup.job.order, setup.job.compress);
+        let (order, compress) = (&Order::of(&setup.job), setup.job.compress);
         let mut writer = RunWriter::create(scratch.join("output"), setup.reducers, compress)?;
         for partition in 0..setup.reducers {
             writer.advance_to(partition)?;

@@ -10,6 +10,8 @@ use crate::logic::kv::quoted;
 use crate::logic::mapreduce::counters::Counters;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Setup;
+use crate::logic::mapreduce::key_fields::Order;
+use crate::logic::mapreduce::partition::Partitions;
 
 /// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one.
 pub(super) fn combine<P: Pairs + Send>(
@@ -22,7 +24,9 @@ pub(super) fn combine<P: Pairs + Send>(
 ) -> Result<(), TaskFailure> {
     match &task.setup.job.combiner {
         Some(combiner) if pairs.peek().is_some() => {
-            let mut out = CombinerOutput { setup: &task.setup, writer, counters, last_key: None };
+            let (order, partitions) = (Order::of(&task.setup.job), Partitions::of(&task.setup));
+            let mut out =
+                CombinerOutput { setup: &task.setup, order, partitions, writer, counters, last_key: None };
             run_function(("combiner", combiner), task, functions, pairs, control, &mut out)
         }
         _ => writer.push_all(pairs),
@@ -32,6 +36,8 @@ pub(super) fn combine<P: Pairs + Send>(
 /// Writes the pairs that a combiner emits. It may change values, but the keys must keep their order and partition.
 struct CombinerOutput<'a> {
     setup: &'a Setup,
+    order: Order,
+    partitions: Partitions<'a>,
     writer: &'a mut RunWriter,
     counters: &'a mut Counters,
     last_key: Option<Vec<u8>>,
@@ -40,7 +46,7 @@ struct CombinerOutput<'a> {
 impl Sink for CombinerOutput<'_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
         if let Some(last_key) = &self.last_key
-            && self.setup.job.order.compare(key, last_key).is_lt()
+            && self.order.compare(key, last_key).is_lt()
         {
             return Err(TaskFailure::function(format!(
                 "the combiner emitted the key {} after {}; it must keep the order of its input",
@@ -48,7 +54,7 @@ impl Sink for CombinerOutput<'_> {
                 quoted(last_key)
             )));
         }
-        if self.setup.partitioner.partition(key, self.setup.reducers) != self.writer.partition() {
+        if self.partitions.partition(key) != self.writer.partition() {
             return Err(TaskFailure::function(format!(
                 "the combiner emitted the key {}, which belongs to a different reducer than its input; it must not \
                  change keys",
@@ -85,7 +91,6 @@ mod tests {
 
     use super::*;
     use crate::logic::mapreduce::job::{Attempt, Function, Job, TaskId};
-    use crate::logic::mapreduce::order::KeyOrder;
     use crate::mapreduce::function::{Emit, FunctionResult, Reducer, Values};
     use crate::mapreduce::merge::Merge;
     use crate::mapreduce::run_file::Source;
@@ -126,7 +131,7 @@ mod tests {
         let open = |writer: RunWriter| {
             let (path, index) = writer.finish().expect("finished");
             let source = Source { map: None, path, extent: index.0[0] };
-            Merge::open(&[source], KeyOrder::default(), &control).expect("readable")
+            Merge::open(&[source], &Order::Bytes, &control).expect("readable")
         };
         let mut functions = Functions::builtin();
         functions.reducer("delayed", |_: &[String]| Ok(DelayedCount::default()));

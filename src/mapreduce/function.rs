@@ -53,7 +53,7 @@
 
 use std::collections::BTreeMap;
 
-use super::builtin;
+use super::{builtin, hadoop_classes};
 use crate::logic::mapreduce::job::{Attempt, Setup};
 use crate::logic::mapreduce::split::FileRange;
 
@@ -207,10 +207,12 @@ pub struct Functions {
 
 impl Functions {
     /// Returns the functions that come with Quorate: the mappers `wc`, `indexer`, `grep` and `sort`, and the reducers
-    /// `sum`, `indexer`, `values` and `pairs`.
+    /// `sum`, `indexer`, `values` and `pairs`. Jobs written for Hadoop use `identity`, `aggregate` and
+    /// `aggregate-combiner`.
     pub fn builtin() -> Self {
         let mut functions = Self { mappers: BTreeMap::new(), reducers: BTreeMap::new() };
         builtin::register(&mut functions);
+        hadoop_classes::register(&mut functions);
         functions
     }
 

@@ -12,8 +12,8 @@ use super::groups::Pairs;
 use super::run_file::{RunWriter, Source};
 use super::task::{Control, open_file_limit};
 use crate::logic::mapreduce::failure::{Cause, TaskFailure};
+use crate::logic::mapreduce::key_fields::Order;
 use crate::logic::mapreduce::loser_tree::LoserTree;
-use crate::logic::mapreduce::order::KeyOrder;
 
 /// Merging more sources at once costs more in seeks and comparisons than another pass.
 const MAX_FAN_IN: usize = 512;
@@ -30,14 +30,14 @@ struct Cursor {
     max_block: usize,
     key: Range<usize>,
     value: Range<usize>,
-    order: KeyOrder,
-    /// The [prefix](KeyOrder::prefix) of the key, which decides most comparisons.
+    order: Order,
+    /// The [prefix](Order::prefix) of the key, which decides most comparisons.
     prefix: u64,
     exhausted: bool,
 }
 
 impl Cursor {
-    fn open(Source { map, path, extent }: &Source, order: KeyOrder) -> Result<Self, TaskFailure> {
+    fn open(Source { map, path, extent }: &Source, order: &Order) -> Result<Self, TaskFailure> {
         let opened = File::open(path).and_then(|mut file| {
             file.seek(SeekFrom::Start(extent.offset))?;
             Ok(file.take(extent.length))
@@ -58,7 +58,7 @@ impl Cursor {
             max_block: extent.block_capacity(),
             key: 0..0,
             value: 0..0,
-            order,
+            order: order.clone(),
             prefix: 0,
             exhausted: false,
         };
@@ -115,7 +115,7 @@ fn lost(map: Option<u32>, error: &io::Error) -> TaskFailure {
 pub(super) fn unreadable_sources(sources: &[Source], control: &Control) -> Result<Vec<u32>, TaskFailure> {
     let mut lost = Vec::new();
     for source in sources.iter().filter(|source| source.extent.pairs > 0) {
-        let opened = Merge::open(std::slice::from_ref(source), KeyOrder::default(), control);
+        let opened = Merge::open(std::slice::from_ref(source), &Order::Bytes, control);
         let read = opened.and_then(|mut merge| {
             while merge.peek().is_some() {
                 merge.advance()?;
@@ -142,11 +142,7 @@ pub(super) struct Merge<'a> {
 
 impl<'a> Merge<'a> {
     /// Opens all sources. There must be at least one, and they must be sorted in this order.
-    pub(super) fn open(
-        sources: &[Source],
-        order: KeyOrder,
-        control: &'a Control,
-    ) -> Result<Self, TaskFailure> {
+    pub(super) fn open(sources: &[Source], order: &Order, control: &'a Control) -> Result<Self, TaskFailure> {
         let cursors = sources.iter().map(|source| Cursor::open(source, order));
         let cursors = cursors.collect::<Result<Vec<_>, _>>()?;
         let tree = LoserTree::new(cursors.len(), |a, b| precedes(&cursors, a, b));
@@ -211,7 +207,7 @@ fn fan_in(sources: &[Source], memory: usize) -> usize {
 /// bytes. The next call overwrites these files.
 pub(super) fn merge_to_fit(
     mut sources: Vec<Source>,
-    order: KeyOrder,
+    order: &Order,
     memory: usize,
     compress: bool,
     scratch: &Path,
@@ -247,7 +243,7 @@ pub(super) fn merge_to_fit(
 
 fn merge_into_run(
     sources: &[Source],
-    order: KeyOrder,
+    order: &Order,
     path: PathBuf,
     compress: bool,
     control: &Control,
@@ -277,7 +273,7 @@ mod tests {
 
     fn contents(sources: &[Source]) -> Result<Found, TaskFailure> {
         let control = Control::default();
-        let mut merge = Merge::open(sources, KeyOrder::default(), &control)?;
+        let mut merge = Merge::open(sources, &Order::Bytes, &control)?;
         let mut found = Vec::new();
         while let Some((key, value)) = merge.peek() {
             found.push((key.to_vec(), value.to_vec()));
@@ -307,7 +303,7 @@ mod tests {
         let expected: Vec<_> = expected.into_iter().map(|(key, _, value)| (key, value)).collect();
 
         for memory in [0, 100_000, 1 << 30] {
-            let (order, control) = (KeyOrder::default(), Control::default());
+            let (order, control) = (&Order::Bytes, Control::default());
             let scratch = tempfile::tempdir().expect("a directory");
             let merged = merge_to_fit(sources.clone(), order, memory, false, scratch.path(), &control);
             let merged = merged.expect("merged");

@@ -13,13 +13,14 @@
 //! * [`job_files`]: the files of a job, and the working directories of its commands.
 //! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
 //! * [`function`]: the traits of mappers and reducers, and the table that finds them by name. [`builtin`] contains
-//!   those that come with Quorate. `stream` runs shell commands.
+//!   those that come with Quorate. `hadoop_classes`: those that come with Hadoop. `stream` runs shell commands.
 //! * `line_reader`, `zstd`: read the lines of a split. [`cat`] reads those of whole inputs.
 //! * `sink`: receives the pairs that a function emits. `collector`: those of a mapper. `sorter` and `aggregator` buffer
 //!   them, `combine` combines them.
 //! * [`run_file`], `block`: the file format of sorted pairs.
 //! * `merge`, `groups`: merge sorted sources and group the pairs by key.
 //! * [`output`]: the output directory. `part_writer`: writes one file in it. [`checksum`]: computes its checksum.
+//!   `encoder`: compresses it.
 //! * [`shared_output`]: an output directory that all workers of a cluster share.
 //! * [`local`], `task_pool`: run a whole job on this machine. [`generate`]: test input.
 //!
@@ -41,9 +42,11 @@ pub mod cat;
 pub mod checksum;
 mod collector;
 mod combine;
+pub(crate) mod encoder;
 pub mod function;
 pub mod generate;
 mod groups;
+pub(crate) mod hadoop_classes;
 pub mod input;
 pub mod job_files;
 mod line_reader;

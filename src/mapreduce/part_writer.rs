@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use super::checksum::ChecksumWriter;
+use super::encoder::Encoder;
 use super::run_file::{Index, cannot_write};
 use super::sink::Sink;
 use super::task::{Control, Task, TaskOutput};
@@ -12,6 +13,7 @@ use crate::logic::mapreduce::counters::{self, Counters};
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::EMPTY_VALUE;
 use crate::logic::mapreduce::record::TaskResult;
+use crate::logic::mapreduce::streaming::Streaming;
 
 /// The size of the write buffer in bytes.
 pub(super) const OUTPUT_BUFFER: usize = 1 << 20;
@@ -21,11 +23,14 @@ const WRITEBACK_BYTES: u64 = 16 << 20;
 
 /// Writes the output of an attempt to a file, which is deleted unless it is finished.
 pub(super) struct PartWriter {
-    file: BufWriter<ChecksumWriter<File>>,
+    file: BufWriter<Encoder<ChecksumWriter<File>>>,
     path: PathBuf,
     separator: u8,
+    /// The separator of a job of Hadoop Streaming, which follows every key.
+    streaming: Option<String>,
     counters: Counters,
     lines: u64,
+    /// The length of the lines. After the sync, that of the file.
     bytes: u64,
     /// The kernel was asked to write the file up to here.
     writeback_end: u64,
@@ -36,11 +41,13 @@ impl PartWriter {
     /// Creates the file of an attempt in the directory for attempts.
     pub(super) fn create(task: &Task, attempts: &Path) -> Result<Self, TaskFailure> {
         let path = attempts.join(task.setup.attempt_file(task.attempt));
-        let file = File::create(&path).map_err(|error| cannot_write(&path, &error))?;
+        let encode = |file| Encoder::new(ChecksumWriter::new(file), task.setup.job.naming().codec);
+        let file = File::create(&path).and_then(encode).map_err(|error| cannot_write(&path, &error))?;
         Ok(Self {
-            file: BufWriter::with_capacity(OUTPUT_BUFFER, ChecksumWriter::new(file)),
+            file: BufWriter::with_capacity(OUTPUT_BUFFER, file),
             path,
             separator: task.setup.job.output_separator(),
+            streaming: Streaming::of(&task.setup.job).map(|rules| rules.output),
             counters: Counters::default(),
             lines: 0,
             bytes: 0,
@@ -50,7 +57,10 @@ impl PartWriter {
     }
 
     fn write(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.bytes += write_pair(&mut self.file, key, self.separator, value)?;
+        self.bytes += match &self.streaming {
+            None => write_pair(&mut self.file, key, self.separator, value)?,
+            Some(separator) => write_joined(&mut self.file, key, separator.as_bytes(), value)?,
+        };
         self.lines += 1;
         if self.bytes - self.writeback_end >= WRITEBACK_BYTES {
             self.start_writeback();
@@ -61,9 +71,11 @@ impl PartWriter {
     /// Starts writing to disk while the merge continues, so that the final sync is short.
     fn start_writeback(&mut self) {
         let written = self.bytes - OUTPUT_BUFFER as u64;
-        // Errors are reported by the final sync.
-        let _ =
-            write_back(&self.file.get_ref().inner, self.writeback_end, written - self.writeback_end, false);
+        // Compression is slower than a disk, so the kernel keeps up by itself.
+        if let Encoder::Plain(file) = self.file.get_ref() {
+            // Errors are reported by the final sync.
+            let _ = write_back(&file.inner, self.writeback_end, written - self.writeback_end, false);
+        }
         self.writeback_end = written;
     }
 
@@ -73,7 +85,8 @@ impl PartWriter {
         self.counters.count(counters::OUTPUT_RECORDS, self.lines);
         self.counters.count(counters::OUTPUT_BYTES, self.bytes);
         self.finished = true;
-        let (checksum, counters) = (self.file.get_ref().checksum(), std::mem::take(&mut self.counters));
+        let (checksum, counters) =
+            (self.file.get_ref().get_ref().checksum(), std::mem::take(&mut self.counters));
         let result = TaskResult { bytes: self.bytes, checksum, counters, ..TaskResult::default() };
         Ok(TaskOutput { path: self.path.clone(), index: Index::default(), result })
     }
@@ -84,7 +97,9 @@ impl PartWriter {
         control.check()?;
         let failure = |error| cannot_write(&self.path, &error);
         self.file.flush().map_err(failure)?;
-        let file = &self.file.get_ref().inner;
+        self.file.get_mut().finish().map_err(failure)?;
+        let file = &self.file.get_ref().get_ref().inner;
+        self.bytes = file.metadata().map_err(failure)?.len();
         for start in (0..self.bytes).step_by(WRITEBACK_BYTES as usize) {
             write_back(file, start, WRITEBACK_BYTES, true).map_err(failure)?;
             control.step();
@@ -132,6 +147,18 @@ pub(super) fn write_pair(
     }
     to.write_all(b"\n")?;
     Ok(length as u64)
+}
+
+/// Writes a pair as a line with a separator, and returns the length of the line in bytes.
+#[inline(never)]
+pub(super) fn write_joined(
+    to: &mut (impl Write + ?Sized),
+    key: &[u8],
+    separator: &[u8],
+    value: &[u8],
+) -> io::Result<u64> {
+    [key, separator, value, b"\n"].into_iter().try_for_each(|part| to.write_all(part))?;
+    Ok((key.len() + separator.len() + value.len() + 1) as u64)
 }
 
 /// Asks the kernel to write a range of a file to disk, and waits for the end if `wait` is true. This does not replace a

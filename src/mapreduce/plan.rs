@@ -13,7 +13,8 @@ use super::sink::Sink;
 use super::task::{Control, Task};
 use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::{Attempt, Function, Job, Plan, Setup, TaskId};
-use crate::logic::mapreduce::partition::{Partitioner, Partitioning, boundaries};
+use crate::logic::mapreduce::key_fields::Order;
+use crate::logic::mapreduce::partition::{Partitioner, Partitioning, boundaries_in};
 use crate::logic::mapreduce::split::{self, Compression, FileRange, InputFile, Split};
 
 /// The maximum number of splits that are sampled, evenly spaced.
@@ -53,6 +54,8 @@ pub fn plan(
         Some(lines) => cut_by_lines(&files, lines, job.limits.max_record_bytes, control)?,
         None => {
             let split_bytes = job.limits.split_bytes.unwrap_or_else(|| split::split_bytes(bytes, slots));
+            // Without reducers, Hadoop writes an output file for each input file, so small files share no task.
+            let slots = if job.is_streaming() && job.reducers == Some(0) { u32::MAX } else { slots };
             split::cut(&files, split_bytes, slots)
         }
     };
@@ -76,7 +79,7 @@ pub fn plan(
                 1 => Vec::new(),
                 _ => sample_with_files(&setup, &splits, functions, control)?,
             };
-            Partitioner::Range { boundaries: boundaries(keys, reducers, order), order }
+            Partitioner::Range { boundaries: boundaries_in(keys, reducers, &Order::of(&setup.job)), order }
         }
     };
     Ok(Plan { setup, splits, skipped })

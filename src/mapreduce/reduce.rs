@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use super::encoder::ENCODER_MEMORY;
 use super::function::{Functions, TaskContext};
 use super::groups::{Group, Pairs};
 use super::merge::{Merge, merge_to_fit, unreadable_sources};
@@ -15,6 +16,7 @@ use crate::logic::kv::quoted;
 use crate::logic::mapreduce::counters::{REDUCE_INPUT_KEYS, REDUCE_INPUT_RECORDS, TASK};
 use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::Function;
+use crate::logic::mapreduce::key_fields::Order;
 
 /// Runs a reduce task, and blocks the current thread. `sources` are its partition of every map output, in the order of
 /// the map tasks.
@@ -46,12 +48,14 @@ pub fn run_reduce(
 
 fn reduce(task: &Task, sources: &[Source], env: &Env, control: &Control) -> Result<TaskOutput, TaskFailure> {
     let job = &task.setup.job;
-    let memory = env.memory_bytes.saturating_sub(OUTPUT_BUFFER);
-    let sources = merge_to_fit(sources.to_vec(), job.order, memory, job.compress, &env.scratch, control)?;
+    let order = &Order::of(job);
+    let for_output = OUTPUT_BUFFER + job.naming().codec.map_or(0, |_| ENCODER_MEMORY);
+    let memory = env.memory_bytes.saturating_sub(for_output);
+    let sources = merge_to_fit(sources.to_vec(), order, memory, job.compress, &env.scratch, control)?;
     control.expect_bytes(sources.iter().map(|source| source.extent.length).sum());
     let mut out = PartWriter::create(task, &env.attempts)?;
     if !sources.is_empty() {
-        let mut pairs = Merge::open(&sources, job.order, control)?;
+        let mut pairs = Merge::open(&sources, order, control)?;
         run_function(("reducer", &job.reducer), task, &env.functions, &mut pairs, control, &mut out)?;
         out.counter(TASK, REDUCE_INPUT_RECORDS, pairs.pairs);
     }

@@ -101,7 +101,7 @@ impl SharedOutput {
         for (number, index) in accepted.iter().zip(0..) {
             control.check()?;
             let attempt = Attempt { task: TaskId { phase, index }, number: *number };
-            let name = setup.job.output.form.file_name(attempt.task);
+            let name = setup.job.naming().file_name(attempt.task);
             if !self.publish(&setup.attempt_file(attempt), &name)? {
                 missing.push(attempt);
             }

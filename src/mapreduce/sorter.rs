@@ -6,7 +6,7 @@ use super::block::{pair, push_pair};
 use super::groups::Pairs;
 use super::task::Control;
 use crate::logic::mapreduce::failure::TaskFailure;
-use crate::logic::mapreduce::order::KeyOrder;
+use crate::logic::mapreduce::key_fields::Order;
 
 /// The memory that a pair needs besides its bytes.
 const ENTRY_BYTES: usize = size_of::<u128>();
@@ -19,20 +19,20 @@ const PAIRS_PER_STEP: usize = 64;
 
 /// An arena with encoded pairs, and an entry for each of them.
 ///
-/// An entry is one integer: the partition (32 bits), the [prefix](KeyOrder::prefix) of the key (64 bits), and the
+/// An entry is one integer: the partition (32 bits), the [prefix](Order::prefix) of the key (64 bits), and the
 /// offset in the arena (32 bits). Most comparisons need only this integer, and equal keys keep their order.
 #[derive(Debug)]
 pub(super) struct Sorter {
     arena: Vec<u8>,
     entries: Vec<u128>,
     budget: usize,
-    order: KeyOrder,
+    order: Order,
 }
 
 impl Sorter {
     /// Creates a sorter for about `budget` bytes. The address space is reserved at once, but memory is only used when
     /// it is filled.
-    pub(super) fn new(budget: usize, order: KeyOrder) -> Self {
+    pub(super) fn new(budget: usize, order: Order) -> Self {
         let budget = budget.min(MAX_BUDGET);
         Self {
             arena: Vec::with_capacity(budget),
@@ -66,11 +66,11 @@ impl Sorter {
 
     /// Sorts the pairs by partition and key.
     pub(super) fn sort(&mut self, control: &Control) -> Result<(), TaskFailure> {
-        let (arena, order) = (self.arena.as_slice(), self.order);
+        let (arena, order) = (self.arena.as_slice(), &self.order);
         // Comparisons that never read a key need no branches, which makes the sort up to three times as fast.
         sort_in_parts(&mut self.entries, SORT_AT_ONCE, Ord::cmp, control)?;
         // Chooses the order once, and not for each comparison.
-        if order == KeyOrder::default() {
+        if matches!(order, Order::Bytes) {
             sort_equal_prefixes(&mut self.entries, arena, |a, b| a.cmp(b), control)
         } else {
             sort_equal_prefixes(&mut self.entries, arena, |a, b| order.compare(a, b), control)
@@ -162,6 +162,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::logic::mapreduce::order::KeyOrder;
 
     fn contents(sorter: &Sorter, partition: u32, control: &Control) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut pairs = sorter.partition(partition, control);
@@ -180,7 +181,7 @@ mod tests {
             (numeric, reverse) in any::<(bool, bool)>(),
         ) {
             let (order, control) = (KeyOrder { numeric, reverse }, Control::default());
-            let mut sorter = Sorter::new(1 << 20, order);
+            let mut sorter = Sorter::new(1 << 20, order.into());
             for (number, (partition, key)) in pairs.iter().enumerate() {
                 prop_assert!(sorter.has_room(key.len() + 1));
                 sorter.push(*partition, key, &[number as u8]);
@@ -199,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_full_sorter_has_no_room_and_an_empty_one_accepts_any_pair() {
-        let mut sorter = Sorter::new(1000, KeyOrder::default());
+        let mut sorter = Sorter::new(1000, Order::Bytes);
         assert!(sorter.has_room(5000));
         let mut pushed = 0;
         while sorter.has_room(10) {
@@ -225,7 +226,7 @@ mod tests {
 
     #[test]
     fn reading_sorted_pairs_shows_progress_and_can_be_cancelled() {
-        let mut sorter = Sorter::new(1 << 20, KeyOrder::default());
+        let mut sorter = Sorter::new(1 << 20, Order::Bytes);
         (0..1000).for_each(|_| sorter.push(0, b"key", b"value"));
         let control = Control::default();
         assert_eq!(contents(&sorter, 0, &control).len(), 1000);

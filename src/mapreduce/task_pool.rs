@@ -171,7 +171,7 @@ impl<'a> TaskPool<'a> {
         let result = result.and_then(|output| {
             let result = output.result.clone();
             if self.setup.writes_output(attempt.task) {
-                self.output.commit(&output.path, &self.setup.job.output.form.file_name(attempt.task))?;
+                self.output.commit(&output.path, &self.setup.job.naming().file_name(attempt.task))?;
             } else {
                 self.map_outputs.insert(attempt.task.index, (attempt, output));
             }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::logic::mapreduce::coordinator::JobStatus;
 use crate::logic::mapreduce::job::{Attempt, Form, Output, Plan, Setup};
+use crate::logic::mapreduce::naming::Naming;
 use crate::logic::mapreduce::problems::FileProblems;
 use crate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
 use crate::logic::mapreduce::report::{OutputPart, Report, Work, WorkerOutputs};
@@ -170,6 +171,13 @@ pub enum MapReduceReply {
     Downloaded {
         /// The contents of the chunk. Empty if it does not exist.
         bytes: Bytes,
+    },
+    /// To `Parts`, if the form alone does not determine the names of the files.
+    NamedParts {
+        /// As in `Parts`.
+        parts: Vec<OutputPart>,
+        /// The names of the files.
+        naming: Naming,
     },
 }
 

@@ -21,7 +21,7 @@ use crate::actors::supervision::{ActorSlot, ChildSpec, Registry, Strategy, Super
 use crate::logic::clerk::ClerkError;
 use crate::logic::mapreduce::coordinator::{JobState, JobStatus};
 use crate::logic::mapreduce::failure::TaskFailure;
-use crate::logic::mapreduce::job::Form;
+use crate::logic::mapreduce::naming::Naming;
 use crate::logic::mapreduce::record::JobId;
 use crate::logic::mapreduce::report::{OutputPart, Work};
 use crate::mapreduce::checksum::ChecksumWriter;
@@ -142,7 +142,7 @@ async fn collect_with(
     let mut files: Vec<PathBuf> = Vec::new();
     let mut failures = 0;
     loop {
-        let (parts, form) = client.job_parts(job).await?;
+        let (parts, naming) = client.job_named_parts(job).await?;
         if parts.is_empty() {
             let summary = client.job(job).await?;
             if let Some(text) = shared_output(&summary) {
@@ -166,7 +166,9 @@ async fn collect_with(
             {
                 let (fetcher, part, output, control) =
                     (fetcher.clone(), part.clone(), output.clone(), control.clone());
-                disk.run(move || drop(reply.send(fetch_part(&fetcher, job, &part, form, &output, &control))));
+                disk.run(move || {
+                    drop(reply.send(fetch_part(&fetcher, job, &part, naming, &output, &control)))
+                });
             }
             let panicked = |_| Err(TaskFailure::machine("the thread that fetches has panicked").into());
             match fetched.await.unwrap_or_else(panicked) {
@@ -217,7 +219,7 @@ fn fetch_part(
     fetcher: &Fetcher,
     job: JobId,
     OutputPart { location, bytes, checksum }: &OutputPart,
-    form: Form,
+    naming: Naming,
     output: &OutputDirectory,
     control: &Control,
 ) -> Result<PathBuf, FetchError> {
@@ -242,7 +244,7 @@ fn fetch_part(
         return Err(FetchError::Outputs { outputs: vec![location.attempt], gone: true, why });
     }
     file.sync_all().map_err(file_error)?;
-    Ok(output.commit(&path, &form.file_name(location.attempt.task))?)
+    Ok(output.commit(&path, &naming.file_name(location.attempt.task))?)
 }
 
 /// Returns the checksum of a file. It is not computed while the file is written, because its chunks may arrive in any

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+
 use crate::cli::text::{parse_duration, parse_size};
 use crate::logic::mapreduce::job::{Form, Job};
+use crate::logic::mapreduce::naming::Codec;
 use crate::logic::mapreduce::order::KeyOrder;
 use crate::node::exit::Failure;
 
@@ -39,6 +42,9 @@ pub(super) struct WorkArgs {
     /// Compress map output, for slow disks and networks
     #[arg(long)]
     compress: bool,
+    /// Compress the output files
+    #[arg(long, value_name = "FORMAT", value_parser = codecs())]
+    compress_output: Option<Codec>,
     /// Maximum size of a line, and of a key with its value
     #[arg(long, value_name = "SIZE", default_value = "16M", value_parser = parse_size)]
     max_record: u64,
@@ -50,12 +56,19 @@ pub(super) struct WorkArgs {
     task_timeout: Duration,
 }
 
+fn codecs() -> impl TypedValueParser<Value = Codec> {
+    PossibleValuesParser::new(["gzip", "deflate", "bzip2", "zstd"]).try_map(|name| name.parse::<Codec>())
+}
+
 impl WorkArgs {
     /// Applies the options to a job, and validates it.
     pub(super) fn apply(&self, job: &mut Job) -> Result<(), Failure> {
         job.reducers = self.reducers;
         job.order = KeyOrder { numeric: self.numeric, reverse: self.reverse };
         job.compress = self.compress;
+        if let Some(codec) = self.compress_output {
+            job.compress_output(codec);
+        }
         if self.lab_names {
             job.output.form = Form::Labs;
         }

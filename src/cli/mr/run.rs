@@ -8,9 +8,10 @@ use clap::{Arg, ArgGroup};
 use super::options::WorkArgs;
 use super::{files, local, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
-use crate::cli::output::print;
+use crate::cli::output::{print, warn};
 use crate::cli::text::parse_size;
 use crate::logic::mapreduce::job::{Fields, Function, Job, Switch};
+use crate::logic::mapreduce::key_fields::KeyField;
 use crate::logic::mapreduce::partition::Partitioning;
 use crate::logic::mapreduce::split::is_url;
 use crate::mapreduce::builtin::{self, APPLICATIONS};
@@ -46,6 +47,7 @@ Examples:
   quorate mr run wc --input 'books/*.txt' --output counts
   quorate mr run grep 'err(or)?' --input /var/log/app --output found
   quorate mr run sort --input big.txt --output sorted --memory 1G --json
+  quorate mr run sort --separator , -k1,1 -k3,3nr --input big.csv --output sorted --compress-output gzip
   quorate mr run --mapper ./mapper.py --reducer ./reducer.py --input logs --output out
   quorate mr run --mapper ./m.py --file m.py --file helpers/ --input /data/logs --output out --cluster
   quorate mr run --mapper 'sed /DEBUG/d' --reducers 0 --input logs --output shorter
@@ -92,7 +94,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "PATH", help_heading = COMMANDS)]
     file: Vec<String>,
     /// Separator between fields, a single byte
-    #[arg(long, value_name = "C", default_value = "\t", value_parser = parse_separator, help_heading = COMMANDS)]
+    #[arg(long, value_name = "C", default_value = "\t", value_parser = parse_separator, help_heading = "Keys")]
     separator: u8,
     /// Number of leading fields that form the key
     #[arg(long, value_name = "N", default_value_t = 1, help_heading = COMMANDS)]
@@ -100,6 +102,14 @@ pub(super) struct Args {
     /// Number of leading fields that select the reducer of a key
     #[arg(long, value_name = "N", help_heading = COMMANDS)]
     partition_fields: Option<u32>,
+    /// Fields of the key that select its reducer, written as for --sort-key. Can be repeated
+    #[arg(
+        long,
+        value_name = "FIELDS",
+        conflicts_with_all = ["partition_fields", "total_order"],
+        help_heading = COMMANDS
+    )]
+    partition_key: Vec<KeyField>,
     /// Partition by key ranges, so that the concatenated output files are sorted by key
     #[arg(long, conflicts_with = "partition_fields", help_heading = COMMANDS)]
     total_order: bool,
@@ -107,6 +117,10 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_variable, help_heading = COMMANDS)]
     env: Vec<(String, String)>,
 
+    /// Sort keys by these fields, like `sort -k`: 1,1 is the first field, 2,2nr the second as a number in descending
+    /// order. Can be repeated
+    #[arg(long, short = 'k', value_name = "FIELDS", help_heading = "Keys")]
+    sort_key: Vec<KeyField>,
     /// Let a combiner or reducer command read the separator after each key, also after a key without a value
     #[arg(long, help_heading = "Keys")]
     always_separator: bool,
@@ -193,8 +207,39 @@ impl Args {
             job.name.clone_from(name);
         }
         job.output.shared = self.shared_output.then(|| fastrand::u64(..));
+        self.apply_key_fields(&mut job)?;
         self.work.apply(&mut job)?;
+        if job.order.numeric && job.fields.key_fields > 1 && self.sort_key.is_empty() {
+            warn(
+                "--numeric compares only the number at the start of a key; for other fields, use -k1,1 -k2,2n",
+            );
+        }
         Ok(job)
+    }
+
+    /// Applies the options that name fields of the key.
+    fn apply_key_fields(&self, job: &mut Job) -> Result<(), Failure> {
+        let last = self.sort_key.iter().chain(&self.partition_key).map(|field| field.last_field()).max();
+        match (&self.mapper, last) {
+            (Some(_), Some(last)) if last > self.key_fields => {
+                return Err(Failure::usage(format!(
+                    "field {last} is not part of the key, which ends after field {}; add --key-fields {last}",
+                    self.key_fields
+                )));
+            }
+            (None, None) if self.separator != b'\t' => {
+                return Err(Failure::usage("a built-in application uses --separator only for --sort-key"));
+            }
+            _ => {}
+        }
+        let separator = char::from(self.separator).to_string();
+        if !self.sort_key.is_empty() {
+            job.sort_by_fields(&separator, &self.sort_key);
+        }
+        if !self.partition_key.is_empty() {
+            job.partition_by_fields(&separator, &self.partition_key);
+        }
+        Ok(())
     }
 
     /// Returns a job made of commands. Without a reducer, the lines of the mapper are written.

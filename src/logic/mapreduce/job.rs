@@ -123,6 +123,11 @@ impl Job {
         self.environment.iter().any(|(variable, _)| variable.starts_with(OPTION_PREFIX))
     }
 
+    /// Returns the variables for commands, without the options.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = &(String, String)> {
+        self.environment.iter().filter(|(variable, _)| !variable.starts_with(OPTION_PREFIX))
+    }
+
     fn commands(&self) -> impl Iterator<Item = &str> {
         let functions = [&self.mapper, &self.reducer].into_iter().chain(&self.combiner);
         functions.filter_map(|function| match function {
@@ -161,7 +166,15 @@ impl Job {
         {
             return Err(format!("{reducers} reducers are not possible; choose at most {MAX_REDUCERS}"));
         }
+        self.codec()?;
+        self.streaming()?;
+        let (sort_fields, partition_fields) = (self.sort_fields()?, self.partition_fields()?);
+        if partition_fields.is_some() && self.partitioning != Partitioning::Hash {
+            return Err("the job has two ways to select the reducer of a key; leave out one".into());
+        }
         let uses_keys = self.combiner.is_some()
+            || sort_fields.is_some()
+            || partition_fields.is_some()
             || matches!(self.reducer, Function::Command { .. })
             || self.partitioning != Partitioning::Hash
             || self.order != KeyOrder::default();

@@ -8,7 +8,8 @@
 //!
 //! * `job`: jobs with their functions and limits; tasks and attempts.
 //! * `split`: divides inputs into splits, and chooses the number of reducers.
-//! * `order`: the order of keys. `partition`: distributes keys over reducers.
+//! * `order`: the order of keys. `key_fields`: parts of keys. `partition`: distributes keys over reducers.
+//! * `naming`: the compression and names of output files. `streaming`: the rules for jobs written for Hadoop.
 //! * `loser_tree`: the order of merging sorted sources.
 //! * `counters`: the counters of tasks and jobs.
 //! * `shipped`: the files that are shipped with a job. `uploads`: when the coordinator deletes them.
@@ -31,7 +32,9 @@ pub mod coordinator;
 pub mod counters;
 pub mod failure;
 pub mod job;
+pub mod key_fields;
 pub mod loser_tree;
+pub mod naming;
 pub mod order;
 pub mod partition;
 pub mod problems;
@@ -40,5 +43,6 @@ pub mod report;
 pub mod shipped;
 pub mod shuffle;
 pub mod split;
+pub(crate) mod streaming;
 pub mod table;
 pub mod uploads;

@@ -35,6 +35,12 @@ impl KeyOrder {
         if self.reverse { order.reverse() } else { order }
     }
 
+    /// Compares parts of keys. Different texts of the same number are equal, so that the next part decides.
+    pub(super) fn compare_values(self, a: &[u8], b: &[u8]) -> Ordering {
+        let order = if self.numeric && a != b { Number::parse(a).cmp(&Number::parse(b)) } else { a.cmp(b) };
+        if self.reverse { order.reverse() } else { order }
+    }
+
     /// Returns a number that decides most comparisons: a key with a smaller number comes first. Keys with the same
     /// number must be compared.
     #[inline]

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::job::Fields;
+use super::job::{Fields, Setup};
+use super::key_fields::{KeyFields, Order};
 use super::order::KeyOrder;
+use super::streaming::{Hash, Streaming, hash_bytes};
 
 /// How the user wants keys to be distributed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,11 +68,73 @@ impl Partitioner {
                 hash_partition(fields.cut(key).0, reducers)
             }
             Self::Range { boundaries, order } => {
-                let above = boundaries.partition_point(|boundary| order.compare(boundary, key).is_le());
-                u32::try_from(above).unwrap_or(u32::MAX).min(reducers - 1)
+                range_partition(boundaries, reducers, |boundary| order.compare(boundary, key).is_le())
             }
         }
     }
+}
+
+/// Assigns the keys of a job to its reducers: as its [`Partitioner`] does, unless it has options.
+#[derive(Debug)]
+pub(crate) struct Partitions<'a> {
+    rule: Rule<'a>,
+    reducers: u32,
+}
+
+#[derive(Debug)]
+enum Rule<'a> {
+    Planned(&'a Partitioner),
+    /// Ranges in an order by fields.
+    Range(&'a [Vec<u8>], Order),
+    /// The hash of Hadoop's `KeyFieldBasedPartitioner`.
+    Fields(KeyFields),
+    Java(Hash),
+}
+
+impl<'a> Partitions<'a> {
+    pub(crate) fn of(Setup { job, partitioner, reducers, .. }: &'a Setup) -> Self {
+        let rule = match (partitioner, Order::of(job), job.partition_fields(), Streaming::of(job)) {
+            (Partitioner::Range { boundaries, .. }, order @ Order::Fields(_), ..) => {
+                Rule::Range(boundaries, order)
+            }
+            (_, _, Ok(Some(fields)), _) => Rule::Fields(fields),
+            (.., Some(streaming)) => Rule::Java(streaming.hash),
+            _ => Rule::Planned(partitioner),
+        };
+        Self { rule, reducers: *reducers }
+    }
+
+    /// Returns the partition of a key. The job must have reducers.
+    #[inline]
+    pub(crate) fn partition(&self, key: &[u8]) -> u32 {
+        match self.rule {
+            Rule::Planned(partitioner) => partitioner.partition(key, self.reducers),
+            _ => self.other_partition(key),
+        }
+    }
+
+    #[inline(never)]
+    fn other_partition(&self, key: &[u8]) -> u32 {
+        let of_hash = |hash: u32| (hash & 0x7fff_ffff) % self.reducers;
+        match &self.rule {
+            _ if self.reducers == 1 => 0,
+            Rule::Planned(partitioner) => partitioner.partition(key, self.reducers),
+            Rule::Range(boundaries, order) => {
+                range_partition(boundaries, self.reducers, |boundary| order.compare(boundary, key).is_le())
+            }
+            // Hadoop decodes the key first.
+            Rule::Fields(fields) => {
+                of_hash(fields.select(String::from_utf8_lossy(key).as_bytes()).fold(0, hash_bytes))
+            }
+            Rule::Java(hash) => of_hash(hash.of(key)),
+        }
+    }
+}
+
+/// Returns the number of boundaries that a key has reached.
+#[inline]
+fn range_partition(boundaries: &[Vec<u8>], reducers: u32, is_reached: impl Fn(&Vec<u8>) -> bool) -> u32 {
+    u32::try_from(boundaries.partition_point(is_reached)).unwrap_or(u32::MAX).min(reducers - 1)
 }
 
 /// FNV-1a with 32 bits, without the sign bit, modulo the number of reducers, as in the MIT labs.
@@ -84,7 +148,12 @@ fn hash_partition(bytes: &[u8], reducers: u32) -> u32 {
 ///
 /// A key that makes up a large part of the sample may be several boundaries at once. The partitions between them stay
 /// empty, because a key is never divided.
-pub fn boundaries(mut sample: Vec<Vec<u8>>, reducers: u32, order: KeyOrder) -> Vec<Vec<u8>> {
+pub fn boundaries(sample: Vec<Vec<u8>>, reducers: u32, order: KeyOrder) -> Vec<Vec<u8>> {
+    boundaries_in(sample, reducers, &order.into())
+}
+
+/// Like [`boundaries`], for any order of a job.
+pub(crate) fn boundaries_in(mut sample: Vec<Vec<u8>>, reducers: u32, order: &Order) -> Vec<Vec<u8>> {
     sample.sort_unstable_by(|a, b| order.compare(a, b));
     if sample.is_empty() {
         return vec![Vec::new(); reducers.saturating_sub(1) as usize];

@@ -2,13 +2,14 @@
 
 use std::io::{self, Write};
 
-use super::process;
+use super::{hadoop, process};
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::{Attempt, EMPTY_VALUE, Phase, Setup, Switch};
 use crate::logic::mapreduce::split::FileRange;
+use crate::logic::mapreduce::streaming::Streaming;
 use crate::mapreduce::groups::Pairs;
 use crate::mapreduce::line_reader::LineReader;
-use crate::mapreduce::part_writer::write_pair;
+use crate::mapreduce::part_writer::{write_joined, write_pair};
 use crate::mapreduce::sink::Sink;
 use crate::mapreduce::task::{Control, Task};
 
@@ -63,7 +64,8 @@ impl Command<'_> {
                 ("map_input_length", range.length.to_string()),
             ]);
         }
-        let job_variables = job.environment.iter().cloned();
+        hadoop::adapt_variables(&self.task.setup, &mut variables);
+        let job_variables = job.variables().cloned();
         variables.into_iter().map(|(name, value)| (name.to_string(), value)).chain(job_variables).collect()
     }
 
@@ -74,8 +76,13 @@ impl Command<'_> {
         control: &Control,
         out: &mut impl Sink,
     ) -> Result<(), TaskFailure> {
+        let rules = Streaming::of(&self.task.setup.job);
         let feed = |stdin: &mut dyn Write| -> io::Result<()> {
-            while let Some((_, line)) = records.next().map_err(io::Error::other)? {
+            while let Some((offset, line)) = records.next().map_err(io::Error::other)? {
+                if let Some(rules) = &rules {
+                    hadoop::write_record(stdin, rules, offset, line)?;
+                    continue;
+                }
                 stdin.write_all(line)?;
                 stdin.write_all(b"\n")?;
             }
@@ -93,9 +100,15 @@ impl Command<'_> {
     ) -> Result<(), TaskFailure> {
         let separator = self.task.setup.job.fields.separator;
         let no_value = if self.task.setup.job.has(Switch::AlwaysSeparator) { EMPTY_VALUE } else { &[] };
+        let rules = Streaming::of(&self.task.setup.job);
         let feed = |stdin: &mut dyn Write| -> io::Result<()> {
             while let Some((key, value)) = pairs.peek() {
-                write_pair(stdin, key, separator, if value.is_empty() { no_value } else { value })?;
+                match &rules {
+                    Some(rules) => write_joined(stdin, key, rules.reduce_input.as_bytes(), value)?,
+                    None => {
+                        write_pair(stdin, key, separator, if value.is_empty() { no_value } else { value })?
+                    }
+                };
                 pairs.advance().map_err(io::Error::other)?;
                 control.step();
             }
@@ -113,8 +126,14 @@ impl Command<'_> {
     ) -> Result<(), TaskFailure> {
         let setup = &self.task.setup;
         let is_output = self.role == "reducer" || setup.is_map_only();
+        let rules = Streaming::of(&setup.job);
+        let cut = rules.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
         let add_line = |line: &[u8]| {
-            let (key, value) = if is_output { (line, &[][..]) } else { setup.job.fields.cut(line) };
+            let (key, value) = match cut {
+                Some(cut) => cut.cut(line),
+                None if is_output => (line, &[][..]),
+                None => setup.job.fields.cut(line),
+            };
             out.push(key, value)
         };
         let counters = process::run(self, control, feed, add_line)?;

@@ -31,7 +31,7 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
         let _ = write!(text, "\n  to reproduce it{place}: {command_line}");
     } else if command.role == "reducer" {
         let setup = &command.task.setup;
-        let file = setup.job.output.form.file_name(command.task.attempt.task);
+        let file = setup.job.naming().file_name(command.task.attempt.task);
         let _ = write!(
             text,
             "\n  to get its input, run the job with --reducer cat --reducers {}; it is then in {file}",
@@ -50,9 +50,9 @@ fn read_range(range: &FileRange) -> String {
 }
 
 fn shell_command(command: &Command<'_>, range: &FileRange) -> String {
-    let job_variables = &command.task.setup.job.environment;
+    let job_variables = command.task.setup.job.variables();
     let job_variables: String =
-        job_variables.iter().map(|(name, value)| format!("{name}={} ", quote(value))).collect();
+        job_variables.map(|(name, value)| format!("{name}={} ", quote(value))).collect();
     format!("mapreduce_map_input_file={} {job_variables}sh -c {}", quote(&range.file), quote(command.line))
 }
 

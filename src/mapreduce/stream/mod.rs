@@ -6,6 +6,7 @@
 //! Output lines of a combiner are pairs again, those of a reducer are the output of the job.
 //!
 //! * `command`: the command and its environment (`mapreduce_map_input_file`, `mapreduce_task_partition`, ...).
+//! * `hadoop`: what differs for jobs that were written for Hadoop.
 //! * `process`: runs the command, writes its input and reads its output.
 //! * `stderr`: reads counters and error messages from its standard error.
 //! * `explain`: the error message if it fails.
@@ -18,6 +19,7 @@
 
 mod command;
 mod explain;
+mod hadoop;
 mod process;
 mod stderr;
 

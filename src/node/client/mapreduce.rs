@@ -9,6 +9,7 @@ use super::{Client, unexpected_response};
 use crate::actors::mapreduce::worker::CallCoordinator;
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::mapreduce::job::{Form, Plan};
+use crate::logic::mapreduce::naming::Naming;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::logic::mapreduce::report::{OutputPart, Work};
 use crate::logic::mapreduce::shipped::CHUNK_BYTES;
@@ -102,8 +103,17 @@ impl Client {
     /// # Errors
     /// As for [`job`](Self::job).
     pub async fn job_parts(&self, job: JobId) -> Result<(Vec<OutputPart>, Form), ClerkError> {
+        self.job_named_parts(job).await.map(|(parts, naming)| (parts, naming.form))
+    }
+
+    /// Like [`job_parts`](Self::job_parts), with the names of the files, which also depend on their compression.
+    ///
+    /// # Errors
+    /// As for [`job`](Self::job).
+    pub async fn job_named_parts(&self, job: JobId) -> Result<(Vec<OutputPart>, Naming), ClerkError> {
         match self.mapreduce(MapReduceRequest::Parts { job }).await? {
-            MapReduceReply::Parts { parts, form } => Ok((parts, form)),
+            MapReduceReply::Parts { parts, form } => Ok((parts, form.into())),
+            MapReduceReply::NamedParts { parts, naming } => Ok((parts, naming)),
             _ => Err(unexpected_response()),
         }
     }

@@ -29,6 +29,7 @@ SAMPLES = {
     "FROM-TO": ["1-2"],
     "NAME=VALUE": ["A=b"],
     "C": [","],
+    "FIELDS": ["2", "1,1", "2.3,2.5nr"],
     "KINDS": ["all", "none", "power,torn,partition"],
     "APPLICATION": ["wc", "indexer", "grep", "sort"],
 }

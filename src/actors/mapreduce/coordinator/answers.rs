@@ -30,8 +30,14 @@ impl ActiveCoordinator {
             Ask::Parts { job } => {
                 let entry = self.jobs.get(job).ok_or_else(|| self.unknown_job(*job))?;
                 // An unreadable job has no parts, so their format does not matter.
-                let form = entry.plan.as_ref().map_or(Form::Parts, |plan| plan.setup.job.output.form);
-                Ok(MapReduceReply::Parts { parts: self.core.parts(*job), form })
+                let naming = entry.plan.as_ref().map_or(Form::Parts.into(), |plan| plan.setup.job.naming());
+                let parts = self.core.parts(*job);
+                // Earlier clients know only the first reply. With it, they would give compressed files plain names.
+                Ok(if naming == naming.form.into() {
+                    MapReduceReply::Parts { parts, form: naming.form }
+                } else {
+                    MapReduceReply::NamedParts { parts, naming }
+                })
             }
             Ask::Workers => {
                 let summary = |(worker, address, slots): (WorkerId, &str, u32)| WorkerSummary {
