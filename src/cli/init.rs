@@ -3,6 +3,7 @@
 //! Process 1 inherits all orphans, such as those of mappers, and must reap them. It cannot also run the command, which
 //! waits for children of its own. So it runs the command in a second process.
 
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use super::process_tree::{ProcessTree, exit_code};
@@ -15,7 +16,8 @@ pub(super) fn run_as_init() -> Option<Result<u8, Failure>> {
         return None;
     }
     let mut command = Command::new(std::env::current_exe().ok()?);
-    command.args(std::env::args_os().skip(1));
+    // The name of a link may select the command.
+    command.arg0(std::env::args_os().next()?).args(std::env::args_os().skip(1));
     Some(actix::System::new().block_on(async {
         let mut relay = Relay::listen()?;
         let mut processes = ProcessTree::spawn(&mut command)

@@ -3,7 +3,7 @@
 //! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
 //!   lease; `lock.rs`: lock. `entries.rs` divides the input of batch and verify.
 //! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim.
-//! * `mr/`: mr.
+//! * `mr/`: mr and hadoop.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`: user; `backup.rs`: backup, restore, check;
 //!   `migrate.rs`: migrate; `generate.rs`: generate.
@@ -146,6 +146,7 @@ enum Command {
     Sim(sim::Args),
     Config(config::Args),
     Mr(mr::Args),
+    Hadoop(mr::hadoop::Args),
     Verify(verify::Args),
     Cert(cert::Args),
     User(user::Args),
@@ -186,7 +187,7 @@ fn parse(
     program: OsString,
     words: impl Iterator<Item = OsString>,
 ) -> Result<(Cli, Translation), clap::Error> {
-    let translation = commands::translate(words);
+    let translation = commands::translate(mr::hadoop::complete(&program, words));
     let matches = definition().try_get_matches_from(std::iter::once(&program).chain(&translation.words))?;
     Ok((Cli::from_arg_matches(&matches)?, translation))
 }
@@ -300,6 +301,7 @@ impl Command {
             Self::Sim(args) => args.run(),
             Self::Config(args) => args.run(),
             Self::Mr(args) => args.run(),
+            Self::Hadoop(args) => args.run(),
             Self::Verify(args) => args.run(),
             Self::Cert(args) => args.run(),
             Self::User(args) => args.run(),

@@ -2,12 +2,16 @@
 
 use std::borrow::Cow;
 use std::io::{IsTerminal, Write};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// The interval at which a waiting line is redrawn.
 const TICK: Duration = Duration::from_millis(200);
+
+/// Gets the messages instead of the terminal, for a command whose standard error is a log.
+pub(super) static LOG: OnceLock<fn(&str)> = OnceLock::new();
 
 /// A progress line on standard error, which is erased when it is dropped.
 pub(super) struct Progress(ProgressBar);
@@ -34,6 +38,7 @@ impl Progress {
 
     /// Sets the number of finished steps, and the message.
     pub(super) fn set(&self, position: u64, message: String) {
+        LOG.get().inspect(|log| log(&message));
         self.0.set_message(message);
         self.0.set_position(position);
     }
@@ -52,5 +57,9 @@ impl Drop for Progress {
 }
 
 fn target() -> ProgressDrawTarget {
-    if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() }
+    if std::io::stderr().is_terminal() && LOG.get().is_none() {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
+    }
 }

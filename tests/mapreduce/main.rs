@@ -10,7 +10,9 @@ mod examples;
 mod failures;
 mod faults;
 mod files;
+mod hadoop;
 mod inputs;
+mod keys;
 mod local;
 #[cfg(feature = "object-store")]
 mod objects;

@@ -5,10 +5,12 @@
 //!   were not read.
 //! * `jobs.rs`: list, status, logs, cancel, collect, workers; `worker.rs`: worker; `show.rs`: formats jobs.
 //! * `generate.rs`: test input; `cat.rs`: the lines of inputs.
+//! * `hadoop/`: hadoop, which translates the command lines of Hadoop Streaming.
 
 mod cat;
 mod files;
 mod generate;
+pub(super) mod hadoop;
 mod jobs;
 mod local;
 mod options;

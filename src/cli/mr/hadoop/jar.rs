@@ -1,0 +1,154 @@
+//! hadoop jar: runs a job of Hadoop Streaming, on this machine or on a cluster.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use clap::{Args, FromArgMatches};
+
+use super::options::Options;
+use super::paths::FileSystem;
+use super::stage::Stage;
+use super::translate::{Translation, translate};
+use super::{FAILED, HELP, UNKNOWN, log, print_text};
+use crate::cli::cluster::ClusterArgs;
+use crate::cli::mr::{files, local, problems, submit};
+use crate::cli::progress;
+use crate::logic::mapreduce::job::SUCCESS;
+use crate::mapreduce::encoder::empty_file;
+use crate::mapreduce::input::find;
+use crate::mapreduce::local::{JobReport, LocalOptions};
+use crate::node::exit::{self, Failure};
+
+/// The addresses of the cluster that runs the jobs.
+const CLUSTER_VARIABLE: &str = "QUORATE_HADOOP_CLUSTER";
+/// Hadoop's exit code if the input is missing, the output exists, or the cluster does not answer.
+const NOT_LAUNCHED: u8 = 5;
+
+/// Runs the command, and returns its exit code.
+pub(super) fn run(jar: &str, words: &[&str]) -> Result<u8, Failure> {
+    if !Path::new(jar).file_name().is_some_and(|name| name.to_string_lossy().contains("streaming")) {
+        let text =
+            format!("{jar:?} is not the JAR file of Hadoop Streaming, and Java programs are not supported");
+        return Err(Failure::new(UNKNOWN, text));
+    }
+    let outcome = match Options::parse(words) {
+        Ok(options) if options.help => return print_text(HELP),
+        Ok(options) => run_job(options),
+        Err(text) => Err(invalid(text)),
+    };
+    let Err(Failure { message, code }) = outcome else { return Ok(exit::OK) };
+    log::error(message);
+    // A failure to print does not change the exit code.
+    let _ = io::Write::write_all(&mut io::stderr(), b"Streaming Command Failed!\n");
+    Ok(code)
+}
+
+fn invalid(text: String) -> Failure {
+    Failure::new(FAILED, text)
+}
+
+fn not_launched(text: String) -> Failure {
+    Failure::new(NOT_LAUNCHED, format!("Error Launching job : {text}"))
+}
+
+fn run_job(options: Options) -> Result<(), Failure> {
+    let cluster = cluster().map_err(invalid)?;
+    let id = format!("{}_0001", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis());
+    let file_system = FileSystem::from_environment().map_err(invalid)?;
+    let mut translation = translate(options, file_system, &id, cluster.is_some()).map_err(invalid)?;
+    translation.notes.iter().for_each(log::warn);
+    let _stage = stage_files(&mut translation, cluster.is_some()).map_err(invalid)?;
+    find_paths(&mut translation).map_err(not_launched)?;
+
+    log::info(format_args!("Running job: job_{id}"));
+    progress::LOG.get_or_init(|| log::progress);
+    let report = execute(&translation, cluster.as_ref()).map_err(|failure| match failure.code {
+        exit::INTERRUPTED => failure,
+        exit::UNAVAILABLE | exit::MAYBE if cluster.is_some() => Failure::new(NOT_LAUNCHED, failure.message),
+        _ => Failure::new(FAILED, format!("Job not successful! {}", failure.message)),
+    })?;
+    remove_unwanted_files(&translation)
+        .map_err(|error| invalid(format!("cannot remove empty files from the output: {error}")))?;
+    log::info(" map 100% reduce 100%");
+    log::info(format_args!("Job job_{id} completed successfully"));
+    log::counters(&report.status);
+    log::info(format_args!("Output directory: {}", translation.output));
+    Ok(())
+}
+
+/// Returns the cluster that the environment names.
+fn cluster() -> Result<Option<ClusterArgs>, String> {
+    let Some(endpoints) = std::env::var_os(CLUSTER_VARIABLE).filter(|value| !value.is_empty()) else {
+        return Ok(None);
+    };
+    // There is no option for the timeout, so it must outlast a fail-over.
+    let words = ["--timeout".into(), "30s".into(), "--endpoints".into(), endpoints.clone()];
+    let parser = ClusterArgs::augment_args(clap::Command::new("hadoop")).no_binary_name(true);
+    let parsed =
+        parser.try_get_matches_from(words).and_then(|matches| ClusterArgs::from_arg_matches(&matches));
+    parsed.map(Some).map_err(|_| {
+        format!("{CLUSTER_VARIABLE} is {endpoints:?}; write the addresses of nodes, HOST:PORT,...")
+    })
+}
+
+/// Adds the shipped files to the job. They exist until the result is dropped.
+fn stage_files(translation: &mut Translation, on_cluster: bool) -> Result<Option<Stage>, String> {
+    let Translation { job, shipped, file_system, .. } = translation;
+    let stage = (!shipped.is_empty()).then(|| Stage::create(shipped, file_system)).transpose()?;
+    if let Some(stage) = stage.as_ref().filter(|_| job.runs_commands()) {
+        job.files.clone_from(&stage.files);
+    }
+    if on_cluster || stage.is_some() {
+        // The options have the same names here, with one dash.
+        files::check_commands(job).map_err(|failure| failure.message.replace(" --", " -"))?;
+    }
+    Ok(stage)
+}
+
+/// Adds the inputs to the job, and checks what Hadoop checks before it starts one.
+fn find_paths(translation: &mut Translation) -> Result<(), String> {
+    let Translation { job, inputs, output, file_system, .. } = translation;
+    if fs::symlink_metadata(&job.output.directory).is_ok() {
+        return Err(format!("Output directory {output} already exists; remove it or choose another one"));
+    }
+    job.inputs = inputs.iter().map(|list| file_system.inputs(list)).collect::<Result<Vec<_>, _>>()?.concat();
+    let bytes = find(&job.inputs, &[])?.files.iter().map(|file| file.version.size).sum();
+    translation.divide(bytes);
+    Ok(())
+}
+
+fn execute(
+    Translation { job, .. }: &Translation,
+    cluster: Option<&ClusterArgs>,
+) -> Result<JobReport, Failure> {
+    let Some(cluster) = cluster else {
+        let report = local::run_locally(job.clone(), &LocalOptions::default())?;
+        problems::warn("skipped input files", &report.skipped);
+        return Ok(report);
+    };
+    let (finished, report) = submit::run_on_cluster(job.clone(), Path::new(&job.output.directory), cluster)?;
+    log::info(format_args!("`quorate mr status {}` shows the job on the cluster", finished.job));
+    Ok(report)
+}
+
+/// Removes the files that Hadoop would not have written.
+fn remove_unwanted_files(
+    Translation { job, lazy_output, marks_success, .. }: &Translation,
+) -> io::Result<()> {
+    let directory = Path::new(&job.output.directory);
+    if *lazy_output {
+        let empty = empty_file(job.naming().codec)?;
+        for entry in fs::read_dir(directory)? {
+            let path = entry?.path();
+            if !path.ends_with(SUCCESS)
+                && path.metadata()?.len() == empty.len() as u64
+                && fs::read(&path)? == empty
+            {
+                fs::remove_file(path)?;
+            }
+        }
+    }
+    if *marks_success { Ok(()) } else { fs::remove_file(directory.join(SUCCESS)) }
+}

@@ -1,0 +1,82 @@
+//! Reports on a job in the format of Hadoop's log, which libraries such as mrjob read.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io::Write;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use crate::cli::text::{Keep, escape};
+use crate::logic::mapreduce::coordinator::JobStatus;
+use crate::logic::mapreduce::counters::{self, TASK};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+const FRAMEWORK: &str = "Map-Reduce Framework";
+/// Hadoop's group and name for the counters that it has, too.
+const COUNTERS: [(&str, &str, &str); 7] = [
+    (counters::MAP_INPUT_RECORDS, FRAMEWORK, "Map input records"),
+    (counters::MAP_OUTPUT_RECORDS, FRAMEWORK, "Map output records"),
+    (counters::MAP_OUTPUT_BYTES, FRAMEWORK, "Map output materialized bytes"),
+    (counters::REDUCE_INPUT_KEYS, FRAMEWORK, "Reduce input groups"),
+    (counters::REDUCE_INPUT_RECORDS, FRAMEWORK, "Reduce input records"),
+    (counters::MAP_INPUT_BYTES, "File Input Format Counters", "Bytes Read"),
+    (counters::OUTPUT_BYTES, "File Output Format Counters", "Bytes Written"),
+];
+
+pub(super) fn info(message: impl Display) {
+    write("INFO", message);
+}
+
+pub(super) fn warn(message: impl Display) {
+    write("WARN", message);
+}
+
+pub(super) fn error(message: impl Display) {
+    write("ERROR", message);
+}
+
+fn write(level: &str, message: impl Display) {
+    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    let time = time.trim_end_matches('Z').replace('T', " ").replace('.', ",");
+    // A failure to print must not fail the job.
+    let _ = writeln!(std::io::stderr(), "{time} {level} streaming.StreamJob: {message}");
+}
+
+/// Logs the progress of the job every few seconds.
+pub(super) fn progress(text: &str) {
+    static LAST: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    if last.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL {
+        *last = Some(Instant::now());
+        info(format_args!(" {text}"));
+    }
+}
+
+/// Logs the counters of a job.
+pub(super) fn counters(status: &JobStatus) {
+    let mut groups: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
+    for (group, name, amount) in status.counters.iter() {
+        let known = COUNTERS.iter().find(|(own, ..)| (group, name) == (TASK, own));
+        let (group, name) = match (known, group, name) {
+            (Some((_, group, name)), ..) => (*group, *name),
+            (_, TASK, counters::OUTPUT_RECORDS) if status.reduce.tasks == 0 => {
+                (FRAMEWORK, "Map output records")
+            }
+            (_, TASK, counters::OUTPUT_RECORDS) => (FRAMEWORK, "Reduce output records"),
+            (_, TASK, counters::COMBINED_RECORDS | counters::SPILLED_RUNS) => continue,
+            _ => (group, name),
+        };
+        groups.entry(group).or_default().insert(name, amount.to_string());
+    }
+    let printable = |text: &str| match text.contains(char::is_control) {
+        true => escape(text.as_bytes(), Keep::Nothing),
+        false => text.to_owned(),
+    };
+    let mut text = format!("Counters: {}", groups.values().map(BTreeMap::len).sum::<usize>());
+    for (group, names) in groups {
+        text += &format!("\n\t{}", printable(group));
+        text.extend(names.into_iter().map(|(name, amount)| format!("\n\t\t{}={amount}", printable(name))));
+    }
+    info(text);
+}

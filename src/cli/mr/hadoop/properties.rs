@@ -1,0 +1,157 @@
+//! The properties of a job (`-D`), under their old and new names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+/// The old and the new names of the properties that have an effect, or that commands are known to read.
+const RENAMED: &[(&str, &str)] = &[
+    ("fs.default.name", "fs.defaultFS"),
+    ("key.value.separator.in.input.line", "mapreduce.input.keyvaluelinerecordreader.key.value.separator"),
+    ("map.output.key.field.separator", "mapreduce.map.output.key.field.separator"),
+    ("mapred.cache.archives", "mapreduce.job.cache.archives"),
+    ("mapred.cache.files", "mapreduce.job.cache.files"),
+    ("mapred.compress.map.output", "mapreduce.map.output.compress"),
+    ("mapred.input.dir", "mapreduce.input.fileinputformat.inputdir"),
+    ("mapred.input.pathFilter.class", "mapreduce.input.pathFilter.class"),
+    ("mapred.job.name", "mapreduce.job.name"),
+    ("mapred.job.queue.name", "mapreduce.job.queuename"),
+    ("mapred.line.input.format.linespermap", "mapreduce.input.lineinputformat.linespermap"),
+    ("mapred.map.child.env", "mapreduce.map.env"),
+    ("mapred.map.max.attempts", "mapreduce.map.maxattempts"),
+    ("mapred.map.tasks", "mapreduce.job.maps"),
+    ("mapred.mapoutput.key.class", "mapreduce.map.output.key.class"),
+    ("mapred.mapoutput.value.class", "mapreduce.map.output.value.class"),
+    ("mapred.min.split.size", "mapreduce.input.fileinputformat.split.minsize"),
+    ("mapred.output.compress", "mapreduce.output.fileoutputformat.compress"),
+    ("mapred.output.compression.codec", "mapreduce.output.fileoutputformat.compress.codec"),
+    ("mapred.output.dir", "mapreduce.output.fileoutputformat.outputdir"),
+    ("mapred.output.key.comparator.class", "mapreduce.job.output.key.comparator.class"),
+    ("mapred.output.value.groupfn.class", "mapreduce.job.output.group.comparator.class"),
+    ("mapred.reduce.child.env", "mapreduce.reduce.env"),
+    ("mapred.reduce.max.attempts", "mapreduce.reduce.maxattempts"),
+    ("mapred.reduce.tasks", "mapreduce.job.reduces"),
+    ("mapred.task.timeout", "mapreduce.task.timeout"),
+    ("mapred.text.key.comparator.options", "mapreduce.partition.keycomparator.options"),
+    ("mapred.text.key.partitioner.options", "mapreduce.partition.keypartitioner.options"),
+    ("mapred.textoutputformat.separator", "mapreduce.output.textoutputformat.separator"),
+    ("mapreduce.partitioner.class", "mapreduce.job.partitioner.class"),
+    ("user.name", "mapreduce.job.user.name"),
+];
+
+/// The properties that would change the result, each with the only value that is supported, if there is one.
+const UNSUPPORTED: &[(&str, Option<&str>)] = &[
+    ("aggregate.max.num.unique.values", None),
+    ("mapred.combiner.class", None),
+    ("mapred.mapper.class", None),
+    ("mapred.reducer.class", None),
+    ("mapreduce.aggregate.max.num.unique.values", None),
+    ("mapreduce.input.linerecordreader.line.maxlength", None),
+    ("mapreduce.input.pathFilter.class", None),
+    ("mapreduce.job.output.group.comparator.class", None),
+    ("mapreduce.job.partitioner.class", None),
+    ("mapreduce.map.output.value.class", Some("org.apache.hadoop.io.Text")),
+    ("stream.io.identifier.resolver.class", None),
+    ("stream.map.input", Some("text")),
+    ("stream.map.output", Some("text")),
+    ("stream.recordreader.class", None),
+    ("stream.reduce.input", Some("text")),
+    ("stream.reduce.output", Some("text")),
+    ("stream.stderr.reporter.prefix", Some("reporter:")),
+    ("textinputformat.record.delimiter", None),
+];
+
+/// The first parts of the names of Hadoop's own properties. All others belong to the commands of the job.
+const NAMESPACES: &[&str] = &["dfs", "fs", "hadoop", "io", "ipc", "mapred", "mapreduce", "stream", "yarn"];
+
+/// Properties by their new names. It remembers which ones were read.
+#[derive(Debug, Default)]
+pub(super) struct Properties {
+    values: BTreeMap<String, Property>,
+    read: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Property {
+    /// The name as the user wrote it, for messages.
+    written: String,
+    value: String,
+}
+
+impl Properties {
+    /// Sets `NAME=VALUE`.
+    pub(super) fn set(&mut self, text: &str) -> Result<(), String> {
+        let (written, value) =
+            text.split_once('=').ok_or_else(|| format!("-D {text:?} is not NAME=VALUE"))?;
+        let written = written.trim();
+        let name = RENAMED.iter().find(|(old, _)| *old == written).map_or(written, |(_, new)| *new);
+        self.values
+            .insert(name.to_owned(), Property { written: written.to_owned(), value: value.to_owned() });
+        Ok(())
+    }
+
+    /// Returns a value as it is.
+    pub(super) fn text(&mut self, name: &str) -> Option<String> {
+        self.read.insert(name.to_owned());
+        self.values.get(name).map(|property| property.value.clone())
+    }
+
+    /// Returns a value without the spaces around it.
+    pub(super) fn word(&mut self, name: &str) -> Option<String> {
+        self.text(name).map(|text| text.trim().to_owned())
+    }
+
+    pub(super) fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, String> {
+        let number = self.word(name).map(|word| word.parse()).transpose();
+        number.map_err(|_| format!("{} is not a valid number", self.shown(name)))
+    }
+
+    pub(super) fn flag(&mut self, name: &str) -> Result<Option<bool>, String> {
+        let flag = self.word(name).map(|word| word.to_lowercase().parse()).transpose();
+        flag.map_err(|_| format!("{} is neither true nor false", self.shown(name)))
+    }
+
+    /// Returns a property as the user wrote it.
+    pub(super) fn shown(&self, name: &str) -> String {
+        let show = |Property { written, value }: &Property| format!("-D {written}={}", value.escape_debug());
+        self.values.get(name).map_or_else(|| name.to_owned(), show)
+    }
+
+    /// Returns an error if a property would change the result in a way that is not supported.
+    pub(super) fn check(&mut self) -> Result<(), String> {
+        for (name, supported) in UNSUPPORTED {
+            let is_supported = |value: &str| supported.is_some_and(|only| only.eq_ignore_ascii_case(value));
+            if self.word(name).is_some_and(|value| !is_supported(&value)) {
+                return Err(format!(
+                    "{} is not supported, and the result would differ without it",
+                    self.shown(name)
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the names of Hadoop's properties that were not read.
+    pub(super) fn ignored(&self) -> impl Iterator<Item = String> {
+        let is_hadoops =
+            |name: &str| name.split_once('.').is_some_and(|(first, _)| NAMESPACES.contains(&first));
+        let ignored =
+            self.values.iter().filter(move |(name, _)| is_hadoops(name) && !self.read.contains(*name));
+        ignored.map(|(_, property)| property.written.escape_debug().to_string())
+    }
+
+    /// Returns the properties as environment variables, under both names.
+    pub(super) fn variables(&self) -> Vec<(String, String)> {
+        // Commands get the real numbers of tasks.
+        let is_passed =
+            |name: &String| !["", "mapreduce.job.maps", "mapreduce.job.reduces"].contains(&name.as_str());
+        let mut variables = Vec::new();
+        for (name, property) in self.values.iter().filter(|(name, _)| is_passed(name)) {
+            let old = RENAMED.iter().find(|(_, new)| *new == name.as_str()).map(|(old, _)| *old);
+            for name in old.into_iter().chain([name.as_str()]) {
+                variables
+                    .push((name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"), property.value.clone()));
+            }
+        }
+        variables
+    }
+}
