@@ -1,0 +1,133 @@
+#!/usr/bin/env python3
+"""Runs mrjob scripts with `-r hadoop`, on this machine and on a cluster, and compares them with `-r local`.
+
+Needs Python 3.11 with mrjob 0.7.4 from PyPI, and a binary:
+
+    cargo build && python3 tests/mrjob/check.py [BINARY]
+"""
+
+import contextlib
+import gzip
+import json
+import os
+import random
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+# Each job with its number of steps.
+JOBS = {"most_used.py": 3, "next_words.py": 1, "file_sizes.py": 1}
+# The groups of counters that `-r local` does not have.
+HADOOP_GROUPS = {"Map-Reduce Framework", "File Input Format Counters", "File Output Format Counters"}
+TIMEOUT_S = 600
+
+
+@dataclass
+class Result:
+    lines: list[str]
+    # By step, group and name.
+    counters: dict[tuple[int, str, str], int]
+
+
+def write_inputs(directory: Path) -> list[str]:
+    rng = random.Random(1)
+    words = ["the", "and", "naïve", "日本"] + ["".join(rng.choices("abc", k=rng.randint(1, 7))) for _ in range(200)]
+    paths = [directory / name for name in ("a.txt", "b.txt", "c.txt.gz")]
+    for path in paths:
+        text = "".join(" ".join(rng.choices(words, k=rng.randint(0, 9))) + "\n" for _ in range(400)).encode()
+        path.write_bytes(gzip.compress(text) if path.suffix == ".gz" else text)
+    return [str(path) for path in paths]
+
+
+def parse_counters(log: str) -> dict[tuple[int, str, str], int]:
+    """Returns the counters that mrjob has printed after each step."""
+    counters, step, group = {}, 0, ""
+    for line in log.splitlines():
+        if match := re.match(r"Running step (\d+)", line):
+            step = int(match[1])
+        elif match := re.fullmatch(r"\t\t(.*)=(\d+)", line):
+            if group not in HADOOP_GROUPS:
+                counters[step, group, match[1]] = int(match[2])
+        elif line.startswith("\t"):
+            group = line[1:]
+    return counters
+
+
+def run(job: str, runner: str, inputs: list[str], environment: dict[str, str]) -> Result:
+    command = [sys.executable, str(HERE / "jobs" / job), "--no-conf", "-r", runner, *inputs]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert done.returncode == 0, f"{job} failed with -r {runner}:\n{done.stderr}"
+    return Result(sorted(done.stdout.splitlines()), parse_counters(done.stderr))
+
+
+def ask(binary: Path, endpoints: str, command: str) -> list[dict[str, object]]:
+    """Returns the workers or the jobs of a cluster. There are none while it starts."""
+    words = [str(binary), "mr", command, "--json", "--endpoints", endpoints, "--timeout", "30s"]
+    done = subprocess.run(words, capture_output=True, check=False)
+    return list(json.loads(done.stdout)) if done.returncode == 0 else []
+
+
+@contextlib.contextmanager
+def cluster(binary: Path, directory: Path, environment: dict[str, str]) -> Iterator[str]:
+    """Runs three nodes with workers, and yields their addresses."""
+    with contextlib.ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
+        addresses = [f"127.0.0.1:{server.getsockname()[1]}" for server in sockets]
+    text = '[cluster]\nid = "mrjob"\n[mapreduce]\nenabled = true\n'
+    text += "".join(f'[[cluster.nodes]]\nid = {n}\naddress = "{address}"\n' for n, address in enumerate(addresses, 1))
+    (directory / "cluster.toml").write_text(text)
+    log = directory / "cluster.log"
+    with contextlib.ExitStack() as stack:
+        errors = stack.enter_context(log.open("w"))
+        for number in "123":
+            command = [str(binary), "node", "--id", number, "--config", "cluster.toml"]
+            node = stack.enter_context(subprocess.Popen(command, cwd=directory, env=environment, stderr=errors))
+            stack.callback(node.kill)
+        endpoints, deadline = ",".join(addresses), time.monotonic() + TIMEOUT_S
+        while len(ask(binary, endpoints, "workers")) < 3:
+            assert time.monotonic() < deadline, f"the workers did not start:\n{log.read_text()}"
+            time.sleep(0.1)
+        yield endpoints
+
+
+def check(binary: Path, directory: Path) -> None:
+    # The steps of docs/hadoop.md.
+    home, root = directory / "hadoop", directory / "hdfs"
+    (home / "bin").mkdir(parents=True)
+    (home / "bin/hadoop").symlink_to(binary)
+    (home / "hadoop-streaming.jar").touch()
+    root.mkdir()
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("QUORATE_", "HADOOP_"))}
+    environment |= {"HADOOP_HOME": str(home), "QUORATE_HADOOP_ROOT": str(root), "TMPDIR": str(directory)}
+    environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
+
+    inputs = write_inputs(directory)
+    with cluster(binary, directory, environment) as endpoints:
+        for job in JOBS:
+            expected = run(job, "local", inputs, environment)
+            assert expected.lines and expected.counters, f"{job} has nothing to compare: {expected}"
+            for place, more in (("this machine", {}), ("a cluster", {"QUORATE_HADOOP_CLUSTER": endpoints})):
+                found = run(job, "hadoop", inputs, environment | more)
+                assert found == expected, f"{job} on {place}:\n{found}\ninstead of\n{expected}"
+                print(f"{job} on {place}: {len(found.lines)} lines and {len(found.counters)} counters are equal")
+        states = [job["state"] for job in ask(binary, endpoints, "list")]
+        assert states == ["collected"] * sum(JOBS.values()), f"the cluster has not run each step once: {states}"
+    left = [path for path in root.rglob("*") if path.is_file()]
+    assert not left, f"mrjob could not remove its files: {left}"
+
+
+def main() -> None:
+    binary = Path(sys.argv[1] if len(sys.argv) > 1 else HERE / "../../target/debug/quorate").resolve()
+    with tempfile.TemporaryDirectory() as directory:
+        check(binary, Path(directory))
+
+
+if __name__ == "__main__":
+    main()
