@@ -3,6 +3,7 @@
 //! Hadoop runs it without a shell, so `$`, `*`, `\` and `|` reach the program as they are.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::options::Shipped;
@@ -61,15 +62,16 @@ impl Commands<'_> {
         });
         match name {
             Some(name) => format!("./{name}"),
-            None if self.run_here && !program.contains('/') && is_executable(&file) => format!("./{program}"),
+            None if self.run_here && !program.contains('/') && is_program(&file) => format!("./{program}"),
             None => program.to_owned(),
         }
     }
 }
 
-fn is_executable(file: &Path) -> bool {
-    use std::os::unix::fs::PermissionsExt;
-    fs::metadata(file).is_ok_and(|metadata| metadata.permissions().mode() & 0o111 != 0)
+/// Whether a file is meant to be run, and does not just have the name of a command.
+fn is_program(file: &Path) -> bool {
+    file.extension().is_some()
+        || fs::metadata(file).is_ok_and(|metadata| metadata.permissions().mode() & 0o111 != 0)
 }
 
 /// Divides a command into words as Hadoop does: at spaces and at quotes. Quoted text is one word, unless it is empty.

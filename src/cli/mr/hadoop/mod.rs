@@ -59,7 +59,7 @@ Examples:
 ///
 /// A link to this program with the name `hadoop` does the same.
 #[derive(Debug, clap::Args)]
-#[command(after_help = HELP)]
+#[command(override_usage = "quorate hadoop [ARG]...", after_help = HELP)]
 pub(in crate::cli) struct Args {
     /// What follows `hadoop`
     #[arg(value_name = "ARG", allow_hyphen_values = true, trailing_var_arg = true)]
