@@ -124,6 +124,8 @@ mutants! {
     WaitsForDeadVoters: "a learner that has caught up waits for a voter that is down";
     DrainsToDeadNode: "a drain ignores which nodes are down";
     RejectsNewerNodes: "a node rejects the nodes that joined while it was down";
+    // MapReduce.
+    UnstartedReducersHoldSlots: "reducers that cannot start keep their slots from the map tasks that they wait for";
 }
 
 /// Whether this mutant is the selected one.

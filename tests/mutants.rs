@@ -48,6 +48,8 @@ const PAGES: Suite = suite("pages", "quorate", "node::client::pages");
 const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
 const MAP: Suite = suite("cluster map", "quorate", "logic::cluster::");
 const MEMBERS: Suite = suite("changes of nodes", "store", "members::");
+const SCHEDULER: Suite = suite("histories of a job", "quorate", "coordinator::tests::liveness::a_job_ends");
+const JOBS: Suite = suite("simulated jobs", "store", "jobs::jobs_end");
 const LOG: Suite = suite("histories of the log", "storage", "histories::acknowledged");
 
 /// The suites that may detect a mutant, in the order in which they run. An entry also applies to the mutants that
@@ -63,6 +65,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
+    (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
 ];
 
 fn suites(mutant: Mutant) -> &'static [Suite] {

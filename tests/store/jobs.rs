@@ -59,6 +59,22 @@ fn jobs_survive_random_faults() {
     );
 }
 
+/// As long as one worker and a majority of the nodes live, every job ends within two minutes of virtual time.
+#[test]
+fn jobs_end_with_any_workers_and_a_minority_of_nodes_dead_for_good() {
+    let mut hit = 0;
+    for seed in seeds(10) {
+        let mut random = fastrand::Rng::with_seed(seed);
+        // The workers fail at random until the deaths. There are more reducers than slots, so that they can occupy all.
+        let duration = Duration::from_millis(random.u64(500..5000));
+        let nodes = if random.bool() { 3 } else { 5 };
+        let plan = JobPlan { nodes, reduces: 40, duration, deaths: true, ..JobPlan::quiet(seed) };
+        hit += u64::from(run_checked(&plan, "jobs_end").was_hit);
+    }
+    let count = seeds(10).count() as u64;
+    assert!(hit >= count / 2, "only {hit} of {count} jobs were running at the time of the deaths");
+}
+
 /// The machine of the coordinator loses power at 40 different moments of a job. The workers run on other machines, so
 /// no task is repeated, and the failover delays the job by less than three seconds of virtual time.
 #[test]

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::actors::store::{LocalStore, StoreError};
+use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Version};
 use crate::logic::mapreduce::job::{MAX_REDUCERS, Plan};
@@ -154,6 +155,11 @@ impl Journal {
     /// Returns the fencing token, which is higher than that of every earlier coordinator.
     pub fn token(&self) -> u64 {
         self.token
+    }
+
+    /// Returns the feature level that the cluster uses.
+    pub(super) fn level(&self) -> Level {
+        self.store.level()
     }
 
     /// Returns all jobs, and the highest job number in the store. Removes jobs that were only partly created or deleted

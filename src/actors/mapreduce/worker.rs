@@ -14,6 +14,7 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::attempt::{self, AttemptContext, Sources};
+use crate::logic::features::NEWEST;
 use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::Setup;
 use crate::logic::mapreduce::record::{JobId, WorkerIncarnation};
@@ -70,7 +71,7 @@ impl Executor for AttemptContext {
                 tracing::warn!(%job, %error, "cannot remove the data of a job");
             }
             if let Some(Err(error)) = output.map(|output| output.remove_unfinished()) {
-                tracing::warn!(%job, %error, "cannot remove unfinished output");
+                tracing::warn!(%job, error = error.to_string(), "cannot remove unfinished output");
             }
         });
     }
@@ -159,7 +160,7 @@ impl<E: Executor> WorkerActor<E> {
             keeps: self.keeps.iter().copied().collect(),
             knows: self.setups.keys().copied().collect(),
         };
-        let reply = (self.spec.call)(MapReduceRequest::Report(Box::new(report)));
+        let reply = (self.spec.call)(MapReduceRequest::Report(Box::new(report.with_level(NEWEST))));
         let handle = ctx.spawn(reply.into_actor(self).map(move |reply, worker, ctx| {
             worker.next = None;
             match reply {
@@ -287,7 +288,9 @@ impl<E: Executor> Handler<Ended> for WorkerActor<E> {
         let stopped = matches!(&ending, Ending::Failed(failure) if failure.cause == Cause::Cancelled);
         if !stopped {
             if let Ending::Failed(failure) = &ending {
-                tracing::info!(job = %work.job, attempt = %work.attempt, %failure, "attempt failed");
+                // The log escapes strings, but not what is displayed.
+                let failure = failure.message.as_str();
+                tracing::info!(job = %work.job, attempt = %work.attempt, failure, "attempt failed");
             }
             self.ended.insert(work, ending);
         }

@@ -29,9 +29,26 @@ pub const REDUCE_INPUT_RECORDS: &str = "reduce input records";
 pub const OUTPUT_RECORDS: &str = "output records";
 /// Bytes of output.
 pub const OUTPUT_BYTES: &str = "output bytes";
+/// How often a counter was dropped because there were too many.
+pub const DROPPED_COUNTERS: &str = "dropped counters";
 
-/// The maximum number of counters. They are kept in memory and in the cluster's store.
-const MAX_NAMES: usize = 1000;
+/// The counters of the group [`TASK`] that are never dropped.
+const BUILT_IN: [&str; 11] = [
+    MAP_INPUT_RECORDS,
+    MAP_INPUT_BYTES,
+    MAP_OUTPUT_RECORDS,
+    COMBINED_RECORDS,
+    SPILLED_RUNS,
+    MAP_OUTPUT_BYTES,
+    REDUCE_INPUT_KEYS,
+    REDUCE_INPUT_RECORDS,
+    OUTPUT_RECORDS,
+    OUTPUT_BYTES,
+    DROPPED_COUNTERS,
+];
+
+/// The maximum number of other counters. They are kept in memory and in the cluster's store.
+pub(crate) const MAX_NAMES: usize = 1000;
 /// The maximum length of a name in bytes. Longer names are truncated.
 const MAX_NAME_BYTES: usize = 128;
 
@@ -40,14 +57,40 @@ const MAX_NAME_BYTES: usize = 128;
 pub struct Counters(BTreeMap<String, BTreeMap<String, u64>>);
 
 impl Counters {
-    /// Adds to a counter. New counters beyond the first 1000 are dropped, and names are truncated to 128 bytes.
+    /// Adds to a counter. Names are truncated to 128 bytes. Besides the built-in counters, there is room for 1000. New
+    /// ones beyond these are dropped, which [`DROPPED_COUNTERS`] counts.
     pub fn add(&mut self, group: &str, name: &str, amount: u64) {
         let (group, name) = (truncate(group), truncate(name));
         if let Some(count) = self.0.get_mut(group).and_then(|names| names.get_mut(name)) {
             *count = count.saturating_add(amount);
-        } else if self.len() < MAX_NAMES {
+        } else if (group == TASK && BUILT_IN.contains(&name)) || self.len() < MAX_NAMES {
             self.0.entry(group.to_string()).or_default().insert(name.to_string(), amount);
+        } else {
+            self.count(DROPPED_COUNTERS, 1);
         }
+    }
+
+    /// Subtracts from the counters that exist. Removes those that become negative, and returns their absolute values.
+    pub(crate) fn subtract(&mut self, other: &Self) -> Self {
+        let mut negative = Self::default();
+        // If `other` has dropped counters, the result is no more complete because of it.
+        for (group, name, amount) in other.iter().filter(|(g, n, _)| (*g, *n) != (TASK, DROPPED_COUNTERS)) {
+            let Some(names) = self.0.get_mut(group) else { continue };
+            match names.get_mut(name) {
+                Some(count) if *count >= amount => *count -= amount,
+                Some(count) => {
+                    negative.add(group, name, amount - *count);
+                    names.remove(name);
+                }
+                None => {}
+            }
+        }
+        self.0.retain(|_, names| !names.is_empty());
+        negative
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Adds to a counter of the group [`TASK`].
@@ -74,8 +117,11 @@ impl Counters {
         })
     }
 
+    /// Returns the number of counters that are not built in.
     fn len(&self) -> usize {
-        self.0.values().map(BTreeMap::len).sum()
+        let built_in =
+            self.0.get(TASK).map(|names| BUILT_IN.iter().filter(|name| names.contains_key(**name)));
+        self.0.values().map(BTreeMap::len).sum::<usize>() - built_in.map_or(0, Iterator::count)
     }
 }
 
@@ -109,7 +155,9 @@ mod tests {
             counters.add("é".repeat(1000).as_str(), &n.to_string(), 1);
         }
         assert_eq!(counters.len(), MAX_NAMES);
-        assert!(counters.iter().all(|(group, _, _)| group.len() == MAX_NAME_BYTES));
+        assert!(counters.iter().all(|(group, _, _)| group == TASK || group.len() == MAX_NAME_BYTES));
+        counters.count(OUTPUT_RECORDS, 7);
+        assert_eq!((counters.get(TASK, OUTPUT_RECORDS), counters.get(TASK, DROPPED_COUNTERS)), (7, 1000));
         counters.add(&"é".repeat(64), "0", 1);
         assert_eq!(counters.get(&"é".repeat(64), "0"), 2, "existing counters still count");
     }

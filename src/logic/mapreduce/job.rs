@@ -9,6 +9,7 @@ use super::partition::{Partitioner, Partitioning};
 use super::problems::FileProblems;
 use super::shipped::ShippedFiles;
 use super::split::{Split, is_url};
+use crate::logic::features::{FIRST, JOB_OPTIONS, Level};
 
 /// The maximum number of reducers. Each map output has an index entry for every reducer.
 pub const MAX_REDUCERS: u32 = 10_000;
@@ -117,10 +118,28 @@ impl Job {
         self.environment.iter().find(|(variable, _)| is_it(variable)).map(|(_, value)| value.as_str())
     }
 
-    /// Whether the job has options that nodes and workers below [`JOB_OPTIONS`](crate::logic::features::JOB_OPTIONS)
-    /// would ignore.
+    /// Whether the job has options that nodes and workers below [`JOB_OPTIONS`] would ignore.
     pub(crate) fn has_options(&self) -> bool {
         self.environment.iter().any(|(variable, _)| variable.starts_with(OPTION_PREFIX))
+    }
+
+    /// Returns the feature level that the cluster and the workers of the job need.
+    pub(crate) fn level(&self) -> Level {
+        if self.has_options() { JOB_OPTIONS } else { FIRST }
+    }
+
+    /// Checks that a cluster that uses this feature level runs the job correctly. The error is for the user.
+    pub(crate) fn check_level(&self, used: Level) -> Result<(), String> {
+        if used >= self.level() {
+            return Ok(());
+        }
+        let names = self.environment.iter().filter_map(|(variable, _)| variable.strip_prefix(OPTION_PREFIX));
+        let names = names.collect::<Vec<_>>().join(", ").to_lowercase().replace('_', " ");
+        Err(format!(
+            "the job has options that nodes of earlier releases would ignore ({names}): it needs feature level {}, but \
+             the cluster uses {used}; upgrade all nodes, or run the job on this machine",
+            self.level()
+        ))
     }
 
     fn commands(&self) -> impl Iterator<Item = &str> {

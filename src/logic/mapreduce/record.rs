@@ -43,6 +43,22 @@ pub struct TaskResult {
     pub counters: Counters,
     /// Damaged input files, of which it used only the beginning.
     pub damaged: FileProblems,
+    /// The counters whose value is negative, with their absolute values. They are not in `counters`.
+    #[serde(default, skip_serializing_if = "Counters::is_empty")]
+    pub negative_counters: Counters,
+    /// The end of the standard error of its commands, without the lines for the reporter.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub stderr: String,
+}
+
+/// The amount of standard error that is kept for an attempt, in bytes.
+pub(crate) const STDERR_BYTES: usize = 2 << 10;
+
+/// Removes all but the last `bytes` bytes of a text.
+pub(crate) fn keep_end(text: &mut String, bytes: usize) {
+    if text.len() > bytes {
+        *text = text[text.ceil_char_boundary(text.len() - bytes)..].to_owned();
+    }
 }
 
 /// An event in the life cycle of a job.

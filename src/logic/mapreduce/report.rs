@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::failure::{Cause, TaskFailure};
 use super::job::{Attempt, TaskId};
 use super::record::{JobId, TaskResult, WorkerId, WorkerIncarnation};
+use crate::logic::features::{FIRST, Level};
 
 /// Identifies an attempt among those of all jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,8 +91,27 @@ pub struct Report {
     pub ended: Vec<(Work, Ending)>,
     /// Jobs whose data it stores.
     pub keeps: Vec<JobId>,
-    /// Jobs whose setup it has, so that the response can omit it.
+    /// Jobs whose setup it has, so that the response can omit it. Also the feature level of its program, as the number
+    /// 2<sup>63</sup> + level, which no job has.
     pub knows: Vec<JobId>,
+}
+
+/// Marks the feature level in [`Report::knows`]. The level has no field, because released programs build a report from
+/// its fields.
+const LEVEL_MARK: u64 = 1 << 63;
+
+impl Report {
+    /// Adds the feature level of the worker's program.
+    pub(crate) fn with_level(mut self, level: Level) -> Self {
+        self.knows.push(JobId(LEVEL_MARK + u64::from(level)));
+        self
+    }
+
+    /// Returns the feature level of the worker's program, or the first level if it is too old to report one.
+    pub(crate) fn level(&self) -> Level {
+        let level = |job: &JobId| Level::try_from(job.0.checked_sub(LEVEL_MARK)?).ok();
+        self.knows.iter().find_map(level).unwrap_or(FIRST)
+    }
 }
 
 /// The location of a task's output.

@@ -80,12 +80,24 @@ pub struct Task {
     pub losses: u32,
     /// Workers that failed it (`true`), were lost with it, or lost its output. Other workers are preferred.
     pub avoid: BTreeMap<WorkerId, bool>,
+    /// How badly it has fared on each of these workers. A lost attempt or output counts once, a failure twice.
+    pub setbacks: BTreeMap<WorkerId, u32>,
 }
 
 impl Task {
     /// Returns whether an attempt has failed on this worker.
     pub fn has_failed_on(&self, worker: WorkerId) -> bool {
         self.avoid.get(&worker) == Some(&true)
+    }
+
+    /// Returns the [`setbacks`](Self::setbacks) on a worker.
+    pub(super) fn setbacks_on(&self, worker: WorkerId) -> u32 {
+        self.setbacks.get(&worker).copied().unwrap_or(0)
+    }
+
+    fn add_setback(&mut self, worker: WorkerId) {
+        self.avoid.entry(worker).or_default();
+        *self.setbacks.entry(worker).or_default() += 1;
     }
 }
 
@@ -185,6 +197,7 @@ impl Table {
         *failing = ConsecutiveFailures { count: failing.count + 1, done };
         let max_failures = self.max_failures;
         let task = self.task_mut(attempt.task);
+        task.add_setback(by.worker);
         task.avoid.insert(by.worker, true);
         task.failures += 1;
         if failure.cause == Cause::Permanent || task.failures >= max_failures {
@@ -197,7 +210,7 @@ impl Table {
     /// running.
     fn end_attempt(&mut self, attempt: Attempt) -> Result<(Attempt, WorkerIncarnation), InvalidEvent> {
         let incarnation = self.running.remove(&attempt).ok_or(InvalidEvent)?;
-        self.task_mut(attempt.task).avoid.entry(incarnation.worker).or_default();
+        self.task_mut(attempt.task).add_setback(incarnation.worker);
         if self.running_of(attempt.task).next().is_none() {
             self.idle.insert(attempt.task);
         }
@@ -215,7 +228,7 @@ impl Table {
         }
         let task = self.task_mut(attempt.task);
         if let Some(done) = task.done.take() {
-            task.avoid.entry(done.worker).or_default();
+            task.add_setback(done.worker);
         }
         self.phases[attempt.task.phase as usize].done -= 1;
         self.idle.insert(attempt.task);
@@ -310,7 +323,11 @@ impl Table {
 
     /// Returns the tasks that can be assigned now, in order.
     pub fn ready(&self) -> impl Iterator<Item = TaskId> {
-        let phase = self.phase();
+        self.idle(self.phase())
+    }
+
+    /// Returns the tasks of a phase that are neither running nor done, in order.
+    pub(super) fn idle(&self, phase: Phase) -> impl Iterator<Item = TaskId> {
         let (first, last) = (TaskId { phase, index: 0 }, TaskId { phase, index: u32::MAX });
         self.idle.range(first..=last).copied()
     }

@@ -1,6 +1,7 @@
 //! Methods for MapReduce jobs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
@@ -39,6 +40,10 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]. [`Invalid`](ClerkError::Invalid) if the job cannot run.
     pub async fn submit_job(&self, token: u64, plan: Plan) -> Result<JobId, ClerkError> {
+        if plan.setup.job.has_options() {
+            // A coordinator of an earlier release would accept the job.
+            plan.setup.job.check_level(self.cluster().await?.level).map_err(ClerkError::Invalid)?;
+        }
         match self.mapreduce(MapReduceRequest::Submit { token, plan: Box::new(plan) }).await? {
             MapReduceReply::Submitted { job } => Ok(job),
             _ => Err(unexpected_response()),
@@ -133,6 +138,11 @@ impl Client {
             MapReduceReply::Workers(workers) => Ok(workers),
             _ => Err(unexpected_response()),
         }
+    }
+
+    /// Returns the timeout of a call.
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        self.deadline
     }
 
     /// Returns a function that sends the requests of a worker to the coordinator.

@@ -18,7 +18,7 @@ use quorate::logic::mapreduce::report::{OutputPart, Work};
 use quorate::logic::mapreduce::split::{Compression, FileVersion, InputFile, Split};
 use quorate::sim::panics::PanicCollector;
 use quorate::sim::{Cluster, ClusterOptions, Faults, Nemesis, Violation, simulate};
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use super::worker::{Output, WorkerPool};
@@ -47,6 +47,9 @@ pub struct JobPlan {
     pub duration: Duration,
     /// An outage of the coordinator: its kind, its start after the first leader was elected, and its duration.
     pub outage: Option<(Outage, Duration, Duration)>,
+    /// Whether some workers and a minority of the nodes die for good when the random faults have ended. A second job
+    /// follows the first one.
+    pub deaths: bool,
 }
 
 /// Why the coordinator processes no reports.
@@ -71,6 +74,7 @@ impl JobPlan {
             faults: Faults::All,
             duration: Duration::from_secs(15),
             outage: None,
+            deaths: false,
         }
     }
 
@@ -100,6 +104,8 @@ pub struct JobOutcome {
     pub reopened: u64,
     /// The number of times that a node became coordinator.
     pub coordinator_elections: u64,
+    /// Whether the first job was still running at the time of the deaths.
+    pub was_hit: bool,
 }
 
 /// Runs a job until its output is collected and the workers have deleted their data.
@@ -137,11 +143,57 @@ async fn execute(plan: &JobPlan, pool: &Rc<WorkerPool>, nemesis: &Nemesis) -> Jo
     }
     tokio::join!(nemesis.run(plan.duration), worker_faults::run(pool, plan.duration));
     let mut outcome = JobOutcome::default();
+    if plan.deaths {
+        outcome.was_hit = !user.is_finished();
+        kill_for_good(pool).await;
+    }
+    let later = plan.deaths.then(|| spawn_local(run_job(pool.clone(), job(plan))));
+    check_job(plan, cluster, user, began, &mut outcome).await;
+    if let Some(later) = later.filter(|_| !watch.is_violated()) {
+        check_job(plan, cluster, later, began, &mut outcome).await;
+    }
+    if !watch.is_violated() && timeout(RECOVERY, pool.wait_until_empty()).await.is_err() {
+        watch.violation("workers delete the data of collected jobs", "a worker still has output".to_owned());
+    }
+    outcome
+}
+
+/// Kills or stops a minority of the nodes, mostly with the coordinator, and any workers but one.
+async fn kill_for_good(pool: &WorkerPool) {
+    let cluster = pool.cluster();
+    let Ok(leader) = cluster.wait_for_leader(RECOVERY).await else { return };
+    let mut nodes = cluster.nodes();
+    let minority = (nodes.len() - 1) / 2;
+    nodes.sort_by_cached_key(|_| pool.draw());
+    if pool.random_below(4) > 0 {
+        nodes.sort_by_key(|node| *node != leader);
+    }
+    for node in nodes.into_iter().take(minority) {
+        if pool.random_below(2) == 0 { cluster.lose_power(node) } else { cluster.freeze(node, true) }
+    }
+    let survivor = pool.random_below(pool.workers.len() as u64);
+    for (worker, number) in pool.workers.iter().zip(0..) {
+        if number != survivor && pool.random_below(2) == 0 {
+            worker.dead.set(true);
+            if pool.random_below(2) == 0 { worker.crash() } else { worker.freeze(true) }
+        }
+    }
+}
+
+/// Waits until the user has the output of a job, and checks it.
+async fn check_job(
+    plan: &JobPlan,
+    cluster: &Cluster,
+    user: JoinHandle<Result<Report, Box<dyn Error>>>,
+    began: Duration,
+    outcome: &mut JobOutcome,
+) {
+    let watch = cluster.watch();
     match timeout(RECOVERY, user).await {
         Ok(Ok(Ok(report))) => {
             outcome.job_time = report.ended - began;
             outcome.coordinator_elections = report.coordinator_elections;
-            if let Err(what) = check_output(plan, &report, &mut outcome) {
+            if let Err(what) = check_output(plan, &report, outcome) {
                 watch.violation("the output and history of a job are correct", what);
             }
         }
@@ -151,10 +203,6 @@ async fn execute(plan: &JobPlan, pool: &Rc<WorkerPool>, nemesis: &Nemesis) -> Jo
             watch.violation("progress", format!("the job is still running {RECOVERY:?} after the last fault"))
         }
     }
-    if !watch.is_violated() && timeout(RECOVERY, pool.wait_until_empty()).await.is_err() {
-        watch.violation("workers delete the data of collected jobs", "a worker still has output".to_owned());
-    }
-    outcome
 }
 
 async fn interrupt_coordinator(cluster: Cluster, outage: Outage, after: Duration, time: Duration) {

@@ -65,6 +65,8 @@ pub struct Worker {
     process: RefCell<Option<ProcessTasks>>,
     pub cut_off: Cell<bool>,
     pub frozen: Cell<bool>,
+    /// Whether it is never started or resumed again.
+    pub dead: Cell<bool>,
 }
 
 /// The finished output of a worker.
@@ -86,6 +88,7 @@ impl WorkerPool {
                 process: RefCell::new(None),
                 cut_off: Cell::new(false),
                 frozen: Cell::new(false),
+                dead: Cell::new(false),
             })
         };
         let workers = (1..=WORKERS).map(worker).collect();
@@ -109,7 +112,7 @@ impl WorkerPool {
     /// Starts the process of a worker, unless it is running.
     pub fn start_worker(self: &Rc<Self>, worker: &Rc<Worker>) {
         let mut process = worker.process.borrow_mut();
-        if process.is_none() {
+        if process.is_none() && !worker.dead.get() {
             let tasks = ProcessTasks::start();
             let executor = SimExecutor { pool: self.clone(), worker: worker.clone() };
             drop(tasks.spawn(executor.serve()));
@@ -122,9 +125,10 @@ impl WorkerPool {
         self.workers.iter().for_each(|worker| worker.crash());
     }
 
-    /// Waits until the workers have deleted all output.
+    /// Waits until the live workers have deleted all output.
     pub async fn wait_until_empty(&self) {
-        while self.workers.iter().any(|worker| !worker.disk.borrow().outputs.is_empty()) {
+        while self.workers.iter().any(|worker| !worker.dead.get() && !worker.disk.borrow().outputs.is_empty())
+        {
             sleep(RETRY_DELAY).await;
         }
     }
@@ -165,6 +169,7 @@ impl Worker {
 
     /// Pauses or resumes the process.
     pub fn freeze(&self, frozen: bool) {
+        let frozen = frozen || self.dead.get();
         self.frozen.set(frozen);
         if let Some(process) = &*self.process.borrow() {
             process.freeze(frozen);

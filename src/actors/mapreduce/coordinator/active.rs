@@ -156,6 +156,9 @@ impl ActiveCoordinator {
             };
             // Adding a job produces no records.
             core.receive(now, input, &mut Records::new());
+            if let Some(plan) = &plan {
+                core.require_level(job, plan.setup.job.level());
+            }
             jobs.insert(job, JobEntry { head, plan, history });
         }
         ActiveCoordinator {
@@ -249,9 +252,10 @@ impl ActiveCoordinator {
         }
         self.respond(now);
         for NewJob { job, head, plan, callers, .. } in written.jobs {
-            let spec = JobSpec::from(&*plan);
+            let (spec, level) = (JobSpec::from(&*plan), plan.setup.job.level());
             self.jobs.insert(job, JobEntry { head, plan: Some(plan), history: History::default() });
             self.core.receive(now, Input::Job { job, spec, records: Vec::new() }, &mut Records::new());
+            self.core.require_level(job, level);
             for caller in callers {
                 answer(caller, MapReduceReply::Submitted { job });
             }
@@ -287,7 +291,8 @@ impl ActiveCoordinator {
         }
         let job = JobId(self.last_job.0 + 1);
         plan.setup.id = format!("job-{job}");
-        let checked = check_plan(&plan).and_then(|()| self.uploads.claim(now, &plan.setup.shipped));
+        let checked = check_plan(&plan).and_then(|()| plan.setup.job.check_level(self.journal.level()));
+        let checked = checked.and_then(|()| self.uploads.claim(now, &plan.setup.shipped));
         let pieces = match checked.and_then(|()| pieces(&plan)) {
             Ok(pieces) => pieces,
             Err(text) => return caller.answer(Err(ServerError::Invalid(text))),

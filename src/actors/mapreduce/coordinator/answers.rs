@@ -15,8 +15,11 @@ impl ActiveCoordinator {
         use MapReduceRequest as Ask;
         match request {
             Ask::Jobs => {
-                let jobs = self.jobs.keys().filter_map(|job| self.summary(*job));
-                Ok(MapReduceReply::Jobs(jobs.collect()))
+                let mut jobs: Vec<JobSummary> =
+                    self.jobs.keys().filter_map(|job| self.summary(*job)).collect();
+                // That of all jobs might not fit into a response.
+                jobs.iter_mut().for_each(|job| job.status.stderr.ends.clear());
+                Ok(MapReduceReply::Jobs(jobs))
             }
             Ask::Status { job } => {
                 let summary = self.summary(*job).ok_or_else(|| self.unknown_job(*job))?;

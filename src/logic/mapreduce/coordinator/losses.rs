@@ -1,6 +1,6 @@
 //! Handles lost workers, stalled attempts, and output that is lost or never collected.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Coordinator, Entry, Records, Worker};
@@ -154,17 +154,32 @@ impl Coordinator {
         }
     }
 
+    /// Returns the attempts that cannot start or continue, because their input is lost, or because workers that may
+    /// have it have not reported since a failover.
+    pub(super) fn held_up(&self) -> impl Iterator<Item = Work> {
+        let lacks_addresses = self.workers.values().any(|worker| worker.address.is_empty());
+        let idle = self.workers.iter().flat_map(move |(id, worker)| {
+            let assigned = self.assigned.get(id).into_iter().flat_map(BTreeMap::keys);
+            assigned.copied().filter(move |work| !worker.executes(*work))
+        });
+        idle.filter(move |work| {
+            self.is_blocked(*work) || (lacks_addresses && work.attempt.task.phase == Phase::Reduce)
+        })
+    }
+
     pub(super) fn fail_stalled_attempts(&mut self, records: &mut Records) {
         if self.now.saturating_sub(self.checked) < STALL_CHECK_INTERVAL {
             return;
         }
         self.checked = self.now;
-        let mut stalled = Vec::new();
-        for (job, entry) in &mut self.jobs {
-            if entry.table.phase() == Phase::Map {
-                // Reducers cannot make progress while a map task runs again.
-                entry.tracker.reset_stall_timers(Phase::Reduce, self.now);
+        let held_up: Vec<Work> = self.held_up().collect();
+        for Work { job, attempt } in held_up {
+            if let Some(entry) = self.jobs.get_mut(&job) {
+                entry.tracker.reset_stall_timer(attempt, self.now);
             }
+        }
+        let mut stalled = Vec::new();
+        for (job, entry) in &self.jobs {
             let attempts = entry.tracker.stalled(self.now, entry.spec.task_timeout);
             stalled.extend(attempts.map(|attempt| (Work { job: *job, attempt }, entry.spec.task_timeout)));
         }

@@ -15,12 +15,13 @@
 //! * `tracker`: the progress of attempts, to find stalled ones and stragglers.
 //! * `assign`: assigns tasks to workers.
 //! * `losses`: handles lost workers, stalled attempts, and output that is lost or never collected.
-//! * `status`: the status of a job, for users.
+//! * `status`: the status of a job, for users. `waits`: why its tasks do not run.
 
 mod assign;
 mod losses;
 mod status;
 mod tracker;
+mod waits;
 
 #[cfg(test)]
 mod tests;
@@ -31,18 +32,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::losses::FetchFailures;
-pub use self::status::{JobState, JobStatus, PhaseProgress, Straggler};
+use self::status::Totals;
+pub use self::status::{JobState, JobStatus, PhaseProgress, StandardError, Straggler};
 use self::tracker::ProgressTracker;
-use super::counters::Counters;
+pub use self::waits::Wait;
 use super::failure::Cause;
 use super::job::{Attempt, Phase, Plan};
-use super::problems::FileProblems;
-use super::record::{InvalidEvent, JobEvent, JobId, WorkerId, WorkerIncarnation};
+use super::record::{InvalidEvent, JobEvent, JobId, STDERR_BYTES, WorkerId, WorkerIncarnation, keep_end};
 use super::report::{Ending, Orders, OutputLocation, OutputPart, Report, Work, WorkerOutputs};
 use super::table::{Done, Table};
+use crate::logic::features::{FIRST, Level};
 
 /// The maximum length of an error message in a record, in bytes. Longer messages are shortened.
 const MAX_ERROR_BYTES: usize = 8 << 10;
+
+/// The standard error of finished tasks is stored. After a job has this many bytes of it, only the last
+/// [`SHORT_STDERR_BYTES`] of each further task are kept.
+const MAX_STDERR_BYTES: usize = 1 << 20;
+const SHORT_STDERR_BYTES: usize = 128;
 
 /// A process number that no worker has; see [`WorkerIncarnation::boot`].
 const UNKNOWN_BOOT: u64 = 0;
@@ -163,14 +170,20 @@ struct Entry {
     tracker: ProgressTracker,
     /// When an attempt was last started, or when this coordinator took over the job.
     last_start: Duration,
+    /// When an attempt last failed or was lost, or its output was lost.
+    last_setback: Duration,
+    /// The feature level that a worker needs for its tasks.
+    level: Level,
+    /// The size of the standard error in its records, in bytes.
+    stderr_bytes: usize,
     /// Reports that the output of a finished attempt could not be fetched.
     fetch_failures: BTreeMap<Attempt, FetchFailures>,
     /// Whether map output on lost workers was looked for since the last worker was lost and the last map task finished.
     outputs_checked: bool,
     /// When this coordinator first saw that the output could be collected.
     uncollected_since: Option<Duration>,
-    /// The counters and damaged input files of all finished tasks, once they were needed.
-    totals: OnceCell<(Counters, FileProblems)>,
+    /// The sum of the results of all finished tasks, once it was needed.
+    totals: OnceCell<Totals>,
 }
 
 /// A worker that is considered alive.
@@ -181,6 +194,8 @@ struct Worker {
     /// Empty until the worker reports to this coordinator.
     address: String,
     slots: u32,
+    /// The feature level of its program.
+    level: Level,
     last_report: Duration,
     running: Vec<Work>,
     /// See [`Report::waiting`].
@@ -233,6 +248,14 @@ impl Coordinator {
                 self.reopen(work.job, work.attempt, &why, records);
             }
             Input::Tick => {}
+        }
+    }
+
+    /// Gives the tasks of a job only to workers that support this feature level. Call it when the job was added, before
+    /// the next [`step`](Self::step).
+    pub(crate) fn require_level(&mut self, job: JobId, level: Level) {
+        if let Some(entry) = self.jobs.get_mut(&job) {
+            entry.level = level;
         }
     }
 
@@ -386,6 +409,9 @@ impl Coordinator {
             spec,
             tracker,
             last_start: self.now,
+            last_setback: self.now,
+            level: FIRST,
+            stderr_bytes: records.iter().map(stderr_bytes).sum(),
             fetch_failures: BTreeMap::new(),
             outputs_checked: false,
             uncollected_since: None,
@@ -410,6 +436,7 @@ impl Coordinator {
         let entry = self.jobs.get_mut(&job).ok_or(InvalidEvent)?;
         let stopped = entry.table.apply(&record)?;
         entry.totals.take();
+        entry.stderr_bytes += stderr_bytes(&record);
         match &record {
             JobEvent::Started { attempt, by } => {
                 entry.tracker.start(*attempt, self.now);
@@ -422,7 +449,10 @@ impl Coordinator {
                 entry.tracker.finish(*attempt, self.now);
                 entry.outputs_checked &= attempt.task.phase != Phase::Map;
             }
-            _ => {}
+            JobEvent::Failed { .. } | JobEvent::Lost { .. } | JobEvent::Reopened { .. } => {
+                entry.last_setback = self.now;
+            }
+            JobEvent::Cancelled | JobEvent::Collected => {}
         }
         for (attempt, by) in stopped {
             entry.tracker.remove(attempt);
@@ -443,6 +473,7 @@ impl Coordinator {
     }
 
     fn handle_report(&mut self, report: Report, records: &mut Records) {
+        let level = report.level();
         let Report { incarnation, address, slots, running, waiting, ended, keeps, knows: _ } = report;
         let known = self.workers.get(&incarnation.worker);
         if known.is_none_or(|known| known.boot != incarnation.boot) {
@@ -473,7 +504,7 @@ impl Coordinator {
         }
         let running = running.into_iter().map(|(work, _)| work).collect();
         let (boot, last_report) = (incarnation.boot, self.now);
-        let worker = Worker { boot, address, slots, last_report, running, waiting, keeps };
+        let worker = Worker { boot, address, slots, level, last_report, running, waiting, keeps };
         self.workers.insert(incarnation.worker, worker);
     }
 
@@ -486,7 +517,11 @@ impl Coordinator {
         records: &mut Records,
     ) {
         let record = match ending {
-            Ending::Done(result) => JobEvent::Done { attempt, result },
+            Ending::Done(mut result) => {
+                let is_full = self.jobs.get(&job).is_some_and(|entry| entry.stderr_bytes >= MAX_STDERR_BYTES);
+                keep_end(&mut result.stderr, if is_full { SHORT_STDERR_BYTES } else { STDERR_BYTES });
+                JobEvent::Done { attempt, result }
+            }
             Ending::Failed(failure) if failure.cause == Cause::Cancelled => {
                 JobEvent::Lost { attempt, why: "its worker was told to stop".to_owned() }
             }
@@ -524,9 +559,19 @@ fn shorten(text: &mut String) {
     }
 }
 
+fn stderr_bytes(record: &JobEvent) -> usize {
+    if let JobEvent::Done { result, .. } = record { result.stderr.len() } else { 0 }
+}
+
 impl Worker {
+    /// Returns whether an attempt has started and does not wait for map output, according to the last report.
+    fn executes(&self, work: Work) -> bool {
+        self.running.contains(&work) && !self.waiting.contains(&work)
+    }
+
     /// A worker that ran attempts for an earlier coordinator, or has output, but has not reported to this one.
     fn expected(boot: u64, now: Duration) -> Self {
-        Worker { boot, last_report: now, ..Worker::default() }
+        // Until it reports, it may be able to run any job.
+        Worker { boot, level: Level::MAX, last_report: now, ..Worker::default() }
     }
 }

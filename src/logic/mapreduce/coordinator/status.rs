@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Coordinator, Entry};
+use super::{Coordinator, Entry, Wait};
 use crate::logic::mapreduce::counters::Counters;
 use crate::logic::mapreduce::job::{Attempt, Phase};
 use crate::logic::mapreduce::problems::FileProblems;
@@ -102,6 +102,51 @@ pub struct JobStatus {
     pub counters: Counters,
     /// Damaged input files, of which these tasks used only the beginning. Empty while the job runs.
     pub damaged: FileProblems,
+    /// The counters whose sum is negative, with their absolute values. They are not in `counters`.
+    #[serde(default, skip_serializing_if = "Counters::is_empty")]
+    pub negative_counters: Counters,
+    /// What the commands of finished tasks wrote to standard error. Empty while the job runs.
+    #[serde(default, skip_serializing_if = "StandardError::is_empty")]
+    pub stderr: StandardError,
+    /// Why tasks do not run at the moment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<Wait>,
+}
+
+/// What the commands of finished tasks wrote to standard error.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StandardError {
+    /// The number of tasks that wrote something.
+    pub tasks: u32,
+    /// The end of what the first ones of each phase wrote, without repetitions. Empty in a list of jobs.
+    pub ends: Vec<(Attempt, String)>,
+}
+
+impl StandardError {
+    fn is_empty(&self) -> bool {
+        self.tasks == 0
+    }
+
+    fn add(&mut self, attempt: Attempt, text: &str) {
+        if text.is_empty() {
+            return;
+        }
+        self.tasks += 1;
+        let of_phase = || self.ends.iter().filter(|(other, _)| other.task.phase == attempt.task.phase);
+        if of_phase().count() < MAX_STDERR_SHOWN && of_phase().all(|(_, other)| other != text) {
+            self.ends.push((attempt, text.to_owned()));
+        }
+    }
+}
+
+/// The sum of the results of all finished tasks; see the fields of [`JobStatus`].
+#[derive(Clone, Debug, Default)]
+pub(super) struct Totals {
+    counters: Counters,
+    negative_counters: Counters,
+    damaged: FileProblems,
+    stderr: StandardError,
 }
 
 impl JobStatus {
@@ -122,6 +167,8 @@ impl JobStatus {
 
 /// The maximum number of stragglers in a status.
 const MAX_STRAGGLERS_SHOWN: usize = 8;
+/// The maximum number of tasks of each phase whose standard error is in a status.
+const MAX_STDERR_SHOWN: usize = 3;
 
 impl Coordinator {
     /// Returns the status of a job, or `None` if the job is unknown.
@@ -131,8 +178,8 @@ impl Coordinator {
             return Some(JobStatus { state, ..JobStatus::default() });
         };
         let state = state(&entry.table);
-        let (counters, damaged) = match state {
-            JobState::Running => Default::default(),
+        let Totals { counters, negative_counters, damaged, stderr } = match state {
+            JobState::Running => Totals::default(),
             _ => entry.totals.get_or_init(|| sum(&entry.table)).clone(),
         };
         let slow =
@@ -157,6 +204,9 @@ impl Coordinator {
             stragglers: stragglers.take(MAX_STRAGGLERS_SHOWN).collect(),
             counters,
             damaged,
+            negative_counters,
+            stderr,
+            waiting: self.waits(job, &entry.table),
         })
     }
 }
@@ -181,13 +231,19 @@ fn phase_progress(Entry { table, tracker, .. }: &Entry, phase: Phase) -> PhasePr
     }
 }
 
-fn sum(table: &Table) -> (Counters, FileProblems) {
-    let (mut counters, mut damaged) = (Counters::default(), FileProblems::default());
-    for (_, done) in Phase::ALL.into_iter().flat_map(|phase| table.finished(phase)) {
-        counters.merge(&done.result.counters);
-        damaged.merge(&done.result.damaged);
+fn sum(table: &Table) -> Totals {
+    let (mut totals, mut decrements) = (Totals::default(), Counters::default());
+    for (attempt, done) in Phase::ALL.into_iter().flat_map(|phase| table.finished(phase)) {
+        totals.counters.merge(&done.result.counters);
+        for (group, name, amount) in done.result.negative_counters.iter() {
+            totals.counters.add(group, name, 0);
+            decrements.add(group, name, amount);
+        }
+        totals.damaged.merge(&done.result.damaged);
+        totals.stderr.add(attempt, &done.result.stderr);
     }
-    (counters, damaged)
+    totals.negative_counters = totals.counters.subtract(&decrements);
+    totals
 }
 
 fn state(table: &Table) -> JobState {

@@ -1,3 +1,5 @@
+mod liveness;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
@@ -115,6 +117,12 @@ impl TestCoordinator {
 
     fn table(&self) -> &Table {
         self.core.table(JOB).expect("the job is known")
+    }
+
+    /// Returns why tasks wait.
+    fn waits(&self) -> Vec<String> {
+        let waits = self.core.status(JOB).expect("the job is known").waiting;
+        waits.iter().map(|wait| format!("{} from {}: {}", wait.tasks, wait.first, wait.reason)).collect()
     }
 
     fn to_start(&self, worker: u64) -> Vec<Attempt> {
@@ -274,13 +282,18 @@ fn a_failed_task_waits_for_another_worker_but_not_forever() {
     test.report(2, &[], &[(map(1, 1), done())]);
     assert_eq!(test.to_start(2), [map(0, 2)]);
 
-    for _ in 0..60 {
-        assert!(next.to_start(1).is_empty());
-        next.now += Duration::from_secs(1);
-        next.report(2, &[map(1, 1)], &[]);
-        next.report(1, &[], &[]);
+    // The last attempt waits longest.
+    for (seconds, attempt) in [(2, map(0, 2)), (60, map(0, 3))] {
+        for _ in 0..seconds {
+            assert!(next.to_start(1).is_empty());
+            assert_eq!(next.waits(), ["1 from map-0: other_worker"]);
+            next.now += Duration::from_secs(1);
+            next.report(2, &[map(1, 1)], &[]);
+            next.report(1, &[], &[]);
+        }
+        assert_eq!(next.to_start(1), [attempt]);
+        next.report(1, &[], &[(attempt, failed("broken"))]);
     }
-    assert_eq!(next.to_start(1), [map(0, 2)]);
 }
 
 #[test]
@@ -291,6 +304,7 @@ fn a_failed_map_task_does_not_wait_for_the_slot_of_a_reducer_that_needs_it() {
     test.report(1, &[], &[(map(0, 1), failed("broken"))]);
     test.report(2, &[], &[(map(0, 2), done())]);
     assert_eq!(test.to_start(2), [reduce(0, 1)]);
+    test.report(2, &[reduce(0, 1)], &[]);
     test.step(Input::Missing { work: work(map(0, 2)), why: "lost".into() });
     assert_eq!(test.to_start(1), [map(0, 3)]);
 }
@@ -307,6 +321,7 @@ fn a_worker_on_which_all_attempts_fail_is_avoided_for_some_time() {
     (0..3).for_each(|_| fail_next(&mut test));
     for _ in 0..8 {
         assert!(test.to_start(1).is_empty(), "other tasks wait, but every attempt has failed here");
+        assert!(test.waits()[0].ends_with("avoided_workers"));
         let attempt = test.to_start(2)[0];
         test.report(2, &[], &[(attempt, done())]);
     }
@@ -390,6 +405,7 @@ fn a_map_task_with_lost_output_runs_again_only_if_the_output_is_needed() {
     test.report(1, &[], &[]);
     test.report(1, &[], &[(map(0, 1), done())]);
     test.report(2, &[], &[]);
+    test.report(2, &[reduce(1, 1)], &[]);
     let fetch_failed =
         |gone| Ending::FetchFailed { map: map(0, 1), more: vec![], gone, why: "no answer".into() };
     let first = test.to_start(1)[0];
@@ -843,6 +859,8 @@ fn after_a_fail_over_reducers_wait_until_the_addresses_of_all_map_outputs_are_kn
 struct SimulatedWorker {
     incarnation: WorkerIncarnation,
     up: bool,
+    /// Whether it never starts again.
+    dead: bool,
     running: BTreeMap<Attempt, u32>,
     waiting: BTreeSet<Attempt>,
     ended: Vec<(Attempt, Ending)>,
@@ -867,14 +885,15 @@ struct History {
 }
 
 impl History {
-    fn new(seed: u64) -> History {
+    fn new(seed: u64, max_reduces: u32) -> History {
         let mut random = fastrand::Rng::with_seed(seed);
-        let mut spec = spec(random.u32(0..6), random.u32(1..4));
+        let mut spec = spec(random.u32(0..6), random.u32(1..=max_reduces));
         spec.max_failures = 1000;
         spec.commits = random.u32(0..2);
         let workers = (0..random.u64(1..5)).map(|n| SimulatedWorker {
             incarnation: incarnation(n, 1),
             up: true,
+            dead: false,
             running: BTreeMap::new(),
             waiting: BTreeSet::new(),
             ended: Vec::new(),
@@ -967,8 +986,9 @@ impl History {
                 self.step(Input::Report(report));
                 let orders = self.core.orders(incarnation.worker);
                 let to = usize::try_from(incarnation.worker.0).expect("small");
-                let outputs = self.core.outputs(JOB, Phase::Map).unwrap_or_default();
-                let outputs = outputs.into_iter().map(|(attempt, done)| (attempt, done.worker)).collect();
+                let sources = self.core.sources(JOB).unwrap_or_default();
+                let outputs =
+                    sources.iter().flat_map(|of| of.attempts().map(|map| (map, of.worker))).collect();
                 self.orders.push((to, incarnation.boot, orders, outputs));
             }
         }
@@ -987,6 +1007,9 @@ impl History {
     }
 
     fn run_worker(&mut self, at: usize) {
+        if self.workers[at].dead {
+            return;
+        }
         if self.chance(2) {
             self.workers[at].up = !self.workers[at].up;
             self.restart(at);
@@ -1110,34 +1133,36 @@ fn rebuilt(spec: JobSpec, records: &[JobEvent]) -> Table {
     table
 }
 
-#[test]
-fn crashes_and_lost_repeated_or_delayed_messages_do_not_affect_finished_tasks() {
+/// Runs a test with many seeds.
+fn for_each_seed(test: fn(u64)) {
     let histories = std::env::var("QUORATE_MR_HISTORIES").map_or(300, |n| n.parse().expect("a number"));
     let first = std::env::var("QUORATE_MR_SEED").map_or(0, |n| n.parse().expect("a number"));
     for seed in first..first + histories {
-        let ran = std::panic::catch_unwind(|| {
-            let mut history = History::new(seed);
-            for _ in 0..200 {
-                history.tick();
-                history.check();
-            }
-            history.faults = false;
-            let mut ticks = 0;
-            while !history.core.table(JOB).expect("the job is known").succeeded() {
-                history.tick();
-                history.check();
-                ticks += 1;
-                assert!(ticks < 2000, "the job does not end");
-            }
-            // Every prefix of the records is valid, and all of them together result in the current table.
-            for upto in 0..history.log.len() {
-                rebuilt(history.spec, &history.log[..upto]);
-            }
-            assert_eq!(
-                &rebuilt(history.spec, &history.log),
-                history.core.table(JOB).expect("the job is known")
-            );
-        });
+        let ran = std::panic::catch_unwind(|| test(seed));
         assert!(ran.is_ok(), "REPRODUCE WITH: QUORATE_MR_SEED={seed} QUORATE_MR_HISTORIES=1");
     }
+}
+
+#[test]
+fn crashes_and_lost_repeated_or_delayed_messages_do_not_affect_finished_tasks() {
+    for_each_seed(|seed| {
+        let mut history = History::new(seed, 3);
+        for _ in 0..200 {
+            history.tick();
+            history.check();
+        }
+        history.faults = false;
+        let mut ticks = 0;
+        while !history.core.table(JOB).expect("the job is known").succeeded() {
+            history.tick();
+            history.check();
+            ticks += 1;
+            assert!(ticks < 2000, "the job does not end");
+        }
+        // Every prefix of the records is valid, and all of them together result in the current table.
+        for upto in 0..history.log.len() {
+            rebuilt(history.spec, &history.log[..upto]);
+        }
+        assert_eq!(&rebuilt(history.spec, &history.log), history.core.table(JOB).expect("the job is known"));
+    });
 }

@@ -80,10 +80,11 @@ impl ProgressTracker {
         stalled.map(|(attempt, _)| *attempt)
     }
 
-    /// Restarts the stall timers of a phase, because its attempts could not make progress.
-    pub(super) fn reset_stall_timers(&mut self, phase: Phase, now: Duration) {
-        let waiting = self.running.iter_mut().filter(|(attempt, _)| attempt.task.phase == phase);
-        waiting.for_each(|(_, tracked)| tracked.last_progress = now);
+    /// Restarts the stall timer of an attempt, because it could not make progress.
+    pub(super) fn reset_stall_timer(&mut self, attempt: Attempt, now: Duration) {
+        if let Some(tracked) = self.running.get_mut(&attempt) {
+            tracked.last_progress = now;
+        }
     }
 
     pub(super) fn get(&self, attempt: Attempt) -> Option<TrackedAttempt> {
