@@ -327,9 +327,10 @@ fn report(failure: &Failure, json: bool) {
     let error = json!({"error": {
         "kind": failure.kind(), "message": failure.message, "code": failure.code,
     }});
-    if !json || writeln!(std::io::stdout(), "{error}").is_err() {
+    if !json || writeln!(std::io::stdout(), "{}", output::printable_json(error.to_string())).is_err() {
         // If standard error is closed, too, the failure cannot be reported.
-        let _ = writeln!(std::io::stderr(), "quorate: {}", failure.message);
+        let _ =
+            writeln!(std::io::stderr(), "quorate: {}", text::printable(&failure.message, text::Keep::Lines));
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::text::{Keep, escape};
+use super::text::{Keep, escape, printable};
 use crate::compat::commands::Fields;
 use crate::logic::kv::op::OpResult;
 use crate::node::exit::{self, Failure};
@@ -44,7 +44,7 @@ impl Output {
     /// Writes a value as one line of JSON.
     pub(super) fn value<T: Serialize>(&mut self, value: &T) -> Result<(), Failure> {
         let line = serde_json::to_string(value).expect("plain data can be serialized");
-        self.line(OLD_FIELDS.get().unwrap_or(&Fields::None).add_to(line))
+        self.line(printable_json(OLD_FIELDS.get().unwrap_or(&Fields::None).add_to(line)))
     }
 
     /// Writes the result of an operation.
@@ -84,10 +84,20 @@ pub(super) fn print(json: bool, text: impl std::fmt::Display, value: &Value) -> 
     out.finish()
 }
 
+/// Escapes the control characters that JSON allows in strings: DEL, and U+0080 to U+009F.
+pub(super) fn printable_json(json: String) -> String {
+    // In UTF-8, each of them begins with one of these bytes.
+    if memchr::memchr2(0x7f, 0xc2, json.as_bytes()).is_none() {
+        return json;
+    }
+    let escape = |c: char| if c.is_control() { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    json.chars().map(escape).collect()
+}
+
 /// Prints a warning.
 pub(super) fn warn(text: impl std::fmt::Display) {
     // A failure to print must not fail the command.
-    let _ = writeln!(io::stderr(), "warning: {text}");
+    let _ = writeln!(io::stderr(), "warning: {}", printable(&text.to_string(), Keep::Lines));
 }
 
 /// The failure to write a file or directory.

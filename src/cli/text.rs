@@ -81,6 +81,13 @@ pub(super) fn escape(bytes: &[u8], keep: Keep) -> String {
     text
 }
 
+/// Escapes the control characters of a text that may contain what users or their programs wrote. Unlike [`escape`], it
+/// keeps backslashes, so that commands and paths in a message can be copied.
+pub(super) fn printable(text: &str, keep: Keep) -> String {
+    let parts: Vec<String> = text.split('\\').map(|part| escape(part.as_bytes(), keep)).collect();
+    parts.join("\\")
+}
+
 fn escape_raw(bytes: &[u8], text: &mut String) {
     for byte in bytes {
         let _ = write!(text, "\\x{byte:02x}");

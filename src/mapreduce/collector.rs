@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::aggregator::Aggregator;
 use super::combine::{check_length, combine};
+use super::external_sort::ExternalSort;
 use super::function::{Decimal, number};
 use super::merge::{Merge, merge_to_fit};
 use super::run_file::{Index, RunWriter, Source};
@@ -19,6 +20,8 @@ use crate::logic::mapreduce::record::TaskResult;
 /// The aggregator gets this fraction of the memory, as a divisor. Its content is copied to the sorter before it is
 /// written.
 const AGGREGATOR_SHARE: usize = 3;
+/// The output of a combiner gets this fraction of the memory to be sorted in, as a divisor.
+const COMBINED_SHARE: usize = 8;
 /// Memory that a merge and the writer of a file need besides the data, in bytes.
 const BUFFERS: usize = 1 << 20;
 
@@ -30,6 +33,8 @@ pub(super) struct Collector<'a> {
     memory: usize,
     aggregator: Option<Aggregator>,
     sorter: Sorter,
+    /// Sorts the output of the combiner. One that only folds numbers needs none.
+    combined: Option<ExternalSort<'a>>,
     /// Sorted runs that were written to disk when the memory was full.
     runs: Vec<(PathBuf, Index)>,
     pairs: u64,
@@ -51,6 +56,11 @@ impl<'a> Collector<'a> {
             _ => None,
         };
         let memory = memory.saturating_sub(BUFFERS);
+        let is_sorted = task.setup.job.combiner.is_some() && fold.is_none();
+        let for_combined = if is_sorted { memory / COMBINED_SHARE } else { 0 };
+        let combined = is_sorted
+            .then(|| ExternalSort::new(&task.setup.job, env.scratch.join("combined"), for_combined, control));
+        let memory = memory - for_combined;
         let for_aggregator = if fold.is_some() { memory / AGGREGATOR_SHARE } else { 0 };
         Ok(Self {
             task,
@@ -59,6 +69,7 @@ impl<'a> Collector<'a> {
             memory,
             aggregator: fold.map(|fold| Aggregator::new(fold, for_aggregator)),
             sorter: Sorter::new(memory - for_aggregator, task.setup.job.order),
+            combined,
             runs: Vec::new(),
             pairs: 0,
             counters: Counters::default(),
@@ -113,7 +124,8 @@ impl<'a> Collector<'a> {
         for partition in 0..setup.reducers {
             writer.advance_to(partition)?;
             let mut pairs = self.sorter.partition(partition, self.control);
-            combine(self.task, functions, &mut pairs, self.control, &mut writer, &mut self.counters)?;
+            let (counters, sort) = (&mut self.counters, self.combined.as_mut());
+            combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
         }
         self.sorter.clear();
         writer.finish()
@@ -155,7 +167,8 @@ impl<'a> Collector<'a> {
             if !sources.is_empty() {
                 let mut pairs = Merge::open(&sources, order, self.control)?;
                 let functions = &self.env.functions;
-                combine(self.task, functions, &mut pairs, self.control, &mut writer, &mut self.counters)?;
+                let (counters, sort) = (&mut self.counters, self.combined.as_mut());
+                combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
             }
         }
         writer.finish()

@@ -1,5 +1,6 @@
 //! Combines the sorted pairs of a map task before they are written.
 
+use super::external_sort::ExternalSort;
 use super::function::Functions;
 use super::groups::Pairs;
 use super::reduce::run_function;
@@ -11,7 +12,8 @@ use crate::logic::mapreduce::counters::Counters;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Setup;
 
-/// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one.
+/// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one. `sort` sorts
+/// what the combiner emits. Without it, the combiner must keep the order of the keys.
 pub(super) fn combine<P: Pairs + Send>(
     task: &Task,
     functions: &Functions,
@@ -19,25 +21,29 @@ pub(super) fn combine<P: Pairs + Send>(
     control: &Control,
     writer: &mut RunWriter,
     counters: &mut Counters,
+    sort: Option<&mut ExternalSort<'_>>,
 ) -> Result<(), TaskFailure> {
     match &task.setup.job.combiner {
         Some(combiner) if pairs.peek().is_some() => {
-            let mut out = CombinerOutput { setup: &task.setup, writer, counters, last_key: None };
-            run_function(("combiner", combiner), task, functions, pairs, control, &mut out)
+            let mut out = CombinerOutput { setup: &task.setup, writer, counters, sort, last_key: None };
+            run_function(("combiner", combiner), task, functions, pairs, control, &mut out)?;
+            out.sort.map_or(Ok(()), |sort| sort.drain_into(out.writer))
         }
         _ => writer.push_all(pairs),
     }
 }
 
-/// Writes the pairs that a combiner emits. It may change values, but the keys must keep their order and partition.
-struct CombinerOutput<'a> {
+/// Writes the pairs that a combiner emits. It may change values, but the keys must keep their partition.
+struct CombinerOutput<'a, 'b> {
     setup: &'a Setup,
     writer: &'a mut RunWriter,
     counters: &'a mut Counters,
+    sort: Option<&'a mut ExternalSort<'b>>,
+    /// The last key that was written without sorting.
     last_key: Option<Vec<u8>>,
 }
 
-impl Sink for CombinerOutput<'_> {
+impl Sink for CombinerOutput<'_, '_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
         if let Some(last_key) = &self.last_key
             && self.setup.job.order.compare(key, last_key).is_lt()
@@ -56,6 +62,9 @@ impl Sink for CombinerOutput<'_> {
             )));
         }
         check_length(self.setup, "combiner", key.len() + value.len())?;
+        if let Some(sort) = &mut self.sort {
+            return sort.push(key, value);
+        }
         let last_key = self.last_key.get_or_insert_default();
         last_key.clear();
         last_key.extend_from_slice(key);
@@ -141,7 +150,7 @@ mod tests {
             keys.iter().for_each(|key| run.push(key.as_bytes(), b"").expect("written"));
             let mut combined = RunWriter::create(dir.path().join("combined"), 1, false).expect("created");
             let mut counters = Counters::default();
-            combine(&task, &functions, &mut open(run), &control, &mut combined, &mut counters)
+            combine(&task, &functions, &mut open(run), &control, &mut combined, &mut counters, None)
                 .expect("combined");
             let pair = |key: &str, count: &str| (key.to_string(), count.to_string());
             let expected = match keys[1] {

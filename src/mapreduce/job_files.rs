@@ -1,7 +1,8 @@
 //! The files of a job, and the working directories of its commands.
 //!
 //! A job with files runs each attempt in a directory of its own, in which every file appears as a hard link. Unlike
-//! symbolic links, hard links let a Python script import the modules beside it.
+//! symbolic links, hard links let a Python script import the modules beside it. A script that would not run as it is
+//! appears as a corrected copy.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::run_file::cannot_write;
+use super::stream::{add_file, wait_for_starts};
 use super::task::Control;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::shipped::{
@@ -116,15 +118,13 @@ impl JobFiles {
         self.directories.iter().try_for_each(|directory| create(&path.join(directory)))?;
         for (name, source) in &self.files {
             let target = path.join(name);
-            // The file may be on another file system, or belong to another user.
-            if fs::hard_link(source, &target).is_err() {
-                fs::copy(source, &target).map_err(|error| {
-                    let (source, target) = (source.display(), target.display());
-                    TaskFailure::machine(format!("cannot copy {source} to {target}: {error}"))
-                })?;
-            }
+            add_file(source, &target).map_err(|error| {
+                let (source, target) = (source.display(), target.display());
+                TaskFailure::machine(format!("cannot copy {source} to {target}: {error}"))
+            })?;
             control.step();
         }
+        wait_for_starts();
         control.set_directory(path);
         Ok(())
     }

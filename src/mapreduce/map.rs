@@ -35,6 +35,7 @@ pub fn run_map(task: &Task, split: &Split, env: &Env, control: &Control) -> Resu
     };
     control.set_done(split.length);
     output.result.damaged = damaged;
+    control.remarks().add_to(&mut output.result);
     Ok(output)
 }
 

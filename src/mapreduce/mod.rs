@@ -16,7 +16,7 @@
 //!   those that come with Quorate. `stream` runs shell commands.
 //! * `line_reader`, `zstd`: read the lines of a split. [`cat`] reads those of whole inputs.
 //! * `sink`: receives the pairs that a function emits. `collector`: those of a mapper. `sorter` and `aggregator` buffer
-//!   them, `combine` combines them.
+//!   them, `combine` combines them, and `external_sort` sorts the result.
 //! * [`run_file`], `block`: the file format of sorted pairs.
 //! * `merge`, `groups`: merge sorted sources and group the pairs by key.
 //! * [`output`]: the output directory. `part_writer`: writes one file in it. [`checksum`]: computes its checksum.
@@ -41,6 +41,7 @@ pub mod cat;
 pub mod checksum;
 mod collector;
 mod combine;
+mod external_sort;
 pub mod function;
 pub mod generate;
 mod groups;

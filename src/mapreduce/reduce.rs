@@ -55,7 +55,9 @@ fn reduce(task: &Task, sources: &[Source], env: &Env, control: &Control) -> Resu
         run_function(("reducer", &job.reducer), task, &env.functions, &mut pairs, control, &mut out)?;
         out.counter(TASK, REDUCE_INPUT_RECORDS, pairs.pairs);
     }
-    out.finish(control)
+    let mut output = out.finish(control)?;
+    control.remarks().add_to(&mut output.result);
+    Ok(output)
 }
 
 /// Runs a combiner or a reducer on all keys.

@@ -4,10 +4,11 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use super::function::Functions;
 use super::run_file::Index;
+use super::stream::Remarks;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::{Attempt, Setup};
 use crate::logic::mapreduce::record::{TaskResult, WorkerId};
@@ -114,6 +115,8 @@ pub struct Control {
     process_mark: OnceLock<String>,
     /// The working directory of the task's commands. By default, it is that of this process.
     directory: OnceLock<PathBuf>,
+    /// What the commands that have succeeded wrote to standard error.
+    remarks: Mutex<Remarks>,
 }
 
 impl Control {
@@ -148,6 +151,10 @@ impl Control {
 
     pub(super) fn directory(&self) -> Option<&Path> {
         self.directory.get().map(PathBuf::as_path)
+    }
+
+    pub(super) fn remarks(&self) -> MutexGuard<'_, Remarks> {
+        lock(&self.remarks)
     }
 
     /// Returns an error if the task was asked to stop.
@@ -248,7 +255,7 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // A panic cannot leave this data half changed.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -252,8 +252,6 @@ fn failures_of_reducers_and_combiners_are_reported() {
     let hint = "to get its input, run the job with --reducer cat --reducers 1; it is then in part-r-00000";
     assert!(run.stderr.contains(hint), "{}", run.stderr);
 
-    let run = dir.mr(&[&base[..], &["--combiner", "sort -r"]].concat());
-    assert!(run.stderr.contains("the combiner emitted the key \"a\" after \"b\""), "{}", run.stderr);
     let run = dir.mr(&[&base[..], &["--reducers", "7", "--combiner", "sed s/a/zz/"]].concat());
     assert!(run.stderr.contains("belongs to a different reducer"), "{}", run.stderr);
     let run = dir.mr(&[&base[..], &["--reducer", "no-such-command"]].concat());

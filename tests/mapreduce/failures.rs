@@ -90,8 +90,14 @@ fn the_error_of_a_failed_function_contains_its_input_and_output() {
 fn invalid_inputs_and_outputs_are_reported_before_the_job_is_submitted() {
     let test = JobTest::new(1, FileSystems::Shared);
     let files = text::files(test.path(), 1, 1000);
-    let (message, _) = expect_failure(&test, &["wc", "--input", &files[0]]);
-    assert!(message.contains("no worker is running"), "{message}");
+    let mut command = processes::command(&test.cluster, &["mr", "run", "wc", "--cluster", "--timeout", "3s"]);
+    let out = test.path().join("refused");
+    let output = command.args(["--input", &files[0], "--output"]).arg(&out).output().expect("it runs");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        message.contains("no worker is running") && !output.status.success() && !out.exists(),
+        "{message}"
+    );
     let _worker = test.worker("w1");
     test.wait_for_workers(1);
 

@@ -15,7 +15,9 @@ use crate::common::namespaces::Namespaces;
 use crate::common::nemesis::NetworkFaults;
 use crate::common::skip::skip_without;
 use crate::common::{Cluster, tail};
-use crate::processes::{env_number, submit_command, success_report, wait_for_workers};
+use crate::processes::{
+    JOB_DEADLINE, describe_jobs, env_number, submit_command, success_report, wait_for_workers,
+};
 use crate::reference::Application;
 
 /// A kind of fault that is injected while a job runs.
@@ -46,6 +48,8 @@ struct Settings {
     bytes: u64,
     kill_every: Duration,
     isolate_for: Duration,
+    /// The time limit for a job with its faults.
+    deadline: Duration,
     /// Runs all kinds of faults instead of one.
     all: bool,
 }
@@ -56,8 +60,10 @@ impl Settings {
         let ms = |variable: &str, long: u64, short: u64| {
             Duration::from_millis(env_number(variable, if is_long_run { long } else { short }))
         };
+        let mib = env_number("QUORATE_MR_MIB", 6);
         Settings {
-            bytes: env_number("QUORATE_MR_MIB", 6) << 20,
+            bytes: mib << 20,
+            deadline: JOB_DEADLINE + Duration::from_secs(2 * mib),
             kill_every: ms("QUORATE_MR_KILL_MS", 3000, 500),
             isolate_for: ms("QUORATE_MR_CUT_MS", 20_000, 4000),
             all: is_long_run,
@@ -132,8 +138,24 @@ impl FaultTest<'_> {
         let mut job = submit_command(self.cluster, &out, &arguments);
         let job = job.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary starts");
         let job = RefCell::new(job);
-        let has_ended = || job.borrow_mut().try_wait().expect("the child has not been reaped").is_some();
+        let deadline = Instant::now() + settings.deadline;
+        let has_ended = || {
+            let mut job = job.borrow_mut();
+            let has_ended = job.try_wait().expect("the child has not been reaped").is_some();
+            if !has_ended && Instant::now() >= deadline {
+                let _ = (job.kill(), job.wait());
+                panic!(
+                    "the job does not end: {}\n{}",
+                    describe_jobs(self.cluster),
+                    tail(&self.cluster.log(), 60)
+                );
+            }
+            has_ended
+        };
         let count = self.inject_faults(fault, settings, &has_ended).await;
+        while !has_ended() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         let output = job.into_inner().wait_with_output().expect("the child has not been reaped");
         let log = || tail(&self.cluster.log(), 60);
         assert!(output.status.success(), "{}\n{}", String::from_utf8_lossy(&output.stderr), log());

@@ -5,12 +5,14 @@ mod common;
 
 mod cli;
 mod cluster;
+mod commands;
 mod embedded;
 mod examples;
 mod failures;
 mod faults;
 mod files;
 mod inputs;
+mod liveness;
 mod local;
 #[cfg(feature = "object-store")]
 mod objects;

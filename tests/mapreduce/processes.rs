@@ -13,6 +13,9 @@ use crate::text;
 /// The environment variable with the path of the certificates.
 pub const CERTIFICATES: &str = "QUORATE_CERTIFICATES";
 
+/// The time limit for a small job with faults, on a busy machine.
+pub const JOB_DEADLINE: Duration = Duration::from_secs(300);
+
 /// Returns the path of the binary under test.
 pub fn binary() -> PathBuf {
     std::env::var_os("QUORATE_BINARY").map_or_else(|| env!("CARGO_BIN_EXE_quorate").into(), PathBuf::from)
@@ -164,7 +167,8 @@ impl JobTest {
     /// Runs a job. Returns the sorted lines of its output, and the printed report.
     pub fn submit(&self, name: &str, args: &[&str]) -> (String, serde_json::Value) {
         let out = self.path().join(name);
-        let report = success_report(submit(&self.cluster, &out, args));
+        let report =
+            success_report(wait_with_deadline(&self.cluster, &mut submit_command(&self.cluster, &out, args)));
         (text::sorted_output(&out), report)
     }
 }
@@ -175,6 +179,26 @@ pub fn command(cluster: &Cluster, args: &[&str]) -> Command {
     command.args(args).args(["--endpoints", &cluster.addresses.join(",")]).stdin(Stdio::null());
     command.envs(cluster.certificates.as_ref().map(|certificates| (CERTIFICATES, certificates.node())));
     command
+}
+
+/// Returns the states of all jobs, with the reasons why their tasks wait, for the message of a test that fails.
+pub fn describe_jobs(cluster: &Cluster) -> String {
+    let output = command(cluster, &["mr", "list", "--json"]).output().expect("the binary starts");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Waits until a child with little output has exited. Kills it and fails after [`JOB_DEADLINE`].
+pub fn wait_with_deadline(cluster: &Cluster, command: &mut Command) -> Output {
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary starts");
+    let deadline = Instant::now() + JOB_DEADLINE;
+    while child.try_wait().expect("the child has not been reaped").is_none() {
+        if Instant::now() >= deadline {
+            let _ = (child.kill(), child.wait());
+            panic!("the job does not end: {}", describe_jobs(cluster));
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    child.wait_with_output().expect("its output can be read")
 }
 
 /// Sends a signal to a child process that has not been reaped.

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::common::Cluster;
 use crate::faults::{Fault, newest_job, run_with_faults};
-use crate::processes::{FileSystems, JobTest, block_on};
+use crate::processes::{FileSystems, JOB_DEADLINE, JobTest, block_on, describe_jobs};
 use crate::reference::Application;
 use crate::text;
 use quorate::logic::mapreduce::job::TaskId;
@@ -80,7 +80,9 @@ impl SlowJob {
 /// Waits until the only job satisfies a condition.
 async fn wait_for_job(cluster: &Cluster, condition: impl Fn(&JobSummary) -> bool) {
     let client = cluster.client().await;
+    let deadline = Instant::now() + JOB_DEADLINE;
     while !newest_job(&client).await.is_some_and(|job| condition(&job)) {
+        assert!(Instant::now() < deadline, "the job does not get this far: {}", describe_jobs(cluster));
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

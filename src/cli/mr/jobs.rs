@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::show;
+use super::{problems, show};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{Output, print, warn};
 use crate::cli::signals::Signals;
 use crate::cli::text::{aligned, counted};
 use crate::logic::mapreduce::coordinator::JobState;
-use crate::logic::mapreduce::record::JobId;
+use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::mapreduce::output::OutputDirectory;
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::node::client::Client;
@@ -103,7 +103,7 @@ impl Command {
                 for worker in workers {
                     let (name, address, slots) = (worker.worker.to_string(), worker.address, worker.slots);
                     values.push(json!({"worker": name, "address": address, "slots": slots}));
-                    rows.push([name, address, slots.to_string()]);
+                    rows.push([name, show::field(&address), slots.to_string()]);
                 }
                 print(cluster.json, aligned(&rows), &Value::Array(values))
             }
@@ -116,13 +116,18 @@ fn logs(JobArgs { job, cluster }: &JobArgs, failures: bool) -> Result<u8, Failur
     let mut out = Output::new(cluster.json);
     let first = history.first().map_or(0, |(at, _)| *at);
     for (at, record) in &history {
-        let (what, text) = show::record(record);
+        let (what, mut text) = show::record(record);
         if failures && !["failed", "lost", "reopened"].contains(&what) {
             continue;
         }
         let attempt = record.attempt().map(|attempt| attempt.to_string()).unwrap_or_default();
         let seconds = at.saturating_sub(first) as f64 / 1000.0;
-        let value = json!({"unix_ms": at, "attempt": attempt, "what": what, "text": text});
+        let mut value = json!({"unix_ms": at, "attempt": attempt, "what": what, "text": text});
+        if let JobEvent::Done { result, .. } = record {
+            value["stderr"] = json!(result.stderr);
+            text += &show::record_stderr(&result.stderr);
+        }
+        let text = show::message(&text);
         out.either(format_args!("{seconds:>9.3}  {attempt:<14} {what:<9} {text}"), &value)?;
     }
     out.finish()
@@ -151,10 +156,16 @@ fn collect_job(JobArgs { job, cluster }: &JobArgs, output: Option<PathBuf>) -> R
     let directory = output.unwrap_or_else(|| summary.output.directory.into());
     let files =
         with_output_directory(cluster, &directory, &Cell::new(Some(*job)), async |client, output| {
-            collect_output(client, *job, output).await
+            let files = collect_output(client, *job, output).await?;
+            // The output is complete, so the command succeeds even if the cluster does not answer any more.
+            if let Ok(summary) = client.job(*job).await {
+                problems::warn_of_commands(&summary.status);
+            }
+            Ok(files)
         })?;
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    let text = format!("job {job}: {} in {}", counted(files.len() as u64, "file"), directory.display());
+    let directory = show::field(&directory.to_string_lossy());
+    let text = format!("job {job}: {} in {directory}", counted(files.len() as u64, "file"));
     print(cluster.json, text, &json!({"job": job.0, "files": names}))
 }
 

@@ -1,8 +1,8 @@
 //! mr: runs MapReduce jobs.
 //!
 //! * `run.rs`: describes a job; `options.rs`: options for its tasks; `files.rs`: checks that its commands find their
-//!   files; `local.rs` and `submit.rs`: run it on this machine and on a cluster; `problems.rs`: lists input files that
-//!   were not read.
+//!   files; `local.rs` and `submit.rs`: run it on this machine and on a cluster; `problems.rs`: warns of input files
+//!   that were not read, and of what commands reported.
 //! * `jobs.rs`: list, status, logs, cancel, collect, workers; `worker.rs`: worker; `show.rs`: formats jobs.
 //! * `generate.rs`: test input; `cat.rs`: the lines of inputs.
 
@@ -61,12 +61,13 @@ impl Args {
     }
 
     pub(super) fn run(self) -> Result<u8, Failure> {
-        match self.action {
+        let result = match self.action {
             Action::Run(args) => args.run(),
             Action::Generate(args) => args.run(),
             Action::Cat(args) => args.run(),
             Action::Jobs(command) => command.run(),
             Action::Worker(args) => args.run(),
-        }
+        };
+        result.map_err(|failure| Failure::new(failure.code, show::indented(&failure.message)))
     }
 }

@@ -1,6 +1,9 @@
-//! Lists input files that were not read, or not completely.
+//! Warnings about a job that succeeds: input files that were not read completely, and what its commands reported.
 
+use super::show;
 use crate::cli::output;
+use crate::logic::mapreduce::coordinator::JobStatus;
+use crate::logic::mapreduce::counters::{DROPPED_COUNTERS, MAX_NAMES, TASK};
 use crate::logic::mapreduce::problems::FileProblems;
 
 /// Prints a warning with the first files, if there are any. `what` describes them, such as `skipped input files`.
@@ -10,10 +13,23 @@ pub(super) fn warn(what: &str, files: &FileProblems) {
     }
 }
 
+/// Prints the end of what commands wrote to standard error, and a warning if counters were dropped.
+pub(super) fn warn_of_commands(status: &JobStatus) {
+    if status.stderr.tasks > 0 {
+        output::warn(show::stderr(&status.stderr));
+    }
+    if status.counters.get(TASK, DROPPED_COUNTERS) > 0 {
+        output::warn(format_args!(
+            "the job has more than {MAX_NAMES} counters, so some are missing or too low; write such figures to \
+             its output"
+        ));
+    }
+}
+
 fn text(what: &str, FileProblems { count, first }: &FileProblems) -> String {
     let mut text = format!("{what}: {count}");
     for file in first {
-        text += &format!("\n  {file}");
+        text += &format!("\n  {}", show::field(file));
     }
     match count.saturating_sub(first.len() as u64) {
         0 => text,

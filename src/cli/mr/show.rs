@@ -1,18 +1,36 @@
 //! Formats jobs as text and as JSON.
 
+use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 
 use super::submit::Finished;
-use crate::cli::text::{age_text, counted, size_text};
-use crate::logic::mapreduce::coordinator::{JobState, JobStatus, PhaseProgress};
+use crate::cli::text::{Keep, age_text, counted, printable, size_text};
+use crate::logic::mapreduce::coordinator::{JobState, JobStatus, PhaseProgress, StandardError, Wait};
 use crate::logic::mapreduce::counters::{OUTPUT_BYTES, OUTPUT_RECORDS, TASK};
 use crate::logic::mapreduce::problems::FileProblems;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::mapreduce::local::JobReport;
 use crate::messages::mapreduce::JobSummary;
 use crate::node::collect::no_output;
+
+/// Formats a name that a user or a program chose, for a part of a line.
+pub(super) fn field(name: &str) -> String {
+    printable(name, Keep::Nothing)
+}
+
+/// Indents the lines of a message after the first, so that a name with a line end cannot pass for another message.
+pub(super) fn indented(message: &str) -> String {
+    let mut lines = message.split('\n');
+    let first = lines.next().unwrap_or_default().to_owned();
+    lines.fold(first, |text, line| text + if line.starts_with(' ') { "\n" } else { "\n  " } + line)
+}
+
+/// Formats a message of several lines that contains such names.
+pub(super) fn message(text: &str) -> String {
+    printable(&indented(text), Keep::Lines)
+}
 
 /// Formats a job for a table.
 pub(super) fn row(job: &JobSummary) -> [String; 6] {
@@ -21,7 +39,7 @@ pub(super) fn row(job: &JobSummary) -> [String; 6] {
     let share =
         |phase: &PhaseProgress| if phase.tasks == 0 { "-".to_owned() } else { percent(phase.permille) };
     let (map, reduce) = (share(map), share(reduce));
-    [job.job.to_string(), state.name().to_owned(), map, reduce, submitted(job), job.name.clone()]
+    [job.job.to_string(), state.name().to_owned(), map, reduce, submitted(job), field(&job.name)]
 }
 
 /// Returns how long ago a job was submitted.
@@ -36,24 +54,28 @@ pub(super) fn full(job: &JobSummary) -> String {
     let mut text = format!(
         "job {} ({}): {}\n  submitted   {}\n  input       {}\n  output      {}\n",
         job.job.0,
-        job.name,
+        field(&job.name),
         status.state.name(),
         submitted(job),
         size_text(status.input_bytes),
-        job.output.directory,
+        field(&job.output.directory),
     );
     text += &format!("  map         {}\n  reduce      {}", phase(&status.map), phase(&status.reduce));
     if status.commit.tasks > 0 {
         text += &format!("\n  commit      {}", phase(&status.commit));
+    }
+    for Wait { first, tasks, why, .. } in &status.waiting {
+        let more = if *tasks > 1 { format!(" and {} more", tasks - 1) } else { String::new() };
+        text += &format!("\n  waiting     {first}{more}: {why}");
     }
     for slow in &status.stragglers {
         let seconds = slow.running_ms / 1000;
         text += &format!("\n  slow        {} on {} for {seconds} s", slow.attempt, slow.worker);
     }
     match &status.state {
-        JobState::Failed { attempt, why } => text += &format!("\n{attempt} failed: {why}"),
+        JobState::Failed { attempt, why } => text += &format!("\n{attempt} failed: {}", message(why)),
         JobState::Cancelled | JobState::Unreadable { .. } => {
-            text.extend(no_output(job.job, status).map(|why| format!("\n{why}")))
+            text.extend(no_output(job.job, status).map(|why| format!("\n{}", message(&why))))
         }
         JobState::Running | JobState::Succeeded | JobState::Collected => {}
     }
@@ -61,10 +83,47 @@ pub(super) fn full(job: &JobSummary) -> String {
         if files.count > 0 {
             text += &format!("\n  {what}     {} input files", files.count);
         }
-        text.extend(files.first.iter().map(|file| format!("\n    {file}")));
+        text.extend(files.first.iter().map(|file| format!("\n    {}", field(file))));
     }
-    for (group, name, number) in status.counters.iter() {
-        text += &format!("\n  {group}: {name} = {number}");
+    text += &counter_lines(status);
+    if status.stderr.tasks > 0 {
+        text += &format!("\n{}", stderr(&status.stderr));
+    }
+    text
+}
+
+/// Formats what the commands of finished tasks wrote to standard error.
+pub(super) fn stderr(StandardError { tasks, ends, .. }: &StandardError) -> String {
+    let mut text = format!("{} succeeded, but wrote to standard error", counted((*tasks).into(), "task"));
+    for (attempt, end) in ends {
+        text += &format!("\n  the last lines of {attempt}:{}", quoted_lines(end));
+    }
+    printable(&text, Keep::Lines)
+}
+
+fn quoted_lines(text: &str) -> String {
+    text.lines().map(|line| format!("\n    {line}")).collect()
+}
+
+/// Returns the counters of a job by group and name, including the negative ones.
+fn counters(status: &JobStatus) -> BTreeMap<&str, BTreeMap<&str, Value>> {
+    let positive = status.counters.iter().map(|(group, name, number)| (group, name, json!(number)));
+    let negative = status.negative_counters.iter();
+    let negative =
+        negative.map(|(group, name, size)| (group, name, json!(0_i64.saturating_sub_unsigned(size))));
+    let mut groups: BTreeMap<&str, BTreeMap<&str, Value>> = BTreeMap::new();
+    for (group, name, number) in positive.chain(negative) {
+        groups.entry(group).or_default().insert(name, number);
+    }
+    groups
+}
+
+fn counter_lines(status: &JobStatus) -> String {
+    let mut text = String::new();
+    for (group, names) in counters(status) {
+        text.extend(
+            names.iter().map(|(name, number)| format!("\n  {}: {} = {number}", field(group), field(name))),
+        );
     }
     text
 }
@@ -93,7 +152,7 @@ pub(super) fn report(job: Option<JobId>, report: &JobReport) -> String {
     let files = if reduce.tasks == 0 { map.tasks } else { reduce.tasks };
     let mut text = format!(
         "{}: {}, {}, in {}\n{}{} read in {seconds:.2} s ({}/s), {} map and {} reduce tasks, {} failed attempts",
-        output.display(),
+        field(&output.to_string_lossy()),
         counted(counters.get(TASK, OUTPUT_RECORDS), "line"),
         size_text(counters.get(TASK, OUTPUT_BYTES)),
         counted(files.into(), "file"),
@@ -109,10 +168,7 @@ pub(super) fn report(job: Option<JobId>, report: &JobReport) -> String {
             text += &format!("\n  {what} input files = {}", files.count);
         }
     }
-    for (group, name, number) in counters.iter() {
-        text += &format!("\n  {group}: {name} = {number}");
-    }
-    text
+    text + &counter_lines(status)
 }
 
 /// Converts the report of a successful job to JSON.
@@ -142,22 +198,42 @@ pub(super) fn value(job: &JobSummary) -> Value {
     value["output"] = json!(job.output.directory);
     value["submitted_ms"] = json!(job.submitted_ms);
     value["shared_output"] = json!(job.output.shared.is_some());
+    value["waiting"] = job.status.waiting.iter().map(wait_value).collect();
     if let JobState::Failed { attempt, why } = &job.status.state {
         value["failed"] = json!({"attempt": attempt.to_string(), "why": why});
     }
     value
 }
 
+fn wait_value(Wait { first, tasks, reason, why, .. }: &Wait) -> Value {
+    json!({"first": first.to_string(), "tasks": tasks, "reason": reason, "why": why})
+}
+
 /// Converts what the report of a job has, too.
 fn status_value(status: &JobStatus, skipped: &FileProblems) -> Value {
     let mut value = json!({
         "input_bytes": status.input_bytes, "map": status.map, "reduce": status.reduce,
-        "counters": status.counters, "skipped_files": skipped, "damaged_files": status.damaged,
+        "counters": counters(status), "skipped_files": skipped, "damaged_files": status.damaged,
     });
+    let ends = status
+        .stderr
+        .ends
+        .iter()
+        .map(|(attempt, text)| json!({"attempt": attempt.to_string(), "text": text}));
+    value["stderr"] = json!({"tasks": status.stderr.tasks, "ends": ends.collect::<Value>()});
     if status.commit.tasks > 0 {
         value["commit"] = json!(status.commit);
     }
     value
+}
+
+/// Formats the standard error of a finished attempt for the lines below its event. Empty if it wrote nothing.
+pub(super) fn record_stderr(end: &str) -> String {
+    if end.is_empty() {
+        String::new()
+    } else {
+        format!("\n  the end of its standard error:{}", quoted_lines(end))
+    }
 }
 
 /// Returns the kind and the description of an event in the history of a job.

@@ -36,6 +36,8 @@ const POLLS_PER_ELAPSED_TIME: u32 = 8;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval at which the end of planning is checked.
 const PLAN_INTERVAL: Duration = Duration::from_millis(2);
+/// The interval at which the workers are listed while there is none.
+const WORKER_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for each part of the files of a job, which may take a while over a slow connection.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -134,17 +136,30 @@ fn submit_error(error: ClerkError) -> Failure {
     Failure::new(exit::MAYBE, text)
 }
 
+/// Returns the number of slots of all workers. Waits for the first worker for as long as a request may take, because
+/// workers report a moment after the cluster has started, or after a failover.
+async fn wait_for_slots(client: &Client) -> Result<u32, Failure> {
+    let started = Instant::now();
+    loop {
+        let workers = client.workers().await?;
+        let slots: u32 = workers.iter().map(|worker| worker.slots).sum();
+        if slots > 0 {
+            return Ok(slots);
+        }
+        if client.deadline().is_some_and(|deadline| started.elapsed() >= deadline) {
+            return Err(Failure::new(
+                exit::UNAVAILABLE,
+                "no worker is running; wait longer with --timeout, start a worker with `quorate mr worker`, or run the \
+                 job on this machine without --cluster",
+            ));
+        }
+        tokio::time::sleep(WORKER_INTERVAL).await;
+    }
+}
+
 /// Plans a job and uploads its files.
 async fn prepare(client: &Client, job: Job) -> Result<Plan, Failure> {
-    let workers = client.workers().await?;
-    let slots: u32 = workers.iter().map(|worker| worker.slots).sum();
-    if slots == 0 {
-        return Err(Failure::new(
-            exit::UNAVAILABLE,
-            "no worker is running; wait until the nodes are up, start a worker with `quorate mr worker`, or run the \
-             job on this machine without --cluster",
-        ));
-    }
+    let slots = wait_for_slots(client).await?;
     let planning = Planning::start(move |control| plan_with_files(job, slots, control));
     let planning = planning.map_err(exit::no_thread)?;
     let (plan, files) = loop {

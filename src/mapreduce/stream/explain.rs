@@ -46,14 +46,26 @@ fn read_range(range: &FileRange) -> String {
         Compression::Plain => format!(" --bytes {}-{}", range.offset, range.offset + range.length),
         _ => String::new(),
     };
-    format!("quorate mr cat {}{bytes}", quote(&range.file))
+    format!("quorate mr cat {}{bytes}", quote_file(&range.file))
 }
 
 fn shell_command(command: &Command<'_>, range: &FileRange) -> String {
     let job_variables = &command.task.setup.job.environment;
     let job_variables: String =
         job_variables.iter().map(|(name, value)| format!("{name}={} ", quote(value))).collect();
-    format!("mapreduce_map_input_file={} {job_variables}sh -c {}", quote(&range.file), quote(command.line))
+    let path = if command.task.setup.job.files.is_empty() { "" } else { "PATH=\"$PWD:$PATH\" " };
+    let (file, line) = (quote_file(&range.file), quote(command.line));
+    format!("mapreduce_map_input_file={file} {job_variables}{path}sh -c {line}")
+}
+
+/// Quotes the name of a file for the shell, without control characters.
+fn quote_file(name: &str) -> String {
+    if !name.contains(char::is_control) {
+        return quote(name);
+    }
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._".contains(&byte);
+    let escape = |byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
+    format!("\"$(printf '{}')\"", name.bytes().map(escape).collect::<String>())
 }
 
 /// Quotes a word for the shell.
@@ -68,13 +80,13 @@ mod tests {
 
     #[test]
     fn quoted_words_are_parsed_by_the_shell() {
-        for word in ["", "plain.txt", "two words", "it's", "$HOME `x` \"y\" \\", "a\nb\t"] {
+        for word in ["", "plain.txt", "two words", "it's", "$HOME `x` \"y\" \\", "a\nb\t", "-\x1b%é'1"] {
             let out = std::process::Command::new("sh")
                 .arg("-c")
-                .arg(format!("printf %s {}", quote(word)))
+                .arg(format!("printf %s {} {}", quote(word), quote_file(word)))
                 .output()
                 .expect("sh runs");
-            assert_eq!(String::from_utf8_lossy(&out.stdout), word);
+            assert_eq!(String::from_utf8_lossy(&out.stdout), word.repeat(2));
         }
     }
 }

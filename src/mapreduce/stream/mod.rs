@@ -7,6 +7,7 @@
 //!
 //! * `command`: the command and its environment (`mapreduce_map_input_file`, `mapreduce_task_partition`, ...).
 //! * `process`: runs the command, writes its input and reads its output.
+//! * `programs`: makes shipped scripts run. `orphans`: kills commands if this process is killed.
 //! * `stderr`: reads counters and error messages from its standard error.
 //! * `explain`: the error message if it fails.
 //!
@@ -18,7 +19,11 @@
 
 mod command;
 mod explain;
+mod orphans;
 mod process;
+mod programs;
 mod stderr;
 
 pub(super) use command::Command;
+pub(super) use programs::{add_file, wait_for_starts};
+pub(super) use stderr::Remarks;

@@ -2,11 +2,14 @@
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
 use std::process::{Child, ExitStatus, Stdio};
 
 use super::command::Command;
 use super::explain::explain;
-use super::stderr::read_stderr;
+use super::orphans::Guarded;
+use super::programs;
+use super::stderr::{Remarks, read_stderr};
 use crate::logic::mapreduce::counters::Counters;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::mapreduce::input::task_failure_in;
@@ -21,9 +24,11 @@ pub(super) fn run(
     feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
     line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<Counters, TaskFailure> {
+    let _marked = Guarded::mark(control.process_mark());
     let mut child =
         start(command, control).map_err(|error| TaskFailure::machine(format!("cannot start sh: {error}")))?;
     let group = i32::try_from(child.id()).expect("a process id is positive");
+    let guarded = Guarded::group(group);
     control.add_group(group);
     let outcome = communicate(&mut child, group, command, control, feed, line);
     control.remove_group(group);
@@ -35,32 +40,40 @@ pub(super) fn run(
         // many small files.
         kill_group(group);
     }
+    drop(guarded);
     // The process has exited, so this only reaps it.
     let status = child
         .wait()
         .map_err(|error| TaskFailure::machine(format!("cannot wait for the command: {error}")))?;
-    let (counters, tail) = outcome?;
+    let (counters, remarks) = outcome?;
     control.check()?;
     if status.success() {
-        Ok(counters)
-    } else {
-        Err(explain(command, &exit_text(status, command.line), &tail))
+        control.remarks().append(&remarks);
+        return Ok(counters);
     }
+    let mut reason = exit_text(status, command.line);
+    if let Some(126 | 127) = status.code()
+        && let Some(obstacle) = programs::obstacle(control.directory().unwrap_or(Path::new("")), command.line)
+    {
+        reason = format!("{reason}: {obstacle}");
+    }
+    Err(explain(command, &reason, &remarks.tail))
 }
 
 fn start(command: &Command<'_>, control: &Control) -> io::Result<Child> {
-    let mut shell = std::process::Command::new("sh");
+    let mut shell = std::process::Command::new(programs::SHELL);
+    shell.arg0("sh").arg("-c").envs(command.environment());
     if let Some(directory) = control.directory() {
         // As with Hadoop, shipped programs are found without `./`.
-        let mut path = std::env::var_os("PATH").unwrap_or_default();
-        path.push(":");
-        path.push(directory);
-        shell.current_dir(directory).env("PATH", path);
+        let of_job = shell.get_envs().find(|(name, _)| *name == "PATH").and_then(|(_, value)| value);
+        let path = of_job.map(ToOwned::to_owned).or_else(|| std::env::var_os("PATH"));
+        programs::prepare(directory, command.line)?;
+        shell.current_dir(directory).env("PATH", programs::search_path(directory, path));
+        shell.arg(programs::with_aliases(directory, command.line));
+    } else {
+        shell.arg(command.line);
     }
     shell
-        .arg("-c")
-        .arg(command.line)
-        .envs(command.environment())
         .env(PROCESS_MARK, control.process_mark())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -69,7 +82,7 @@ fn start(command: &Command<'_>, control: &Control) -> io::Result<Child> {
         .process_group(0);
     kill_with_this_thread(&mut shell);
     kill_first_without_memory(&mut shell);
-    shell.spawn()
+    programs::spawn(&mut shell)
 }
 
 /// Makes the kernel choose the command when memory runs out. It would otherwise inherit the protection of a node.
@@ -89,7 +102,7 @@ fn kill_first_without_memory(shell: &mut std::process::Command) {
 }
 
 /// Makes the kernel kill the shell when this thread ends, because a killed process cannot clean up. The other processes
-/// of a pipeline then find their pipes closed.
+/// of the command are [`Guarded`].
 fn kill_with_this_thread(shell: &mut std::process::Command) {
     // SAFETY: the closure makes one system call, which is allowed between fork and exec.
     #[cfg(target_os = "linux")]
@@ -111,7 +124,7 @@ fn communicate(
     control: &Control,
     feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
     line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
-) -> Result<(Counters, String), TaskFailure> {
+) -> Result<(Counters, Remarks), TaskFailure> {
     let stdin = child.stdin.take().expect("it is piped");
     let stdout = child.stdout.take().expect("it is piped");
     let stderr = child.stderr.take().expect("it is piped");
