@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::aggregator::Aggregator;
 use super::combine::{check_length, combine};
+use super::external_sort::ExternalSort;
 use super::function::{Decimal, number};
 use super::merge::{Merge, merge_to_fit};
 use super::run_file::{Index, RunWriter, Source};
@@ -21,6 +22,8 @@ use crate::logic::mapreduce::record::TaskResult;
 /// The aggregator gets this fraction of the memory, as a divisor. Its content is copied to the sorter before it is
 /// written.
 const AGGREGATOR_SHARE: usize = 3;
+/// The output of a combiner gets this fraction of the memory to be sorted in, as a divisor.
+const COMBINED_SHARE: usize = 8;
 /// Memory that a merge and the writer of a file need besides the data, in bytes.
 const BUFFERS: usize = 1 << 20;
 
@@ -33,6 +36,8 @@ pub(super) struct Collector<'a> {
     aggregator: Option<Aggregator>,
     partitions: Partitions<'a>,
     sorter: Sorter,
+    /// Sorts the output of the combiner. One that only folds numbers needs none.
+    combined: Option<ExternalSort<'a>>,
     /// Sorted runs that were written to disk when the memory was full.
     runs: Vec<(PathBuf, Index)>,
     pairs: u64,
@@ -54,6 +59,11 @@ impl<'a> Collector<'a> {
             _ => None,
         };
         let memory = memory.saturating_sub(BUFFERS);
+        let is_sorted = task.setup.job.combiner.is_some() && fold.is_none();
+        let for_combined = if is_sorted { memory / COMBINED_SHARE } else { 0 };
+        let combined = is_sorted
+            .then(|| ExternalSort::new(&task.setup.job, env.scratch.join("combined"), for_combined, control));
+        let memory = memory - for_combined;
         let for_aggregator = if fold.is_some() { memory / AGGREGATOR_SHARE } else { 0 };
         Ok(Self {
             task,
@@ -63,6 +73,7 @@ impl<'a> Collector<'a> {
             aggregator: fold.map(|fold| Aggregator::new(fold, for_aggregator)),
             partitions: Partitions::of(&task.setup),
             sorter: Sorter::new(memory - for_aggregator, Order::of(&task.setup.job)),
+            combined,
             runs: Vec::new(),
             pairs: 0,
             counters: Counters::default(),
@@ -117,7 +128,8 @@ impl<'a> Collector<'a> {
         for partition in 0..setup.reducers {
             writer.advance_to(partition)?;
             let mut pairs = self.sorter.partition(partition, self.control);
-            combine(self.task, functions, &mut pairs, self.control, &mut writer, &mut self.counters)?;
+            let (counters, sort) = (&mut self.counters, self.combined.as_mut());
+            combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
         }
         self.sorter.clear();
         writer.finish()
@@ -159,7 +171,8 @@ impl<'a> Collector<'a> {
             if !sources.is_empty() {
                 let mut pairs = Merge::open(&sources, order, self.control)?;
                 let functions = &self.env.functions;
-                combine(self.task, functions, &mut pairs, self.control, &mut writer, &mut self.counters)?;
+                let (counters, sort) = (&mut self.counters, self.combined.as_mut());
+                combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
             }
         }
         writer.finish()

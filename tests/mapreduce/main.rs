@@ -5,6 +5,7 @@ mod common;
 
 mod cli;
 mod cluster;
+mod commands;
 mod embedded;
 mod examples;
 mod failures;
@@ -13,6 +14,7 @@ mod files;
 mod hadoop;
 mod inputs;
 mod keys;
+mod liveness;
 mod local;
 #[cfg(feature = "object-store")]
 mod objects;

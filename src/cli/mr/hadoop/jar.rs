@@ -69,6 +69,7 @@ fn run_job(options: Options) -> Result<(), Failure> {
         exit::UNAVAILABLE | exit::MAYBE if cluster.is_some() => Failure::new(NOT_LAUNCHED, failure.message),
         _ => Failure::new(FAILED, format!("Job not successful! {}", failure.message)),
     })?;
+    problems::warn_of_commands(&report.status);
     remove_unwanted_files(&translation)
         .map_err(|error| invalid(format!("cannot remove empty files from the output: {error}")))?;
     log::info(" map 100% reduce 100%");

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::cli::text::{Keep, escape};
+use crate::cli::mr::show;
 use crate::logic::mapreduce::coordinator::JobStatus;
 use crate::logic::mapreduce::counters::{self, TASK};
 
@@ -25,18 +25,18 @@ const COUNTERS: [(&str, &str, &str); 7] = [
 ];
 
 pub(super) fn info(message: impl Display) {
-    write("INFO", message);
+    write("INFO", &show::message(&message.to_string()));
 }
 
 pub(super) fn warn(message: impl Display) {
-    write("WARN", message);
+    write("WARN", &show::message(&message.to_string()));
 }
 
 pub(super) fn error(message: impl Display) {
-    write("ERROR", message);
+    write("ERROR", &show::message(&message.to_string()));
 }
 
-fn write(level: &str, message: impl Display) {
+fn write(level: &str, message: &str) {
     let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     let time = time.trim_end_matches('Z').replace('T', " ").replace('.', ",");
     // A failure to print must not fail the job.
@@ -56,7 +56,10 @@ pub(super) fn progress(text: &str) {
 /// Logs the counters of a job.
 pub(super) fn counters(status: &JobStatus) {
     let mut groups: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
-    for (group, name, amount) in status.counters.iter() {
+    let all = show::counters(status);
+    for (group, name, amount) in
+        all.iter().flat_map(|(group, names)| names.iter().map(move |(name, amount)| (*group, *name, amount)))
+    {
         let known = COUNTERS.iter().find(|(own, ..)| (group, name) == (TASK, own));
         let (group, name) = match (known, group, name) {
             (Some((_, group, name)), ..) => (*group, *name),
@@ -69,14 +72,10 @@ pub(super) fn counters(status: &JobStatus) {
         };
         groups.entry(group).or_default().insert(name, amount.to_string());
     }
-    let printable = |text: &str| match text.contains(char::is_control) {
-        true => escape(text.as_bytes(), Keep::Nothing),
-        false => text.to_owned(),
-    };
     let mut text = format!("Counters: {}", groups.values().map(BTreeMap::len).sum::<usize>());
     for (group, names) in groups {
-        text += &format!("\n\t{}", printable(group));
-        text.extend(names.into_iter().map(|(name, amount)| format!("\n\t\t{}={amount}", printable(name))));
+        text += &format!("\n\t{}", show::field(group));
+        text.extend(names.into_iter().map(|(name, amount)| format!("\n\t\t{}={amount}", show::field(name))));
     }
-    info(text);
+    write("INFO", &text);
 }
