@@ -14,7 +14,7 @@
 //! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
 //! * [`function`]: the traits of mappers and reducers, and the table that finds them by name. [`builtin`] contains
 //!   those that come with Quorate. `hadoop_classes`: those that come with Hadoop. `stream` runs shell commands.
-//! * `line_reader`, `zstd`: read the lines of a split. [`cat`] reads those of whole inputs.
+//! * `line_reader`, `decompress`: read the lines of a split. [`cat`] reads those of whole inputs.
 //! * `sink`: receives the pairs that a function emits. `collector`: those of a mapper. `sorter` and `aggregator` buffer
 //!   them, `combine` combines them, and `external_sort` sorts the result.
 //! * [`run_file`], `block`: the file format of sorted pairs.
@@ -42,6 +42,7 @@ pub mod cat;
 pub mod checksum;
 mod collector;
 mod combine;
+mod decompress;
 pub(crate) mod encoder;
 mod external_sort;
 pub mod function;
@@ -65,4 +66,3 @@ mod sorter;
 mod stream;
 pub mod task;
 mod task_pool;
-mod zstd;

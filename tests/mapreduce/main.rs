@@ -11,6 +11,7 @@ mod examples;
 mod failures;
 mod faults;
 mod files;
+mod formats;
 mod hadoop;
 mod inputs;
 mod keys;
@@ -23,5 +24,7 @@ mod reference;
 mod scenarios;
 mod secure;
 mod shared;
+#[cfg(feature = "object-store")]
+mod store_clients;
 mod survival;
 mod text;

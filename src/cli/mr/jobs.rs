@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::reading::warn_about_input;
 use super::{problems, show};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{Output, print, warn};
@@ -160,6 +161,7 @@ fn collect_job(JobArgs { job, cluster }: &JobArgs, output: Option<PathBuf>) -> R
             // The output is complete, so the command succeeds even if the cluster does not answer any more.
             if let Ok(summary) = client.job(*job).await {
                 problems::warn_of_commands(&summary.status);
+                warn_about_input(&summary.status.counters);
             }
             Ok(files)
         })?;

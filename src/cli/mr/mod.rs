@@ -15,6 +15,7 @@ mod jobs;
 mod local;
 mod options;
 mod problems;
+mod reading;
 mod run;
 mod show;
 mod submit;

@@ -8,6 +8,7 @@
 //!
 //! * `job`: jobs with their functions and limits; tasks and attempts.
 //! * `split`: divides inputs into splits, and chooses the number of reducers.
+//! * `reading`: the options of a job for its input. `text`: encodings and line ends.
 //! * `order`: the order of keys. `key_fields`: parts of keys. `partition`: distributes keys over reducers.
 //! * `naming`: the compression and names of output files. `streaming`: the rules for jobs written for Hadoop.
 //! * `loser_tree`: the order of merging sorted sources.
@@ -38,6 +39,7 @@ pub mod naming;
 pub mod order;
 pub mod partition;
 pub mod problems;
+pub(crate) mod reading;
 pub mod record;
 pub mod report;
 pub mod shipped;
@@ -45,4 +47,5 @@ pub mod shuffle;
 pub mod split;
 pub(crate) mod streaming;
 pub mod table;
+pub mod text;
 pub mod uploads;

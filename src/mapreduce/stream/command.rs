@@ -2,12 +2,13 @@
 
 use std::io::{self, Write};
 
-use super::{hadoop, process};
+use super::{hadoop, line_ends, process};
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::{Attempt, EMPTY_VALUE, Phase, Setup, Switch};
 use crate::logic::mapreduce::split::FileRange;
 use crate::logic::mapreduce::streaming::Streaming;
 use crate::mapreduce::groups::Pairs;
+use crate::mapreduce::input;
 use crate::mapreduce::line_reader::LineReader;
 use crate::mapreduce::part_writer::{write_joined, write_pair};
 use crate::mapreduce::sink::Sink;
@@ -56,10 +57,10 @@ impl Command<'_> {
         ];
         if let Some(range) = self.range {
             variables.extend([
-                ("mapreduce_map_input_file", range.file.clone()),
+                ("mapreduce_map_input_file", input::absolute(&range.file)),
                 ("mapreduce_map_input_start", range.offset.to_string()),
                 ("mapreduce_map_input_length", range.length.to_string()),
-                ("map_input_file", range.file.clone()),
+                ("map_input_file", input::absolute(&range.file)),
                 ("map_input_start", range.offset.to_string()),
                 ("map_input_length", range.length.to_string()),
             ]);
@@ -128,7 +129,9 @@ impl Command<'_> {
         let is_output = self.role == "reducer" || setup.is_map_only();
         let rules = Streaming::of(&setup.job);
         let cut = rules.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
+        let mut is_first = true;
         let add_line = |line: &[u8]| {
+            let line = if is_output { line } else { line_ends::trim(line, std::mem::take(&mut is_first)) };
             let (key, value) = match cut {
                 Some(cut) => cut.cut(line),
                 None if is_output => (line, &[][..]),

@@ -21,6 +21,7 @@
 mod command;
 mod explain;
 mod hadoop;
+mod line_ends;
 mod orphans;
 mod process;
 mod programs;
