@@ -188,6 +188,13 @@ fn lines_are_divided_and_joined_as_in_hadoop() {
 }
 
 #[test]
+fn a_carriage_return_ends_a_line() {
+    let shell = Shell::new("\u{feff}c\rb\r\na\n");
+    assert_eq!(shell.text("-mapper 'wc -l'"), "3\t\n");
+    assert_eq!(shell.text(r#"-mapper cat -reducer "tr '\t' '\r'""#), "a\t\nb\t\nc\t\n");
+}
+
+#[test]
 fn a_combiner_does_not_ruin_a_secondary_sort() {
     let shell = Shell::new("k\t3\nk\t1\nk\t4\nk\t2\n");
     let options = "-D mapred.map.tasks=2 -D stream.num.map.output.key.fields=2 -mapper cat -combiner cat";
@@ -349,14 +356,14 @@ fn the_log_has_counters_and_one_note_on_tuning() {
     let shell = Shell::new("a\nb\n");
     let (code, log) = shell.try_job(
         "-D io.sort.mb=9 -D mapreduce.map.memory.mb=1 -D mine=1 -D mapred.task.timeout=0 -libjars x.jar \
-         -D mapred.text.key.comparator.options=-n -mapper \"sh -c 'cat; echo reporter:counter:g,n,7 >&2'\"",
+         -D mapred.text.key.comparator.options=-n -mapper \"sh -c 'cat; echo reporter:counter:g,n,-7 >&2'\"",
     );
     assert_eq!(code, Some(0), "{log}");
     let warnings: Vec<&str> = log.lines().filter_map(|line| Some(line.split_once(" WARN ")?.1)).collect();
     assert_eq!(warnings.len(), 2, "{log}");
     assert!(warnings[0].contains("mapred.text.key.comparator.options=-n has no effect unless"), "{log}");
     assert!(warnings[1].ends_with("the result: -libjars, io.sort.mb, mapreduce.map.memory.mb"), "{log}");
-    for part in ["\n\tg\n\t\tn=7\n", "\n\t\tMap input records=2\n", "Output directory: out\n"] {
+    for part in ["\n\tg\n\t\tn=-7\n", "\n\t\tMap input records=2\n", "Output directory: out\n"] {
         assert!(log.contains(part), "{log}");
     }
 }

@@ -110,7 +110,7 @@ fn odd_lines_are_sorted_as_by_sort() {
 fn any_field_selects_the_reducer_also_with_a_combiner() {
     let dir = with_input(&(0..600).map(|n| format!("{n}\t{}\tx\n", n % 20)).collect::<String>());
     let words =
-        "--mapper cat --combiner cat --key-fields 2 --partition-key 2,2 -k2,2n -k1,1nr -r 4 --split 1K";
+        "--mapper cat --combiner sort --key-fields 2 --partition-key 2,2 -k2,2n -k1,1nr -r 4 --split 1K";
     let parts = parts_of(dir.path(), &words.split(' ').collect::<Vec<_>>());
     let mut groups = Vec::new();
     for text in parts.values() {

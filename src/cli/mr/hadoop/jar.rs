@@ -13,6 +13,7 @@ use super::stage::Stage;
 use super::translate::{Translation, translate};
 use super::{FAILED, HELP, UNKNOWN, log, print_text};
 use crate::cli::cluster::ClusterArgs;
+use crate::cli::mr::reading::warn_about_input;
 use crate::cli::mr::{files, local, problems, submit};
 use crate::cli::progress;
 use crate::logic::mapreduce::job::SUCCESS;
@@ -69,6 +70,7 @@ fn run_job(options: Options) -> Result<(), Failure> {
         exit::UNAVAILABLE | exit::MAYBE if cluster.is_some() => Failure::new(NOT_LAUNCHED, failure.message),
         _ => Failure::new(FAILED, format!("Job not successful! {}", failure.message)),
     })?;
+    warn_about_input(&report.status.counters);
     problems::warn_of_commands(&report.status);
     remove_unwanted_files(&translation)
         .map_err(|error| invalid(format!("cannot remove empty files from the output: {error}")))?;

@@ -96,7 +96,7 @@ pub(super) fn translate(
 
     let Translator { mut properties, mut job, rules, mut notes, .. } = translator;
     job.set_streaming(&rules);
-    job.set_option("CR_ENDS_LINES", "1");
+    job.end_lines_at_cr();
     job.check()?;
     let maps = properties.number("mapreduce.job.maps")?.unwrap_or(1);
     let min_split_bytes = properties.number("mapreduce.input.fileinputformat.split.minsize")?.unwrap_or(0);
