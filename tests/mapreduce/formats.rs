@@ -108,7 +108,7 @@ fn zstd_ultra(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = zstd::Encoder::new(Vec::new(), 1).expect("an encoder");
     encoder.window_log(27).and_then(|()| encoder.write_all(bytes)).expect("no I/O error in memory");
     let frame = encoder.finish().expect("no I/O error in memory");
-    assert_eq!(frame[5], 17 << 3, "the window descriptor");
+    assert!(bytes.is_empty() || frame[5] == 17 << 3, "the window descriptor");
     frame
 }
 
@@ -286,6 +286,13 @@ fn latin1_is_reported_or_decoded(place: &Place<'_>) {
     place.write("in/a", b"na\xefve\nplain\n\x9cuvre\n");
     for job in [&["wc"][..], &["indexer"], &["grep", "naïve"]] {
         assert_contains(&place.warned(job).1, &["lines that are not UTF-8: 2;", "--encoding latin1"]);
+    }
+    if let Some(test) = place.cluster {
+        let submitted = String::from_utf8(place.start(&["wc", "--detach"]).stdout).expect("UTF-8");
+        let job = submitted.trim().trim_start_matches("job ");
+        let mut collect = processes::command(&test.cluster, &["mr", "collect", job, "-o", "collected"]);
+        let collected = collect.current_dir(&place.dir).output().expect("the binary runs");
+        assert_contains(&String::from_utf8_lossy(&collected.stderr), &["lines that are not UTF-8: 2;"]);
     }
     place.write("in/b", "\u{feff}naïve\n");
     assert_eq!(place.run(&["wc", "--encoding", "latin1"]), "naïve\t2\nplain\t1\nœuvre\t1\n");
