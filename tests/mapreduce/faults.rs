@@ -231,7 +231,11 @@ impl FaultTest<'_> {
         while self.cluster.pid(node).is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.cluster.restart_exited_nodes();
+        // Its command line disappears before its last thread has ended, and only then can it be reaped.
+        while self.cluster.pid(node).is_none() {
+            self.cluster.restart_exited_nodes();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     async fn isolate(&self, node: NodeId, time: Duration) {
