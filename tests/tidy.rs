@@ -77,6 +77,9 @@ const FIXED_LIMITS: &[&str] = &["max_key_ttl_ms", "max_lease_keys", "max_reply_b
 /// The name in the certificates of nodes, which looks like a configuration key.
 const SERVER_NAME: &str = "node.quorate.internal";
 
+/// The code that names the properties of Hadoop, which look like keys of the section `mapreduce`.
+const HADOOP: &str = "src/cli/mr/hadoop/";
+
 struct Source {
     path: PathBuf,
     /// The path relative to the project root, with `/` as separator.
@@ -222,7 +225,11 @@ fn configuration_keys_in_messages_exist() {
                 let words = literal.split(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c));
                 let is_unknown = |word: &&str| match word.trim_end_matches('.').split_once('.') {
                     Some((section, key)) => {
-                        reference.contains_key(section) && !has_key(section, key) && *word != SERVER_NAME
+                        let is_of_hadoop = section == "mapreduce" && source.name.starts_with(HADOOP);
+                        reference.contains_key(section)
+                            && !has_key(section, key)
+                            && *word != SERVER_NAME
+                            && !is_of_hadoop
                     }
                     None => {
                         *word == literal
