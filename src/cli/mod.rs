@@ -3,7 +3,7 @@
 //! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
 //!   lease; `lock.rs`: lock; `watch.rs`: watch. `entries.rs` divides the input of batch and verify.
 //! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim.
-//! * `mr/`: mr.
+//! * `mr/`: mr and hadoop.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`: user; `backup.rs`: backup, restore, check;
 //!   `migrate.rs`: migrate; `generate.rs`: generate.
@@ -148,6 +148,7 @@ enum Command {
     Sim(sim::Args),
     Config(config::Args),
     Mr(mr::Args),
+    Hadoop(mr::hadoop::Args),
     Verify(verify::Args),
     Cert(cert::Args),
     User(user::Args),
@@ -188,7 +189,7 @@ fn parse(
     program: OsString,
     words: impl Iterator<Item = OsString>,
 ) -> Result<(Cli, Translation), clap::Error> {
-    let translation = commands::translate(words);
+    let translation = commands::translate(mr::hadoop::complete(&program, words));
     let matches = definition().try_get_matches_from(std::iter::once(&program).chain(&translation.words))?;
     Ok((Cli::from_arg_matches(&matches)?, translation))
 }
@@ -303,6 +304,7 @@ impl Command {
             Self::Sim(args) => args.run(),
             Self::Config(args) => args.run(),
             Self::Mr(args) => args.run(),
+            Self::Hadoop(args) => args.run(),
             Self::Verify(args) => args.run(),
             Self::Cert(args) => args.run(),
             Self::User(args) => args.run(),
@@ -330,9 +332,10 @@ fn report(failure: &Failure, json: bool) {
     let error = json!({"error": {
         "kind": failure.kind(), "message": failure.message, "code": failure.code,
     }});
-    if !json || writeln!(std::io::stdout(), "{error}").is_err() {
+    if !json || writeln!(std::io::stdout(), "{}", output::printable_json(error.to_string())).is_err() {
         // If standard error is closed, too, the failure cannot be reported.
-        let _ = writeln!(std::io::stderr(), "quorate: {}", failure.message);
+        let _ =
+            writeln!(std::io::stderr(), "quorate: {}", text::printable(&failure.message, text::Keep::Lines));
     }
 }
 

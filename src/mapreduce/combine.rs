@@ -1,5 +1,6 @@
 //! Combines the sorted pairs of a map task before they are written.
 
+use super::external_sort::ExternalSort;
 use super::function::Functions;
 use super::groups::Pairs;
 use super::reduce::run_function;
@@ -10,8 +11,11 @@ use crate::logic::kv::quoted;
 use crate::logic::mapreduce::counters::Counters;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Setup;
+use crate::logic::mapreduce::key_fields::Order;
+use crate::logic::mapreduce::partition::Partitions;
 
-/// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one.
+/// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one. `sort` sorts
+/// what the combiner emits. Without it, the combiner must keep the order of the keys.
 pub(super) fn combine<P: Pairs + Send>(
     task: &Task,
     functions: &Functions,
@@ -19,28 +23,43 @@ pub(super) fn combine<P: Pairs + Send>(
     control: &Control,
     writer: &mut RunWriter,
     counters: &mut Counters,
+    sort: Option<&mut ExternalSort<'_>>,
 ) -> Result<(), TaskFailure> {
     match &task.setup.job.combiner {
         Some(combiner) if pairs.peek().is_some() => {
-            let mut out = CombinerOutput { setup: &task.setup, writer, counters, last_key: None };
-            run_function(("combiner", combiner), task, functions, pairs, control, &mut out)
+            let (order, partitions) = (Order::of(&task.setup.job), Partitions::of(&task.setup));
+            let mut out = CombinerOutput {
+                setup: &task.setup,
+                order,
+                partitions,
+                writer,
+                counters,
+                sort,
+                last_key: None,
+            };
+            run_function(("combiner", combiner), task, functions, pairs, control, &mut out)?;
+            out.sort.map_or(Ok(()), |sort| sort.drain_into(out.writer))
         }
         _ => writer.push_all(pairs),
     }
 }
 
-/// Writes the pairs that a combiner emits. It may change values, but the keys must keep their order and partition.
-struct CombinerOutput<'a> {
+/// Writes the pairs that a combiner emits. It may change values, but the keys must keep their partition.
+struct CombinerOutput<'a, 'b> {
     setup: &'a Setup,
+    order: Order,
+    partitions: Partitions<'a>,
     writer: &'a mut RunWriter,
     counters: &'a mut Counters,
+    sort: Option<&'a mut ExternalSort<'b>>,
+    /// The last key that was written without sorting.
     last_key: Option<Vec<u8>>,
 }
 
-impl Sink for CombinerOutput<'_> {
+impl Sink for CombinerOutput<'_, '_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
         if let Some(last_key) = &self.last_key
-            && self.setup.job.order.compare(key, last_key).is_lt()
+            && self.order.compare(key, last_key).is_lt()
         {
             return Err(TaskFailure::function(format!(
                 "the combiner emitted the key {} after {}; it must keep the order of its input",
@@ -48,7 +67,7 @@ impl Sink for CombinerOutput<'_> {
                 quoted(last_key)
             )));
         }
-        if self.setup.partitioner.partition(key, self.setup.reducers) != self.writer.partition() {
+        if self.partitions.partition(key) != self.writer.partition() {
             return Err(TaskFailure::function(format!(
                 "the combiner emitted the key {}, which belongs to a different reducer than its input; it must not \
                  change keys",
@@ -56,6 +75,9 @@ impl Sink for CombinerOutput<'_> {
             )));
         }
         check_length(self.setup, "combiner", key.len() + value.len())?;
+        if let Some(sort) = &mut self.sort {
+            return sort.push(key, value);
+        }
         let last_key = self.last_key.get_or_insert_default();
         last_key.clear();
         last_key.extend_from_slice(key);
@@ -85,7 +107,6 @@ mod tests {
 
     use super::*;
     use crate::logic::mapreduce::job::{Attempt, Function, Job, TaskId};
-    use crate::logic::mapreduce::order::KeyOrder;
     use crate::mapreduce::function::{Emit, FunctionResult, Reducer, Values};
     use crate::mapreduce::merge::Merge;
     use crate::mapreduce::run_file::Source;
@@ -126,7 +147,7 @@ mod tests {
         let open = |writer: RunWriter| {
             let (path, index) = writer.finish().expect("finished");
             let source = Source { map: None, path, extent: index.0[0] };
-            Merge::open(&[source], KeyOrder::default(), &control).expect("readable")
+            Merge::open(&[source], &Order::Bytes, &control).expect("readable")
         };
         let mut functions = Functions::builtin();
         functions.reducer("delayed", |_: &[String]| Ok(DelayedCount::default()));
@@ -141,7 +162,7 @@ mod tests {
             keys.iter().for_each(|key| run.push(key.as_bytes(), b"").expect("written"));
             let mut combined = RunWriter::create(dir.path().join("combined"), 1, false).expect("created");
             let mut counters = Counters::default();
-            combine(&task, &functions, &mut open(run), &control, &mut combined, &mut counters)
+            combine(&task, &functions, &mut open(run), &control, &mut combined, &mut counters, None)
                 .expect("combined");
             let pair = |key: &str, count: &str| (key.to_string(), count.to_string());
             let expected = match keys[1] {

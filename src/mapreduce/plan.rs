@@ -13,7 +13,8 @@ use super::sink::Sink;
 use super::task::{Control, Task};
 use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::{Attempt, Function, Job, Plan, Setup, TaskId};
-use crate::logic::mapreduce::partition::{Partitioner, Partitioning, boundaries};
+use crate::logic::mapreduce::key_fields::Order;
+use crate::logic::mapreduce::partition::{Partitioner, Partitioning, boundaries_in};
 use crate::logic::mapreduce::reading::Reading;
 use crate::logic::mapreduce::split::{self, Compression, FileRange, InputFile, Split};
 
@@ -57,11 +58,13 @@ pub fn plan(
         job.note_new_formats();
     }
     let reading = job.reading()?;
+    // Without reducers, Hadoop writes an output file for each input file, so small files share no task.
+    let for_slots = if job.is_streaming() && job.reducers == Some(0) { u32::MAX } else { slots };
     let splits = match (job.limits.lines_per_task, job.keeps_files_whole()) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
         (Some(lines), false) => cut_by_lines(&files, lines, reading, job.limits.max_record_bytes, control)?,
-        (None, true) => split::cut_between_files(&files, split_bytes, slots),
-        (None, false) => split::cut(&files, split_bytes, slots),
+        (None, true) => split::cut_between_files(&files, split_bytes, for_slots),
+        (None, false) => split::cut(&files, split_bytes, for_slots),
     };
     if splits.len() > MAX_SPLITS {
         return Err(format!(
@@ -83,7 +86,7 @@ pub fn plan(
                 1 => Vec::new(),
                 _ => sample_with_files(&setup, &splits, functions, control)?,
             };
-            Partitioner::Range { boundaries: boundaries(keys, reducers, order), order }
+            Partitioner::Range { boundaries: boundaries_in(keys, reducers, &Order::of(&setup.job)), order }
         }
     };
     Ok(Plan { setup, splits, skipped })

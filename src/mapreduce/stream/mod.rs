@@ -6,7 +6,9 @@
 //! Output lines of a combiner are pairs again, those of a reducer are the output of the job.
 //!
 //! * `command`: the command and its environment (`mapreduce_map_input_file`, `mapreduce_task_partition`, ...).
+//! * `hadoop`: what differs for jobs that were written for Hadoop.
 //! * `process`: runs the command, writes its input and reads its output.
+//! * `programs`: makes shipped scripts run. `orphans`: kills commands if this process is killed.
 //! * `stderr`: reads counters and error messages from its standard error.
 //! * `explain`: the error message if it fails.
 //!
@@ -18,8 +20,13 @@
 
 mod command;
 mod explain;
+mod hadoop;
 mod line_ends;
+mod orphans;
 mod process;
+mod programs;
 mod stderr;
 
 pub(super) use command::Command;
+pub(super) use programs::{add_file, wait_for_starts};
+pub(super) use stderr::Remarks;

@@ -1,6 +1,7 @@
 //! Methods for MapReduce jobs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
@@ -9,6 +10,7 @@ use super::{Client, unexpected_response};
 use crate::actors::mapreduce::worker::CallCoordinator;
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::mapreduce::job::{Form, Plan};
+use crate::logic::mapreduce::naming::Naming;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::logic::mapreduce::report::{OutputPart, Work};
 use crate::logic::mapreduce::shipped::CHUNK_BYTES;
@@ -39,6 +41,10 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]. [`Invalid`](ClerkError::Invalid) if the job cannot run.
     pub async fn submit_job(&self, token: u64, plan: Plan) -> Result<JobId, ClerkError> {
+        if plan.setup.job.has_options() {
+            // A coordinator of an earlier release would accept the job.
+            plan.setup.job.check_level(self.cluster().await?.level).map_err(ClerkError::Invalid)?;
+        }
         match self.mapreduce(MapReduceRequest::Submit { token, plan: Box::new(plan) }).await? {
             MapReduceReply::Submitted { job } => Ok(job),
             _ => Err(unexpected_response()),
@@ -102,8 +108,17 @@ impl Client {
     /// # Errors
     /// As for [`job`](Self::job).
     pub async fn job_parts(&self, job: JobId) -> Result<(Vec<OutputPart>, Form), ClerkError> {
+        self.job_named_parts(job).await.map(|(parts, naming)| (parts, naming.form))
+    }
+
+    /// Like [`job_parts`](Self::job_parts), with the names of the files, which also depend on their compression.
+    ///
+    /// # Errors
+    /// As for [`job`](Self::job).
+    pub async fn job_named_parts(&self, job: JobId) -> Result<(Vec<OutputPart>, Naming), ClerkError> {
         match self.mapreduce(MapReduceRequest::Parts { job }).await? {
-            MapReduceReply::Parts { parts, form } => Ok((parts, form)),
+            MapReduceReply::Parts { parts, form } => Ok((parts, form.into())),
+            MapReduceReply::NamedParts { parts, naming } => Ok((parts, naming)),
             _ => Err(unexpected_response()),
         }
     }
@@ -133,6 +148,11 @@ impl Client {
             MapReduceReply::Workers(workers) => Ok(workers),
             _ => Err(unexpected_response()),
         }
+    }
+
+    /// Returns the timeout of a call.
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        self.deadline
     }
 
     /// Returns a function that sends the requests of a worker to the coordinator.
