@@ -161,6 +161,35 @@ async fn an_idle_watcher_survives_compaction_and_the_loss_of_leaders() {
 }
 
 #[tokio::test]
+async fn a_poll_ends_early_when_its_cursor_ages_or_its_leader_is_deposed() {
+    for is_deposed in [false, true] {
+        let cluster = Cluster::start_without_launcher(3, "").await;
+        let client = client(&cluster).await;
+        let after = put(&client, "other", "").await;
+        let leader = cluster.leader(&client).await;
+        // Neither event concerns this poll, and its time ends before that of the other one.
+        let earlier = poll(&client, leader, Revision::MAX, 9000);
+        let ends_early = async {
+            until_watchers(&client, leader, 1).await;
+            let options = WatchOptions::key("k").progress(Duration::from_secs(10));
+            let batch = next_later(client.watch(options).await.expect("it starts"));
+            until_watchers(&client, leader, 2).await;
+            put(&client, "other", "").await;
+            let last = put(&client, "other", "").await;
+            match is_deposed {
+                true => client.transfer_leader(None).await.expect("there is a successor"),
+                false => compact(&client, last).await,
+            }
+            batch.await.expect("no panic").expect("the watch goes on").upto
+        };
+        tokio::select! {
+            _ = earlier => panic!("the poll has waited to the end; deposed: {is_deposed}"),
+            upto = ends_early => assert_eq!(upto, after + 2),
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_lagging_replica_keeps_the_cursor_and_leaves_no_gap_after_a_snapshot() {
     let cluster = Cluster::start_without_launcher(3, &format!("{CHAOS}{SHORT}")).await;
     let client = client(&cluster).await;
@@ -208,6 +237,9 @@ async fn removing_a_user_or_a_permission_ends_its_watches() {
     let certificates = cluster.certificates.as_ref().expect("the cluster uses TLS");
     let reader = |prefix: &str| Access { read: [prefix.to_owned()].into(), ..Access::default() };
     let root = Access { admin: true, ..Access::default() };
+    // The last administrator cannot be removed.
+    let user = User { token: Token::new([98; 32]).digest(), access: root.clone() };
+    admin.change_cluster(ClusterChange::AddUser { name: "other".into(), user }).await.expect("added");
     // Each user, its permissions, those with which it is added again, and whether a change follows.
     let cases = [
         ("root", root.clone(), Some(root), true),

@@ -242,7 +242,7 @@ impl Watch {
             Changes { skip, previous: *previous, max_bytes: range.max_bytes, ..Changes::of(range, after) };
         let wait = progress.unwrap_or(WAIT);
         self.polls.push(Box::pin(async move {
-            let outcome = poll(&seat, Op::Changes(Box::new(changes)), wait).await;
+            let outcome = poll(&seat, changes, wait).await;
             (seat, outcome)
         }));
     }
@@ -260,12 +260,16 @@ impl Watch {
 }
 
 /// Repeats a poll until it has an answer, or an error that will not pass.
-async fn poll(seat: &Seat, op: Op, wait: Duration) -> Result<Reply, RequestError> {
+async fn poll(seat: &Seat, changes: Changes, wait: Duration) -> Result<Reply, RequestError> {
     let Client { consistency, node, .. } = seat.client;
+    // A poll within a revision does not wait, not even at a replica that has not reached that revision.
+    let is_ahead = |reply: &Reply| changes.skip > 0 && reply.revision <= changes.after;
     loop {
-        let read = Action::Read { op: op.clone(), consistency, wait_ms: wait.as_millis() as u32, node };
+        let op = Op::Changes(Box::new(changes.clone()));
+        let read = Action::Read { op, consistency, wait_ms: wait.as_millis() as u32, node };
         match seat.call(read, wait).await.map_err(RequestError::from).and_then(detailed_reply) {
             Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_DELAY).await,
+            Ok(reply) if is_ahead(&reply) => tokio::time::sleep(RETRY_DELAY).await,
             outcome => return outcome,
         }
     }

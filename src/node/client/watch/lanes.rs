@@ -2,7 +2,8 @@
 //!
 //! A waiting poll is one of the unanswered requests of its connection, which a node limits. So only the first watches
 //! of a client share the connections of its other calls. Further ones get *lanes*: clerks of their own, on the same
-//! thread, which end with their last watch. Each shard of a watch has a *seat* in a lane.
+//! thread, which end with their last watch, except for the newest.
+//! Each shard of a watch has a *seat* in a lane.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -26,6 +27,8 @@ pub(in crate::node::client) struct Lanes {
     /// Uses the clerk of the client.
     first: Arc<Lane>,
     others: Mutex<Vec<Weak<Lane>>>,
+    /// Stays open, so that a program that starts and drops many watches does not connect for each.
+    newest: Mutex<Option<Arc<Lane>>>,
     max_in_flight: usize,
 }
 
@@ -76,7 +79,12 @@ impl Lane {
 impl Lanes {
     /// Creates the lanes for connections with this many unanswered requests. Locks may wait with half of them.
     pub(in crate::node::client) fn new(max_in_flight: usize) -> Lanes {
-        Lanes { first: Lane::new(max_in_flight / 4), others: Mutex::default(), max_in_flight }
+        Lanes {
+            first: Lane::new(max_in_flight / 4),
+            others: Mutex::default(),
+            newest: Mutex::default(),
+            max_in_flight,
+        }
     }
 
     /// Takes a seat, and returns its lane.
@@ -90,6 +98,7 @@ impl Lanes {
             // The rest is for polls that the clerk repeats while the server still has them.
             let lane = Lane::new((self.max_in_flight / 4 * 3).saturating_sub(1));
             others.push(Arc::downgrade(&lane));
+            *lock(&self.newest) = Some(lane.clone());
             lane
         })
     }
