@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::client::{Answer, Request, RequestBody, Response};
 use super::mapreduce::MapReduceReply;
 use super::wire::Packet;
-use crate::logic::kv::op::Command;
+use crate::logic::kv::op::{Command, Op, Txn};
 use crate::logic::messagepack::{self, DecodeError};
 use crate::logic::raft::message::{Envelope, Message};
 
@@ -83,19 +83,36 @@ fn envelope_cost(envelope: &Envelope) -> usize {
 }
 
 /// Maximum size of an operation, condition, record or result, without its keys and values.
-const PART: usize = 112;
+const PART: usize = 114;
 
 fn request_cost(request: &Request) -> usize {
     const FIXED: usize = 176;
     FIXED
         + match &request.body {
             RequestBody::Write { command, .. } => {
-                let conditions = if let Command::Txn(txn) = command { txn.compare.len() } else { 0 };
-                PART * (conditions + command.ops().count()) + command.payload()
+                let parts = match command {
+                    Command::Do(op) => parts(op),
+                    Command::Txn(txn) => parts_of_txn(txn),
+                    _ => 0,
+                };
+                PART * parts + command.payload()
             }
-            RequestBody::Read { op, .. } => PART + op.payload(),
+            RequestBody::Read { op, .. } => PART * parts(op) + op.payload(),
             body => measured(body),
         }
+}
+
+/// Returns the size of an operation in units of [`PART`].
+fn parts(op: &Op) -> usize {
+    match op {
+        Op::Txn(txn) => 1 + parts_of_txn(txn),
+        Op::Select(_) => 2,
+        _ => 1,
+    }
+}
+
+fn parts_of_txn(txn: &Txn) -> usize {
+    txn.compare.len() + txn.then.iter().chain(&txn.or_else).map(parts).sum::<usize>()
 }
 
 fn response_cost(response: &Response) -> usize {

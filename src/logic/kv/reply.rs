@@ -165,14 +165,19 @@ impl OpResult {
     pub fn payload(&self) -> usize {
         match self {
             OpResult::Record(record) => record.as_ref().map_or(0, Record::payload),
-            OpResult::Records { records, next } | OpResult::LeaseStatus { records, next, .. } => {
+            OpResult::Records { records, next } => {
                 next.len() + records.iter().map(Record::payload).sum::<usize>()
             }
             OpResult::Txn { results, .. } => results.iter().map(OpResult::payload).sum(),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => 0,
             OpResult::Selected { records, .. } => records.iter().map(Record::payload).sum(),
             OpResult::Changes { events, .. } => events.iter().map(Event::payload).sum(),
-            OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Leases { .. } => 0,
+            OpResult::LeaseStatus { status, records, next } => {
+                let owner = status.as_ref().map_or(0, |status| status.owner.len());
+                owner + next.len() + records.iter().map(Record::payload).sum::<usize>()
+            }
+            OpResult::Leases { leases, .. } => leases.iter().map(|status| status.owner.len()).sum(),
+            OpResult::DeletedRange(_) | OpResult::Compacted(_) => 0,
         }
     }
 
@@ -220,8 +225,10 @@ impl OpResult {
     pub fn parts(&self) -> usize {
         match self {
             OpResult::Records { records, .. } | OpResult::Selected { records, .. } => 1 + records.len(),
-            OpResult::LeaseStatus { records, .. } => 1 + records.len(),
-            OpResult::Changes { events, .. } => 1 + events.len(),
+            OpResult::LeaseStatus { records, .. } => 2 + records.len(),
+            OpResult::Changes { events, .. } => {
+                1 + events.len() + events.iter().filter(|event| event.previous.is_some()).count()
+            }
             OpResult::Leases { leases, .. } => 1 + leases.len(),
             OpResult::Txn { results, .. } => 1 + results.iter().map(OpResult::parts).sum::<usize>(),
             _ => 1,
