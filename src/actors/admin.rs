@@ -17,6 +17,7 @@ use super::caller::{Caller, Incoming, Kind};
 use super::clock::NodeClock;
 use super::host_state::{HostState, Presence};
 use super::supervision::{Port, Registry};
+use super::timings::Timings;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{AdminReply, AdminRequest, Chaos, NodeStatus, ShardStatus};
@@ -87,12 +88,18 @@ pub struct AdminSpec {
 pub struct Admin {
     spec: AdminSpec,
     copies: Copies,
+    timings: Timings,
 }
 
 impl Admin {
     /// Creates an admin actor.
     pub fn new(spec: AdminSpec) -> Self {
-        Admin { spec, copies: Copies::default() }
+        Admin { spec, copies: Copies::default(), timings: Timings::default() }
+    }
+
+    /// Sets the latencies that it reports.
+    pub(crate) fn with_timings(self, timings: Timings) -> Self {
+        Admin { timings, ..self }
     }
 
     fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {
@@ -115,6 +122,7 @@ impl Admin {
                 ctx.spawn(answer.into_actor(self));
             }
             AdminRequest::Tree => caller.answer(self.tree()),
+            AdminRequest::Latencies => caller.answer(reply(AdminReply::Latencies(self.timings.latencies()))),
             AdminRequest::TransferLeader { to } => {
                 let transfer = self.transfer(shard, to);
                 ctx.spawn(async move { caller.answer(transfer.await) }.into_actor(self));

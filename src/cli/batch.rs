@@ -12,14 +12,15 @@ use tokio::sync::mpsc;
 
 use super::entries::Entries;
 use super::input;
-use super::kv::{ChangeCommand, KeyArgs, OnCluster, counters, show_value};
+use super::kv::{ChangeCommand, KeyArgs, OnCluster, counters, execute, show_value};
 use super::output::{Output, warn};
+use super::text::parse_revision;
 use crate::compat::commands::Fields;
 use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::kv::op::{Compare, KvError, Op, OpResult, Record, Txn, Version};
-use crate::node::client::Client;
+use crate::logic::kv::op::{Compare, KvError, Op, OpResult, Record, Revision, Txn, Version};
+use crate::node::client::{Client, key_at};
 use crate::node::exit::{self, Failure, no_thread};
 use crate::node::text_input::TextError;
 
@@ -48,11 +49,14 @@ struct Step {
 /// more or other keys, use --no-atomic. Its exit code is 4 if it fails after it has made changes.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "A line is a command that reads or changes one key, without `quorate`, and quoted as in a shell:
+    after_help = "A line is a command that reads a key or changes keys, without `quorate`, and quoted as in a shell:
 
   put greeting 'hello, world' --ttl 30s
   del old --version 2
+  del --prefix tmp/
+  expire session 5m
   get counter
+  get counter --at 42
   check owner 7             apply the batch only if the key has version 7
 
 Version 0 means that the key must not exist. Empty lines and lines that start with # are ignored. A line can also be
@@ -70,7 +74,7 @@ Examples:
 pub(super) struct Args {
     /// File with the operations [default: standard input]
     file: Option<PathBuf>,
-    /// Apply each line separately, and stop at the first error; only lines with the same key keep their order
+    /// Apply each line separately, and stop at the first error; only lines with a common key keep their order
     #[arg(long)]
     no_atomic: bool,
     #[command(flatten)]
@@ -83,7 +87,12 @@ pub(super) struct Args {
 enum Line {
     #[command(flatten)]
     Change(ChangeCommand<()>),
-    Get(KeyArgs),
+    Get {
+        #[command(flatten)]
+        key: KeyArgs,
+        #[arg(long, value_parser = parse_revision)]
+        at: Option<Revision>,
+    },
     Check {
         #[command(flatten)]
         key: KeyArgs,
@@ -129,7 +138,18 @@ impl Args {
 
 async fn apply(client: &Client, txn: Txn) -> Result<Vec<OpResult>, ClerkError> {
     let counters = counters(&txn.then);
-    show_value(client, &counters, client.batch_if(txn.compare, txn.then).await).await
+    let gets: Vec<bool> = txn.then.iter().map(is_get_at).collect();
+    let results = show_value(client, &counters, client.batch_if(txn.compare, txn.then).await).await?;
+    let as_get = |(result, is_get): (OpResult, bool)| match result {
+        OpResult::Selected { mut records, .. } if is_get => OpResult::Record(records.pop()),
+        result => result,
+    };
+    Ok(results.into_iter().zip(gets).map(as_get).collect())
+}
+
+/// Whether the operation is a `get --at`, which prints the same as a `get`.
+fn is_get_at(op: &Op) -> bool {
+    matches!(op, Op::Select(select) if select.at != 0 && **select == key_at(op.key().clone(), select.at))
 }
 
 /// Parses each line as a transaction of its own, until the input ends or the receiver is dropped.
@@ -189,7 +209,13 @@ async fn apply_windows(
         }
         // Concurrent commands can take effect in any order, so a key may occur only once among them.
         let (mut window, mut keys, mut bytes, mut last) = (Vec::new(), BTreeSet::new(), 0, *first);
-        let mut has_new_key = |step: &Step| step.txn.ops().all(|op| keys.insert(op.key().clone()));
+        let (mut is_empty, mut is_closed) = (true, false);
+        let mut has_new_key = |step: &Step| {
+            // A line that may concern many keys gets a window of its own.
+            is_closed |= step.has_many_keys();
+            let is_new = step.txn.ops().all(|op| keys.insert(op.key().clone()));
+            std::mem::take(&mut is_empty) || (is_new && !is_closed)
+        };
         while window.len() < WINDOW_LINES
             && bytes < WINDOW_BYTES
             && let Some((number, Ok(step))) =
@@ -212,6 +238,10 @@ async fn apply_windows(
 }
 
 impl Step {
+    fn has_many_keys(&self) -> bool {
+        self.txn.then.iter().any(|op| op.bounds().is_some() || matches!(op, Op::Txn(_)))
+    }
+
     async fn apply(
         self,
         client: &Client,
@@ -220,7 +250,12 @@ impl Step {
     ) -> Result<Vec<OpResult>, ClerkError> {
         let op = self.txn.then.first().expect("lines without an operation are not applied");
         let (key, writes) = (op.key().clone(), !op.is_read());
-        let results = apply(client, self.txn).await.map_err(|error| match error {
+        let results = match op {
+            // As a transaction, it would be limited to one shard.
+            Op::DeleteRange { .. } => execute(client, op.clone()).await.map(|result| vec![result]),
+            _ => apply(client, self.txn).await,
+        };
+        let results = results.map_err(|error| match error {
             ClerkError::Operation { error, .. } => *error,
             error => error,
         });
@@ -366,7 +401,8 @@ impl Line {
                 txn.compare.extend(version.map(|version| Compare::version(op.key().clone(), version)));
                 txn.then.push(op);
             }
-            Line::Get(key) => txn.then.push(Op::Get { key: key.read()? }),
+            Line::Get { key, at: None } => txn.then.push(Op::Get { key: key.read()? }),
+            Line::Get { key, at: Some(at) } => txn.then.push(Op::Select(Box::new(key_at(key.read()?, at)))),
             Line::Check { key, version } => txn.compare.push(Compare::version(key.read()?, version)),
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! put, append, cas, del, incr, get: commands for a single key.
+//! put, append, cas, del, expire, incr, get: commands for a single key, and `del --prefix`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::output::Output;
 use super::text::{self, Keep, escape};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{KvError, LeaseId, Lifetime, Op, Version};
+use crate::logic::kv::op::{KvError, LeaseId, Lifetime, Op, OpResult, Range, Revision, Version};
 use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
 use crate::node::client::{Client, Fence};
@@ -28,6 +28,7 @@ pub(super) enum ChangeCommand<T: clap::Args> {
   quorate put greeting hello
   quorate put session:7 alice --ttl 30s       expire after 30 seconds
   quorate put worker:1 here --lease 1:42      delete the key when the lease ends; see `quorate lease`
+  quorate put session:7 bob --keep-lifetime   change only the value
   quorate put photo --file cat.jpg
   quorate put blob --stdin < data.bin
   quorate put --hex 00ff 0102                 key and value in hexadecimal
@@ -79,18 +80,50 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         #[command(flatten)]
         common: T,
     },
-    /// Delete a key.
+    /// Delete a key, or all keys with a prefix.
     ///
     /// Deleting a key that does not exist succeeds, unless --version is given.
+    ///
+    /// With --prefix, deletes all keys that start with it, except those of the cluster itself, and prints their number.
+    /// Each shard deletes its keys atomically, but independently of the other shards.
     #[command(after_help = "Examples:
   quorate del greeting
-  quorate del greeting --version 2    only if it has version 2")]
+  quorate del greeting --version 2    only if it has version 2
+  quorate del --prefix session:
+  quorate del --prefix '' --all       all keys")]
+    #[command(override_usage = "quorate del [OPTIONS] <KEY | --prefix PREFIX>")]
     Del {
-        #[command(flatten)]
-        key: KeyArgs,
+        /// Name of the key
+        #[arg(required_unless_present = "prefix")]
+        key: Option<String>,
+        /// Delete all keys that start with this prefix
+        #[arg(long, conflicts_with_all = ["key", "version"])]
+        prefix: Option<String>,
+        /// Allow an empty prefix, which deletes all keys
+        #[arg(long, requires = "prefix", conflicts_with = "key")]
+        all: bool,
+        /// Read the key or prefix as hexadecimal
+        #[arg(long)]
+        hex: bool,
         /// Delete only if the key has this version
         #[arg(long, value_name = "N")]
         version: Option<Version>,
+        #[command(flatten)]
+        common: T,
+    },
+    /// Set when a key expires, and keep its value.
+    ///
+    /// Prints the new version of the key. The exit code is 1 if the key does not exist.
+    #[command(override_usage = "quorate expire [OPTIONS] <KEY> <TIME | --lease LEASE | --never>")]
+    #[command(after_help = "Examples:
+  quorate expire session:7 30s
+  quorate expire worker:1 --lease 1:42    delete the key when the lease ends
+  quorate expire session:7 --never")]
+    Expire {
+        #[command(flatten)]
+        key: KeyArgs,
+        #[command(flatten)]
+        expiry: ExpiryArgs,
         #[command(flatten)]
         common: T,
     },
@@ -158,11 +191,15 @@ async fn resolve(client: &Client, fence: &Fence) -> Result<Fence, ClerkError> {
   quorate get greeting
   quorate get photo > cat.jpg
   quorate get greeting --json                          include its version and revisions
+  quorate get greeting --at 42                         its value at revision 42
   quorate get greeting --consistency lease             save a round trip if raft.lease_reads is on
   quorate get greeting --consistency stale --node 2    read what n2 has applied, which may be old")]
 pub(super) struct GetArgs {
     #[command(flatten)]
     key: KeyArgs,
+    /// Read the key as it was at this revision of its shard
+    #[arg(long, value_name = "REV", value_parser = text::parse_revision)]
+    at: Option<Revision>,
     #[command(flatten)]
     read: ReadArgs,
     #[command(flatten)]
@@ -218,6 +255,24 @@ pub(super) struct LifetimeArgs {
     /// Delete the key when this lease ends
     #[arg(long, value_name = "LEASE")]
     lease: Option<LeaseId>,
+    /// Keep the time to live or the lease of the key, which must exist
+    #[arg(long, conflicts_with_all = ["ttl", "lease"])]
+    keep_lifetime: bool,
+}
+
+/// The new lifetime of an existing key.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub(super) struct ExpiryArgs {
+    /// Expire the key after this time (250ms, 30s, 5m, 2h, 1d)
+    #[arg(value_name = "TIME", value_parser = text::parse_ttl)]
+    ttl: Option<Duration>,
+    /// Delete the key when this lease ends
+    #[arg(long, value_name = "LEASE")]
+    lease: Option<LeaseId>,
+    /// Make the key permanent
+    #[arg(long)]
+    never: bool,
 }
 
 /// The consistency of a read.
@@ -265,11 +320,19 @@ impl ValueArgs {
     }
 }
 
-impl From<LifetimeArgs> for Lifetime {
-    fn from(LifetimeArgs { ttl, lease }: LifetimeArgs) -> Lifetime {
-        let ttl = ttl.map(|ttl| Lifetime::Ttl(ttl.as_millis() as u64));
-        ttl.or(lease.map(Lifetime::Lease)).unwrap_or_default()
+impl LifetimeArgs {
+    /// Returns the operation that sets a key to a value with this lifetime.
+    fn put(self, key: Bytes, value: Bytes) -> Op {
+        match self.keep_lifetime {
+            true => Op::SetValue { key, value },
+            false => Op::Put { key, value, lifetime: lifetime_of(self.ttl, self.lease) },
+        }
     }
+}
+
+fn lifetime_of(ttl: Option<Duration>, lease: Option<LeaseId>) -> Lifetime {
+    let ttl = ttl.map(|ttl| Lifetime::Ttl(ttl.as_millis() as u64));
+    ttl.or(lease.map(Lifetime::Lease)).unwrap_or_default()
 }
 
 impl<T: clap::Args> ChangeCommand<T> {
@@ -278,7 +341,7 @@ impl<T: clap::Args> ChangeCommand<T> {
         Ok(match self {
             Self::Put { key, value, lifetime, common } => {
                 let (key, value) = value.read(&key)?;
-                (Op::Put { key, value, lifetime: lifetime.into() }, None, common)
+                (lifetime.put(key, value), None, common)
             }
             Self::Append { key, value, version, common } => {
                 let (key, value) = value.read(&key)?;
@@ -286,9 +349,21 @@ impl<T: clap::Args> ChangeCommand<T> {
             }
             Self::Cas { key, version, value, lifetime, common } => {
                 let (key, value) = value.read(&key)?;
-                (Op::Put { key, value, lifetime: lifetime.into() }, Some(version), common)
+                (lifetime.put(key, value), Some(version), common)
             }
-            Self::Del { key, version, common } => (Op::Delete { key: key.read()? }, version, common),
+            Self::Del { prefix: Some(prefix), all, hex, common, .. } => {
+                if prefix.is_empty() && !all {
+                    return Err(Failure::usage("the prefix is empty; to delete all keys, add --all"));
+                }
+                (Op::delete_prefix(text::parse_bytes(&prefix, hex)?), None, common)
+            }
+            Self::Del { key, hex, version, common, .. } => {
+                let key = key.expect("the parser requires a key or a prefix");
+                (Op::Delete { key: text::parse_bytes(&key, hex)? }, version, common)
+            }
+            Self::Expire { key, expiry: ExpiryArgs { ttl, lease, .. }, common } => {
+                (Op::SetLifetime { key: key.read()?, lifetime: lifetime_of(ttl, lease) }, None, common)
+            }
             Self::Incr { key, by, common } => (Op::Incr { key: key.read()?, by }, None, common),
         })
     }
@@ -302,13 +377,23 @@ impl ChangeCommand<OnCluster> {
             let counters = counters(std::slice::from_ref(&op));
             let result = match version {
                 Some(version) => client.execute_if(version, op).await,
-                None => client.execute(op).await,
+                None => execute(client, op).await,
             };
             Ok(show_value(client, &counters, result).await?)
         })?;
         let mut out = Output::new(args.cluster.json);
         out.result(&result)?;
         out.finish()
+    }
+}
+
+/// Executes an operation on its own. A range is deleted in all shards that may have its keys.
+pub(super) async fn execute(client: &Client, op: Op) -> Result<OpResult, ClerkError> {
+    match op {
+        Op::DeleteRange { start, end } => {
+            client.delete_range(Range { start, end, ..Range::default() }).await.map(OpResult::DeletedRange)
+        }
+        op => client.execute(op).await,
     }
 }
 
@@ -340,8 +425,13 @@ pub(super) async fn show_value<T>(
 impl GetArgs {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let key = self.key.read()?;
-        let record =
-            self.cluster.run(async |client| Ok(self.read.apply(client)?.get(key.clone()).await?))?;
+        let record = self.cluster.run(async |client| {
+            let client = self.read.apply(client)?;
+            Ok(match self.at {
+                Some(at) => client.get_at(key.clone(), at).await.map_err(ClerkError::from)?,
+                None => client.get(key.clone()).await?,
+            })
+        })?;
         let record = record.ok_or(ClerkError::NotFound { key })?;
         let mut out = Output::new(self.cluster.json);
         if out.json {

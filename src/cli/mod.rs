@@ -6,7 +6,7 @@
 //! * `mr/`: mr.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`: user; `backup.rs`: backup, restore, check;
-//!   `migrate.rs`: migrate; `generate.rs`: generate.
+//!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
 //! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals), `init.rs`
@@ -30,6 +30,7 @@ mod bench;
 mod cert;
 mod chaos;
 mod cluster;
+mod compact;
 mod config;
 mod entries;
 mod generate;
@@ -138,6 +139,7 @@ enum Command {
     Range(range::Args),
     Watch(watch::Args),
     Batch(batch::Args),
+    Compact(compact::Args),
     Lease(lease::Args),
     Lock(lock::Args),
     Status(admin::StatusArgs),
@@ -293,6 +295,7 @@ impl Command {
             Self::Range(args) => args.run(),
             Self::Watch(args) => args.run(),
             Self::Batch(args) => args.run(),
+            Self::Compact(args) => args.run(),
             Self::Lease(args) => args.run(),
             Self::Lock(args) => args.run(),
             Self::Status(args) => args.run(),

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::text::{Keep, escape};
+use super::text::{Keep, counted, escape};
 use crate::compat::commands::Fields;
 use crate::logic::kv::op::OpResult;
 use crate::node::exit::{self, Failure};
@@ -53,6 +53,7 @@ impl Output {
             OpResult::Version(version) => format!("version {version}"),
             OpResult::Deleted(true) => "deleted".to_owned(),
             OpResult::Deleted(false) => "not found".to_owned(),
+            OpResult::DeletedRange(count) => format!("deleted {}", counted(*count, "key")),
             OpResult::Record(Some(record)) => escape(&record.value, Keep::Nothing),
             OpResult::Record(None) => "no such key".to_owned(),
             other => return self.value(other),

@@ -1,23 +1,26 @@
 //! range: lists keys in order, page by page.
 
 use clap::builder::RangedU64ValueParser;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::cluster::ClusterArgs;
 use super::kv::ReadArgs;
-use super::output::Output;
+use super::output::{Output, warn};
 use super::text::{self, Keep, escape};
+use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::kv::op::{Range, Record};
-use crate::node::exit::{self, Failure};
+use crate::logic::kv::op::{Order, Range, Record, Revision, Select};
+use crate::node::client::Client;
+use crate::node::exit::Failure;
 
 /// List keys and their values in byte order.
 ///
 /// Prints one line per key: the key, a tab and the value, with tabs, newlines and unprintable bytes escaped. With
 /// --json, prints one object per line, in a format that `quorate batch` accepts.
 ///
-/// Keys are fetched in pages. Each page is a consistent snapshot, but the whole listing is not: keys that change while
-/// it runs may appear with their old or new value.
+/// The listing shows each shard at one revision, although keys are fetched in pages. If the history loses that revision
+/// before the last page, it continues with the current keys and prints a warning; with --at, --reverse or --sort it
+/// fails. With --consistency stale, each page has the current keys of a node.
 ///
 /// The keys of the cluster itself are listed only if START or PREFIX begins with _quorate/.
 #[derive(Debug, clap::Args)]
@@ -26,6 +29,9 @@ use crate::node::exit::{self, Failure};
   quorate range user:a user:n         from user:a up to, but not including, user:n
   quorate range --prefix user: --limit 10
   quorate range --prefix user: --keys-only | wc -l
+  quorate range --prefix user: --count
+  quorate range --prefix user: --at 42                 the keys at revision 42
+  quorate range --sort modified --reverse --limit 5    the keys that were changed last
   quorate range --prefix user: --json > users.jsonl    `quorate batch --no-atomic` imports this file")]
 pub(super) struct Args {
     /// First key to list
@@ -42,6 +48,18 @@ pub(super) struct Args {
     /// List keys without their values
     #[arg(long)]
     keys_only: bool,
+    /// List the keys as they were at this revision; they must be in one shard
+    #[arg(long, value_name = "REV", value_parser = text::parse_revision)]
+    at: Option<Revision>,
+    /// Print only the number of keys
+    #[arg(long, conflicts_with_all = ["limit", "keys_only", "sort", "reverse"])]
+    count: bool,
+    /// Sort by this field, and equal ones by key; for created and modified, the keys must be in one shard
+    #[arg(long, value_name = "FIELD", value_enum)]
+    sort: Option<Field>,
+    /// List the highest first
+    #[arg(long)]
+    reverse: bool,
     /// Read START, END and PREFIX as hexadecimal
     #[arg(long)]
     hex: bool,
@@ -49,6 +67,27 @@ pub(super) struct Args {
     read: ReadArgs,
     #[command(flatten)]
     pub(super) cluster: ClusterArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Field {
+    Key,
+    Value,
+    Version,
+    Created,
+    Modified,
+}
+
+impl From<Field> for Order {
+    fn from(field: Field) -> Order {
+        match field {
+            Field::Key => Order::Key,
+            Field::Value => Order::Value,
+            Field::Version => Order::Version,
+            Field::Created => Order::Created,
+            Field::Modified => Order::Modified,
+        }
+    }
 }
 
 impl Args {
@@ -59,22 +98,46 @@ impl Args {
             None => Range { start: bytes(&self.start)?, end: bytes(&self.end)?, ..Range::default() },
         };
         let mut out = Output::new(self.cluster.json);
-        let mut remaining = self.limit.unwrap_or(usize::MAX);
         range.keys_only = self.keys_only;
-        range.max_keys = u32::try_from(remaining).unwrap_or(u32::MAX);
+        range.max_keys = u32::try_from(self.limit.unwrap_or(usize::MAX)).unwrap_or(u32::MAX);
         self.cluster.run(async |client| {
-            for part in without_reserved_keys(range) {
-                let mut pages = self.read.apply(client)?.pages(part);
-                while remaining > 0
-                    && let Some(records) = pages.next().await?
-                {
-                    records.iter().take(remaining).try_for_each(|record| self.print(record, &mut out))?;
-                    remaining = remaining.saturating_sub(records.len());
-                    out.flush()?;
-                }
+            let client = self.read.apply(client)?;
+            if !self.count {
+                return self.list(&client, range, &mut out).await;
             }
-            Ok(exit::OK)
-        })
+            let count = client.count(range, self.at.unwrap_or(0)).await.map_err(ClerkError::from)?;
+            out.either(count, &json!({"count": count}))
+        })?;
+        out.finish()
+    }
+
+    async fn list(&self, client: &Client, range: Range, out: &mut Output) -> Result<(), Failure> {
+        let mut remaining = self.limit.unwrap_or(usize::MAX);
+        // Returns whether more records are wanted.
+        let mut print_page = |page: Option<Vec<Record>>| -> Result<bool, Failure> {
+            let Some(records) = page else { return Ok(false) };
+            records.iter().take(remaining).try_for_each(|record| self.print(record, out))?;
+            remaining = remaining.saturating_sub(records.len());
+            out.flush()?;
+            Ok(remaining > 0)
+        };
+        let (at, order) = (self.at.unwrap_or(0), self.sort.map_or(Order::Key, Order::from));
+        if at != 0 || order != Order::Key || self.reverse {
+            let mut selection = client.select(Select { at, order, reverse: self.reverse, ..range.into() });
+            while print_page(selection.next().await.map_err(ClerkError::from)?)? {}
+            return Ok(());
+        }
+        let mut pages = match range.start.starts_with(RESERVED_KEYS.as_bytes()) {
+            true => client.pages(range),
+            false => client.pages(range).without_reserved_keys(),
+        };
+        while print_page(pages.next().await?)? {}
+        if pages.was_compacted() {
+            warn(
+                "the history was compacted during the listing, so later keys show a newer state than earlier ones",
+            );
+        }
+        Ok(())
     }
 
     fn print(&self, record: &Record, out: &mut Output) -> Result<(), Failure> {
@@ -91,15 +154,4 @@ impl Args {
             (false, true) => out.line(key),
         }
     }
-}
-
-/// Returns the parts of a range before and after the reserved keys, unless it begins among them.
-fn without_reserved_keys(range: Range) -> Vec<Range> {
-    let reserved = Range::prefix(RESERVED_KEYS);
-    let reaches = |key: bytes::Bytes| range.end.is_empty() || range.end > key;
-    if range.start >= reserved.start || !reaches(reserved.start.clone()) {
-        return vec![range];
-    }
-    let after = reaches(reserved.end.clone()).then(|| Range { start: reserved.end, ..range.clone() });
-    [Range { end: reserved.start, ..range }].into_iter().chain(after).collect()
 }

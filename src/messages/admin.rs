@@ -44,6 +44,9 @@ pub enum AdminRequest {
     },
     /// Inject a fault. Refused unless `[chaos] enabled = true`.
     Chaos(Chaos),
+    /// How long the node has taken for its requests. Its program needs feature level
+    /// [`HISTORY`](crate::logic::features::HISTORY).
+    Latencies,
 }
 
 /// A fault that can be injected into a running node.
@@ -112,6 +115,19 @@ pub enum AdminReply {
     },
     /// To a command that was carried out. A leadership transfer may still be in progress.
     Done,
+    /// To `Latencies`.
+    Latencies(Latencies),
+}
+
+/// The numbers of requests that a node has answered since it started, by their duration. Element `i` counts those that
+/// took up to 2^`i` × 0.1 ms and are not in an earlier element. The last element has no upper bound.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Latencies {
+    /// The reads, except those that wait for a change.
+    pub reads: Vec<u64>,
+    /// The writes.
+    pub writes: Vec<u64>,
 }
 
 /// The status of a node.

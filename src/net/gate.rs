@@ -163,6 +163,7 @@ fn check(access: &Access, body: &RequestBody) -> Result<(), String> {
         RequestBody::Admin(
             AdminRequest::Status
             | AdminRequest::Tree
+            | AdminRequest::Latencies
             | AdminRequest::Cluster
             | AdminRequest::ClusterAt { .. },
         ) => Ok(()),

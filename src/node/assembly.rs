@@ -365,7 +365,10 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> ChildSpec<Admin> {
         notes: shared.sizing.notes.clone(),
         chaos: config.chaos.enabled.then(chaos),
     };
-    ChildSpec::new("admin", move |_| Admin::new(spec.clone())).slot(&admin).unlimited_restarts()
+    let timings = shared.timings.clone();
+    ChildSpec::new("admin", move |_| Admin::new(spec.clone()).with_timings(timings.clone()))
+        .slot(&admin)
+        .unlimited_restarts()
 }
 
 fn controller(shared: &Arc<Shared>, system: &ShardPorts) -> ChildSpec<Controller> {

@@ -19,8 +19,11 @@
 //! | file | contents |
 //! |---|---|
 //! | `kv` | operations on keys and leases |
-//! | `lock` | locks and fencing |
+//! | `lifetimes` | the lifetimes of keys, and the state of leases |
+//! | `lock` | locks, fencing and elections |
 //! | `pages` | ranges of keys, page by page |
+//! | `select` | reads of the past; counting and sorting |
+//! | `removal` | deleting ranges, and compacting the history |
 //! | `watch` | the changes of keys as a stream |
 //! | `errors` | requests with more detailed errors |
 //! | `admin` | status and administration of nodes |
@@ -30,11 +33,14 @@
 mod admin;
 mod errors;
 mod kv;
+mod lifetimes;
 mod lock;
 mod mapreduce;
 mod pages;
 mod prefix;
+mod removal;
 mod runtime;
+mod select;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -46,9 +52,13 @@ use tokio::sync::oneshot;
 
 pub use self::errors::RequestError;
 pub use self::kv::Lease;
-pub use self::lock::{Fence, Lock, LockGuard, LockHolder, LockStatus};
+pub use self::lock::{
+    Election, Fence, Leader, Leadership, Lock, LockGuard, LockHolder, LockStatus, Observer,
+};
 pub use self::pages::{Page, Pages};
 use self::runtime::ClerkRuntime;
+pub use self::select::Selection;
+pub(crate) use self::select::key_at;
 pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, WatchOptions};
 use crate::actors::clerk::{ClerkSettings, Invoke};
 use crate::logic::access::Token;

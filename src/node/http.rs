@@ -1,16 +1,18 @@
 //! The HTTP port of a node: metrics, health checks, status and the web page.
 //!
-//! Its connections are supervised like those of the main port. Handlers keep no state of their own: they query this
-//! node and the others through a client.
+//! Its connections are supervised like those of the main port. Handlers query this node and the others through a
+//! client. Only the samples for the charts are kept between requests.
 
 mod connection;
+mod keys;
 mod metrics;
 mod overview;
+mod traffic;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
@@ -28,6 +30,7 @@ use axum::{Extension, Json};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::stream::unfold;
+use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 use self::connection::Activity;
@@ -37,7 +40,7 @@ use super::server::probe;
 use super::shared::Shared;
 use super::{cluster_status, settings};
 use crate::actors::listener::{Serve, bind, server};
-use crate::actors::supervision::Supervisor;
+use crate::actors::supervision::{ChildSpec, FutureActor, Supervisor};
 use crate::logic::access::{Token, user_of};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
@@ -63,6 +66,9 @@ struct AppState {
     shared: Arc<Shared>,
     client: Client,
     overview: overview::Cache,
+    traffic: Mutex<traffic::Traffic>,
+    /// Limits the listings of keys that run at a time.
+    listings: Semaphore,
     log: LogLimiter,
 }
 
@@ -71,11 +77,20 @@ struct AppState {
 pub(super) fn supervisor(shared: &Arc<Shared>, address: String) -> Supervisor {
     let (policy, shared) = (settings::restart_policy(&shared.config), shared.clone());
     let is_first = AtomicBool::new(true);
-    server("http", policy, move || {
-        let (shared, address) = (shared.clone(), address.clone());
+    // Each incarnation of the listener has a state of its own.
+    let current: Arc<Mutex<Weak<AppState>>> = Arc::default();
+    let sampled = current.clone();
+    let sampler = ChildSpec::new("sampler", move |_| {
+        let current = sampled.clone();
+        FutureActor::new(traffic::sample(move || {
+            current.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
+        }))
+    });
+    let server = server("http", policy, move || {
+        let (shared, address, current) = (shared.clone(), address.clone(), current.clone());
         let is_first = is_first.swap(false, Ordering::Relaxed);
         async move {
-            let opened = open(shared.clone(), address.clone()).await;
+            let opened = open(shared.clone(), address.clone(), &current).await;
             // The address was free when the node checked it, but another process may have taken it since then.
             if opened.is_err()
                 && is_first
@@ -85,11 +100,16 @@ pub(super) fn supervisor(shared: &Arc<Shared>, address: String) -> Supervisor {
             }
             opened
         }
-    })
+    });
+    server.child(sampler)
 }
 
 /// Starts the client that the handlers use, and the listener.
-async fn open(shared: Arc<Shared>, address: String) -> Result<(Listener, Serve), String> {
+async fn open(
+    shared: Arc<Shared>,
+    address: String,
+    current: &Mutex<Weak<AppState>>,
+) -> Result<(Listener, Serve), String> {
     let options = ClientOptions {
         cluster: shared.config.cluster.id.clone(),
         stateless: true,
@@ -101,8 +121,15 @@ async fn open(shared: Arc<Shared>, address: String) -> Result<(Listener, Serve),
     let settings = NetSettings { max_connections: MAX_CONNECTIONS, ..settings::net(&shared.config) };
     let handshake_timeout = settings.handshake_timeout;
     let listener = bind(&*shared.transport, &address, &settings).await?;
-    let state =
-        Arc::new(AppState { shared, client, overview: Default::default(), log: LogLimiter::default() });
+    let state = Arc::new(AppState {
+        shared,
+        client,
+        overview: Default::default(),
+        traffic: Mutex::default(),
+        listings: Semaphore::new(keys::MAX_LISTINGS),
+        log: LogLimiter::default(),
+    });
+    *current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&state);
     let routes = routes(state.clone());
     // Otherwise open pages could make a supervisor restart a healthy node.
     let busy =
@@ -145,6 +172,8 @@ fn routes(state: Arc<AppState>) -> axum::Router {
         .route("/status", get(status))
         .route("/events", get(events))
         .route("/tree/{node}", get(tree))
+        .route("/traffic", get(traffic::samples))
+        .route("/keys", get(keys::list))
         .layer(from_fn_with_state(state.clone(), authenticate));
     known.merge(health()).with_state(state)
 }
@@ -168,7 +197,7 @@ fn has_local_host(request: &Request) -> bool {
 }
 
 /// Accepts the same clients as the main port: all without TLS, else nodes and users. Every user may read everything
-/// here.
+/// here except keys.
 fn is_known(state: &AppState, security: Security, headers: &HeaderMap) -> bool {
     match security {
         Security::Plain | Security::Node => true,

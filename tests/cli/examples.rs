@@ -36,7 +36,7 @@ pub(super) fn has_msgpack() -> bool {
 }
 
 /// Returns the command for the Python client, or `None` if Python or msgpack is not installed.
-fn python_client() -> Option<fn() -> Command> {
+pub(super) fn python_client() -> Option<fn() -> Command> {
     if !has_msgpack() {
         skip_without("python3 with the package msgpack");
         return None;

@@ -12,6 +12,7 @@ mod failover;
 mod groups;
 mod hostile_clients;
 mod http;
+mod key_access;
 mod members;
 mod random_faults;
 mod raw_connection;

@@ -249,6 +249,15 @@ impl Cluster {
         Client::connect(self.options()).await.expect("the client starts")
     }
 
+    /// Adds a user with these options of `quorate user add`, and returns its token. The cluster must use TLS.
+    pub fn add_user(&self, name: &str, role: &[&str]) -> String {
+        let certificates = self.certificates.as_ref().expect("the cluster uses TLS");
+        let mut command = quorate(&self.addresses, &["user", "add", name, "--timeout", "60s"]);
+        let (code, stdout, stderr) = run(command.args(role).env("QUORATE_CERTIFICATES", certificates.node()));
+        assert_eq!(code, Some(0), "{stderr}");
+        stdout.trim().to_owned()
+    }
+
     pub fn data_dir(&self, node: NodeId) -> PathBuf {
         self.dir.path().join("data").join(format!("node-{}", node.0))
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::ClerkError;
-use crate::logic::features::{FIRST, Level};
+use crate::logic::features::{FIRST, HISTORY, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
@@ -127,6 +127,7 @@ impl Action {
         match self {
             Action::Write(command) => command.level(),
             Action::Read { op, .. } => op.level(),
+            Action::Admin { request: AdminRequest::Latencies, .. } => HISTORY,
             Action::Admin { .. } | Action::MapReduce(_) => FIRST,
         }
     }
@@ -149,6 +150,7 @@ impl Action {
                 request,
                 AdminRequest::Status
                     | AdminRequest::Tree
+                    | AdminRequest::Latencies
                     | AdminRequest::Cluster
                     | AdminRequest::ClusterAt { .. }
                     | AdminRequest::Backup { .. }

@@ -5,7 +5,7 @@ use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::cluster::{ClusterChange, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Range, Reply, Revision};
-use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus};
+use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, Latencies, NodeStatus};
 use crate::messages::client::Answer;
 
 impl Client {
@@ -27,6 +27,14 @@ impl Client {
     pub async fn tree(&self, node: impl Into<Option<NodeId>>) -> Result<ActorStatus, ClerkError> {
         match self.admin(node.into(), AdminRequest::Tree).await? {
             AdminReply::Tree(tree) => Ok(tree),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Returns how long a node has taken for its requests.
+    pub(crate) async fn latencies(&self, node: NodeId) -> Result<Latencies, ClerkError> {
+        match self.admin(Some(node), AdminRequest::Latencies).await? {
+            AdminReply::Latencies(latencies) => Ok(latencies),
             _ => Err(unexpected_response()),
         }
     }

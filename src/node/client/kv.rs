@@ -125,7 +125,9 @@ impl Client {
     /// ```
     pub async fn txn(&self, mut txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
         let Some(fence) = &self.fence else { return outcome(self.write(Command::Txn(txn)).await?) };
-        if !txn.or_else.iter().all(Op::is_read) {
+        let only_reads =
+            |op: &Op| if let Op::Txn(txn) = op { txn.ops().all(Op::is_read) } else { op.is_read() };
+        if !txn.or_else.iter().all(only_reads) {
             let text = "a fenced transaction cannot change keys in `or_else`, which also runs when the lock is lost; \
                         make these changes in a second transaction";
             return Err(ClerkError::Invalid(text.to_owned()));
@@ -283,14 +285,14 @@ fn found(result: OpResult) -> Result<Option<Record>, ClerkError> {
     }
 }
 
-fn version(result: OpResult) -> Result<Version, ClerkError> {
+pub(super) fn version(result: OpResult) -> Result<Version, ClerkError> {
     match result {
         OpResult::Version(version) => Ok(version),
         _ => Err(unexpected_response()),
     }
 }
 
-fn lease(reply: Reply) -> Result<Lease, ClerkError> {
+pub(super) fn lease(reply: Reply) -> Result<Lease, ClerkError> {
     match reply.result {
         OpResult::Lease { lease, ttl_ms, .. } => Ok(Lease { id: lease, ttl: Duration::from_millis(ttl_ms) }),
         _ => Err(unexpected_response()),

@@ -3,12 +3,13 @@
 //! Each waiting client has an entry in the queue of the lock `NAME`: the key `NAME//LEASE`, under its lease. The
 //! oldest key holds the lock, and the revision that created it is the fencing token. So the store needs no special
 //! support for locks. etcd's clients work the same way. `keeper` maintains an entry, and `clock` measures
-//! its lease.
+//! its lease. `election` uses a lock to elect a leader.
 //!
 //! Two slashes keep the queue apart from the keys that the lock protects, such as `NAME/newest`, and from the queue of
 //! the lock `NAME/part`.
 
 mod clock;
+mod election;
 mod keeper;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
 use self::clock::LeaseClock;
+pub use self::election::{Election, Leader, Leadership, Observer};
 use self::keeper::{Keeper, State};
 use super::Client;
 use crate::logic::clerk::ClerkError;

@@ -1,12 +1,17 @@
 //! Ranges of keys. The size of a response is limited, so a range is returned in pages.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::{Client, unexpected_response};
+use super::select::Selected;
+use super::{Client, RequestError, unexpected_response};
 use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Op, OpResult, Range, Record};
+use crate::logic::kv::op::{Op, OpResult, Range, Record, Revision, Select};
+use crate::messages::client::Consistency;
 
 /// One page of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,11 +22,27 @@ pub struct Page {
     pub next: Option<Bytes>,
 }
 
+/// A shard whose current keys were read.
+struct Current {
+    shard: ShardId,
+    revision: Revision,
+    /// Whether an earlier revision was wanted that the history does not have.
+    was_compacted: bool,
+}
+
 impl Client {
-    /// Returns an iterator over the pages of a range. Each record is as fresh as a single read, but the pages are not
-    /// a snapshot of one moment. With several shards, neither is a single page.
+    /// Returns an iterator over the pages of a range. They show each shard as it was when the first page was read; see
+    /// [`Pages::is_consistent`] for the exceptions. Different shards are read at different moments.
     pub fn pages(&self, range: Range) -> Pages {
-        Pages { client: self.clone(), range, done: false }
+        Pages {
+            client: self.clone(),
+            range,
+            done: false,
+            hides_reserved: false,
+            revisions: BTreeMap::new(),
+            is_consistent: true,
+            was_compacted: false,
+        }
     }
 
     /// Returns one page of a range, merged from all shards that may have keys of the range.
@@ -29,41 +50,76 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn range(&self, range: Range) -> Result<Page, ClerkError> {
-        if self.shard.is_some() {
-            return self.page_of_shard(range).await;
-        }
-        let sharding = self.sharding().await?;
-        if let Some(shard) = sharding.shard_of_read(&Op::Range(range.clone())) {
-            return self.with_shard(shard).page_of_shard(range).await;
-        }
-        let shards: Vec<ShardId> = sharding.all().collect();
-        let whole =
-            Range { max_bytes: if range.max_bytes == 0 { MERGED_BYTES } else { range.max_bytes }, ..range };
-        let share = whole.max_bytes / u32::try_from(shards.len()).unwrap_or(u32::MAX);
-        let share = Range { max_bytes: share.max(MIN_SHARD_BYTES).min(whole.max_bytes), ..whole.clone() };
-        let asked = shards.into_iter().map(|shard| {
-            let (client, share) = (self.with_shard(shard), share.clone());
-            async move { client.page_of_shard(share).await }
-        });
-        let pages = join_all(asked).await.into_iter().collect::<Result<Vec<Page>, ClerkError>>()?;
-        Ok(merge(pages, &whole))
+        Ok(self.range_at(range, &BTreeMap::new()).await?.0)
     }
 
-    async fn page_of_shard(&self, range: Range) -> Result<Page, ClerkError> {
-        match self.read(Op::Range(range)).await?.result {
+    /// Like [`range`](Self::range), but reads shards at these revisions if possible. Also returns the shards whose
+    /// current keys were read.
+    async fn range_at(
+        &self,
+        range: Range,
+        revisions: &BTreeMap<ShardId, Revision>,
+    ) -> Result<(Page, Vec<Current>), ClerkError> {
+        let read = |shard: ShardId, range: Range| async move {
+            let client = self.with_shard(shard);
+            let mut was_compacted = false;
+            if let Some(at) = revisions.get(&shard) {
+                match client.past_page(range.clone(), *at).await {
+                    Ok(page) => return Ok((page, None)),
+                    // The cluster does not use the feature level of the history.
+                    Err(RequestError::Other(ClerkError::Invalid(_))) => {}
+                    Err(RequestError::Other(error)) => return Err(error),
+                    Err(_) => was_compacted = true,
+                }
+            }
+            let (page, revision) = client.current_page(range).await?;
+            Ok::<_, ClerkError>((page, Some(Current { shard, revision, was_compacted })))
+        };
+        let shards = self.shards_of_range(&Op::Range(range.clone())).await?;
+        if let [shard] = shards[..] {
+            let (page, current) = read(shard, range).await?;
+            return Ok((page, Vec::from_iter(current)));
+        }
+        let whole =
+            Range { max_bytes: if range.max_bytes == 0 { MERGED_BYTES } else { range.max_bytes }, ..range };
+        let share = Range { max_bytes: share_of(whole.max_bytes, shards.len()), ..whole.clone() };
+        let asked = join_all(shards.into_iter().map(|shard| read(shard, share.clone()))).await;
+        let (pages, current): (Vec<Page>, Vec<_>) = asked.into_iter().collect::<Result<_, ClerkError>>()?;
+        Ok((merge(pages, &whole), current.into_iter().flatten().collect()))
+    }
+
+    async fn current_page(&self, range: Range) -> Result<(Page, Revision), ClerkError> {
+        let reply = self.read(Op::Range(range)).await?;
+        match reply.result {
             OpResult::Records { records, next } => {
-                Ok(Page { records, next: Some(next).filter(|next| !next.is_empty()) })
+                Ok((Page { records, next: Some(next).filter(|next| !next.is_empty()) }, reply.revision))
             }
             _ => Err(unexpected_response()),
         }
     }
+
+    async fn past_page(&self, range: Range, at: Revision) -> Result<Page, RequestError> {
+        let Selected { records, more, .. } = self.select_once(Select { at, ..range.into() }).await?;
+        let next = records.last().filter(|_| more).map(|last| key_after(&last.key));
+        Ok(Page { records, next })
+    }
 }
 
 /// Maximum bytes of a page from several shards, unless the caller sets a limit.
-const MERGED_BYTES: u32 = 1 << 20;
+pub(super) const MERGED_BYTES: u32 = 1 << 20;
 /// Minimum bytes that are requested from each shard. Keys are distributed evenly, so each shard has about the same
 /// part of a page.
 const MIN_SHARD_BYTES: u32 = 16 << 10;
+
+/// Returns the bytes to request from each shard for a page of this size.
+pub(super) fn share_of(bytes: u32, shards: usize) -> u32 {
+    (bytes / u32::try_from(shards).unwrap_or(u32::MAX)).max(MIN_SHARD_BYTES).min(bytes)
+}
+
+/// Returns the smallest key that is larger than this one.
+pub(super) fn key_after(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
+}
 
 /// Merges the pages of all shards. The result ends where the first of these pages ends.
 fn merge(pages: Vec<Page>, range: &Range) -> Page {
@@ -94,24 +150,77 @@ pub struct Pages {
     client: Client,
     range: Range,
     done: bool,
+    hides_reserved: bool,
+    /// The revision at which each shard is read; empty before the first page.
+    revisions: BTreeMap<ShardId, Revision>,
+    is_consistent: bool,
+    was_compacted: bool,
 }
 
 impl Pages {
+    /// Leaves out the keys of the cluster itself.
+    pub(crate) fn without_reserved_keys(self) -> Pages {
+        Pages { hides_reserved: true, ..self }
+    }
+
+    /// Reads the remaining pages without values.
+    pub(crate) fn omit_values(&mut self) {
+        self.range.keys_only = true;
+    }
+
+    /// Whether the pages so far show each shard at one revision. A listing does not fail if it cannot read the past,
+    /// but continues with the current keys, each of them still once and in order. That happens if the history no longer
+    /// has the revision, for stale reads, and below feature level 6. The keys of the cluster itself have no
+    /// history and are always current.
+    pub fn is_consistent(&self) -> bool {
+        self.is_consistent
+    }
+
+    /// Whether the history has lost a revision of the listing.
+    pub(crate) fn was_compacted(&self) -> bool {
+        self.was_compacted
+    }
+
     /// Returns the next records, which may be empty, or `None` after the last page. After an error, call it again to
     /// retry the same page.
     ///
     /// # Errors
     /// See [`ClerkError`].
     pub async fn next(&mut self) -> Result<Option<Vec<Record>>, ClerkError> {
+        let reserved = Range::prefix(RESERVED_KEYS);
+        if self.hides_reserved && self.range.start.starts_with(&reserved.start) {
+            self.done |= !self.reaches(&reserved.end);
+            self.range.start = reserved.end.clone();
+        }
         if self.done {
             return Ok(None);
         }
-        let Page { records, next } = self.client.range(self.range.clone()).await?;
-        match next {
+        let (is_first, is_reserved) =
+            (self.revisions.is_empty(), self.range.start.starts_with(&reserved.start));
+        // A read of the past omits the reserved keys, so they get pages of their own.
+        let boundary = Some(if is_reserved { reserved.end } else { reserved.start })
+            .filter(|key| (self.hides_reserved || !is_first) && *key > self.range.start && self.reaches(key));
+        let range = Range { end: boundary.as_ref().unwrap_or(&self.range.end).clone(), ..self.range.clone() };
+        // The next stale read may go to a replica that has not reached the revision.
+        let reads_past = !is_reserved && self.client.consistency != Consistency::Stale;
+        let none = BTreeMap::new();
+        let (page, current) =
+            self.client.range_at(range, if reads_past { &self.revisions } else { &none }).await?;
+        if is_first || !is_reserved {
+            self.is_consistent &= is_first || current.is_empty();
+            self.was_compacted |= current.iter().any(|current| current.was_compacted);
+            self.revisions.extend(current.iter().map(|current| (current.shard, current.revision)));
+        }
+        match page.next.or(boundary) {
             Some(next) => self.range.start = next,
             None => self.done = true,
         }
-        Ok(Some(records))
+        Ok(Some(page.records))
+    }
+
+    /// Whether the range ends after this key.
+    fn reaches(&self, key: &Bytes) -> bool {
+        self.range.end.is_empty() || self.range.end > *key
     }
 
     /// Collects all remaining records.

@@ -45,6 +45,8 @@ def leases_and_locks(r: Recording) -> None:
     r.quorate("put {t}leased v --lease $(cat lease)")
     r.quorate("get {t}leased", "types")
     r.quorate("lease renew $(cat lease)", "types")
+    r.quorate("lease show $(cat lease)", "types")
+    r.quorate("lease list", "types")
     r.quorate("lease revoke $(cat lease)")
     r.quorate("lock t --status")
     lock = "lock t --ttl 1h --"
@@ -54,6 +56,14 @@ def leases_and_locks(r: Recording) -> None:
     r.quorate(f"{lock} sh -c 'kill -INT $$'", code=130)
     r.shell(f"env -u QUORATE_ENDPOINTS quorate get {{t}}a --endpoints {r.cluster.addresses[0]} {TIMEOUT}")
     r.shell(f"env -u QUORATE_ENDPOINTS quorate get {{t}}a --config cluster.toml {TIMEOUT}")
+
+
+def revisions(r: Recording) -> None:
+    for words in ["put {r}a one", "expire {r}a 1h", "put {r}a two --keep-lifetime", "put {r}b two"]:
+        r.quorate(words)
+    for words in ["range --prefix {r} --count", "del --prefix {r}", "lease grant 1h --id 1:7000"]:
+        r.quorate(words)
+    r.quorate("compact 1 --shard 1", "types")
 
 
 def jobs(r: Recording) -> None:
@@ -161,7 +171,7 @@ def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
     """`commands` are those with the option --json. The tour must run them all."""
     with record(program, directory / "tour", 4, groups=[1, 1, 1, 2], shards=2, extra=CONFIG) as r:
         r.start()
-        for part in (keys, leases_and_locks, jobs, errors, monitoring, administration):
+        for part in (keys, leases_and_locks, revisions, jobs, errors, monitoring, administration):
             part(r)
         r.kill()
         stopped_nodes(r)
