@@ -7,21 +7,29 @@ Needs Python 3.9 and the package `msgpack`. Usage:
     client.py [--nodes HOST:PORT,...] get KEY
     client.py [--nodes HOST:PORT,...] cas KEY VERSION VALUE      (version 0: only if the key is absent)
     client.py [--nodes HOST:PORT,...] list PREFIX
+    client.py [--nodes HOST:PORT,...] watch PREFIX [--from SHARD:REVISION,...] [--count N]
     client.py check docs/wire.md     (compares the frames of this client with those of the page)
 
 Each request goes to the leader of the shard that has the key. Writes go through a session, so that a write that is
 sent again takes effect once.
+
+For a cluster with certificates, give the file ca.crt in --certificates or QUORATE_CERTIFICATES, and the token of a
+user in QUORATE_TOKEN.
 """
 
 import argparse
 import binascii
 import heapq
 import itertools
+import os
+import queue
 import random
 import re
 import socket
+import ssl
 import struct
 import sys
+import threading
 import time
 
 import msgpack
@@ -32,6 +40,10 @@ SLOTS = 16384
 TAG = re.compile(rb"[^{]*{([^}]+)}")
 DEADLINE = 10.0  # seconds for a whole operation
 ATTEMPT_TIMEOUT = 1.0  # seconds for one answer
+REJECTION_TIMEOUT = 0.5  # seconds for which a node may not know a new user
+WAIT_MS = 5000  # for which a poll for changes waits at the node
+HISTORY_LEVEL = 6  # the feature level of watches
+NODE_NAME = "node.quorate.internal"  # in the certificate of every node
 OPEN_SESSION = {"grant": {"ttl_ms": 0, "window": 64}}  # the node decides for how long
 
 
@@ -45,6 +57,10 @@ class Refused(Exception):
 
 class Maybe(Exception):
     """The write may or may not have taken effect."""
+
+
+class Rejected(ConnectionError):
+    """The node and this client do not accept each other's credentials."""
 
 
 def slot(key):
@@ -66,8 +82,9 @@ def variant(value):
     return value, None
 
 
-def hello(cluster=""):
-    return {"Hello": {"version": VERSION, "cluster": cluster, "node": None, "store": 0}}
+def hello(cluster="", token=""):
+    fields = {"version": VERSION, "cluster": cluster, "node": None, "store": 0}
+    return {"Hello": {**fields, "token": token} if token else fields}
 
 
 def request(number, body, shard=1):
@@ -94,6 +111,12 @@ def scan(start, end, max_keys=0):
     return {"range": {"start": start, "end": end, "max_keys": max_keys, "max_bytes": 0, "keys_only": False}}
 
 
+def poll(prefix, after, skip=0, wait_ms=0):
+    """The changes after a revision. The node waits for the first one."""
+    changes = {"start": prefix, "end": end_of(prefix), "after": after, "skip": skip}
+    return {"Read": {"op": {"changes": changes}, "consistency": "Linearizable", "wait_ms": wait_ms}}
+
+
 def if_version(key, version, then):
     """An operation on condition that the key has this version; otherwise the key is returned."""
     compare = {"key": key, "target": {"version": version}, "result": "equal"}
@@ -106,30 +129,46 @@ def end_of(prefix):
     return prefix and prefix[:-1] + bytes([prefix[-1] + 1])
 
 
+def trusting(authority):
+    """The TLS settings that trust only the certificates in this file."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.load_verify_locations(authority)
+    return context
+
+
 class Connection:
     """One connection, after its handshake."""
 
-    def __init__(self, address, cluster):
+    def __init__(self, address, cluster, tls=None, token=""):
         host, port = address.rsplit(":", 1)
         self.socket = socket.create_connection((host.strip("[]"), int(port)), timeout=ATTEMPT_TIMEOUT)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         try:
-            self.socket.sendall(encode(hello(cluster)))
+            if tls:
+                self.socket = tls.wrap_socket(self.socket, server_hostname=NODE_NAME)
+            # Without TLS, anyone on the network could read the token.
+            self.socket.sendall(encode(hello(cluster, token if tls else "")))
             name, self.welcome = variant(self.receive())
             if name == "Goodbye":
-                raise ConnectionError(self.welcome["reason"])
+                raise (Rejected if self.welcome.get("fatal") else ConnectionError)(self.welcome["reason"])
             if name != "Welcome":
                 raise ConnectionError(f"the node answered {name}: {self.welcome}")
             if self.welcome["shards"] == 0:
                 raise ConnectionError("this is a MapReduce worker, which has no keys")
+        except ssl.SSLCertVerificationError as error:
+            self.close()
+            raise Rejected(f"the certificate of {address} is not trusted: {error.verify_message}") from error
         except BaseException:
             self.close()
             raise
 
     def ask(self, request):
         """Sends one request and waits for its response; answers pings meanwhile."""
+        timeout = ATTEMPT_TIMEOUT + request["Request"]["body"].get("Read", {}).get("wait_ms", 0) / 1000
+        self.socket.settimeout(timeout)
         self.socket.sendall(encode(request))
-        until = time.monotonic() + ATTEMPT_TIMEOUT
+        until = time.monotonic() + timeout
         while time.monotonic() < until:
             name, contents = variant(self.receive())
             if name == "Ping":
@@ -144,6 +183,8 @@ class Connection:
 
     def receive(self):
         (length,) = struct.unpack(">I", self.exactly(4))
+        if length >> 16 == 0x1503:
+            raise Rejected("the node requires TLS; give its ca.crt in --certificates")
         if length > MAX_FRAME:
             raise ConnectionError(f"a frame of {length} bytes")
         return msgpack.unpackb(self.exactly(length), raw=False, strict_map_key=False)
@@ -164,9 +205,12 @@ class Connection:
 class Client:
     """Finds the leader of each shard, repeats what may be repeated, and keeps a session in each shard it writes to."""
 
-    def __init__(self, addresses, cluster="", deadline=DEADLINE):
+    def __init__(self, addresses, cluster="", deadline=DEADLINE, certificates=None, token=""):
         """Connects to one of the nodes, which tells where the others are and how many shards there are."""
         self.cluster, self.deadline = cluster, deadline
+        self.certificates, self.token = certificates, token
+        self.tls = trusting(certificates) if certificates else None
+        self.rejected_since, self.level = None, 0
         self.seeds, self.nodes = list(addresses), {}
         self.turns = itertools.count()
         self.connections = {}  # by address
@@ -189,6 +233,10 @@ class Client:
         return 1 + slot(key) * self.shards // SLOTS
 
     def execute(self, shard, body, effect=False):
+        """The result of a request."""
+        return self.reply(shard, body, effect)["result"]
+
+    def reply(self, shard, body, effect=False):
         """Sends a request until there is a final answer: a read, or a write with a stamp (`effect`)."""
         until, pause = time.monotonic() + self.deadline, 0.001
         # Whether an earlier copy may have been carried out: the answers to later ones do not say.
@@ -200,7 +248,7 @@ class Client:
                 unknown = True
                 outcome, contents = variant(connection.ask(request(next(self.ids), body, shard)))
                 if outcome == "Ok":
-                    return variant(contents)[1]["result"]
+                    return variant(contents)[1]
                 problem, details = variant(contents)
                 unknown = problem == "Unknown"
                 if problem == "NotLeader":
@@ -212,6 +260,10 @@ class Client:
                     raise Refused(reason, contents)
                 elif problem not in ("Busy", "NoSuchShard", "Unknown"):
                     raise Refused(problem, details)
+            except Refused as refused:
+                if doubt and refused.name == "rejected":
+                    raise Maybe(str(refused)) from refused
+                raise
             except OSError as error:
                 problem = error
                 self.disconnect(address)
@@ -230,13 +282,26 @@ class Client:
 
     def connect(self, address):
         if address not in self.connections:
-            self.connections[address] = Connection(address, self.cluster)
+            try:
+                self.connections[address] = Connection(address, self.cluster, self.tls, self.token)
+            except Rejected as error:
+                self.rejected_since = self.rejected_since or time.monotonic()
+                if time.monotonic() - self.rejected_since > REJECTION_TIMEOUT:
+                    raise Refused("rejected", str(error)) from error
+                raise
+            self.rejected_since = None
         self.nodes = dict(self.connections[address].welcome["nodes"])
+        self.level = self.connections[address].welcome.get("level", 0)
         return self.connections[address]
 
     def disconnect(self, address):
         if address in self.connections:
             self.connections.pop(address).close()
+
+    def disconnect_except(self, kept):
+        """An idle connection answers no pings, so the node would close it with a warning."""
+        for address in self.connections.keys() - {kept}:
+            self.disconnect(address)
 
     def write(self, shard, command):
         """One command at a time, so everything below its number is answered."""
@@ -270,10 +335,13 @@ class Client:
         _, record = variant(self.execute(self.shard_of(key), read(get(key))))
         return (record["value"], record["version"]) if record else (None, 0)
 
+    def shards_of(self, prefix):
+        """A prefix with a complete tag is in one shard, others in all."""
+        return [self.shard_of(prefix)] if TAG.match(prefix) else [*self.leaders]
+
     def list(self, prefix):
-        """All keys that begin with `prefix`, in order. A prefix with a complete tag is in one shard, others in all."""
-        shards = [self.shard_of(prefix)] if TAG.match(prefix) else self.leaders
-        return heapq.merge(*(self.list_shard(shard, prefix) for shard in shards))
+        """All keys that begin with `prefix`, in order."""
+        return heapq.merge(*(self.list_shard(shard, prefix) for shard in self.shards_of(prefix)))
 
     def list_shard(self, shard, prefix):
         """That of one shard, page by page."""
@@ -285,11 +353,70 @@ class Client:
             if not start:
                 return
 
+    def cursor(self, prefix):
+        """The current revision of each shard that may have keys with the prefix."""
+        # A node closes the connection at a request that it does not know.
+        if self.level < HISTORY_LEVEL:
+            raise Refused("too old", "watches need a newer version of the nodes")
+        return {shard: self.reply(shard, poll(prefix, 2**64 - 1))["revision"] for shard in self.shards_of(prefix)}
+
+    def watch(self, prefix, cursor):
+        """Shard, revision, key and value of each change after the cursor; the value is None for a deletion.
+
+        Each change comes once, and in order within its shard. Raises Refused("compacted") if the next one is no longer
+        in the history.
+        """
+        addresses = [*self.nodes.values(), *self.seeds]
+        self.disconnect_except(None)
+        # A connection waits for one answer at a time, so each shard gets a thread and a client of its own.
+        batches, ended = queue.Queue(1), threading.Event()
+
+        def send(batch):
+            while not ended.is_set():
+                try:
+                    return batches.put(batch, timeout=ATTEMPT_TIMEOUT)
+                except queue.Full:
+                    pass
+
+        def follow(shard, after):
+            try:
+                client = Client(addresses, self.cluster, self.deadline, self.certificates, self.token)
+                for batch in client.watch_shard(shard, prefix, after):
+                    send(batch)
+                    if ended.is_set():
+                        return client.close()
+            except Exception as error:
+                send(error)
+
+        for position in cursor.items():
+            threading.Thread(target=follow, args=position, daemon=True).start()
+        try:
+            while True:
+                batch = batches.get()
+                if isinstance(batch, Exception):
+                    raise batch
+                yield from batch
+        finally:
+            ended.set()
+
+    def watch_shard(self, shard, prefix, after):
+        """The changes of one shard in batches, which may be empty. Waits while the cluster is unavailable."""
+        skip = 0
+        while True:
+            self.disconnect_except(self.leaders[shard])
+            try:
+                _, answer = variant(self.execute(shard, poll(prefix, after, skip, WAIT_MS)))
+            except TimeoutError:
+                yield []
+                continue
+            after, skip = answer["upto"], answer["skip"]
+            records = [event["record"] for event in answer["events"]]
+            yield [(shard, r["modified"], r["key"], r["value"] if r["version"] else None) for r in records]
+
     def close(self):
         for shard, (session, _) in self.sessions.items():
             self.write(shard, {"revoke": {"lease": session}})
-        for address in list(self.connections):
-            self.disconnect(address)
+        self.disconnect_except(None)
 
 
 def check(page):
@@ -316,27 +443,48 @@ def check(page):
     return 1 if wrong else 0
 
 
+def parse_cursor(text):
+    return {int(shard): int(revision) for shard, revision in (part.split(":") for part in text.split(","))}
+
+
+def print_changes(client, prefix, after, count):
+    now = client.cursor(prefix)
+    if after and any(after.get(shard, revision + 1) > revision for shard, revision in now.items()):
+        raise Refused("invalid cursor", f"it needs a past revision for each of these shards: {now}")
+    cursor = {shard: (after or now)[shard] for shard in now}
+    print("watching from", ",".join(f"{shard}:{revision}" for shard, revision in cursor.items()), file=sys.stderr)
+    for shard, revision, key, value in itertools.islice(client.watch(prefix, cursor), count):
+        change = "deleted" if value is None else f"= {value.decode(errors='replace')}"
+        print(f"{key.decode(errors='replace')} {change} (revision {shard}:{revision})", flush=True)
+
+
 def main():
     parser = argparse.ArgumentParser(description="A small client of Quorate.")
     parser.add_argument("--nodes", default="127.0.0.1:7101", help="addresses, separated by commas")
     parser.add_argument("--timeout", type=float, default=DEADLINE, help="seconds for an operation")
     parser.add_argument("--cluster", default="", help="name of the cluster, if it is to be checked")
+    parser.add_argument("--certificates", default=os.environ.get("QUORATE_CERTIFICATES"), help="the file ca.crt")
     commands = parser.add_subparsers(dest="command", required=True)
     for name, arguments in {
         "put": ["key", "value"],
         "get": ["key"],
         "cas": ["key", "version", "value"],
         "list": ["prefix"],
+        "watch": ["prefix"],
         "check": ["page"],
     }.items():
         command = commands.add_parser(name)
         for argument in arguments:
             command.add_argument(argument)
+    watch = commands.choices["watch"]
+    watch.add_argument("--from", dest="after", type=parse_cursor, help="begin after these revisions, such as 1:42,2:7")
+    watch.add_argument("--count", type=int, help="exit after this many changes")
     options = parser.parse_args()
     if options.command == "check":
         return check(options.page)
     try:
-        client = Client(options.nodes.split(","), options.cluster, options.timeout)
+        token = os.environ.get("QUORATE_TOKEN", "").strip()
+        client = Client(options.nodes.split(","), options.cluster, options.timeout, options.certificates, token)
         if options.command == "put":
             print("version", client.put(options.key.encode(), options.value.encode()))
         elif options.command == "cas":
@@ -347,6 +495,8 @@ def main():
                 print("no such key", file=sys.stderr)
                 return 1
             print(f"{value.decode(errors='replace')} (version {version})")
+        elif options.command == "watch":
+            print_changes(client, options.prefix.encode(), options.after, options.count)
         else:
             for key, value, version in client.list(options.prefix.encode()):
                 print(f"{key.decode(errors='replace')} = {value.decode(errors='replace')} (version {version})")
@@ -360,6 +510,8 @@ def main():
     except (OSError, TimeoutError) as error:
         print(f"not done: {error}", file=sys.stderr)
         return 1
+    except KeyboardInterrupt:
+        return 130
     return 0
 
 

@@ -14,6 +14,7 @@ mod live;
 mod lock;
 mod lock_processes;
 mod operations;
+mod python;
 mod readme;
 mod restarts;
 mod stalled;

@@ -1,0 +1,81 @@
+//! Runs the Python client against a cluster with TLS, users and several shards.
+
+use std::io::{BufRead, BufReader, Read};
+use std::process::Stdio;
+use std::time::Duration;
+
+use quorate::logic::cluster::ClusterChange;
+
+use super::election::Running;
+use super::examples::python_client;
+use crate::common::{Certificates, Cluster, run};
+
+#[tokio::test]
+async fn the_python_client_logs_in_and_watches() {
+    let Some(python) = python_client() else { return };
+    let certificates = Certificates::create();
+    let mut cluster = Cluster::launch(3, &[1], &certificates.config(), |_| {});
+    let authority = certificates.authority().join("ca.crt");
+    cluster.certificates = Some(certificates);
+    let token = cluster.add_user("app", &["--write", "app/"]);
+    let command = |args: &[&str]| {
+        let mut command = python();
+        command.args(["--nodes", &cluster.addresses[0], "--timeout", "60"]).args(args);
+        command.env("QUORATE_CERTIFICATES", &authority).env("QUORATE_TOKEN", &token);
+        command
+    };
+    assert_eq!(run(&mut command(&["put", "app/a", "0"])), (Some(0), "version 1\n".to_owned(), String::new()));
+    let foreign = Certificates::create();
+    for ((code, _, stderr), expected) in [
+        (run(&mut command(&["get", "other"])), "PermissionDenied"),
+        (run(&mut command(&["watch", ""])), "PermissionDenied"),
+        (run(&mut command(&["watch", "app/", "--from", "1:1"])), "invalid cursor"),
+        (run(command(&["get", "app/a"]).env("QUORATE_TOKEN", "wrong")), "invalid token"),
+        (run(command(&["get", "app/a"]).env_remove("QUORATE_CERTIFICATES")), "requires TLS"),
+        (
+            run(command(&["get", "app/a"]).env("QUORATE_CERTIFICATES", foreign.authority().join("ca.crt"))),
+            "is not trusted",
+        ),
+    ] {
+        assert!(code == Some(1) && stderr.contains(expected), "{expected}: {code:?} {stderr}");
+    }
+
+    let watch = command(&["watch", "app/"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let mut watch = Running(watch.expect("Python starts"));
+    let mut events = BufReader::new(watch.0.stdout.take().expect("piped")).lines().map_while(Result::ok);
+    let mut errors = BufReader::new(watch.0.stderr.take().expect("piped"));
+    let mut first = String::new();
+    errors.read_line(&mut first).expect("it is readable");
+    let cursor = first.trim().strip_prefix("watching from ").unwrap_or_else(|| panic!("{first}"));
+    let admin = cluster.client().await.with_deadline(Duration::from_secs(60));
+    admin.put("other", "1").await.expect("the put succeeds");
+    let mut seen = Vec::new();
+    let mut expect = |start: &str| {
+        seen.push(events.next().expect("an event"));
+        assert!(seen.last().is_some_and(|line| line.starts_with(start)), "{start}: {seen:?}");
+    };
+    for key in ["app/a", "app/b", "app/c", "app/d", "app/e"] {
+        admin.put(key, "1").await.expect("the put succeeds");
+        expect(&format!("{key} = 1 (revision "));
+    }
+    admin.delete("app/a").await.expect("the key is deleted");
+    expect("app/a deleted (revision ");
+    assert!(
+        (1..=3).all(|shard| seen.iter().any(|line| line.contains(&format!("revision {shard}:")))),
+        "{seen:?}"
+    );
+
+    let (code, again, stderr) = run(&mut command(&["watch", "app/", "--from", cursor, "--count", "6"]));
+    let mut again: Vec<&str> = again.lines().collect();
+    again.sort_unstable();
+    seen.sort_unstable();
+    assert!(code == Some(0) && again == seen, "{again:?} {stderr}");
+
+    admin
+        .change_cluster(ClusterChange::RemoveUser { name: "app".to_owned() })
+        .await
+        .expect("the user exists");
+    let mut rest = String::new();
+    errors.read_to_string(&mut rest).expect("it is readable");
+    assert!(watch.0.wait().expect("it ends").code() == Some(1) && rest.starts_with("refused: "), "{rest}");
+}
