@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the status page in Chromium and the metrics in Prometheus.
+"""Tests the status page in Chromium and the metrics, alerts and dashboard in Prometheus.
 
 Needs the Debian packages chromium, chromium-driver and prometheus, and a binary:
 
@@ -7,9 +7,11 @@ Needs the Debian packages chromium, chromium-driver and prometheus, and a binary
 """
 
 import base64
+import functools
 import json
 import os
 import pathlib
+import re
 import signal
 import socket
 import subprocess
@@ -17,7 +19,10 @@ import sys
 import tempfile
 import time
 import urllib.error
+import urllib.parse
 import urllib.request
+from collections.abc import Callable
+from typing import Any
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 SIZES = {"desktop": (1280, 900), "phone": (390, 844)}
@@ -127,7 +132,10 @@ class Browser:
         return [line for line in self.request("POST", "/se/log", {"type": "browser"}) if line["level"] == "SEVERE"]
 
     def save_screenshot(self, path):
-        path.write_bytes(base64.b64decode(self.request("GET", "/screenshot")))
+        width, height = self.run("[innerWidth, Math.min(document.documentElement.scrollHeight, 2400)]")
+        clip = {"x": 0, "y": 0, "width": width, "height": height, "scale": 1}
+        command = {"cmd": "Page.captureScreenshot", "params": {"captureBeyondViewport": True, "clip": clip}}
+        path.write_bytes(base64.b64decode(self.request("POST", "/goog/cdp/execute", command)["data"]))
 
     def stop(self):
         try:
@@ -136,15 +144,77 @@ class Browser:
             self.driver.kill()
 
 
+def check_keys(cluster: Cluster, browser: Browser) -> None:
+    """The keys with a prefix follow their changes, and are shown as text."""
+
+    def show(prefix: str) -> None:
+        browser.run(f"document.getElementById('prefix').value = {json.dumps(prefix)}")
+        browser.run("document.getElementById('list').click()")
+
+    def rows() -> list[list[str]]:
+        cells = "row => [...row.cells].slice(0, 2).map(cell => cell.textContent)"
+        found: list[list[str]] = browser.run(f"[...document.querySelectorAll('#keys tbody tr')].map({cells})")
+        return found
+
+    assert not rows(), "keys are shown only on request"
+    show("")
+    wait_for("the page shows all keys", lambda: ["ready", "yes"] in rows())
+    assert not [key for key, _ in rows() if key.startswith("_quorate/")], rows()
+    show("é/")
+    wait_for("the page shows no keys", lambda: "No keys" in browser.run("document.getElementById('keys').innerText"))
+    markup = "<img src=x onerror=alert(1)>"
+    cluster.run("put", f"é/{markup}", "<b>bold</b>")
+    wait_for("the page shows the new key", lambda: rows() == [[f"é/{markup}", "<b>bold</b>"]])
+    assert not browser.run("document.querySelector('#keys img, #keys b')")
+    cluster.run("put", f"é/{markup}", "changed")
+    wait_for("the page shows the new value", lambda: rows() == [[f"é/{markup}", "changed"]])
+    cluster.run("del", "--prefix", "é/")
+    wait_for("the page drops the key", lambda: not rows())
+    show("config/")
+    cluster.run("batch", input=b"put config/color blue\nput config/motd 'Back at noon' --ttl 1h\nincr config/epoch")
+    wait_for("the page shows the settings", lambda: len(rows()) == 3)
+
+
+def check_traffic(cluster: Cluster) -> None:
+    """Every node counts the requests of the whole cluster, although only the leader executes them."""
+
+    def is_busy(web: str) -> bool:
+        samples = json.loads(get(f"http://{web}/traffic"))["samples"]
+        return any(min(sample["reads"]["per_second"], sample["writes"]["per_second"]) > 5 for sample in samples)
+
+    cluster.run("bench", "mixed", "--seconds", "6", "--clients", "2", "--keys", "10", "--warmup", "0")
+    wait_for("all nodes show the load", lambda: all(is_busy(web) for web in cluster.web))
+
+
+def check_dashboard(cluster: Cluster, query: Callable[[str], list[Any]], names: set[str]) -> int:
+    """Each query uses only metrics that exist, and returns numbers. Returns the number of queries."""
+    text = (ROOT / "contrib/grafana.json").read_text()
+    unknown = set(re.findall(r"quorate_\w+", text)) - names
+    assert not unknown, unknown
+    queries = [target["expr"] for panel in json.loads(text)["panels"] for target in panel["targets"]]
+    for variable, value in {"$job": "quorate", "$cluster": ".*", "$__rate_interval": "1m"}.items():
+        queries = [expression.replace(variable, value) for expression in queries]
+    # Without requests, there are no latencies.
+    cluster.run("put", "ready", "yes")
+
+    def has_numbers(expression: str) -> bool:
+        return any(series["value"][1] != "NaN" for series in query(expression))
+
+    for expression in queries:
+        wait_for(expression, functools.partial(has_numbers, expression))
+    return len(queries)
+
+
 def check_page(cluster, screenshots):
     browser = Browser()
+    holder = subprocess.Popen(
+        [cluster.binary, "lock", "nightly-report", "--", "sleep", "600"],
+        env={**os.environ, "QUORATE_ENDPOINTS": ",".join(cluster.addresses)},
+    )
     try:
         for key in range(20):
             cluster.run("put", f"user/{key}", "x" * 300)
-        holder = subprocess.Popen(
-            [cluster.binary, "lock", "nightly-report", "--", "sleep", "60"],
-            env={**os.environ, "QUORATE_ENDPOINTS": ",".join(cluster.addresses)},
-        )
+        check_traffic(cluster)
         status = json.loads(cluster.run("status", "--json").stdout)
         leaders = [n["node"] for n in status["nodes"] for s in n["status"]["shards"] if s["role"] == "leader"]
         cluster.run("chaos", "panic", "node/shard-1/raft", "--node", str(leaders[0]))
@@ -155,6 +225,9 @@ def check_page(cluster, screenshots):
             wait_for("the cluster is healthy", lambda: browser.run("document.getElementById('health').innerText") == "healthy")
             browser.run("document.querySelector('#choice button').click()")
             wait_for("the page shows the actors", lambda: browser.run("document.querySelectorAll('.tree li').length") > 10)
+            check_keys(cluster, browser)
+            lines = "[...document.querySelectorAll('#charts path')].filter(path => path.getBBox().height).length"
+            wait_for("the charts show the load", lambda: browser.run(lines) == 6)
             overflow = browser.run("document.documentElement.scrollWidth - window.innerWidth")
             assert overflow <= 0, f"{name}: the page is {overflow} pixels too wide"
             assert not browser.errors(), browser.errors()
@@ -168,10 +241,10 @@ def check_page(cluster, screenshots):
         cluster.start(2)
         wait_for("n2 is back", lambda: browser.run("document.querySelectorAll('.node.up').length") == 3)
         assert not browser.errors(), browser.errors()
-        holder.terminate()
-        holder.wait()
         return took
     finally:
+        holder.terminate()
+        holder.wait()
         browser.stop()
 
 
@@ -194,7 +267,7 @@ def check_metrics(cluster, directory):
         prometheus = subprocess.Popen([*command, f"--web.listen-address=127.0.0.1:{port}"], stderr=log)
     try:
         def query(text):
-            answer = json.loads(get(f"http://127.0.0.1:{port}/api/v1/query?query={text}"))
+            answer = json.loads(get(f"http://127.0.0.1:{port}/api/v1/query?query={urllib.parse.quote(text)}"))
             return answer["data"]["result"]
 
         def scraped():
@@ -209,10 +282,12 @@ def check_metrics(cluster, directory):
         rules = [rule for group in rules for rule in group["rules"]]
         bad = [rule["name"] for rule in rules if rule["health"] != "ok" or rule["state"] == "firing"]
         assert rules and not bad, bad
-        names = {line.split("{")[0].split(" ")[0] for line in metrics.splitlines() if not line.startswith("#")}
+        lines = "".join(get(f"http://{web}/metrics") for web in cluster.web).splitlines()
+        names = {line.split("{")[0].split(" ")[0] for line in lines if not line.startswith("#")}
+        queries = check_dashboard(cluster, query, names)
         log = (directory / "prometheus.log").read_text()
         assert "level=warn" not in log and "level=error" not in log, log
-        return len(names), len(rules)
+        return len(names), len(rules), queries
     finally:
         prometheus.terminate()
         prometheus.wait()
@@ -226,7 +301,7 @@ def main():
         cluster = Cluster(binary, directory)
         try:
             print("page: showed a killed node after %.2f s" % check_page(cluster, screenshots))
-            print("metrics: %d names, %d alerts" % check_metrics(cluster, directory))
+            print("metrics: %d names, %d alerts, %d queries of the dashboard" % check_metrics(cluster, directory))
         finally:
             cluster.stop()
 
