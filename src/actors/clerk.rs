@@ -25,7 +25,9 @@ use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::{Hello, Packet, Welcome};
 use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
+use crate::net::local::LocalConnection;
 use crate::net::opening::dial;
+use crate::net::router::Router;
 use crate::net::transport::Transport;
 use crate::net::{NetSettings, Outbound, SendError};
 
@@ -82,6 +84,8 @@ pub struct OpenSessions;
 /// The client actor.
 pub struct ClerkActor {
     settings: ClerkSettings,
+    /// The node at the first endpoint, if it is in this process.
+    node: Option<Arc<Router>>,
     clerk: Clerk,
     out: Output,
     started: Instant,
@@ -162,6 +166,7 @@ impl ClerkActor {
         ClerkActor {
             clerk: Clerk::new(settings.clerk.clone()),
             settings,
+            node: None,
             out: Output::default(),
             started: Instant::now(),
             links: BTreeMap::new(),
@@ -170,6 +175,11 @@ impl ClerkActor {
             timer: None,
             fair: Fair::every(MESSAGES_PER_TURN),
         }
+    }
+
+    /// Makes the clerk reach its first endpoint, which must be the node of this router, without the network.
+    pub(crate) fn within_node(self, router: Arc<Router>) -> Self {
+        ClerkActor { node: Some(router), ..self }
     }
 
     fn step(&mut self, input: Input) {
@@ -233,9 +243,10 @@ impl ClerkActor {
         self.next_link += 1;
         let settings = self.settings.clone();
         let clerk = ctx.address();
+        let node = self.node.clone().filter(|_| settings.clerk.endpoints.first() == Some(&address));
         let task = tokio::task::spawn_local(async move {
             let tell = |update| clerk.do_send(FromLink { endpoint, number, update });
-            tell(run_link(&settings, &address, tell).await);
+            tell(run_link(&settings, &address, node, tell).await);
         });
         self.links.insert(endpoint, Link { number, outbound: None, task });
     }
@@ -264,18 +275,14 @@ impl ClerkActor {
 }
 
 /// Opens and runs a connection. Returns [`LinkUpdate::Down`] when it has ended.
-async fn run_link(settings: &ClerkSettings, address: &str, tell: impl Fn(LinkUpdate)) -> LinkUpdate {
+async fn run_link(
+    settings: &ClerkSettings,
+    address: &str,
+    node: Option<Arc<Router>>,
+    tell: impl Fn(LinkUpdate),
+) -> LinkUpdate {
     let hello = Hello { token: settings.token.clone(), ..client_hello(&settings.clerk.cluster) };
-    let dialled = dial(&*settings.transport, address, &hello, None, &settings.net).await;
-    let (connection, welcome) = match dialled {
-        Ok(opened) => opened,
-        Err(error) => {
-            let is_rejection = error.is_rejection();
-            return LinkUpdate::Down { reason: error.to_string(), is_rejection };
-        }
-    };
     let outbound = Outbound::new(&settings.net, true);
-    tell(LinkUpdate::Up(welcome, outbound.clone()));
     let sink = |packets: Vec<Packet>| {
         let mut responses = Vec::with_capacity(packets.len());
         for packet in packets {
@@ -288,7 +295,24 @@ async fn run_link(settings: &ClerkSettings, address: &str, tell: impl Fn(LinkUpd
         tell(LinkUpdate::Responses(responses));
         Ok(())
     };
-    let reason = connection.run(&outbound, &LinkFaults::new(0), sink).await.to_string();
+    let reason = match node {
+        Some(router) => match LocalConnection::open(router, &hello, &settings.net) {
+            Ok((connection, welcome)) => {
+                tell(LinkUpdate::Up(welcome, outbound.clone()));
+                connection.run(&outbound, sink).await
+            }
+            Err(error) => return LinkUpdate::Down { reason: error.to_string(), is_rejection: true },
+        },
+        None => match dial(&*settings.transport, address, &hello, None, &settings.net).await {
+            Ok((connection, welcome)) => {
+                tell(LinkUpdate::Up(welcome, outbound.clone()));
+                connection.run(&outbound, &LinkFaults::new(0), sink).await.to_string()
+            }
+            Err(error) => {
+                return LinkUpdate::Down { reason: error.to_string(), is_rejection: error.is_rejection() };
+            }
+        },
+    };
     LinkUpdate::Down { reason, is_rejection: false }
 }
 

@@ -16,7 +16,7 @@
 //! * [`listener`]: accepted connections.
 //! * [`host`], [`host_state`]: the replicas of a node, and what it knows of its cluster.
 //! * [`admin`], [`controller`]: node status, and cluster changes. [`store`]: access to the node's own store.
-//! * [`clerk`]: the client.
+//! * [`clerk`]: the client. `etcd`: the gateway for clients of etcd.
 //! * [`mapreduce`]: the coordinator and the workers of MapReduce.
 //! * [`clock`]: the time source. [`timings`]: latencies. [`observer`]: hooks that let a simulation observe the actors.
 //!
@@ -37,6 +37,7 @@ pub mod caller;
 pub mod clerk;
 pub mod clock;
 pub mod controller;
+pub(crate) mod etcd;
 pub mod host;
 pub mod host_state;
 pub mod kv_server;

@@ -59,6 +59,9 @@ pub(super) struct Args {
     /// Allow connections from other machines without certificates
     #[arg(long)]
     insecure: bool,
+    /// Serve etcd's API [default address: 127.0.0.1:2379 for node 1, :22379 for node 2, and so on]
+    #[arg(long)]
+    etcd: bool,
     /// Behave like an older version with this feature level, to test upgrades
     #[arg(long, value_name = "N", env = "QUORATE_LEVEL", hide = true, default_value_t = NEWEST)]
     level: Level,
@@ -144,6 +147,9 @@ impl Args {
         }
         if let Some(listen) = self.listen {
             config.listen.address = listen;
+        }
+        if self.etcd {
+            config.enable_etcd();
         }
         config.internal.level = self.level.min(NEWEST);
         if !self.join.is_empty() {

@@ -18,6 +18,7 @@ use super::output;
 use super::signals::{Signals, watch};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::node::config::{Config, WARNED_VARIABLE};
+use crate::node::etcd;
 use crate::node::exit::{self, Failure};
 use crate::node::launcher::{Console, Launcher, Notice, Order, Outcome, Settings, check_addresses};
 use crate::node::logging::{FLUSH_TIMEOUT, colours};
@@ -34,6 +35,7 @@ use crate::node::logging::{FLUSH_TIMEOUT, colours};
   quorate up                               three nodes, data in ./quorate-data
   quorate up --data /tmp/playground
   quorate up --config config/single.toml   one node
+  quorate up --etcd                        also serve clients of etcd, such as etcdctl
   quorate up --json                        print a line of JSON when the cluster is ready, for scripts
 
 The configuration is read once, so it can come from a pipe: --config /dev/stdin.
@@ -47,6 +49,9 @@ pub(super) struct Args {
     /// Keep the data in DIR/node-1, DIR/node-2, and so on, instead of the configured directories
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Serve etcd's API [default addresses: 127.0.0.1:2379, :22379 and :32379]
+    #[arg(long)]
+    etcd: bool,
     /// Print one line of JSON when the cluster is ready
     #[arg(long)]
     pub(super) json: bool,
@@ -68,7 +73,11 @@ struct Up {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let started = Instant::now();
-        let (config, text) = load(self.config.as_deref(), self.data.as_deref())?;
+        let (mut config, text) = load(self.config.as_deref(), self.data.as_deref())?;
+        if self.etcd {
+            config.enable_etcd();
+        }
+        config.cluster.nodes.iter().try_for_each(|node| etcd::check(&config, node.id))?;
         check_addresses(&config)?;
         migrate::if_needed(&config)?;
         let program = std::env::current_exe()
@@ -80,7 +89,7 @@ impl Args {
         let (orders, inbox) = mpsc::channel(4);
         let (notify, notices) = mpsc::unbounded_channel();
         let nodes: Vec<NodeId> = config.cluster.nodes.iter().map(|node| node.id).collect();
-        let command = node_command(program, text.is_some(), self.data.clone());
+        let command = node_command(program, text.is_some(), self.data.clone(), self.etcd);
         let launcher =
             Launcher::new(&nodes, command, Settings::from(&config.launcher), console.clone(), notify)
                 .input(text.unwrap_or_default());
@@ -111,7 +120,12 @@ const HEAP: &str = "glibc.malloc.tcache_count=127";
 
 /// Returns the command that starts a node, which is this program. A node gets the text of the configuration on its
 /// standard input, not the path: the file may be a pipe, which can be read once, or may change while the cluster runs.
-fn node_command(program: PathBuf, configured: bool, data: Option<PathBuf>) -> impl Fn(NodeId) -> Command {
+fn node_command(
+    program: PathBuf,
+    configured: bool,
+    data: Option<PathBuf>,
+    etcd: bool,
+) -> impl Fn(NodeId) -> Command {
     move |node| {
         let mut command = Command::new(&program);
         if std::env::var_os(TUNABLES).is_none() {
@@ -124,6 +138,7 @@ fn node_command(program: PathBuf, configured: bool, data: Option<PathBuf>) -> im
         if let Some(path) = &data {
             command.arg("--data").arg(path);
         }
+        command.args(etcd.then_some("--etcd"));
         command
     }
 }
@@ -275,6 +290,12 @@ impl Up {
         if let Some(address) = &web {
             text += &format!("Web page: {address}\n");
         }
+        let scheme = if self.config.etcd.certificate.as_os_str().is_empty() { "http" } else { "https" };
+        let etcd = cluster.nodes.iter().filter_map(|node| self.config.etcd_address(node.id));
+        let etcd = etcd.map(|address| format!("{scheme}://{address}")).collect::<Vec<_>>().join(",");
+        if !etcd.is_empty() {
+            text += &format!("For clients of etcd: {etcd}\n");
+        }
         text += "From another terminal:\n";
         // Commands use the addresses of the built-in configuration by default.
         if !target.endpoints.starts_with(&Target::of(&Config::local()).endpoints) {
@@ -284,10 +305,13 @@ impl Up {
         let source =
             self.config_path.as_deref().map_or("built in".into(), |path: &Path| path.display().to_string());
         text += &format!("Configuration: {source}. Ctrl-C stops all nodes and keeps their data.");
-        let value = json!({
+        let mut value = json!({
             "ready": true, "cluster": cluster.id, "endpoints": endpoints, "seconds": seconds, "nodes": nodes,
             "web": web,
         });
+        if !etcd.is_empty() {
+            value["etcd"] = etcd.into();
+        }
         (text, value)
     }
 }

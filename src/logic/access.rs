@@ -12,6 +12,9 @@ use super::hex;
 use super::kv::op::{Command, Compare, Op, Range, Txn};
 use super::kv::quoted;
 
+/// The beginning of a token that only names a user.
+const ON_BEHALF: &str = "user:";
+
 /// The users of a cluster, by name.
 pub type Users = BTreeMap<String, User>;
 
@@ -50,6 +53,17 @@ impl Token {
     /// Creates a token from random bytes.
     pub fn new(random: [u8; 32]) -> Token {
         Token(hex::write(&random))
+    }
+
+    /// Returns the token with which a client that has the rights of a node restricts itself to those of a user. It is
+    /// no secret, and gives no other client any rights.
+    pub(crate) fn on_behalf_of(user: &User) -> Token {
+        Token(format!("{ON_BEHALF}{}", user.token))
+    }
+
+    /// Returns the digest of the user, if this is a token from [`on_behalf_of`](Self::on_behalf_of).
+    pub(crate) fn represented(&self) -> Option<&str> {
+        self.0.strip_prefix(ON_BEHALF)
     }
 
     /// Returns the secret as text.

@@ -17,6 +17,7 @@
 //! * [`requests`]: pending requests at the leader, and the log clock.
 //! * `watch`: polls that wait for changes of the store.
 //! * [`clerk`]: the client. It finds the leader, retries, and classifies failures.
+//! * `etcd`: translates etcd's API to the operations of the store.
 //! * [`mapreduce`]: the MapReduce coordinator: which worker runs which task.
 //! * [`capacity`]: how much data a node may store on its machine.
 //! * [`restart`]: restart intensity and back-off.
@@ -36,6 +37,7 @@ pub mod access;
 pub mod capacity;
 pub mod clerk;
 pub mod cluster;
+pub(crate) mod etcd;
 pub mod features;
 pub mod founding;
 pub mod hex;

@@ -236,6 +236,11 @@ pub fn authenticate(
     hello: &Hello,
 ) -> Result<Option<String>, HandshakeError> {
     match (security, hello.node) {
+        (Security::Plain | Security::Node, None) if let Some(digest) = hello.token.represented() => {
+            let (name, _) =
+                users.iter().find(|(_, user)| user.token == digest).ok_or(HandshakeError::UnknownToken)?;
+            Ok(Some(name.clone()))
+        }
         (Security::Plain | Security::Node, _) => Ok(None),
         (Security::Client, Some(node)) => Err(HandshakeError::NodeCertificate { node }),
         (Security::Client, None) if hello.token.is_empty() => Err(HandshakeError::NoToken),

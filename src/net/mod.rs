@@ -16,6 +16,7 @@
 //!   accepted connection until it ends.
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
 //!   `translator`: serves clients that use another encoding.
+//! * `local`: the connection of a client to the node in its own process. `etcd`: the port for clients of etcd.
 //!
 //! Invariants:
 //!
@@ -31,11 +32,13 @@
 
 pub mod codec;
 pub mod connection;
+pub(crate) mod etcd;
 pub mod faults;
 pub mod gate;
 pub mod handshake;
 pub mod link;
 pub mod listener;
+pub(crate) mod local;
 mod log_limiter;
 pub mod memory;
 pub mod opening;

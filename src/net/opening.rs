@@ -104,7 +104,7 @@ pub async fn dial(
     };
     let mut buffer = BytesMut::new();
     let mut hello = hello.clone();
-    if stream.security == Security::Plain {
+    if stream.security == Security::Plain && hello.token.represented().is_none() {
         // Without TLS, the token could be read in transit.
         hello.token = Token::default();
     }

@@ -20,7 +20,7 @@ use super::shard::Shard;
 use super::shared::Shared;
 use super::sizing::Sizing;
 use super::worker::WorkerOptions;
-use super::{http, listen, security, settings};
+use super::{etcd, http, listen, security, settings};
 use crate::actors::admin::{Admin, AdminSpec, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts};
 use crate::actors::caller::Incoming;
 use crate::actors::controller::{Controller, ControllerSpec, FirstToken};
@@ -85,8 +85,8 @@ impl Node {
     /// # Panics
     /// Outside of a `LocalSet`.
     pub async fn start(config: &Config, id: NodeId, transport: Arc<dyn Transport>) -> Result<Node, Failure> {
-        let transport = security::node_transport(transport, &config.security)?;
-        Node::start_in(&OperatingSystem::new(transport), config, id).await
+        let secured = security::node_transport(transport.clone(), &config.security)?;
+        Node::start_in(&OperatingSystem::new(transport).secured(secured), config, id).await
     }
 
     /// Starts a node in the given environment.
@@ -118,7 +118,8 @@ impl Node {
         let Some(ClusterNode { address, .. }) = config.cluster_node(id).cloned() else {
             return Err(Failure::usage(format!("the cluster {:?} has no node {}", config.cluster.id, id.0)));
         };
-        for address in config.addresses(id) {
+        etcd::check(&config, id)?;
+        for address in config.addresses(id).chain(config.etcd_address(id)) {
             probe(&*environment.transport(), &address).await?;
         }
         let resources = environment.resources(&config, id);
@@ -295,6 +296,11 @@ async fn assemble(
     if let Some(address) = config.http_address(shared.node) {
         // A failure of the HTTP server must not stop the store.
         root = root.child(http::supervisor(shared, address).unlimited_restarts());
+    }
+    if let Some(address) = config.etcd_address(shared.node) {
+        let etcd =
+            etcd::supervisor(shared, environment.plain_transport(), address, &ports, environment.random())?;
+        root = root.child(etcd.unlimited_restarts());
     }
     Ok((root, ports))
 }

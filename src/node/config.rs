@@ -36,7 +36,7 @@ pub const LOCAL_TOML: &str = include_str!("../../config/local.toml");
 /// The size limit of a configuration file. A thousand nodes need a tenth of it.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The placeholder for the node id in `node.data_dir`, `listen.address` and `http.address`.
+/// The placeholder for the node id in `node.data_dir`, `listen.address`, `http.address` and `etcd.address`.
 pub const ID_PLACEHOLDER: &str = "{id}";
 
 /// The environment variable with which a launcher tells its nodes that it has shown the warnings of the configuration.
@@ -53,6 +53,7 @@ pub struct Config {
     pub raft: RaftConfig,
     pub security: SecurityConfig,
     pub http: HttpConfig,
+    pub etcd: EtcdConfig,
     pub storage: StorageConfig,
     pub limits: LimitsConfig,
     pub history: HistoryConfig,
@@ -129,6 +130,24 @@ pub struct SecurityConfig {
 #[serde(deny_unknown_fields)]
 pub struct HttpConfig {
     pub address: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct EtcdConfig {
+    pub address: String,
+    pub name: String,
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    pub client_authority: PathBuf,
+    pub trust_certificates: bool,
+    pub max_request_bytes: u64,
+    pub max_operations: u32,
+    pub progress_interval_ms: u64,
+    /// Whether node 1 has etcd's own port, whatever `address` says.
+    #[serde(skip)]
+    has_usual_ports: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -324,6 +343,21 @@ impl Config {
     pub fn http_address(&self, id: NodeId) -> Option<String> {
         let address = &self.http.address;
         (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id.0.to_string()))
+    }
+
+    /// Returns the address at which a node serves etcd's API, or `None` if it does not.
+    pub(crate) fn etcd_address(&self, id: NodeId) -> Option<String> {
+        let id = if self.etcd.has_usual_ports && id == NodeId(1) { String::new() } else { id.0.to_string() };
+        let address = &self.etcd.address;
+        (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id))
+    }
+
+    /// Unless `etcd.address` is set, serves etcd's API on the ports of its local clusters: 2379, 22379, 32379.
+    pub(crate) fn enable_etcd(&mut self) {
+        if self.etcd.address.is_empty() {
+            self.etcd.address = format!("127.0.0.1:{ID_PLACEHOLDER}2379");
+            self.etcd.has_usual_ports = true;
+        }
     }
 
     /// Returns the address on which a node listens, or `None` if it is the one at which others reach the node.

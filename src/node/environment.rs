@@ -32,6 +32,11 @@ pub trait Environment {
     /// Returns the network of this node.
     fn transport(&self) -> Arc<dyn Transport>;
 
+    /// Returns the same network without TLS, for a port that has certificates of its own.
+    fn plain_transport(&self) -> Arc<dyn Transport> {
+        self.transport()
+    }
+
     /// Returns an unpredictable random number, to be used as a seed.
     fn random(&self) -> u64;
 
@@ -145,18 +150,28 @@ pub type CloseLog = oneshot::Sender<oneshot::Sender<()>>;
 /// The real environment.
 pub struct OperatingSystem {
     transport: Arc<dyn Transport>,
+    plain: Arc<dyn Transport>,
 }
 
 impl OperatingSystem {
     /// Creates an environment with this network: TCP, or one in memory.
     pub fn new(transport: Arc<dyn Transport>) -> Self {
-        OperatingSystem { transport }
+        OperatingSystem { plain: transport.clone(), transport }
+    }
+
+    /// Sets the network for nodes and native clients, which is the given one with TLS.
+    pub(super) fn secured(self, transport: Arc<dyn Transport>) -> Self {
+        OperatingSystem { transport, ..self }
     }
 }
 
 impl Environment for OperatingSystem {
     fn transport(&self) -> Arc<dyn Transport> {
         self.transport.clone()
+    }
+
+    fn plain_transport(&self) -> Arc<dyn Transport> {
+        self.plain.clone()
     }
 
     fn random(&self) -> u64 {

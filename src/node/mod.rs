@@ -17,6 +17,7 @@
 //! * [`client`]: the client library. [`backup`]: backup and restore. [`collect`]: fetches the output of a MapReduce
 //!   job. [`cluster_status`]: the status of all nodes.
 //! * `http`: metrics and the web page. [`security`]: certificates and tokens.
+//! * `etcd`: the port for clients of etcd.
 //! * [`check`]: verifies a data directory. [`recover`]: recovers a cluster that has lost its majority.
 //!
 //! Only this layer knows the configuration. It passes limits, timeouts, threads and policies down to the others.
@@ -34,6 +35,7 @@ pub mod collect;
 pub mod config;
 mod disk;
 pub mod environment;
+pub(crate) mod etcd;
 pub mod exit;
 mod handover;
 mod http;

@@ -32,6 +32,7 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn join_and_run(mut config: Config, replace: Option<NodeId>) -> Result<(), Failure> {
     let endpoints = std::mem::take(&mut config.cluster.join);
     // A node that joins and then cannot start would be a dead member.
+    super::etcd::check(&config, NodeId(1))?;
     if !config.listen.address.is_empty() && DataDir::owner(&config.node.data_dir)?.is_none() {
         check_exposure(&config.listen.address, &config.security)?;
         if config.node.address.is_empty() {

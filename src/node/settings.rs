@@ -11,6 +11,7 @@ use super::config::{
 use crate::logic::capacity::BUSY_SHARDS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Limits;
+use crate::logic::kv::limits::caps;
 use crate::logic::mapreduce::coordinator::JobTimeouts;
 use crate::logic::raft::{self, Timeouts};
 use crate::logic::restart::RestartPolicy;
@@ -99,6 +100,32 @@ pub(super) fn limits(config: &Config) -> Limits {
         history_bytes: history_bytes(config),
         ..Limits::default()
     }
+}
+
+/// Returns the limits of one shard. In that of the etcd port, those with their default value are raised to what clients
+/// of etcd expect.
+pub(super) fn limits_of_shard(config: &Config, shard: ShardId) -> Limits {
+    let mut limits = limits(config);
+    if config.etcd.address.is_empty() || shard != super::etcd::keyspace(config).shard {
+        return limits;
+    }
+    let (defaults, request) = (Config::default(), config.etcd.max_request_bytes);
+    let raise = |limit: &mut u64, default: u64, wanted: u64| {
+        if *limit == default {
+            *limit = wanted.max(default);
+        }
+    };
+    raise(&mut limits.max_key_bytes, defaults.limits.max_key_bytes, caps::KEY_BYTES);
+    raise(&mut limits.max_value_bytes, defaults.limits.max_value_bytes, request);
+    // The translation repeats keys, and adds operations.
+    raise(&mut limits.max_txn_bytes, defaults.limits.max_txn_bytes, (2 * request).min(15 << 20));
+    raise(&mut limits.max_txn_ops, defaults.limits.max_txn_ops, caps::TXN_OPS);
+    raise(&mut limits.max_lease_ttl_ms, defaults.limits.max_lease_ttl_ms, 9_000_000_000_000);
+    // Kubernetes compacts the history itself, and expects five minutes of it.
+    if config.history == defaults.history {
+        limits.history_bytes = limits.history_bytes.max(limits.max_store_bytes / 4);
+    }
+    limits
 }
 
 pub(super) fn net(config: &Config) -> NetSettings {

@@ -264,7 +264,7 @@ impl Shard {
         let config = &self.shared.config;
         let spec = KvServerSpec {
             sharding: Sharding::new(config.cluster.shards),
-            limits: settings::limits(config),
+            limits: settings::limits_of_shard(config, self.config.shard),
             max_pending_requests: MAX_PENDING_REQUESTS,
             max_pending_bytes: MAX_PENDING_BYTES,
             // The log adds a small overhead to each entry.

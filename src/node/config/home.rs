@@ -15,6 +15,9 @@ pub(super) fn expand(config: &mut Config, lines: &BTreeMap<String, usize>, probl
     let common = [
         ("node.data_dir".to_owned(), &mut config.node.data_dir),
         ("security.certificates".to_owned(), &mut config.security.certificates),
+        ("etcd.certificate".to_owned(), &mut config.etcd.certificate),
+        ("etcd.key".to_owned(), &mut config.etcd.key),
+        ("etcd.client_authority".to_owned(), &mut config.etcd.client_authority),
         ("mapreduce.dir".to_owned(), &mut config.mapreduce.dir),
     ];
     let nodes = config.cluster.nodes.iter_mut().enumerate();

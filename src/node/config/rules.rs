@@ -25,6 +25,9 @@ const RANGES: &[(&str, i64, i64)] = &[
     ("cluster.shards", 1, 1024),
     ("node.max_disk_bytes", 0, 1024 * TIB),
     ("node.max_memory_bytes", 0, 1024 * TIB),
+    ("etcd.max_request_bytes", KIB, caps::VALUE_BYTES as i64),
+    ("etcd.max_operations", 1, 2048),
+    ("etcd.progress_interval_ms", 100, HOUR_MS),
     ("raft.election_timeout_ms", 50, 60_000),
     ("raft.max_log_bytes", 128 * KIB, TIB),
     ("storage.segment_bytes", MIB, MAX_SEGMENT as i64),
@@ -75,6 +78,7 @@ pub(super) fn check(
     rules.job_limits();
     rules.names();
     rules.nodes();
+    rules.etcd();
 }
 
 struct Rules<'a> {
@@ -163,6 +167,29 @@ impl Rules<'_> {
                 "node.data_dir",
                 format!("must not be empty; use a path such as \"data/node-{ID_PLACEHOLDER}\""),
             );
+        }
+    }
+
+    fn etcd(&mut self) {
+        let etcd = &self.config.etcd;
+        if let Some(Err(message)) = self.config.etcd_address(NodeId(1)).as_deref().map(check_listening) {
+            self.report("etcd.address", message);
+        }
+        if etcd.name.len() > 64 || !etcd.name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        {
+            self.report("etcd.name", "must have at most 64 letters, digits, dots, dashes or underscores");
+        }
+        let [certificate, key, authority] =
+            [&etcd.certificate, &etcd.key, &etcd.client_authority].map(|path| !path.as_os_str().is_empty());
+        for (path, is_set, needed, has_it) in [
+            ("etcd.certificate", certificate, "etcd.key", key),
+            ("etcd.key", key, "etcd.certificate", certificate),
+            ("etcd.client_authority", authority, "etcd.certificate", certificate),
+            ("etcd.trust_certificates", etcd.trust_certificates, "etcd.client_authority", authority),
+        ] {
+            if is_set && !has_it {
+                self.report(path, format!("also needs {needed}"));
+            }
         }
     }
 

@@ -1,0 +1,84 @@
+//! The members of the cluster, and the state of this node.
+
+use prost::Message;
+
+use super::Client;
+use super::kv::Pages;
+use crate::logic::clerk::Action;
+use crate::logic::etcd::VERSION;
+use crate::logic::etcd::proto::{
+    AlarmRequest, Done, HashKvResponse, Member, MemberListResponse, RevisionRequest, StatusResponse,
+};
+use crate::logic::etcd::status::{Code, Status};
+use crate::logic::ids::NodeId;
+use crate::logic::kv::op::{Op, Revision, Select};
+use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
+use crate::messages::client::Answer;
+
+impl Client<'_> {
+    pub(super) async fn members(self) -> Result<MemberListResponse, Status> {
+        let spec = &self.gateway.spec;
+        let member = |(node, address): (NodeId, String)| Member {
+            id: node.0,
+            name: node.to_string(),
+            client_urls: vec![(spec.client_url)(node, &address)],
+            peer_urls: vec![format!("quorate://{address}")],
+        };
+        let members = spec.router.nodes().into_iter().map(member).collect();
+        Ok(MemberListResponse { header: self.gateway.last_header(), members })
+    }
+
+    pub(super) async fn status(self) -> Result<StatusResponse, Status> {
+        let mut shard = self.shard_status(self.gateway.spec.router.me().node).await?;
+        // A node without a replica reports the state of one that has it.
+        if let (None, Some(map)) = (&shard, self.gateway.spec.router.map()) {
+            for node in map.replicas(self.keys.shard) {
+                if shard.is_none() {
+                    shard = self.shard_status(node).await.unwrap_or_default();
+                }
+            }
+        }
+        let shard = shard.ok_or(Status::NO_LEADER)?;
+        // Kubernetes takes 0 for an error.
+        let db_size = (shard.bytes + shard.history_bytes).max(1) as i64;
+        Ok(StatusResponse {
+            header: self.header(shard.revision),
+            version: VERSION.to_owned(),
+            db_size,
+            leader: shard.leader.map_or(0, |leader| leader.0),
+            raft_index: shard.commit,
+            raft_term: shard.term,
+            raft_applied_index: shard.applied,
+            db_size_in_use: db_size,
+        })
+    }
+
+    async fn shard_status(self, node: NodeId) -> Result<Option<ShardStatus>, Status> {
+        let request = Action::Admin { request: AdminRequest::Status, node: Some(node) };
+        let Answer::Admin(reply) = self.call(request).await? else { return Err(Status::UNEXPECTED) };
+        let AdminReply::Status(status) = *reply else { return Err(Status::UNEXPECTED) };
+        Ok(status.shards.into_iter().find(|status| status.shard == self.keys.shard))
+    }
+
+    /// There are no alarms to list or to clear: a full store accepts writes again as soon as it has space.
+    pub(super) async fn alarm(self, request: AlarmRequest) -> Result<Done, Status> {
+        match request.action {
+            0 | 2 => Ok(Done { header: self.gateway.last_header() }),
+            _ => Err(Status::fixed(Code::Unimplemented, "Quorate has no alarms that a client can raise")),
+        }
+    }
+
+    /// Returns a checksum of all records at a revision, for comparing the nodes with each other.
+    pub(super) async fn hash(self, request: RevisionRequest) -> Result<HashKvResponse, Status> {
+        let all = Select { at: request.revision.max(0) as Revision, ..self.keys.all().into() };
+        let mut pages = Pages::new(self, Op::Select(Box::new(all)), true);
+        let (mut hasher, mut header) = (crc32fast::Hasher::new(), None);
+        while let Some((page, revision)) = pages.next().await? {
+            header = header.or(self.header(revision));
+            for record in page.records {
+                hasher.update(&self.keys.key_value(record).encode_length_delimited_to_vec());
+            }
+        }
+        Ok(HashKvResponse { header, hash: hasher.finalize() })
+    }
+}

@@ -1,0 +1,192 @@
+//! Locks and elections. Both are a queue of keys `NAME/LEASE` in the order of their creation, whose first one holds the
+//! lock or leads. The keys are those of etcd's Go package `concurrency`, so that its users can share a queue with these
+//! calls.
+
+use bytes::Bytes;
+
+use super::Client;
+use crate::logic::clerk::Action;
+use crate::logic::etcd::proto::{
+    CampaignRequest, CampaignResponse, DeleteRangeRequest, Done, LeaderKey, LeaderRequest, LeaderResponse,
+    LeaseGrantRequest, LockResponse, ProclaimRequest, UnlockRequest,
+};
+use crate::logic::etcd::range::Page;
+use crate::logic::etcd::status::{Code, Status};
+use crate::logic::kv::op::{
+    Changes, Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Reply, Revision, Revisions,
+    Select, Target, Txn,
+};
+use crate::net::etcd::{Requests, Responses};
+
+/// The time to live of the lease for a request without one, in seconds.
+const DEFAULT_TTL: i64 = 60;
+
+const NOT_LEADER: Status = Status::fixed(Code::Unknown, "election: not leader");
+const NO_LEADER: Status = Status::fixed(Code::Unknown, "election: no leader");
+const NO_LEADER_KEY: Status = Status::fixed(Code::Unknown, "\"leader\" field must be provided");
+const EXPIRED: Status = Status::fixed(Code::Unknown, "mutex: session is expired");
+
+/// Takes a key out of its queue if the call ends before the key is the first.
+struct Waiting<'a> {
+    client: Client<'a>,
+    key: Option<Bytes>,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        // If this fails, the key ends with its lease.
+        if let Some(key) = self.key.take() {
+            let delete = Action::Write(Command::Do(Op::Delete { key }));
+            self.client.gateway.monitor.detach(self.client.invoke(&self.client.clerk(), delete));
+        }
+    }
+}
+
+impl Client<'_> {
+    fn queue(self, name: &[u8]) -> Range {
+        self.keys.range(&[name, b"/"].concat().into(), &[name, b"0"].concat().into())
+    }
+
+    /// Returns the first or the last key of a queue that was created up to a revision, and the current revision.
+    async fn end_of(
+        self,
+        name: &[u8],
+        reverse: bool,
+        max: Revision,
+    ) -> Result<(Vec<Record>, Revision), Status> {
+        // The last key comes with the one before it.
+        let range = Range { max_keys: if reverse { 2 } else { 1 }, keys_only: reverse, ..self.queue(name) };
+        let select =
+            Select { order: Order::Created, reverse, created: Revisions { min: 0, max }, ..range.into() };
+        let Reply { revision, result } = self.read(Op::Select(Box::new(select))).await?;
+        Ok((Page::try_from(result)?.records, revision))
+    }
+
+    pub(super) async fn campaign(self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
+        let CampaignRequest { name, mut lease, value } = request;
+        if lease == 0 {
+            lease = self.grant(LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id;
+        }
+        let sign = if lease < 0 { "-" } else { "" };
+        let key = Bytes::from([&name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
+        let own = self.keys.key(&key);
+        let mut waiting = Waiting { client: self, key: Some(own.clone()) };
+        let created = self.enqueue(&own, value, lease).await?;
+        let feed = self.gateway.feed.subscribe();
+        loop {
+            let (last, revision) = self.end_of(&name, true, created).await?;
+            match &last[..] {
+                [first] if first.key == own => {
+                    waiting.key = None;
+                    let leader = LeaderKey { name, key, rev: created as i64, lease };
+                    return Ok(CampaignResponse { header: self.header(revision), leader: Some(leader) });
+                }
+                [last, before] if last.key == own => {
+                    feed.wait_for_change(&Range::version_of(&before.key), revision).await;
+                }
+                _ => return Err(EXPIRED),
+            }
+        }
+    }
+
+    /// Gives a key this value, unless it has it. Returns the revision of its creation.
+    async fn enqueue(self, key: &Bytes, value: Bytes, lease: i64) -> Result<Revision, Status> {
+        let (get, lifetime) = (Op::Get { key: key.clone() }, Lifetime::Lease(self.keys.lease(lease)));
+        let txn = Txn {
+            compare: vec![Compare::new(key.clone(), Target::Value(value.clone()))],
+            then: vec![get.clone()],
+            or_else: vec![Op::Put { key: key.clone(), value, lifetime }, get],
+        };
+        let OpResult::Txn { results, .. } = self.write(Command::Txn(txn)).await?.result else {
+            return Err(Status::UNEXPECTED);
+        };
+        let Some(OpResult::Record(Some(record))) = results.last() else { return Err(Status::UNEXPECTED) };
+        Ok(record.created)
+    }
+
+    pub(super) async fn lock(self, request: CampaignRequest) -> Result<LockResponse, Status> {
+        let CampaignResponse { header, leader } = self.campaign(request).await?;
+        Ok(LockResponse { header, key: leader.unwrap_or_default().key })
+    }
+
+    pub(super) async fn unlock(self, UnlockRequest { key }: UnlockRequest) -> Result<Done, Status> {
+        Ok(Done { header: self.delete(DeleteRangeRequest { key, ..Default::default() }).await?.header })
+    }
+
+    /// Executes an operation on the key of a candidate, if it still has its place. Returns whether it has.
+    async fn if_queued(
+        self,
+        leader: &LeaderKey,
+        op: impl FnOnce(Bytes) -> Op,
+    ) -> Result<(bool, Done), Status> {
+        if leader.key.is_empty() {
+            return Err(Status::EMPTY_KEY);
+        }
+        // The revision 0 would stand for an absent key, and no key has the highest one.
+        let created = Revision::try_from(leader.rev).ok().filter(|rev| *rev > 0).unwrap_or(Revision::MAX);
+        let key = self.keys.key(&leader.key);
+        let compare = vec![Compare::new(key.clone(), Target::Created(created))];
+        let reply =
+            self.write(Command::Txn(Txn { compare, then: vec![op(key)], or_else: Vec::new() })).await?;
+        let is_queued = matches!(reply.result, OpResult::Txn { succeeded: true, .. });
+        Ok((is_queued, Done { header: self.header(reply.revision) }))
+    }
+
+    pub(super) async fn proclaim(
+        self,
+        ProclaimRequest { leader, value }: ProclaimRequest,
+    ) -> Result<Done, Status> {
+        let leader = leader.ok_or(NO_LEADER_KEY)?;
+        let (is_queued, done) = self.if_queued(&leader, |key| Op::SetValue { key, value }).await?;
+        if is_queued { Ok(done) } else { Err(NOT_LEADER) }
+    }
+
+    pub(super) async fn resign(self, request: ProclaimRequest) -> Result<Done, Status> {
+        let leader = request.leader.ok_or(NO_LEADER_KEY)?;
+        Ok(self.if_queued(&leader, |key| Op::Delete { key }).await?.1)
+    }
+
+    pub(super) async fn leader(
+        self,
+        LeaderRequest { name }: LeaderRequest,
+    ) -> Result<LeaderResponse, Status> {
+        let (mut first, revision) = self.end_of(&name, false, 0).await?;
+        Ok(self.leader_response(first.pop().ok_or(NO_LEADER)?, revision))
+    }
+
+    fn leader_response(self, record: Record, revision: Revision) -> LeaderResponse {
+        LeaderResponse { header: self.header(revision), kv: Some(self.keys.key_value(record)) }
+    }
+
+    /// Sends the current leader, each value that it proclaims, and the same for its successors.
+    pub(super) async fn observe(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
+        let LeaderRequest { name } = requests.only().await?;
+        let feed = self.gateway.feed.subscribe();
+        'leaders: loop {
+            let (mut first, revision) = self.end_of(&name, false, 0).await?;
+            let Some(leader) = first.pop() else {
+                feed.wait_for_change(&self.queue(&name), revision).await;
+                continue;
+            };
+            let key = Range::version_of(&leader.key);
+            responses.send(&self.leader_response(leader, revision)).await?;
+            let mut cursor = Changes::of(&key, revision);
+            loop {
+                feed.wait_for_change(&key, cursor.after).await;
+                let result = match self.read(Op::Changes(Box::new(cursor.clone()))).await {
+                    Err(error) if error == Status::COMPACTED => continue 'leaders,
+                    reply => reply?.result,
+                };
+                let OpResult::Changes { events, upto, skip } = result else { return Err(Status::UNEXPECTED) };
+                for event in events {
+                    if event.is_deletion() {
+                        continue 'leaders;
+                    }
+                    let revision = event.revision();
+                    responses.send(&self.leader_response(event.record, revision)).await?;
+                }
+                (cursor.after, cursor.skip) = (upto, skip);
+            }
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Reads and changes of keys.
+
+use prost::Message;
+
+use super::Client;
+use crate::logic::etcd::proto::{
+    DeleteRangeRequest, DeleteRangeResponse, Done, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, ResponseOp, RevisionRequest, TxnRequest, TxnResponse,
+};
+use crate::logic::etcd::range::{self, Page};
+use crate::logic::etcd::status::Status;
+use crate::logic::etcd::txn::{self, Incomplete};
+use crate::logic::kv::op::{Command, Op, OpResult, Reply, Revision};
+use crate::net::etcd::{Requests, Responses};
+
+/// How much of a range is kept in memory. A message begins with its length, so the rest is read twice.
+const KEPT_BYTES: usize = 4 << 20;
+
+/// The most that the ranges of a transaction may have beyond their first pages.
+const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
+
+/// Reads a range page by page, at one revision.
+#[derive(Clone)]
+pub(super) struct Pages<'a> {
+    client: Client<'a>,
+    next: Option<Op>,
+    is_local: bool,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn new(client: Client<'a>, first: Op, is_local: bool) -> Self {
+        Pages { client, next: Some(first), is_local }
+    }
+
+    /// Returns the next page, with the current revision.
+    pub(super) async fn next(&mut self) -> Result<Option<(Page, Revision)>, Status> {
+        let Some(op) = self.next.take() else { return Ok(None) };
+        let Reply { revision, result } = match self.is_local {
+            true => self.client.read_locally(op.clone()).await?,
+            false => self.client.read(op.clone()).await?,
+        };
+        let page = Page::try_from(result)?;
+        self.next = range::next_page(&op, &page.records, page.more, revision);
+        Ok(Some((page, revision)))
+    }
+}
+
+impl Client<'_> {
+    pub(super) async fn range(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
+        let request: RangeRequest = requests.only().await?;
+        let mut pages = Pages::new(self, range::translate(self.keys, &request)?, request.serializable);
+        let (Page { records, more, count }, revision) = pages.next().await?.expect("there is a first page");
+        let (header, kvs) = (self.header(revision), self.keys.key_values(records));
+        let mut response = RangeResponse { header, kvs, more, count: count as i64 };
+        if pages.next.is_none() {
+            return responses.send(&response).await;
+        }
+        // Encoded messages can be joined: their repeated fields are appended.
+        let encode = |kvs| RangeResponse { kvs, ..Default::default() }.encode_to_vec();
+        let (mut kept, mut share) = (encode(std::mem::take(&mut response.kvs)), responses.share());
+        let (mut rest, mut rest_bytes) = (pages.clone(), 0);
+        while let Some((page, _)) = pages.next().await? {
+            response.more = page.more;
+            let kvs = self.keys.key_values(page.records);
+            if kept.len() < KEPT_BYTES {
+                kept.extend(encode(kvs));
+                share.resize(kept.len())?;
+                rest = pages.clone();
+            } else {
+                rest_bytes += RangeResponse { kvs, ..Default::default() }.encoded_len();
+            }
+        }
+        let head = response.encode_to_vec();
+        responses.begin(head.len() + kept.len() + rest_bytes, &head).await?;
+        drop(share);
+        responses.send_part(kept.into()).await?;
+        while let Some((page, _)) = rest.next().await? {
+            responses.send_part(encode(self.keys.key_values(page.records)).into()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn txn(self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        let translate = || txn::translate(self.keys, &request, self.gateway.spec.max_operations);
+        let mut txn = translate()?;
+        let is_single = txn.compare.is_empty() && txn.then.len() == 1 && txn.or_else.is_empty();
+        let command = if is_single { Command::Do(txn.then.remove(0)) } else { Command::Txn(txn) };
+        let Reply { revision, mut result } = self.write(command).await?;
+        if is_single {
+            result = OpResult::Txn { succeeded: true, results: vec![result] };
+        }
+        if txn::has_more(&result) {
+            self.complete(txn::incomplete(&translate()?, &mut result, revision)?).await?;
+        }
+        txn::respond(self.keys, &request, result, self.gateway.header(revision))
+    }
+
+    /// Reads the rest of the ranges of a transaction that was executed.
+    async fn complete(self, ranges: Vec<Incomplete<'_>>) -> Result<(), Status> {
+        let mut bytes = 0;
+        for Incomplete { next, records, more } in ranges {
+            let mut pages = Pages::new(self, next, false);
+            while let Some((page, _)) =
+                pages.next().await.map_err(|error| txn::executed_but(&error.message))?
+            {
+                bytes +=
+                    page.records.iter().map(|record| record.payload() + size_of_val(record)).sum::<usize>();
+                if bytes > MAX_TXN_RESULT_BYTES {
+                    return Err(txn::executed_but("it exceeds 64 MiB"));
+                }
+                records.extend(page.records);
+                *more = page.more;
+            }
+        }
+        Ok(())
+    }
+
+    async fn single(self, op: RequestOp) -> Result<(ResponseOp, TxnResponse), Status> {
+        let mut response = self.txn(TxnRequest { success: vec![op], ..Default::default() }).await?;
+        Ok((response.responses.pop().ok_or(Status::UNEXPECTED)?, response))
+    }
+
+    pub(super) async fn put(self, request: PutRequest) -> Result<PutResponse, Status> {
+        let (op, txn) = self.single(RequestOp { request_put: Some(request), ..Default::default() }).await?;
+        Ok(PutResponse { header: txn.header, ..op.response_put.ok_or(Status::UNEXPECTED)? })
+    }
+
+    pub(super) async fn delete(self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
+        let (op, txn) =
+            self.single(RequestOp { request_delete_range: Some(request), ..Default::default() }).await?;
+        Ok(DeleteRangeResponse { header: txn.header, ..op.response_delete_range.ok_or(Status::UNEXPECTED)? })
+    }
+
+    pub(super) async fn compact(self, request: RevisionRequest) -> Result<Done, Status> {
+        let below = request.revision.max(0) as Revision;
+        if below <= self.revision().await? {
+            self.gateway.feed.wait_for(below).await;
+        }
+        match self.write(Command::Compact { below }).await? {
+            Reply { revision, result: OpResult::Compacted(true) } => {
+                Ok(Done { header: self.header(revision) })
+            }
+            _ => Err(Status::COMPACTED),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Leases.
+
+use std::pin::pin;
+
+use futures_util::{StreamExt, stream};
+
+use super::Client;
+use crate::logic::etcd::keyspace::lease_id;
+use crate::logic::etcd::proto::{
+    Done, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+};
+use crate::logic::etcd::status::Status;
+use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply};
+use crate::net::etcd::{Requests, Responses};
+
+/// The range of a time to live in seconds. A shorter one is raised.
+const MIN_TTL: i64 = 2;
+const MAX_TTL: i64 = 9_000_000_000;
+
+/// The number of renewals of a stream that are in progress together. A client renews all its leases on one stream.
+const CONCURRENT_RENEWALS: usize = 64;
+
+fn seconds(ms: u64) -> i64 {
+    (ms / 1000) as i64
+}
+
+impl Client<'_> {
+    pub(super) async fn grant(self, request: LeaseGrantRequest) -> Result<LeaseResponse, Status> {
+        if request.ttl > MAX_TTL {
+            return Err(Status::TTL_TOO_LARGE);
+        }
+        let ttl_ms = request.ttl.max(MIN_TTL) as u64 * 1000;
+        let command = match request.id {
+            0 => Command::Grant { ttl_ms, window: 0 },
+            id => Command::GrantWithId { lease: self.keys.lease(id), ttl_ms },
+        };
+        self.lease_response(self.write(command).await?)
+    }
+
+    fn lease_response(self, Reply { revision, result }: Reply) -> Result<LeaseResponse, Status> {
+        let OpResult::Lease { lease, ttl_ms, .. } = result else { return Err(Status::UNEXPECTED) };
+        // A native lease may be shorter than a second, and 0 means that it has ended.
+        Ok(LeaseResponse { header: self.header(revision), id: lease_id(lease), ttl: seconds(ttl_ms).max(1) })
+    }
+
+    pub(super) async fn revoke(self, Lease { id }: Lease) -> Result<Done, Status> {
+        let reply = self.write(Command::Revoke { lease: self.keys.lease(id) }).await?;
+        Ok(Done { header: self.header(reply.revision) })
+    }
+
+    pub(super) async fn keep_alive(self, requests: Requests, responses: Responses) -> Result<(), Status> {
+        let requests = stream::unfold(Some(requests), async |requests| {
+            let mut requests = requests?;
+            let request = requests.next::<Lease>().await.transpose()?;
+            let rest = request.is_ok().then_some(requests);
+            Some((request, rest))
+        });
+        let renewals = requests.map(|request| async move { self.renew(request?).await });
+        let mut renewed = pin!(renewals.buffered(CONCURRENT_RENEWALS));
+        while let Some(response) = renewed.next().await {
+            responses.send(&response?).await?;
+        }
+        Ok(())
+    }
+
+    async fn renew(self, Lease { id }: Lease) -> Result<LeaseResponse, Status> {
+        match self.write(Command::Renew { lease: self.keys.lease(id) }).await {
+            Err(error) if error == Status::LEASE_NOT_FOUND => {
+                Ok(LeaseResponse { header: self.gateway.last_header(), id, ttl: 0 })
+            }
+            reply => self.lease_response(reply?),
+        }
+    }
+
+    pub(super) async fn time_to_live(
+        self,
+        request: LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Status> {
+        let lease = self.keys.lease(request.id);
+        let Reply { revision, result } = self.read(Op::Lease { lease, keys: None }).await?;
+        let OpResult::LeaseStatus { status, .. } = result else { return Err(Status::UNEXPECTED) };
+        let (ttl, granted_ttl) =
+            status.map_or((-1, 0), |found| (seconds(found.left_ms), seconds(found.ttl_ms)));
+        let (mut keys, mut rest) = (Vec::new(), request.keys.then(|| self.keys.all()));
+        // A user may not read all keys, but may list those of a lease if it may read each of them.
+        while let Some(range) = rest {
+            let reply =
+                self.gateway.own().read(Op::Lease { lease, keys: Some(Box::new(range.clone())) }).await?;
+            let OpResult::LeaseStatus { records, next, .. } = reply.result else {
+                return Err(Status::UNEXPECTED);
+            };
+            for record in records {
+                keys.extend(self.keys.strip(&record.key));
+                self.login.map_or(Ok(()), |login| login.check(&Op::Get { key: record.key }))?;
+            }
+            rest = (!next.is_empty()).then_some(Range { start: next, ..range });
+        }
+        Ok(LeaseTimeToLiveResponse { header: self.header(revision), id: request.id, ttl, granted_ttl, keys })
+    }
+
+    pub(super) async fn leases(self) -> Result<LeaseLeasesResponse, Status> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let Reply { revision, result } = self.read(Op::Leases { after }).await?;
+            let OpResult::Leases { leases, more } = result else { return Err(Status::UNEXPECTED) };
+            all.extend(leases.iter().map(|status| Lease { id: lease_id(status.lease) }));
+            if !more {
+                return Ok(LeaseLeasesResponse { header: self.header(revision), leases: all });
+            }
+            after = leases.last().map(|status| status.lease);
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The JSON form of messages: bytes in base64, 64-bit numbers as strings, and no fields with their default value.
+
+use base64::Engine;
+use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
+use bytes::Bytes;
+use prost::Message;
+use serde_json::{Map, Value};
+
+use super::status::Status;
+
+/// A message, or the type of a field. `names` are those of the values of an enumeration.
+pub(crate) trait Json: Default + PartialEq {
+    fn read(value: &Value, names: &[&str]) -> Result<Self, String>;
+
+    fn write(&self, names: &[&str]) -> Value;
+}
+
+/// Converts a request from JSON to protobuf.
+pub(super) fn to_protobuf<M: Json + Message>(text: &[u8]) -> Result<Bytes, Status> {
+    let value = serde_json::from_slice(text).map_err(|error| error.to_string());
+    let message = value.and_then(|value| M::read(&value, &[]));
+    Ok(message.map_err(|error| Status::invalid(format!("malformed JSON: {error}")))?.encode_to_vec().into())
+}
+
+/// Converts a response from protobuf to JSON.
+pub(super) fn from_protobuf<M: Json + Message>(encoded: Bytes) -> Value {
+    M::decode(encoded).expect("the gateway has encoded it").write(&[])
+}
+
+/// Reads a field, whose name may also be in camel case. Unknown fields are ignored.
+pub(super) fn read_field<T: Json>(
+    object: &Map<String, Value>,
+    name: &str,
+    names: &[&str],
+) -> Result<T, String> {
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
+    }
+    match object.iter().find(|(key, _)| letters(key).eq(letters(name))) {
+        None | Some((_, Value::Null)) => Ok(T::default()),
+        Some((_, value)) => T::read(value, names).map_err(|error| format!("{name}: {error}")),
+    }
+}
+
+pub(super) fn write_field<T: Json>(object: &mut Map<String, Value>, name: &str, value: &T, names: &[&str]) {
+    if *value != T::default() {
+        object.insert(name.to_owned(), value.write(names));
+    }
+}
+
+fn number<T: std::str::FromStr>(value: &Value) -> Result<T, String> {
+    let parsed = match value {
+        Value::String(text) => text.parse().ok(),
+        Value::Number(number) => number.to_string().parse().ok(),
+        _ => None,
+    };
+    parsed.ok_or_else(|| "expected a whole number in the range of the field".to_owned())
+}
+
+impl Json for i64 {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+        number(value)
+    }
+
+    fn write(&self, _: &[&str]) -> Value {
+        self.to_string().into()
+    }
+}
+
+impl Json for u64 {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+        number(value)
+    }
+
+    fn write(&self, _: &[&str]) -> Value {
+        self.to_string().into()
+    }
+}
+
+impl Json for u32 {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+        number(value)
+    }
+
+    fn write(&self, _: &[&str]) -> Value {
+        (*self).into()
+    }
+}
+
+/// An enumeration.
+impl Json for i32 {
+    fn read(value: &Value, names: &[&str]) -> Result<Self, String> {
+        match names.iter().position(|name| Some(*name) == value.as_str()) {
+            Some(position) => Ok(position as i32),
+            None => number(value).map_err(|_| format!("expected one of {}", names.join(", "))),
+        }
+    }
+
+    fn write(&self, names: &[&str]) -> Value {
+        names.get(*self as usize).map_or(Value::from(*self), |name| Value::from(*name))
+    }
+}
+
+impl Json for bool {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+        value.as_bool().ok_or_else(|| "expected true or false".to_owned())
+    }
+
+    fn write(&self, _: &[&str]) -> Value {
+        (*self).into()
+    }
+}
+
+impl Json for String {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+        value.as_str().map(str::to_owned).ok_or_else(|| "expected a string".to_owned())
+    }
+
+    fn write(&self, _: &[&str]) -> Value {
+        self.as_str().into()
+    }
+}
+
+impl Json for Bytes {
+    /// Accepts both alphabets of base64, with or without padding.
+    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+        let text = value.as_str().map(|text| text.trim_end_matches('=').replace('-', "+").replace('_', "/"));
+        let decoded = text.and_then(|text| BASE64_STANDARD_NO_PAD.decode(text).ok());
+        decoded.map(Bytes::from).ok_or_else(|| "expected a string in base64".to_owned())
+    }
+
+    fn write(&self, _: &[&str]) -> Value {
+        BASE64_STANDARD.encode(self).into()
+    }
+}
+
+impl<T: Json> Json for Option<T> {
+    fn read(value: &Value, names: &[&str]) -> Result<Self, String> {
+        T::read(value, names).map(Some)
+    }
+
+    fn write(&self, names: &[&str]) -> Value {
+        self.as_ref().map_or(Value::Null, |value| value.write(names))
+    }
+}
+
+impl<T: Json> Json for Vec<T> {
+    fn read(value: &Value, names: &[&str]) -> Result<Self, String> {
+        value.as_array().ok_or("expected an array")?.iter().map(|value| T::read(value, names)).collect()
+    }
+
+    fn write(&self, names: &[&str]) -> Value {
+        self.iter().map(|value| value.write(names)).collect()
+    }
+}

@@ -1,0 +1,87 @@
+//! Maps the keys, ranges and lease IDs of a port to those of the store.
+
+use bytes::Bytes;
+
+use super::proto::KeyValue;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::Sharding;
+use crate::logic::kv::op::{LeaseId, Lifetime, Range, Record};
+
+/// The difference between the ID of a lease and its number in the store. The store numbers leases and sessions from 1,
+/// and clients that choose IDs like small ones, too.
+const LEASE_OFFSET: u64 = 1 << 62;
+
+/// Stands for the end of all keys where a range needs an end.
+const LAST: &[u8] = &[0xff; 256];
+
+/// The keys of a port. They are in one shard, because etcd has one revision for all keys.
+#[derive(Clone, Debug)]
+pub(crate) struct Keyspace {
+    pub(crate) shard: ShardId,
+    /// What precedes each key in the store: the name of the port in braces, if it has one.
+    tag: Bytes,
+}
+
+impl Keyspace {
+    pub(crate) fn new(name: &str, sharding: Sharding) -> Keyspace {
+        let tag = if name.is_empty() { Bytes::new() } else { format!("{{{name}}}").into() };
+        Keyspace { shard: sharding.shard_of(&tag), tag }
+    }
+
+    /// Returns the key in the store.
+    pub(crate) fn key(&self, key: &Bytes) -> Bytes {
+        if self.tag.is_empty() { key.clone() } else { [&self.tag[..], &key[..]].concat().into() }
+    }
+
+    /// Returns the key of the port; `None` if the key of the store belongs to none.
+    pub(crate) fn strip(&self, key: &Bytes) -> Option<Bytes> {
+        key.starts_with(&self.tag).then(|| key.slice(self.tag.len()..))
+    }
+
+    /// Returns the range in the store. An empty `end` means one key, and a zero byte means no end.
+    pub(crate) fn range(&self, key: &Bytes, end: &Bytes) -> Range {
+        let start = self.key(key);
+        let end = match &end[..] {
+            [] => [&start[..], &[0]].concat().into(),
+            [0] if self.tag.is_empty() => Bytes::new(),
+            // Only a range whose ends have the same tag is known to be in one shard.
+            [0] => self.last(),
+            _ => self.key(end).max(start.clone()),
+        };
+        Range { start, end, ..Range::default() }
+    }
+
+    /// Returns the range of all keys.
+    pub(crate) fn all(&self) -> Range {
+        let zero = Bytes::from_static(&[0]);
+        self.range(&zero, &zero)
+    }
+
+    pub(super) fn last(&self) -> Bytes {
+        self.key(&Bytes::from_static(LAST))
+    }
+
+    pub(crate) fn lease(&self, id: i64) -> LeaseId {
+        LeaseId { shard: self.shard, revision: (id as u64).wrapping_sub(LEASE_OFFSET) }
+    }
+
+    pub(crate) fn key_value(&self, record: Record) -> KeyValue {
+        KeyValue {
+            key: self.strip(&record.key).unwrap_or_default(),
+            create_revision: record.created as i64,
+            mod_revision: record.modified as i64,
+            version: record.version as i64,
+            value: record.value,
+            lease: if let Lifetime::Lease(lease) = record.lifetime { lease_id(lease) } else { 0 },
+        }
+    }
+
+    pub(crate) fn key_values(&self, records: Vec<Record>) -> Vec<KeyValue> {
+        records.into_iter().map(|record| self.key_value(record)).collect()
+    }
+}
+
+/// Returns the ID that a lease has for clients of the port.
+pub(crate) fn lease_id(lease: LeaseId) -> i64 {
+    lease.revision.wrapping_add(LEASE_OFFSET) as i64
+}

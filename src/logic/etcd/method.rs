@@ -1,0 +1,112 @@
+//! The calls of the API, by their paths in gRPC and in JSON.
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::json::{from_protobuf, to_protobuf};
+use super::proto::*;
+use super::status::{Code, Status};
+
+/// How a method is addressed, and how its messages are converted.
+struct Description {
+    method: Method,
+    grpc: &'static str,
+    /// The paths in JSON, without the version.
+    json: &'static [&'static str],
+    request: fn(&[u8]) -> Result<Bytes, Status>,
+    response: fn(Bytes) -> Value,
+}
+
+macro_rules! methods {
+    ($($name:ident $grpc:literal $($json:literal)|+: $request:ident -> $response:ident,)*) => {
+        /// A call that the gateway serves.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Method {
+            $($name,)*
+        }
+
+        /// In the order of the variants.
+        static METHODS: &[Description] = &[$(Description {
+            method: Method::$name,
+            grpc: $grpc,
+            json: &[$($json),+],
+            request: to_protobuf::<$request>,
+            response: from_protobuf::<$response>,
+        },)*];
+    };
+}
+
+methods! {
+    Range "/etcdserverpb.KV/Range" "kv/range": RangeRequest -> RangeResponse,
+    Put "/etcdserverpb.KV/Put" "kv/put": PutRequest -> PutResponse,
+    DeleteRange "/etcdserverpb.KV/DeleteRange" "kv/deleterange": DeleteRangeRequest -> DeleteRangeResponse,
+    Txn "/etcdserverpb.KV/Txn" "kv/txn": TxnRequest -> TxnResponse,
+    Compact "/etcdserverpb.KV/Compact" "kv/compaction": RevisionRequest -> Done,
+    Watch "/etcdserverpb.Watch/Watch" "watch": WatchRequest -> WatchResponse,
+    LeaseGrant "/etcdserverpb.Lease/LeaseGrant" "lease/grant": LeaseGrantRequest -> LeaseResponse,
+    LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" "lease/revoke" | "kv/lease/revoke": Lease -> Done,
+    LeaseKeepAlive "/etcdserverpb.Lease/LeaseKeepAlive" "lease/keepalive": Lease -> LeaseResponse,
+    LeaseTimeToLive "/etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive" | "kv/lease/timetolive":
+        LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse,
+    LeaseLeases "/etcdserverpb.Lease/LeaseLeases" "lease/leases" | "kv/lease/leases": Empty -> LeaseLeasesResponse,
+    MemberList "/etcdserverpb.Cluster/MemberList" "cluster/member/list": Empty -> MemberListResponse,
+    Status "/etcdserverpb.Maintenance/Status" "maintenance/status": Empty -> StatusResponse,
+    Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm": AlarmRequest -> Done,
+    Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment": Empty -> Done,
+    HashKv "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv": RevisionRequest -> HashKvResponse,
+    Authenticate "/etcdserverpb.Auth/Authenticate" "auth/authenticate": AuthenticateRequest -> AuthenticateResponse,
+    AuthStatus "/etcdserverpb.Auth/AuthStatus" "auth/status": Empty -> AuthStatusResponse,
+    Lock "/v3lockpb.Lock/Lock" "lock/lock": CampaignRequest -> LockResponse,
+    Unlock "/v3lockpb.Lock/Unlock" "lock/unlock": UnlockRequest -> Done,
+    Campaign "/v3electionpb.Election/Campaign" "election/campaign": CampaignRequest -> CampaignResponse,
+    Proclaim "/v3electionpb.Election/Proclaim" "election/proclaim": ProclaimRequest -> Done,
+    Leader "/v3electionpb.Election/Leader" "election/leader": LeaderRequest -> LeaderResponse,
+    Observe "/v3electionpb.Election/Observe" "election/observe": LeaderRequest -> LeaderResponse,
+    Resign "/v3electionpb.Election/Resign" "election/resign": ProclaimRequest -> Done,
+}
+
+/// The calls for which Quorate has a command of its own: the beginnings of their paths, and the advice.
+const REPLACED: &[(&str, &str, &str)] = &[
+    ("/etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", "use `quorate backup`"),
+    (
+        "/etcdserverpb.Maintenance/MoveLeader",
+        "maintenance/transfer-leadership",
+        "use `quorate leader transfer`",
+    ),
+    ("/etcdserverpb.Cluster/", "cluster/", "use `quorate node` to change the members"),
+    ("/etcdserverpb.Auth/", "auth/", "use `quorate user`, and security.certificates in the configuration"),
+    ("/etcdserverpb.KV/RangeStream", "kv/rangestream", "use Range"),
+];
+
+fn unimplemented(advice: Option<&(&str, &str, &str)>) -> Status {
+    let advice = advice.map_or("docs/etcd.md lists those that it has", |(_, _, advice)| advice);
+    Status::new(Code::Unimplemented, format!("Quorate does not have this call of etcd; {advice}"))
+}
+
+impl Method {
+    pub(crate) fn of_grpc(path: &str) -> Result<Method, Status> {
+        let found = METHODS.iter().find(|known| known.grpc == path).map(|known| known.method);
+        found.ok_or_else(|| unimplemented(REPLACED.iter().find(|(start, _, _)| path.starts_with(start))))
+    }
+
+    pub(crate) fn of_json(path: &str) -> Result<Method, Status> {
+        let path =
+            ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|version| path.strip_prefix(version));
+        let path = path.ok_or(Status::fixed(Code::NotFound, "not found; the API is below /v3/"))?;
+        let found = METHODS.iter().find(|known| known.json.contains(&path)).map(|known| known.method);
+        found.ok_or_else(|| unimplemented(REPLACED.iter().find(|(_, start, _)| path.starts_with(start))))
+    }
+
+    /// Whether the call has any number of responses.
+    pub(crate) fn is_stream(self) -> bool {
+        matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Observe)
+    }
+
+    pub(crate) fn request_from_json(self, text: &[u8]) -> Result<Bytes, Status> {
+        (METHODS[self as usize].request)(text)
+    }
+
+    pub(crate) fn response_to_json(self, encoded: Bytes) -> Value {
+        (METHODS[self as usize].response)(encoded)
+    }
+}

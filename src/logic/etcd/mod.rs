@@ -1,0 +1,27 @@
+//! Translates etcd's v3 API to the operations of the store. `docs/etcd.md` describes the result.
+//!
+//! In reading order:
+//!
+//! * [`proto`]: the messages. [`json`]: their form in JSON. [`method`]: the calls. [`status`]: their errors.
+//! * [`framing`]: finds the messages in a stream of bytes, and refuses those above the limits.
+//! * [`auth`]: who the client is.
+//! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
+//! * [`watch`]: the recent events, and the watchers of a stream.
+//!
+//! The translation has no replicated state. `net::etcd` serves the connections, and `actors::etcd` makes the requests.
+
+pub(crate) mod auth;
+pub(crate) mod framing;
+pub(crate) mod json;
+pub(crate) mod keyspace;
+pub(crate) mod method;
+pub(crate) mod proto;
+pub(crate) mod range;
+pub(crate) mod status;
+pub(crate) mod txn;
+pub(crate) mod watch;
+
+/// The version of etcd that the port reports. Kubernetes serves lists from its cache only from this one on.
+pub(crate) const VERSION: &str = "3.5.13";
+/// The same without the patch level.
+pub(crate) const CLUSTER_VERSION: &str = "3.5.0";

@@ -1,0 +1,91 @@
+//! Translates reads of ranges, and continues those that exceed one reply of the store.
+
+use super::keyspace::Keyspace;
+use super::proto::RangeRequest;
+use super::status::Status;
+use crate::logic::cluster::RESERVED_KEYS;
+use crate::logic::kv::op::{Op, OpResult, Order, Range, Record, Revision, Revisions, Select};
+
+/// The result of one selection.
+#[derive(Debug)]
+pub(crate) struct Page {
+    pub(crate) records: Vec<Record>,
+    pub(crate) more: bool,
+    pub(crate) count: u64,
+}
+
+impl TryFrom<OpResult> for Page {
+    type Error = Status;
+
+    fn try_from(result: OpResult) -> Result<Page, Status> {
+        match result {
+            OpResult::Selected { records, more, count } => {
+                Ok(Page { records, more, count: count.unwrap_or(0) })
+            }
+            OpResult::Record(record) => Ok(Page {
+                count: record.is_some().into(),
+                records: record.into_iter().collect(),
+                more: false,
+            }),
+            _ => Err(Status::UNEXPECTED),
+        }
+    }
+}
+
+/// Returns the read for the first page of a range.
+pub(crate) fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, Status> {
+    if request.key.is_empty() {
+        return Err(Status::EMPTY_KEY);
+    }
+    // Most reads are of one key. A get needs no history and is batched with others, but it shows reserved keys.
+    let plain =
+        RangeRequest { key: request.key.clone(), serializable: request.serializable, ..Default::default() };
+    let is_plain = RangeRequest { limit: 0, ..request.clone() } == plain;
+    if is_plain && !request.key.starts_with(RESERVED_KEYS.as_bytes()) {
+        return Ok(Op::Get { key: keys.key(&request.key) });
+    }
+    let orders = [Order::Key, Order::Version, Order::Created, Order::Modified, Order::Value];
+    let order = orders.get(request.sort_target as usize).filter(|_| (0..=2).contains(&request.sort_order));
+    let max_keys = u32::try_from(request.limit).unwrap_or(0);
+    Ok(Op::Select(Box::new(Select {
+        range: Range {
+            max_keys,
+            keys_only: request.keys_only,
+            ..keys.range(&request.key, &request.range_end)
+        },
+        at: request.revision.max(0) as Revision,
+        count: true,
+        count_only: request.count_only,
+        order: *order.ok_or(Status::INVALID_SORT)?,
+        reverse: request.sort_order == 2,
+        offset: 0,
+        created: revisions(request.min_create_revision, request.max_create_revision),
+        modified: revisions(request.min_mod_revision, request.max_mod_revision),
+    })))
+}
+
+fn revisions(min: i64, max: i64) -> Revisions {
+    match Revision::try_from(max) {
+        Ok(max) => Revisions { min: min.max(0) as Revision, max },
+        Err(_) => Revisions { min: Revision::MAX, max: 0 },
+    }
+}
+
+/// Returns the read for the page after these records, if the store has cut them short. `revision` is that of the reply.
+pub(crate) fn next_page(op: &Op, records: &[Record], more: bool, revision: Revision) -> Option<Op> {
+    let (Op::Select(select), Some(last), true) = (op, records.last(), more) else { return None };
+    let mut next = Select { count: false, ..Select::clone(select) };
+    if next.at == 0 {
+        next.at = revision;
+    }
+    if next.range.max_keys > 0 {
+        next.range.max_keys =
+            next.range.max_keys.checked_sub(records.len() as u32).filter(|left| *left > 0)?;
+    }
+    match (next.order, next.reverse) {
+        (Order::Key, false) => next.range.start = [&last.key[..], &[0]].concat().into(),
+        (Order::Key, true) => next.range.end = last.key.clone(),
+        _ => next.offset += records.len() as u64,
+    }
+    Some(Op::Select(Box::new(next)))
+}

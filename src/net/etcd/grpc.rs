@@ -1,0 +1,61 @@
+//! Responses in gRPC: the messages, and the status in the trailers.
+
+use std::fmt::Write;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use hyper::body::Frame;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{HeaderMap, Response};
+
+use super::body::Body;
+use super::call::Running;
+use crate::logic::etcd::method::Method;
+use crate::logic::etcd::status::Status;
+
+pub(super) const MEDIA_TYPE: &str = "application/grpc";
+
+pub(super) async fn respond(method: Method, mut running: Running) -> Response<Body> {
+    // The client of a stream may wait for the headers before it sends a request. Other responses need only one write.
+    let first = if method.is_stream() { None } else { running.next().await };
+    if let Some(Err(status)) = &first {
+        return refuse(status);
+    }
+    let frames = stream::unfold(Some(stream::iter(first).chain(running)), async |parts| {
+        let mut parts = parts?;
+        Some(match parts.next().await {
+            Some(Ok(part)) => (Frame::data(part), Some(parts)),
+            Some(Err(status)) => (Frame::trailers(trailers(Some(&status))), None),
+            None => (Frame::trailers(trailers(None)), None),
+        })
+    });
+    response(HeaderMap::new(), Body::of(frames))
+}
+
+/// Returns the response that has only a status.
+pub(super) fn refuse(status: &Status) -> Response<Body> {
+    response(trailers(Some(status)), Body::Whole(Bytes::new()))
+}
+
+fn response(mut headers: HeaderMap, body: Body) -> Response<Body> {
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
+    let mut response = Response::new(body);
+    *response.headers_mut() = headers;
+    response
+}
+
+fn trailers(error: Option<&Status>) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", error.map_or(0, |status| status.code as u16).into());
+    if let Some(status) = error {
+        let mut text = String::new();
+        for byte in status.message.bytes() {
+            match byte {
+                b' '..=b'~' if byte != b'%' => text.push(byte.into()),
+                _ => write!(text, "%{byte:02X}").expect("a string grows"),
+            }
+        }
+        trailers.insert("grpc-message", HeaderValue::try_from(text).expect("it is printable"));
+    }
+    trailers
+}

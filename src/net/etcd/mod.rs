@@ -1,0 +1,15 @@
+//! The port for clients of etcd: gRPC and JSON over HTTP.
+//!
+//! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `budget`: limits their memory.
+//! * `connection`: serves a connection, and runs its calls within the same future.
+//! * `grpc`, `json`: the two protocols. `body`: the body of a response.
+
+mod body;
+mod budget;
+mod call;
+mod connection;
+mod grpc;
+mod json;
+
+pub(crate) use self::call::{Call, Requests, Responses, Service};
+pub(crate) use self::connection::EtcdPort;

@@ -1,0 +1,81 @@
+//! The connection of a client to the node in its own process. It has the same queues and the same [`Gate`] as one over
+//! the network, but its packets are not encoded.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::gate::Gate;
+use super::handshake::{HandshakeError, Peer, authenticate};
+use super::log_limiter::LogLimiter;
+use super::outbound::Outbound;
+use super::router::Router;
+use super::settings::NetSettings;
+use super::transport::Security;
+use crate::messages::wire::{Hello, Packet, Welcome};
+
+/// An open connection to the own node.
+pub(crate) struct LocalConnection {
+    router: Arc<Router>,
+    user: Option<String>,
+    responses: Outbound,
+    max_in_flight: usize,
+}
+
+impl LocalConnection {
+    /// Connects with the rights of the node, or as the user that `hello` names.
+    pub(crate) fn open(
+        router: Arc<Router>,
+        hello: &Hello,
+        settings: &NetSettings,
+    ) -> Result<(LocalConnection, Welcome), HandshakeError> {
+        let user = authenticate(Security::Node, &router.users().borrow(), hello)?;
+        let recovery = router.map().map_or(0, |map| map.recovery);
+        let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
+        let (responses, max_in_flight) = (Outbound::new(settings, true), settings.max_in_flight);
+        Ok((LocalConnection { router, user, responses, max_in_flight }, welcome))
+    }
+
+    /// Like [`Connection::run`](super::connection::Connection::run). Returns the reason of the end.
+    pub(crate) async fn run(
+        self,
+        requests: &Outbound,
+        mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
+    ) -> String {
+        let (router, responses, log) = (&self.router, &self.responses, LogLimiter::default());
+        let user = self.user.clone();
+        let mut gate =
+            Gate::new(router.clone(), Peer::Client, user, responses.clone(), self.max_in_flight, &log);
+        let mut announcements = router.announcements();
+        announcements.mark_changed();
+        loop {
+            let delivered = tokio::select! {
+                biased;
+                end = responses.ended() => return end.to_string(),
+                () = router.announced(&announcements) => {
+                    announcements.mark_unchanged();
+                    sink(vec![Packet::Nodes(router.nodes())])
+                }
+                packets = take(responses) => sink(packets),
+                packets = take(requests) => gate.receive(packets),
+            };
+            if let Err(reason) = delivered {
+                return reason;
+            }
+        }
+    }
+}
+
+/// Actors that still hold the queue get an error.
+impl Drop for LocalConnection {
+    fn drop(&mut self) {
+        self.responses.close();
+    }
+}
+
+/// Waits for packets, and takes all of them.
+async fn take(queue: &Outbound) -> Vec<Packet> {
+    let mut batch = VecDeque::new();
+    queue.next_batch(&mut batch).await;
+    queue.written(batch.len(), batch.iter().map(|(_, cost)| cost).sum());
+    batch.into_iter().map(|(packet, _)| packet).collect()
+}

@@ -1,0 +1,110 @@
+//! TLS for a port with certificates of its own, whose clients are other programs. No client counts as a node.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::version::{TLS12, TLS13};
+use rustls::{RootCertStore, ServerConfig};
+use tokio::io::join;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::{MAX_RELOAD_TIME, RELOAD, TlsError, certificates, crypto, is_encrypted, read, stream, unusable};
+use crate::net::LogLimiter;
+use crate::net::transport::{Security, Stream};
+
+/// The PEM files of a port.
+#[derive(Clone, Debug)]
+pub(crate) struct PortFiles {
+    pub(crate) certificate: PathBuf,
+    pub(crate) key: PathBuf,
+    /// If there is one, every client needs a certificate from this authority.
+    pub(crate) client_authority: Option<PathBuf>,
+}
+
+/// The certificates of a port. They are reloaded while connections arrive.
+pub(crate) struct PortTls {
+    files: PortFiles,
+    current: Mutex<Arc<ServerConfig>>,
+    /// The time of the last reload. Locked during one, so that at most one thread is blocked.
+    loaded: Arc<tokio::sync::Mutex<Instant>>,
+    log: LogLimiter,
+}
+
+impl PortTls {
+    pub(crate) fn open(files: PortFiles) -> Result<Arc<PortTls>, TlsError> {
+        let (current, loaded) =
+            (Mutex::new(load(&files)?), Arc::new(tokio::sync::Mutex::new(Instant::now())));
+        Ok(Arc::new(PortTls { files, current, loaded, log: LogLimiter::default() }))
+    }
+
+    /// Performs the handshake. Also returns the common name of the client's certificate, if it has a certificate.
+    pub(crate) async fn accept(self: &Arc<Self>, plain: Stream) -> io::Result<(Stream, Option<String>)> {
+        let _ = timeout(MAX_RELOAD_TIME, self.clone().reload()).await;
+        let config = self.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Stream { reader, writer, remote, .. } = plain;
+        let tls = TlsAcceptor::from(config).accept(join(reader, writer)).await?;
+        let name = tls.get_ref().1.peer_certificates().and_then(<[_]>::first).map(|der| common_name(der));
+        Ok((stream(tls, remote, Security::Client), name.map(Option::unwrap_or_default)))
+    }
+
+    async fn reload(self: Arc<Self>) {
+        let mut loaded = self.loaded.clone().lock_owned().await;
+        if loaded.elapsed() < RELOAD {
+            return;
+        }
+        let reload = move || {
+            match load(&self.files) {
+                Ok(config) => *self.current.lock().unwrap_or_else(PoisonError::into_inner) = config,
+                Err(error) => {
+                    if let Some(repeats) = self.log.admit(&error.to_string()) {
+                        tracing::warn!(%error, repeats, "cannot reload certificates; keeping the old ones");
+                    }
+                }
+            }
+            *loaded = Instant::now();
+        };
+        // If it panics, the old certificates stay in use.
+        let _ = tokio::task::spawn_blocking(reload).await;
+    }
+}
+
+fn common_name(der: &[u8]) -> Option<String> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
+    Some(name.to_owned())
+}
+
+fn load(PortFiles { certificate, key, client_authority }: &PortFiles) -> Result<Arc<ServerConfig>, TlsError> {
+    let (chain, pem) = (certificates(certificate, &read(certificate)?)?, read(key)?);
+    if is_encrypted(&pem) {
+        return Err(unusable(key, &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`"));
+    }
+    let secret = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable(key, &error))?;
+    let verifier = match client_authority {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(path) => {
+            let mut roots = RootCertStore::empty();
+            for certificate in certificates(path, &read(path)?)? {
+                roots.add(certificate).map_err(|error| unusable(path, &error))?;
+            }
+            let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto());
+            builder.build().map_err(|error| unusable(path, &error))?
+        }
+    };
+    let mut config = ServerConfig::builder_with_provider(crypto())
+        .with_protocol_versions(&[&TLS13, &TLS12])
+        .expect("this provider supports both versions")
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, secret)
+        .map_err(|error| unusable(key, &error))?;
+    // Resumption would skip the check of the certificate, which may have expired in the meantime.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}

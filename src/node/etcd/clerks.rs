@@ -1,0 +1,114 @@
+//! The clerks of the gateway: one with the rights of the node, and one for each other user that has made a call.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::actors::clerk::{ClerkActor, ClerkSettings, Invoke};
+use crate::actors::etcd::Clerks;
+use crate::actors::supervision::{ActorSlot, ChildSpec, Port, Strategy, Supervisor, SupervisorRef};
+use crate::logic::access::{Token, Users};
+use crate::logic::clerk::ClerkOptions;
+use crate::logic::etcd::auth::Login;
+use crate::net::router::Router;
+use crate::node::settings;
+use crate::node::shared::Shared;
+
+pub(super) struct UserClerks {
+    settings: ClerkSettings,
+    router: Arc<Router>,
+    supervisor: SupervisorRef,
+    own: ActorSlot<ClerkActor>,
+    users: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    by_name: BTreeMap<String, UserClerk>,
+    /// The number of the last clerk.
+    last: u64,
+}
+
+struct UserClerk {
+    login: Login,
+    name: String,
+    slot: ActorSlot<ClerkActor>,
+}
+
+impl UserClerks {
+    /// Also returns the supervisor of the clerks.
+    pub(super) fn new(shared: &Shared, seed: u64) -> (Arc<UserClerks>, Supervisor) {
+        let net = settings::net(&shared.config);
+        let clerk = ClerkOptions {
+            endpoints: vec![shared.address.clone()],
+            cluster: shared.config.cluster.id.clone(),
+            max_in_flight: net.max_in_flight,
+            seed,
+            ..ClerkOptions::default()
+        };
+        let supervisor =
+            Supervisor::new("clerks", Strategy::OneForOne).policy(settings::restart_policy(&shared.config));
+        let clerks = Arc::new(UserClerks {
+            settings: ClerkSettings {
+                clerk,
+                net,
+                transport: shared.transport.clone(),
+                token: Token::default(),
+            },
+            router: shared.router.clone(),
+            supervisor: supervisor.handle(),
+            own: ActorSlot::new("clerk"),
+            users: Mutex::default(),
+        });
+        let own = clerks.child("clerk", None).slot(&clerks.own);
+        (clerks, supervisor.child(own))
+    }
+
+    fn child(&self, name: &str, login: Option<&Login>) -> ChildSpec<ClerkActor> {
+        let (mut settings, router) = (self.settings.clone(), self.router.clone());
+        if let Some(Login { user, .. }) = login {
+            settings.token = Token::on_behalf_of(user);
+            // Only writers may open a session, and transactions that only read need none.
+            settings.clerk.stateless = user.access.write.is_empty();
+        }
+        ChildSpec::new(name, move |_| ClerkActor::new(settings.clone()).within_node(router.clone()))
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.users.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Clerks for UserClerks {
+    fn get(&self, login: Option<&Login>) -> Port<Invoke> {
+        let Some(login) = login else { return self.own.port() };
+        // A call may have begun before its user was removed. It must not start a clerk that nothing would stop.
+        if !login.is_current(&self.router.users().borrow()) {
+            return ActorSlot::<ClerkActor>::new("clerk").port();
+        }
+        if login.user.access.admin {
+            return self.own.port();
+        }
+        let mut table = self.table();
+        if table.by_name.get(&login.name).is_none_or(|clerk| clerk.login != *login) {
+            table.last += 1;
+            let name = format!("clerk-{}", table.last);
+            let clerk = UserClerk { login: login.clone(), slot: ActorSlot::new(name.as_str()), name };
+            if let Some(outdated) = table.by_name.insert(login.name.clone(), clerk) {
+                self.supervisor.stop_child(outdated.name);
+            }
+        }
+        let clerk = &table.by_name[&login.name];
+        let port = clerk.slot.port();
+        if !port.is_up() {
+            // This has no effect if it is starting or restarting. After a restart of the supervisor it is not.
+            self.supervisor.start_child(self.child(&clerk.name, Some(login)).slot(&clerk.slot));
+        }
+        port
+    }
+
+    fn retain(&self, users: &Users) {
+        for (_, clerk) in self.table().by_name.extract_if(.., |_, clerk| !clerk.login.is_current(users)) {
+            self.supervisor.stop_child(clerk.name);
+        }
+    }
+}
