@@ -52,8 +52,8 @@ pub(crate) fn check(config: &Config, id: NodeId) -> Result<(), Failure> {
     }
     Err(Failure::usage(format!(
         "refusing to serve etcd's API on {address} without TLS and authentication: any machine that can reach it could \
-         read and change all data. Set etcd.certificate, etcd.key and etcd.client_authority, or set security.insecure = \
-         true (or --insecure) to listen anyway"
+         read and change all data. Set etcd.certificate, etcd.key and etcd.client_authority, or set \
+         security.insecure = true (or --insecure) to listen anyway"
     )))
 }
 

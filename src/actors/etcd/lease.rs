@@ -67,7 +67,7 @@ impl Client<'_> {
     async fn renew(self, Lease { id }: Lease) -> Result<LeaseResponse, Status> {
         match self.write(Command::Renew { lease: self.keys.lease(id) }).await {
             Err(error) if error == Status::LEASE_NOT_FOUND => {
-                Ok(LeaseResponse { header: self.gateway.last_header(), id, ttl: 0 })
+                Ok(LeaseResponse { header: self.header(self.revision().await?), id, ttl: 0 })
             }
             reply => self.lease_response(reply?),
         }

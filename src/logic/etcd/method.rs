@@ -79,7 +79,7 @@ const REPLACED: &[(&str, &str, &str)] = &[
 ];
 
 fn unimplemented(advice: Option<&(&str, &str, &str)>) -> Status {
-    let advice = advice.map_or("docs/etcd.md lists those that it has", |(_, _, advice)| advice);
+    let advice = advice.map_or("see \"Coming from etcd\" in the manual", |(_, _, advice)| advice);
     Status::new(Code::Unimplemented, format!("Quorate does not have this call of etcd; {advice}"))
 }
 

@@ -4,13 +4,14 @@
 //!
 //! * [`proto`]: the messages. [`json`]: their form in JSON. [`method`]: the calls. [`status`]: their errors.
 //! * [`framing`]: finds the messages in a stream of bytes, and refuses those above the limits.
-//! * [`auth`]: who the client is.
+//! * [`authority`]: repairs a header of old clients. [`auth`]: who the client is.
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
 //! * [`watch`]: the recent events, and the watchers of a stream.
 //!
 //! The translation has no replicated state. `net::etcd` serves the connections, and `actors::etcd` makes the requests.
 
 pub(crate) mod auth;
+pub(crate) mod authority;
 pub(crate) mod framing;
 pub(crate) mod json;
 pub(crate) mod keyspace;

@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::body::Body;
 use super::budget::Budget;
 use super::call::{Call, Requests, Running, Service};
+use super::opening::Repaired;
 use super::{grpc, json};
 use crate::logic::access::Token;
 use crate::logic::etcd::auth::Credentials;
@@ -135,7 +136,7 @@ impl EtcdPort {
             // Clients cancel many calls at once when their deadline passes.
             .max_pending_accept_reset_streams(MAX_STREAMS as usize)
             .max_send_buf_size(64 << 10);
-        let io = TokioIo::new(tokio::io::join(stream.reader, stream.writer));
+        let io = TokioIo::new(tokio::io::join(Repaired::new(stream.reader), stream.writer));
         let mut connection = pin!(builder.serve_connection(io, service));
         let (mut streams, mut idle) = (FuturesUnordered::new(), pin!(sleep(IDLE_TIMEOUT)));
         loop {

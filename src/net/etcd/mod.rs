@@ -1,7 +1,7 @@
 //! The port for clients of etcd: gRPC and JSON over HTTP.
 //!
 //! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `budget`: limits their memory.
-//! * `connection`: serves a connection, and runs its calls within the same future.
+//! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its first bytes.
 //! * `grpc`, `json`: the two protocols. `body`: the body of a response.
 
 mod body;
@@ -10,6 +10,7 @@ mod call;
 mod connection;
 mod grpc;
 mod json;
+mod opening;
 
 pub(crate) use self::call::{Call, Requests, Responses, Service};
 pub(crate) use self::connection::EtcdPort;
