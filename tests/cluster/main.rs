@@ -7,6 +7,7 @@ mod addresses;
 mod backup;
 mod capacity;
 mod disk_faults;
+mod etcd;
 mod expiry;
 mod failover;
 mod groups;

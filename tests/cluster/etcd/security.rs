@@ -1,0 +1,250 @@
+//! Strangers, foreign certificates and users without a permission learn and change nothing.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate::Client;
+use quorate::logic::access::{Access, Token, User};
+use quorate::logic::cluster::ClusterChange;
+use quorate::logic::kv::op::Op;
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
+use serde_json::json;
+
+use super::client::{Etcd, b64, put, range, text, with};
+use super::{Port, wait_until};
+use crate::common::Cluster;
+
+const DENIED: &str = "etcdserver: permission denied";
+
+struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    certificate: rcgen::Certificate,
+}
+
+impl Authority {
+    fn new() -> Authority {
+        let (key, mut params) = (KeyPair::generate().expect("a key"), CertificateParams::default());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Authority { certificate: params.self_signed(&key).expect("signed"), issuer: Issuer::new(params, key) }
+    }
+
+    fn sign(&self, name: &str) -> (rcgen::Certificate, KeyPair) {
+        let (key, params) = (KeyPair::generate().expect("a key"), CertificateParams::new([name.to_owned()]));
+        let mut params = params.expect("a name");
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params.signed_by(&key, &self.issuer).expect("signed"), key)
+    }
+
+    /// Writes the files of a port, and returns its settings.
+    fn settings(&self, dir: &Path) -> String {
+        let (certificate, key) = self.sign("localhost");
+        let files = [
+            ("certificate", certificate.pem()),
+            ("key", key.serialize_pem()),
+            ("client_authority", self.certificate.pem()),
+        ];
+        let write = |(name, pem): (&str, String)| {
+            std::fs::write(dir.join(name), pem).expect("written");
+            format!("{name} = {:?}\n", dir.join(name))
+        };
+        files.map(write).concat()
+    }
+
+    /// Connects with a certificate for a name from an authority. Returns `None` if the node refuses the connection.
+    async fn connect(
+        &self,
+        address: &str,
+        identity: Option<(&Authority, &str)>,
+        version: &'static SupportedProtocolVersion,
+    ) -> Option<Etcd> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.certificate.der().clone()).expect("valid");
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config =
+            config.with_protocol_versions(&[version]).expect("supported").with_root_certificates(roots);
+        let config = match identity.map(|(authority, name)| authority.sign(name)) {
+            None => config.with_no_client_auth(),
+            Some((certificate, key)) => {
+                let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
+                config
+                    .with_client_auth_cert(vec![CertificateDer::from(certificate)], key)
+                    .expect("they match")
+            }
+        };
+        let etcd = Etcd::try_connect(address, Some(config)).await.ok()?;
+        etcd.post("/version", "").await.is_ok().then_some(etcd)
+    }
+
+    async fn client(&self, address: &str, name: &str) -> Etcd {
+        let connect = async || self.connect(address, Some((self, name)), &TLS13).await;
+        wait_until("the port is open", async || connect().await.is_some()).await;
+        connect().await.expect("accepted")
+    }
+}
+
+async fn add_user(admin: &Client, name: &str, number: u8, read: &[&str], write: &[&str]) -> Token {
+    let (token, set) =
+        (Token::new([number; 32]), |all: &[&str]| all.iter().map(ToString::to_string).collect());
+    let user = User {
+        token: token.digest(),
+        access: Access { read: set(read), write: set(write), ..Access::default() },
+    };
+    let change = ClusterChange::AddUser { name: name.to_owned(), user };
+    let has_admin = async || !admin.cluster().await.expect("the map").users.is_empty();
+    wait_until("the cluster has its first user", has_admin).await;
+    admin.change_cluster(change).await.expect("added");
+    token
+}
+
+#[tokio::test]
+async fn a_user_has_its_permissions_and_its_leases_at_every_node() {
+    let (dir, port, authority) =
+        (tempfile::tempdir().expect("a directory"), Port::reserve(), Authority::new());
+    let cluster = Cluster::start_secure(2, &port.config(&authority.settings(dir.path())));
+    let native = cluster.client().await;
+    add_user(&native, "app", 1, &["shared/"], &["app/"]).await;
+    add_user(&native, "reader", 2, &["shared/"], &[]).await;
+    let token = add_user(&native, "rival", 3, &[], &["app/", "secret"]).await;
+    native.put("secret", "1").await.expect("written");
+    let mut watches = Vec::new();
+    // One node reaches the leader in memory, the other one over the network.
+    for address in [port.of(1), port.of(2)] {
+        let (app, rival) =
+            (authority.client(&address, "app").await, authority.client(&address, "rival").await);
+        wait_until("the node knows all users", async || {
+            rival.try_call("kv/range", range("app/", "")).await.is_ok()
+        })
+        .await;
+        let lease = rival.call("lease/grant", json!({"TTL": 600})).await["ID"].clone();
+        let own = app.call("lease/grant", json!({"TTL": 600})).await["ID"].clone();
+        app.call("kv/put", with(put("app/a", "1"), json!({"lease": own}))).await;
+        let listed = app.call("lease/timetolive", json!({"ID": own, "keys": true})).await;
+        assert_eq!(listed["keys"], json!([b64("app/a")]));
+        rival.call("kv/put", with(put("secret/leased", ""), json!({"lease": lease}))).await;
+        let before = native.read(Op::Get { key: "secret".into() }).await.expect("read");
+
+        let (secret, leader) = (range("secret", ""), json!({"key": b64("secret"), "rev": 1}));
+        let never = |op| json!({"failure": [{"request_txn": {"failure": [op]}}]});
+        for (path, request) in [
+            ("kv/range", secret.clone()),
+            ("kv/range", with(secret.clone(), json!({"serializable": true}))),
+            ("kv/range", with(range("app/", "\0"), json!({"count_only": true}))),
+            ("kv/put", put("shared/a", "")),
+            ("kv/put", with(put("app/b", ""), json!({"lease": lease}))),
+            ("kv/deleterange", range("app/", "b")),
+            ("kv/txn", json!({"compare": [secret]})),
+            ("kv/txn", json!({"compare": [range("app/", "\0")]})),
+            ("kv/txn", never(json!({"request_range": secret}))),
+            ("kv/txn", never(json!({"request_put": put("secret", "")}))),
+            ("kv/txn", never(json!({"request_delete_range": range("shared/a", "")}))),
+            ("kv/compaction", json!({"revision": before.revision})),
+            ("lease/revoke", json!({"ID": lease})),
+            ("lease/keepalive", json!({"ID": lease})),
+            ("lease/timetolive", json!({"ID": lease, "keys": true})),
+            ("lease/leases", json!({})),
+            ("maintenance/hashkv", json!({})),
+            ("lock/lock", json!({"name": b64("secret"), "lease": own})),
+            ("lock/unlock", secret.clone()),
+            ("election/leader", json!({"name": b64("secret")})),
+            ("election/observe", json!({"name": b64("secret")})),
+            ("election/proclaim", json!({"leader": leader})),
+            ("election/resign", json!({"leader": leader})),
+        ] {
+            assert_eq!(
+                app.try_call(path, &request).await,
+                Err(DENIED.to_owned()),
+                "{address} {path} {request}"
+            );
+        }
+        for keys in [secret.clone(), range("", "\0"), with(range("app/", "t"), json!({"start_revision": 1}))]
+        {
+            let response = app.call("watch", json!({"create_request": keys})).await;
+            assert!(
+                response["canceled"] == true && response["cancel_reason"].to_string().contains(DENIED),
+                "{response}"
+            );
+        }
+        let after = native.read(Op::Get { key: "secret".into() }).await.expect("read");
+        assert_eq!(after, before, "nothing has changed");
+
+        let reader = authority.client(&address, "reader").await;
+        reader.call("kv/txn", json!({"success": [{"request_range": range("shared/", "shared0")}]})).await;
+        assert_eq!(reader.try_call("lease/grant", json!({"TTL": 5})).await, Err(DENIED.to_owned()));
+
+        // A certificate without a user gives nothing, not even that for the name of the nodes.
+        let unknown = authority.client(&address, quorate::net::tls::NODE_NAME).await;
+        for path in ["kv/range", "watch", "cluster/member/list", "maintenance/status"] {
+            assert_eq!(unknown.try_call(path, &secret).await, Err(DENIED.to_owned()), "{path}");
+        }
+        let log_in = async |name, password| {
+            unknown.try_call("auth/authenticate", json!({"name": name, "password": password})).await
+        };
+        for (name, password) in [("app", token.expose()), ("rival", "guess")] {
+            assert!(log_in(name, password).await.is_err_and(|error| error.contains("authentication failed")));
+        }
+        let granted = log_in("rival", token.expose()).await.expect("the password is right");
+        let known = unknown.with_header("authorization", granted["token"].as_str().expect("a token"));
+        assert_eq!(known.keys(secret.clone()).await, ["secret"]);
+        // Every user can read the digests of the tokens.
+        for forged in [token.digest(), format!("user:{}", token.digest())] {
+            let refused = unknown.with_header("token", &forged).try_call("kv/range", &secret).await;
+            assert_eq!(refused, Err("etcdserver: invalid auth token".to_owned()));
+        }
+        watches.push(app.watch(range("app/w", "")).await);
+    }
+
+    native.put("app/w", "seen").await.expect("written");
+    for watch in &mut watches {
+        assert_eq!(text(&watch.events(1).await[0]["kv"]["value"]), "seen");
+    }
+    native.change_cluster(ClusterChange::RemoveUser { name: "app".to_owned() }).await.expect("removed");
+    for watch in &mut watches {
+        assert_eq!(watch.next().await, Err("etcdserver: invalid auth token".to_owned()));
+    }
+
+    let certificates = cluster.certificates.as_ref().expect("it is secure");
+    let mut options = cluster.options();
+    options.transport = certificates.transport(&certificates.node().join("ca.crt"));
+    options.token = format!("user:{}", token.digest()).as_str().into();
+    let refused = Client::connect(options).await.expect("it starts").get("secret").await;
+    assert!(
+        matches!(refused, Err(quorate::Error::PermissionDenied(_))),
+        "only nodes act for users: {refused:?}"
+    );
+}
+
+#[tokio::test]
+async fn only_certificates_of_the_authority_are_trusted_and_they_are_reloaded() {
+    let (dir, port) = (tempfile::tempdir().expect("a directory"), Port::reserve());
+    let (authority, foreign, address) = (Authority::new(), Authority::new(), port.of(1));
+    let settings = authority.settings(dir.path()) + "trust_certificates = true";
+    let _cluster = Cluster::start_without_launcher(1, &port.config(&settings)).await;
+    authority.client(&address, "anybody").await.call("kv/put", put("a", "1")).await;
+    for version in [&TLS12, &TLS13] {
+        let trusted = authority.connect(&address, Some((&authority, "other")), version).await;
+        assert_eq!(trusted.expect("accepted").keys(range("a", "")).await, ["a"]);
+        assert!(authority.connect(&address, Some((&foreign, "other")), version).await.is_none());
+        assert!(authority.connect(&address, None, version).await.is_none());
+    }
+    if let Ok(plain) = Etcd::try_connect(&address, None).await {
+        assert!(plain.post("/version", "").await.is_err());
+    }
+    foreign.settings(dir.path());
+    assert_eq!(foreign.client(&address, "other").await.keys(range("a", "")).await, ["a"]);
+    assert!(foreign.connect(&address, Some((&authority, "other")), &TLS13).await.is_none());
+}
+
+#[tokio::test]
+async fn a_cluster_with_users_has_no_anonymous_clients_even_on_a_port_without_tls() {
+    let port = Port::reserve();
+    let _cluster = Cluster::start_secure(1, &port.config(""));
+    let stranger = Etcd::connect(&port.of(1)).await;
+    for path in ["kv/range", "kv/put", "kv/txn", "watch", "lease/grant", "lock/lock", "cluster/member/list"] {
+        let refused = stranger.try_call(path, put("a", "")).await;
+        assert_eq!(refused, Err("etcdserver: user name is empty".to_owned()), "{path}");
+    }
+    assert_eq!(stranger.post("/health", "").await.expect("an answer").status(), 200);
+}
