@@ -1,0 +1,317 @@
+"""Sends the same random requests to Quorate and to etcd 3.4, and compares all answers and events.
+
+Exceptions, with their reasons:
+
+1. Headers are compared only by their revision: IDs and terms belong to a cluster. So do the IDs of leases that a
+   server chooses, so the test chooses them; and the time that a lease has left depends on the clock.
+2. A sort target with a limit always has an order. Without one, etcd sorts only the first `limit + 1` keys.
+3. Enumerations have valid values, and operations of a transaction are not empty: etcd 3.4 crashes or guesses.
+4. If an executed branch has several faults (missing keys or leases, unavailable revisions), either may be reported:
+   etcd checks all puts before all reads, and Quorate goes by the order of the operations.
+5. Events at the revision of the last compaction are not compared for watchers that start there: etcd has lost their
+   previous values, and its deletions.
+6. Nothing is compacted at revision 1 or below, and no read in a transaction has a negative revision. etcd accepts the
+   former once, although it removes nothing, and takes the latter for compacted.
+7. Leases are compared with = and != only, or with 0; Quorate refuses an order of lease IDs. So all IDs in a range with
+   such a condition are positive.
+8. A transaction does not both put and delete a key. etcd misses some such overlaps and then sends two events, where
+   Quorate sends one with the overall effect.
+9. Events are compared as one sequence, because servers may group them differently. Progress is left to `cargo test`:
+   etcd 3.4 lets it overtake events.
+"""
+
+import base64
+import http.client
+import json
+import random
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+from support import Cluster, Context, Failure, execute, get_json, wait_for
+
+Json = dict[str, Any]
+
+# At most twelve, because etcd's sort keeps ties in order only up to there.
+KEYS = [b"\0", b"a", b"a\0", b"a/1", b"a/2", b"a0", b"b", b"b/1", b"c", b"z", b"\xff", b"\xff\xff"]
+VALUES = [b"", b"1", b"2", b"10", b"\0\xff", b"long" * 50]
+LEASES = [1, 2, 3, 77, (1 << 63) - 1, 1 << 62 | 1 << 40]
+NEGATIVE_LEASES = [-1, -(1 << 63)]
+FAULTS_OF_A_BRANCH = ("key not found", "lease not found", "has been compacted", "future revision")
+MAX_WATCHERS = 6
+
+
+def encode(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def normalize(value: Any) -> Any:
+    if isinstance(value, list):
+        return [normalize(element) for element in value]
+    if not isinstance(value, dict):
+        return value
+    if "error" in value:
+        return {"error": value["message"], "code": value["code"]}
+    value = {name: field.get("revision") if name == "header" else normalize(field) for name, field in value.items()}
+    if "grantedTTL" in value:
+        value["TTL"], value["keys"] = int(value["TTL"]) > 0, sorted(value.get("keys", []))
+    if "leases" in value:
+        value["leases"] = sorted(lease["ID"] for lease in value["leases"])
+    return value
+
+
+class Server:
+    def __init__(self, *addresses: str) -> None:
+        self.addresses = addresses
+        self.connections = [http.client.HTTPConnection(address, timeout=60) for address in addresses]
+
+    def call(self, turn: int, path: str, request: Json) -> Json:
+        connection = self.connections[turn % len(self.connections)]
+        connection.request("POST", f"/v3/{path}", json.dumps(request))
+        response = connection.getresponse()
+        return {"status": response.status, **normalize(json.load(response))}
+
+
+class Watcher:
+    def __init__(self, address: str, request: Json) -> None:
+        self.connection = http.client.HTTPConnection(address, timeout=60)
+        self.connection.request("POST", "/v3/watch", json.dumps({"create_request": request}))
+        self.response = self.connection.getresponse()
+        self.created = self.next()
+
+    def next(self) -> Json:
+        return dict(normalize(json.loads(self.response.readline())["result"]))
+
+    def events_until(self, revision: int) -> Iterator[Json]:
+        """Yields the events until one has this revision, or else the response that cancels the watcher."""
+        while True:
+            response = self.next()
+            if response.get("canceled"):
+                yield response
+                return
+            yield from response["events"]
+            if int(response["events"][-1]["kv"]["mod_revision"]) >= revision:
+                return
+
+
+class Generator:
+    def __init__(self, seed: int) -> None:
+        self.random, self.revision, self.compacted = random.Random(seed), 1, 1
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def some(self, probability: float, **fields: object) -> Json:
+        return {name: value for name, value in fields.items() if self.chance(probability)}
+
+    def key(self) -> str:
+        return "" if self.chance(0.005) else encode(self.random.choice(KEYS))
+
+    def keys(self, range_probability: float) -> Json:
+        return {"key": self.key(), **self.some(range_probability, range_end=encode(self.random.choice([*KEYS, b"\0"])))}
+
+    def any_revision(self) -> int:
+        near = self.random.choice([self.revision, self.revision, self.revision - 10, self.compacted])
+        return max(0, near + self.random.randint(-3, 2))
+
+    def bound(self) -> int:
+        return -1 if self.chance(0.05) else self.any_revision()
+
+    def range(self, is_nested: bool) -> Json:
+        request = self.keys(0.7) | self.some(0.3, limit=self.random.randint(-1, 4), revision=self.any_revision())
+        request |= self.some(0.1, keys_only=True, count_only=True)
+        request |= self.some(0.08, min_mod_revision=self.bound(), max_mod_revision=self.bound())
+        request |= self.some(0.08, min_create_revision=self.bound(), max_create_revision=self.bound())
+        if self.chance(0.4):
+            request["sort_target"] = self.random.choice(["KEY", "VERSION", "CREATE", "MOD", "VALUE"])
+            request["sort_order"] = self.random.randint(1 if "limit" in request else 0, 2)
+        return request if is_nested else request | self.some(0.02, revision=-5)
+
+    def put(self) -> Json:
+        request = {"key": self.key()} | self.some(0.3, prev_kv=True)
+        request |= self.some(0.06, ignore_value=True, ignore_lease=True)
+        request |= self.some(0.1 if "ignore_value" in request else 1, value=encode(self.random.choice(VALUES)))
+        return request | self.some(0.2, lease=self.random.choice(LEASES))
+
+    def delete(self) -> Json:
+        return self.keys(0.25) | self.some(0.5, prev_kv=True)
+
+    def compare(self) -> Json:
+        result = self.random.choice(["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])
+        target, field, value = self.random.choice(
+            [
+                ("VERSION", "version", self.random.randint(-1, 3)),
+                ("CREATE", "create_revision", self.random.choice([0, self.bound()])),
+                ("MOD", "mod_revision", self.random.choice([0, self.bound()])),
+                ("VALUE", "value", encode(self.random.choice(VALUES))),
+                ("LEASE", "lease", self.random.choice([0, 0, *LEASES, -1]) if "EQUAL" in result else 0),
+            ]
+        )
+        return self.keys(0.3) | {"result": result, "target": target, field: value}
+
+    def operation(self, depth: int) -> Json:
+        kind = self.random.choices(["range", "put", "delete_range", "txn"], [4, 4, 2, 1 if depth < 3 else 0])[0]
+        makers = {"range": lambda: self.range(True), "put": self.put, "delete_range": self.delete}
+        return {f"request_{kind}": self.txn(depth + 1) if kind == "txn" else makers[kind]()}
+
+    def txn(self, depth: int = 0) -> Json:
+        if self.chance(0.002):
+            return {"success": [{"request_range": {"key": self.key()}}] * self.random.randint(126, 130)}
+        request = {"compare": [self.compare() for _ in range(self.random.randint(0, 2))]}
+        for branch in ("success", "failure"):
+            request[branch] = [self.operation(depth) for _ in range(self.random.randint(0, 3))]
+        return request
+
+    def watch(self) -> Json:
+        request = self.keys(0.7) | self.some(0.5, prev_kv=True)
+        request |= self.some(0.5, start_revision=min(self.any_revision(), self.revision + 1))
+        request |= self.some(0.2, filters=[self.random.choice(["NOPUT", "NODELETE"])], watch_id=7)
+        return request
+
+    def request(self) -> tuple[str, Json]:
+        lease = {"ID": self.random.choice(LEASES + NEGATIVE_LEASES)}
+        ttl = self.random.choice([100_000, 100_000, 9_000_000_000, 9_000_000_001])
+        choices: list[tuple[float, str, Any]] = [
+            (25, "kv/range", lambda: self.range(False)),
+            (25, "kv/put", self.put),
+            (5, "kv/deleterange", self.delete),
+            (30, "kv/txn", self.txn),
+            (0.4, "kv/compaction", lambda: {"revision": max(2, self.any_revision())}),
+            (4, "lease/grant", lambda: lease | {"TTL": ttl}),
+            (1, "lease/revoke", lambda: lease),
+            (1, "lease/keepalive", lambda: lease),
+            (2, "lease/timetolive", lambda: lease | self.some(0.7, keys=True)),
+            (0.5, "lease/leases", dict),
+            (1, "watch", self.watch),
+        ]
+        _, path, make = self.random.choices(choices, [weight for weight, _, _ in choices])[0]
+        return path, make()
+
+
+def executed_writes(request: Json, kind: str) -> Iterator[list[tuple[str, Json]]]:
+    """Yields the puts and deletes of each way through a transaction."""
+    for branch in ("success", "failure") if kind == "request_txn" else ():
+        ways: list[list[tuple[str, Json]]] = [[]]
+        for operation in request.get(branch, []):
+            [(name, nested)] = operation.items()
+            ways = [way + more for way in ways for more in executed_writes(nested, name)]
+        yield from ways
+    if kind != "request_txn":
+        yield [] if kind == "request_range" else [(kind, request)]
+
+
+def puts_and_deletes_a_key(request: Json) -> bool:
+    def covers(delete: Json, put: Json) -> bool:
+        start, end, key = map(base64.b64decode, (delete["key"], delete.get("range_end", ""), put["key"]))
+        return start <= key and (end == b"\0" or key < end) if end else key == start
+
+    return any(
+        covers(delete, put)
+        for way in executed_writes(request, "request_txn")
+        for kind, put in way
+        for other, delete in way
+        if (kind, other) == ("request_put", "request_delete_range")
+    )
+
+
+class Comparison:
+    def __init__(self, etcd: Server, quorate: Server, seed: int) -> None:
+        self.etcd, self.quorate, self.generator, self.seed = etcd, quorate, Generator(seed), seed
+        self.counts: Counter[str] = Counter()
+        # Each with its request, and the revision whose events are not compared.
+        self.watchers: list[tuple[Watcher, Watcher, Json, int]] = []
+
+    def require_equal(self, what: object, of_etcd: object, of_quorate: object) -> None:
+        if of_etcd != of_quorate:
+            number = self.counts["requests"]
+            raise Failure(f"--seed {self.seed}, request {number}: {what}\n   etcd: {of_etcd}\nQuorate: {of_quorate}")
+
+    def call(self, path: str, request: Json) -> Json:
+        self.counts["requests"] += 1
+        wanted, found = (server.call(self.counts["requests"], path, request) for server in (self.etcd, self.quorate))
+        self.counts["errors"] += "error" in wanted
+        are_faults = all(answer.get("error", "").endswith(FAULTS_OF_A_BRANCH) for answer in (wanted, found))
+        if path == "kv/txn" and are_faults and wanted != found:
+            self.counts["with several faults"] += 1
+        else:
+            self.require_equal(f"{path} {json.dumps(request)}", wanted, found)
+        self.generator.revision = int(wanted.get("header") or self.generator.revision)
+        return wanted
+
+    def watch(self, request: Json) -> None:
+        self.counts["requests"] += 1
+        wanted = Watcher(self.etcd.addresses[0], request)
+        found = Watcher(self.generator.random.choice(self.quorate.addresses), request)
+        self.require_equal(f"watch {request}", wanted.created, found.created)
+        self.watchers.append((wanted, found, request, self.generator.compacted))
+        if wanted.created.get("canceled"):
+            self.close(-1)
+        elif len(self.watchers) > MAX_WATCHERS and self.compare_events(0):
+            self.close(0)
+
+    def close(self, index: int) -> None:
+        for watcher in self.watchers.pop(index)[:2]:
+            watcher.connection.close()
+
+    def compare_events(self, index: int) -> bool:
+        """Causes an event for a watcher, and compares all up to that one. Returns whether the watcher still runs."""
+        wanted, found, request, compacted = self.watchers[index]
+        key = request["key"] or encode(b"\0")
+        self.call("kv/put", {"key": key})
+        if request.get("filters") != ["NODELETE"]:
+            self.call("kv/deleterange", {"key": key})
+        events = [
+            [
+                event
+                for event in watcher.events_until(self.generator.revision)
+                if "kv" not in event or int(event["kv"]["mod_revision"]) != compacted
+            ]
+            for watcher in (wanted, found)
+        ]
+        self.require_equal(f"the events of {request}", *events)
+        self.counts["events"] += len(events[0])
+        if "canceled" in events[0][-1]:
+            self.close(index)
+            return False
+        return True
+
+    def compare_all_events(self) -> None:
+        for index in reversed(range(len(self.watchers))):
+            self.compare_events(index)
+
+    def step(self) -> None:
+        path, request = self.generator.request()
+        if path == "watch":
+            self.watch(request)
+        elif path == "kv/compaction":
+            # Otherwise it would depend on timing which watchers are canceled.
+            self.compare_all_events()
+            if "error" not in self.call(path, request):
+                self.generator.compacted = request["revision"]
+        elif path == "kv/txn" and puts_and_deletes_a_key(request):
+            # A missing lease in every branch keeps it from having an effect, if it is accepted.
+            for branch in ("success", "failure"):
+                request[branch].insert(0, {"request_put": {"key": encode(b"~"), "lease": 404}})
+            self.call(path, request)
+        else:
+            self.call(path, request)
+
+
+def run(context: Context) -> str:
+    program, address = context.etcd_program("etcd"), f"127.0.0.1:{context.port()}"
+    url, peer = f"http://{address}", f"http://127.0.0.1:{context.port()}"
+    options = [f"--data-dir={context.directory}/data/etcd", "--unsafe-no-fsync", f"--initial-cluster=default={peer}"]
+    options += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+    options += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
+    context.start("etcd", [program, *options])
+    cluster = Cluster(context)
+    wait_for("etcd", lambda: get_json(f"{url}/health")["health"] == "true")
+    comparison = Comparison(Server(address), Server(*cluster.etcd.values()), context.seed)
+    try:
+        while comparison.counts["requests"] < context.requests:
+            comparison.step()
+        comparison.compare_all_events()
+    except (OSError, http.client.HTTPException) as error:
+        raise Failure(f"--seed {context.seed}, request {comparison.counts['requests']}: {error!r}") from error
+    counts = ", ".join(f"{count} {name}" for name, count in comparison.counts.items())
+    return f"no difference to {execute([program, '--version']).splitlines()[0]}; --seed {context.seed}: {counts}"

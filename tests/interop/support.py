@@ -1,0 +1,189 @@
+"""Installs programs, starts and stops processes, and runs a cluster."""
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+Command = Sequence[str | Path]
+
+# Generous, because nothing here measures times.
+DEADLINE_S = 180
+
+# A proxy must not get the requests to servers on this machine.
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+class Failure(Exception):
+    """A check has failed, or a program cannot be installed."""
+
+
+def expect(found: object, wanted: object, what: str) -> None:
+    if found != wanted:
+        raise Failure(f"{what}: expected {wanted!r}, found {found!r}")
+
+
+def wait_for(what: str, check: Callable[[], T | None], deadline_s: float = DEADLINE_S) -> T:
+    """Repeats `check` until its result is true. Errors of connections count as false."""
+    end, problem = time.monotonic() + deadline_s, ""
+    while time.monotonic() < end:
+        try:
+            if result := check():
+                return result
+        except OSError as error:
+            problem = f": {error}"
+        time.sleep(0.1)
+    raise Failure(f"timed out waiting for {what}{problem}")
+
+
+def get_json(url: str, body: object = None) -> Any:
+    data = None if body is None else json.dumps(body).encode()
+    with OPENER.open(url, data, timeout=30) as response:
+        return json.load(response)
+
+
+def execute(command: Command, stdin: str = "", code: int = 0, cwd: Path | None = None) -> str:
+    """Runs a program to its end. Returns its standard output, or its errors if it is expected to fail."""
+    try:
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=900, check=False, cwd=cwd)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Failure(f"cannot run {command[0]}: {error}") from error
+    if done.returncode != code:
+        raise Failure(f"`{' '.join(map(str, command))}` ended with {done.returncode}:\n{done.stdout}{done.stderr}")
+    return done.stderr if code else done.stdout
+
+
+class Context:
+    """The options, and the files and processes of one part."""
+
+    def __init__(self, binary: Path, tools: Path, directory: Path, requests: int, seed: int) -> None:
+        self.binary, self.tools, self.directory, self.requests, self.seed = binary, tools, directory, requests, seed
+        self.processes: list[subprocess.Popen[bytes]] = []
+        self.reserved: list[socket.socket] = []
+
+    def port(self) -> int:
+        """Returns a free port. Other programs do not get it, but a server with SO_REUSEADDR can listen on it."""
+        reserved = socket.socket()
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        self.reserved.append(reserved)
+        return int(reserved.getsockname()[1])
+
+    def start(self, name: str, command: Command, user: str | None = None) -> subprocess.Popen[bytes]:
+        """Starts a process in a group of its own. Its output is appended to its log."""
+        with (self.directory / f"{name}.log").open("ab") as log:
+            process = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                cwd=self.directory,
+                start_new_session=True,
+                user=user,
+            )
+        self.processes.append(process)
+        return process
+
+    def log(self, name: str) -> str:
+        return (self.directory / f"{name}.log").read_text(errors="replace")
+
+    def kill(self, process: subprocess.Popen[bytes]) -> None:
+        if process.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+    def stop_all(self) -> None:
+        for process in reversed(self.processes):
+            self.kill(process)
+        for reserved in self.reserved:
+            reserved.close()
+
+    def etcd_program(self, name: str) -> Path:
+        """Returns `etcd` or `etcdctl`. Debian's packages are only unpacked, because installing starts a service."""
+        directory = self.tools / "etcd"
+        program = Path(shutil.which(name) or directory / "usr/bin" / name)
+        if not program.exists():
+            directory.mkdir(parents=True, exist_ok=True)
+            if "Filename:" not in subprocess.getoutput("apt-cache show etcd-server"):
+                execute(["apt-get", "update", "-qq"])
+            execute(["apt-get", "download", "etcd-server", "etcd-client"], cwd=directory)
+            for package in directory.glob("*.deb"):
+                execute(["dpkg", "--extract", package, directory])
+        return program
+
+    def kubernetes_program(self, name: str) -> Path:
+        directory = self.tools / "conda"
+        program = Path(shutil.which(name) or directory / "bin" / name)
+        if not program.exists():
+            execute(["micromamba", "create", "-y", "-p", directory, "-c", "conda-forge", "kubernetes-server=1.34"])
+        return program
+
+    def python_with(self, *packages: str) -> Path:
+        """Returns the Python of a virtual environment that has these packages."""
+        python = self.tools / "venv/bin/python"
+        if not python.exists():
+            # Patroni runs as another user, who cannot use a Python in the home directory of this one.
+            base = shutil.which("python3", path=os.defpath) or sys.executable
+            execute([base, "-m", "venv", "--without-pip", self.tools / "venv"])
+        execute([sys.executable, "-m", "pip", "--python", python, "install", "--quiet", *packages])
+        return python
+
+
+class Cluster:
+    """Three nodes. Node N serves etcd's API at 127.0.0.N. `etcd` is added to that section of the configuration."""
+
+    NODES = (1, 2, 3)
+
+    def __init__(self, context: Context, name: str = "quorate", etcd: str = "") -> None:
+        self.context, self.name, port = context, name, context.port()
+        self.etcd = {node: f"127.0.0.{node}:{port}" for node in self.NODES}
+        self.native = {node: f"127.0.0.1:{context.port()}" for node in self.NODES}
+        text = f'[cluster]\nid = "{name}-{os.getpid()}"\n'
+        for node, address in self.native.items():
+            text += f'[[cluster.nodes]]\nid = {node}\naddress = "{address}"\n'
+        text += f'[storage]\nsegment_bytes = "4MiB"\n[etcd]\naddress = "127.0.0.{{id}}:{port}"\n{etcd}'
+        self.config = context.directory / f"{name}.toml"
+        self.config.write_text(text)
+        self.processes = {node: self.start(node) for node in self.NODES}
+        self.wait_until_ready()
+
+    def start(self, node: int) -> subprocess.Popen[bytes]:
+        data = self.context.directory / "data" / self.name
+        command: Command = [self.context.binary, "node", "--config", self.config, "--id", str(node), "--data", data]
+        return self.context.start(f"{self.name}-{node}", command)
+
+    def quorate(self, *arguments: str) -> str:
+        return execute([self.context.binary, *arguments, "--endpoints", ",".join(self.native.values())])
+
+    def shards(self) -> dict[int, Any]:
+        """Returns the status of the replica on each node that answers."""
+        command: Command = [self.context.binary, "status", "--json", "--endpoints", ",".join(self.native.values())]
+        output = subprocess.run(command, capture_output=True, check=False).stdout
+        nodes = json.loads(output).get("nodes", []) if output else []
+        return {node["node"]: node["status"]["shards"][0] for node in nodes if (node.get("status") or {}).get("shards")}
+
+    def wait_until_ready(self) -> int:
+        """Waits until all nodes follow the same leader, and returns it."""
+
+        def leader() -> int | None:
+            leaders = [shard["leader"] for shard in self.shards().values()]
+            return leaders[0] if len(leaders) == len(self.NODES) and len(set(leaders)) == 1 else None
+
+        return wait_for("the cluster", leader)
+
+    def kill(self, node: int) -> None:
+        self.context.kill(self.processes[node])
+
+    def restart(self, node: int) -> None:
+        self.processes[node] = self.start(node)
