@@ -5,13 +5,17 @@ mod common;
 
 mod cli;
 mod cluster;
+mod commands;
 mod embedded;
 mod examples;
 mod failures;
 mod faults;
 mod files;
 mod formats;
+mod hadoop;
 mod inputs;
+mod keys;
+mod liveness;
 mod local;
 #[cfg(feature = "object-store")]
 mod objects;

@@ -36,7 +36,7 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
         let _ = write!(text, "\n  to reproduce it{place}: {command_line}");
     } else if command.role == "reducer" {
         let setup = &command.task.setup;
-        let file = setup.job.output.form.file_name(command.task.attempt.task);
+        let file = setup.job.naming().file_name(command.task.attempt.task);
         let _ = write!(
             text,
             "\n  to get its input, run the job with --reducer cat --reducers {}; it is then in {file}",
@@ -58,15 +58,26 @@ fn read_range(job: &Job, range: &FileRange) -> String {
         (encoding != Encoding::Utf8, format!(" --encoding {}", encoding.name())),
     ];
     let options: String = options.into_iter().filter_map(|(is_set, text)| is_set.then_some(text)).collect();
-    format!("quorate mr cat {}{bytes}{options}", quote(&range.file))
+    format!("quorate mr cat {}{bytes}{options}", quote_file(&range.file))
 }
 
 fn shell_command(command: &Command<'_>, range: &FileRange) -> String {
-    let job_variables = &command.task.setup.job.environment;
+    let job_variables = command.task.setup.job.variables();
     let job_variables: String =
-        job_variables.iter().map(|(name, value)| format!("{name}={} ", quote(value))).collect();
-    let file = quote(&input::absolute(&range.file));
-    format!("mapreduce_map_input_file={file} {job_variables}sh -c {}", quote(command.line))
+        job_variables.map(|(name, value)| format!("{name}={} ", quote(value))).collect();
+    let path = if command.task.setup.job.files.is_empty() { "" } else { "PATH=\"$PWD:$PATH\" " };
+    let (file, line) = (quote_file(&input::absolute(&range.file)), quote(command.line));
+    format!("mapreduce_map_input_file={file} {job_variables}{path}sh -c {line}")
+}
+
+/// Quotes the name of a file for the shell, without control characters.
+fn quote_file(name: &str) -> String {
+    if !name.contains(char::is_control) {
+        return quote(name);
+    }
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._".contains(&byte);
+    let escape = |byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
+    format!("\"$(printf '{}')\"", name.bytes().map(escape).collect::<String>())
 }
 
 /// Quotes a word for the shell.
@@ -81,13 +92,13 @@ mod tests {
 
     #[test]
     fn quoted_words_are_parsed_by_the_shell() {
-        for word in ["", "plain.txt", "two words", "it's", "$HOME `x` \"y\" \\", "a\nb\t"] {
+        for word in ["", "plain.txt", "two words", "it's", "$HOME `x` \"y\" \\", "a\nb\t", "-\x1b%é'1"] {
             let out = std::process::Command::new("sh")
                 .arg("-c")
-                .arg(format!("printf %s {}", quote(word)))
+                .arg(format!("printf %s {} {}", quote(word), quote_file(word)))
                 .output()
                 .expect("sh runs");
-            assert_eq!(String::from_utf8_lossy(&out.stdout), word);
+            assert_eq!(String::from_utf8_lossy(&out.stdout), word.repeat(2));
         }
     }
 }

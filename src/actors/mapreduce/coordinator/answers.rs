@@ -15,8 +15,11 @@ impl ActiveCoordinator {
         use MapReduceRequest as Ask;
         match request {
             Ask::Jobs => {
-                let jobs = self.jobs.keys().filter_map(|job| self.summary(*job));
-                Ok(MapReduceReply::Jobs(jobs.collect()))
+                let mut jobs: Vec<JobSummary> =
+                    self.jobs.keys().filter_map(|job| self.summary(*job)).collect();
+                // That of all jobs might not fit into a response.
+                jobs.iter_mut().for_each(|job| job.status.stderr.ends.clear());
+                Ok(MapReduceReply::Jobs(jobs))
             }
             Ask::Status { job } => {
                 let summary = self.summary(*job).ok_or_else(|| self.unknown_job(*job))?;
@@ -30,8 +33,14 @@ impl ActiveCoordinator {
             Ask::Parts { job } => {
                 let entry = self.jobs.get(job).ok_or_else(|| self.unknown_job(*job))?;
                 // An unreadable job has no parts, so their format does not matter.
-                let form = entry.plan.as_ref().map_or(Form::Parts, |plan| plan.setup.job.output.form);
-                Ok(MapReduceReply::Parts { parts: self.core.parts(*job), form })
+                let naming = entry.plan.as_ref().map_or(Form::Parts.into(), |plan| plan.setup.job.naming());
+                let parts = self.core.parts(*job);
+                // Earlier clients know only the first reply. With it, they would give compressed files plain names.
+                Ok(if naming == naming.form.into() {
+                    MapReduceReply::Parts { parts, form: naming.form }
+                } else {
+                    MapReduceReply::NamedParts { parts, naming }
+                })
             }
             Ask::Workers => {
                 let summary = |(worker, address, slots): (WorkerId, &str, u32)| WorkerSummary {
