@@ -64,6 +64,8 @@ class Member:
 
 
 def run(context: Context) -> str:
+    # A node would create it for its own user alone.
+    (context.directory / "data").mkdir()
     cluster = Cluster(context)
     members = [first := Member(context, cluster, "first")]
     try:

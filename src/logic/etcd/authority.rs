@@ -41,27 +41,25 @@ pub(crate) fn repair(received: &mut [u8]) -> Option<usize> {
 }
 
 /// Knows only the fields that this client sends before the authority, and stops at any other.
-fn repair_block(mut block: &mut [u8]) -> Option<()> {
+fn repair_block(block: &mut [u8]) -> Option<()> {
+    let mut position = 0;
     loop {
-        block = match block {
+        position += match *block.get(position..)? {
             // A field of the static table.
-            [0x81..=0xbd, rest @ ..] => rest,
+            [0x81..=0xbd, ..] => 1,
             // The path, with a short value.
-            [0x44 | 0x45, length, rest @ ..] if *length & 0x7f < 0x7f => {
-                rest.get_mut(usize::from(*length & 0x7f)..)?
-            }
+            [0x44 | 0x45, length, ..] if length & 0x7f < 0x7f => 2 + usize::from(length & 0x7f),
             // The authority in Huffman code, with at least eight bytes.
-            [0x41, 0x88..=0xfe, value @ ..] => {
-                let first = value.first_chunk_mut::<8>()?;
-                let bits = u64::from_be_bytes(*first);
-                let unused = SCHEMES.into_iter().find_map(|(scheme, length)| {
-                    let unused = u64::BITS - length - SEPARATOR_BITS;
-                    (bits >> unused == (scheme << SEPARATOR_BITS) | SEPARATOR).then_some(unused)
-                })?;
-                *first = (bits ^ ((SEPARATOR ^ REPLACEMENT) << unused)).to_be_bytes();
-                return Some(());
-            }
+            [0x41, 0x88..=0xfe, ..] => break,
             _ => return None,
         };
     }
+    let first = block[position + 2..].first_chunk_mut::<8>()?;
+    let bits = u64::from_be_bytes(*first);
+    let unused = SCHEMES.into_iter().find_map(|(scheme, length)| {
+        let unused = u64::BITS - length - SEPARATOR_BITS;
+        (bits >> unused == (scheme << SEPARATOR_BITS) | SEPARATOR).then_some(unused)
+    })?;
+    *first = (bits ^ ((SEPARATOR ^ REPLACEMENT) << unused)).to_be_bytes();
+    Some(())
 }
