@@ -22,7 +22,8 @@ const SEPARATOR_BITS: u32 = 19;
 /// if the connection needs no further repair.
 pub(crate) fn repair(received: &mut [u8]) -> Option<usize> {
     if !received.starts_with(PREFACE) {
-        return PREFACE.starts_with(received).then_some(received.len());
+        // hyper-util can take a preface that arrives in parts for HTTP/1.
+        return PREFACE.starts_with(received).then_some(0);
     }
     let mut start = PREFACE.len();
     while let Some(&[a, b, c, kind, ..]) = received[start..].first_chunk::<FRAME_HEADER>() {
