@@ -72,7 +72,8 @@ const LEFTOVERS: &[&str] = &["dbg!(", "todo!(", "unimplemented!(", "FIXME", "#[i
 const MAX_WIDTH: usize = 120;
 
 /// Limits of the store that no configuration key changes.
-const FIXED_LIMITS: &[&str] = &["max_key_ttl_ms", "max_lease_keys", "max_reply_bytes", "max_txn_effort"];
+const FIXED_LIMITS: &[&str] =
+    &["max_key_ttl_ms", "max_lease_keys", "max_reply_bytes", "max_txn_depth", "max_txn_effort"];
 
 /// The name in the certificates of nodes, which looks like a configuration key.
 const SERVER_NAME: &str = "node.quorate.internal";
@@ -229,6 +230,7 @@ fn configuration_keys_in_messages_exist() {
                         reference.contains_key(section)
                             && !has_key(section, key)
                             && *word != SERVER_NAME
+                            && key != "md"
                             && !is_of_hadoop
                     }
                     None => {

@@ -103,7 +103,8 @@ fn any_txn(depth: u32) -> impl Strategy<Value = Txn> {
         proptest::option::of(lease()).prop_map(Target::Lease),
         any::<bool>().prop_map(Target::Empty)
     ];
-    let any_compare = prop_oneof![2 => compare(), 1 => (compare(), target).prop_map(|(compare, target)| Compare { target, ..compare })];
+    let retargeted = (compare(), target).prop_map(|(compare, target)| Compare { target, ..compare });
+    let any_compare = prop_oneof![2 => compare(), 1 => retargeted];
     let ops = || proptest::collection::vec(any_op(depth), 0..4);
     (proptest::collection::vec(any_compare, 0..2), ops(), ops()).prop_map(|(compare, then, or_else)| Txn {
         compare,
