@@ -228,6 +228,9 @@ async fn clients_of_another_node_do_not_notice_the_death_of_the_leader() {
     }));
     let watcher = async {
         let mut events = watch.events(PUTS).await;
+        // The next puts are certainly in flight when it dies.
+        assert!(cluster.signal(leader, libc::SIGSTOP));
+        tokio::time::sleep(Duration::from_millis(200)).await;
         cluster.kill_node(leader);
         events.extend(watch.events(WRITERS * PUTS - events.len()).await);
         events

@@ -6,8 +6,8 @@ Exceptions, with their reasons:
    server chooses, so the test chooses them; and the time that a lease has left depends on the clock.
 2. A sort target with a limit always has an order. Without one, etcd sorts only the first `limit + 1` keys.
 3. Enumerations have valid values, and operations of a transaction are not empty: etcd 3.4 crashes or guesses.
-4. If an executed branch has several faults (missing keys or leases, unavailable revisions), either may be reported:
-   etcd checks all puts before all reads, and Quorate goes by the order of the operations.
+4. If a put or an executed branch has several faults (missing keys or leases, unavailable revisions), either may be
+   reported: etcd checks all puts before all reads, and Quorate goes by the order of the operations.
 5. Events at the revision of the last compaction are not compared for watchers that start there: etcd has lost their
    previous values, and its deletions.
 6. Nothing is compacted at revision 1 or below, and no read in a transaction has a negative revision. etcd accepts the
@@ -231,7 +231,8 @@ class Comparison:
         wanted, found = (server.call(self.counts["requests"], path, request) for server in (self.etcd, self.quorate))
         self.counts["errors"] += "error" in wanted
         are_faults = all(answer.get("error", "").endswith(FAULTS_OF_A_BRANCH) for answer in (wanted, found))
-        if path == "kv/txn" and are_faults and wanted != found:
+        has_several = path == "kv/txn" or ("ignore_value" in request and "lease" in request)
+        if has_several and are_faults and wanted != found:
             self.counts["with several faults"] += 1
         else:
             self.require_equal(f"{path} {json.dumps(request)}", wanted, found)
