@@ -228,10 +228,12 @@ async fn clients_of_another_node_do_not_notice_the_death_of_the_leader() {
     }));
     let watcher = async {
         let mut events = watch.events(PUTS).await;
-        // The next puts are certainly in flight when it dies.
+        // The writers may all be reading, so one more put is certainly in flight when it dies.
         assert!(cluster.signal(leader, libc::SIGSTOP));
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        cluster.kill_node(leader);
+        tokio::join!(etcd.call("kv/put", put("other", "")), async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            cluster.kill_node(leader);
+        });
         events.extend(watch.events(WRITERS * PUTS - events.len()).await);
         events
     };

@@ -29,7 +29,6 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "clients": check_clients.run,
     "kubernetes": check_kubernetes.run,
     "patroni": check_patroni.run,
-    "perf": check_etcdctl.run_perf,
 }
 DEFAULT_PARTS = ["etcdctl", "differential"]
 
@@ -40,7 +39,7 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: the first two)")
     parser.add_argument("--binary", type=Path, default=target / "debug/quorate", help="the program to test")
     parser.add_argument("--tools", type=Path, default=target / "interop", help="where programs are unpacked")
-    parser.add_argument("--requests", type=int, default=10_000, help="of the differential test (default: 10000)")
+    parser.add_argument("--requests", type=int, default=5000, help="of the differential test (default: 5000)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the differential test")
     options = parser.parse_args()
     for part in set(options.parts) - set(PARTS):

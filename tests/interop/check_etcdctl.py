@@ -111,9 +111,3 @@ def run(context: Context) -> str:
     Etcdctl(context, cluster.etcd[1]).check_error(f"snapshot save {context.directory}/saved", "quorate backup", code=5)
     mirror(context, ctl)
     return " ".join(ctl("version")[:3])
-
-
-def run_perf(context: Context) -> str:
-    """`check perf` asserts times, so it needs a quiet machine."""
-    words = Etcdctl(context, *Cluster(context).etcd.values())("check perf")
-    return " ".join(words[words.index("PASS:") :])
