@@ -230,6 +230,7 @@ fn configuration_keys_in_messages_exist() {
                         reference.contains_key(section)
                             && !has_key(section, key)
                             && *word != SERVER_NAME
+                            && key != "md"
                             && !is_of_hadoop
                             && key != "md"
                     }
