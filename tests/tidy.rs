@@ -232,7 +232,6 @@ fn configuration_keys_in_messages_exist() {
                             && *word != SERVER_NAME
                             && key != "md"
                             && !is_of_hadoop
-                            && key != "md"
                     }
                     None => {
                         *word == literal
