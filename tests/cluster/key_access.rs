@@ -51,7 +51,7 @@ async fn permissions_cover_nested_transactions_ranges_and_the_keys_of_leases() {
             Op::SetValue { key: "config/a".into(), value: "v".into() },
             Op::SetLifetime { key: "config/a".into(), lifetime: Lifetime::Ttl(1) },
             Op::delete_prefix("config/"),
-            Op::Select(Box::new(Select::default())),
+            Op::Select(Box::default()),
             nested(Txn { compare: vec![Compare::version("secret", 1)], ..Txn::default() }),
         ] {
             assert_denied(user.txn(txn(op)).await);

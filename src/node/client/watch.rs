@@ -205,6 +205,9 @@ fn may_pass(error: &RequestError) -> bool {
 /// A request in progress, which does not depend on what has started it.
 type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
+/// The outcome of a poll, and the place for the next one.
+type Polled = (Arc<Seat>, Result<Reply, RequestError>);
+
 /// The changes of a range of keys; see [`Client::watch`].
 ///
 /// It has no queue: it asks for the next batch of a shard only when it is polled. So a watch that is not read holds at
@@ -216,7 +219,7 @@ pub struct Watch {
     cursor: Cursor,
     /// The shards whose next poll has not started.
     idle: Vec<Arc<Seat>>,
-    polls: FuturesUnordered<Running<(Arc<Seat>, Result<Reply, RequestError>)>>,
+    polls: FuturesUnordered<Running<Polled>>,
 }
 
 impl Watch {
