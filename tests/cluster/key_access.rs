@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate::logic::cluster::ClusterChange;
 use quorate::logic::hex;
-use quorate::logic::kv::op::{Compare, Lifetime, Op, Range, Select, Txn};
+use quorate::logic::kv::op::{Compare, Lifetime, Op, Range, Txn};
 use quorate::net::transport::Transport;
 use quorate::{Client, ClientOptions, Error};
 use serde_json::{Value, json};
