@@ -217,7 +217,9 @@ impl WatchServer {
             let (parts, payload) =
                 result.as_ref().map_or((1, 0), |it| (it.result.parts(), it.result.payload()));
             bytes += ANSWER_OVERHEAD * parts + payload;
-            events += parts as u64 - 1;
+            if let Ok(Reply { result: OpResult::Changes { events: sent, .. }, .. }) = &result {
+                events += sent.len() as u64;
+            }
             self.open -= 1;
             caller.answer(result.map(Answer::Kv));
         }
