@@ -164,11 +164,15 @@ impl Checker {
 
     fn check_compacted(&self, cursor: &Cursor, asked: Revision, oldest: Revision) -> Result<(), String> {
         let mut result =
-            Err(format!("revision {asked} is compacted, which is not the next one after {cursor}"));
-        // The error does not name its shard.
-        for (shard, _) in cursor.revisions().filter(|(_, after)| after + 1 == asked) {
-            result = result
-                .or_else(|_| self.monitor.oracle(|oracle| oracle.check_compacted(shard, asked, oldest)));
+            Err(format!("revision {asked} is compacted, but a watcher at {cursor} needs an earlier one"));
+        // A poll that waits passes the revisions without events for it. The error does not name its shard.
+        for (shard, after) in cursor.revisions().filter(|(_, after)| *after < asked) {
+            let request = Changes { after, ..self.request.clone() };
+            let received = self.positions.borrow().as_ref().map_or(0, |all| all[&shard].1.len());
+            if self.monitor.oracle(|oracle| oracle.changes(shard, &request, asked - 1).len()) <= received {
+                result = result
+                    .or_else(|_| self.monitor.oracle(|oracle| oracle.check_compacted(shard, asked, oldest)));
+            }
         }
         result
     }
