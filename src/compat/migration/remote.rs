@@ -4,6 +4,7 @@
 //! converts the data. The others copy the result from any node that has it. A migrated node waits until the others are
 //! migrated, too, because they need its copy.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -143,6 +144,7 @@ impl Remote<'_> {
             return Ok(Some(format!("waiting for {} to convert the data", sources.converter)));
         }
         let staged = self.directory.stage()?;
+        let lost = Cell::new(None);
         let read = |node, group, last, each: &mut dyn FnMut(Piece) -> bool| match &self.directory.state {
             State::Old(old) if node == own.node => {
                 old.read(group, each).map_err(|error| Error::of_old(node, &error))
@@ -152,11 +154,17 @@ impl Remote<'_> {
                 let fetched =
                     self.exchange.fetch(&migration.nodes[&node].0, &Request::Group(group, last), each);
                 fetched.map_err(|error| {
+                    lost.set(Some(format!("waiting for group {group} from {node} ({error})")));
                     Error::Unavailable(format!("cannot get group {group} from {node}: {error}"))
                 })
             }
         };
-        let plan = migration.convert(inputs, &sources, &read, &staged)?;
+        let converted = migration.convert(inputs, &sources, &read, &staged);
+        // The command on the other machine may be repeated.
+        if let Some(reason) = lost.take() {
+            return Ok(Some(reason));
+        }
+        let plan = converted?;
         self.directory.switch(staged, plan, migration.establish).map(|()| None)
     }
 
