@@ -59,6 +59,8 @@ pub struct Setup {
     pub reliable: bool,
     /// Whether the network is quick with every seed, for scenarios that measure speed.
     pub quick: bool,
+    /// Whether the store keeps its past revisions, as it does by default.
+    pub keeps_history: bool,
     /// The number of log bytes after which a snapshot is taken; `None` disables snapshots.
     pub max_raft_state: Option<u64>,
 }
@@ -106,6 +108,9 @@ impl Lab {
         let started = Instant::now();
         let mut options = ClusterOptions::new(seed, setup.servers);
         options.config.storage.snapshot_after_log_bytes = setup.max_raft_state.unwrap_or(u64::MAX);
+        if !setup.keeps_history {
+            options.config.history.max_bytes = 0;
+        }
         // Old log segments also trigger snapshots. With this size everything fits into the first segment.
         options.config.storage.segment_bytes = 8 << 20;
         if setup.shards > 1 {

@@ -82,6 +82,9 @@ impl Scenario {
     }
 }
 
+/// Scenarios whose limits on the sizes of snapshots and logs assume a store that keeps only its current keys.
+const WITHOUT_HISTORY: &[&str] = &["TestSnapshot4C", "TestSnapshotSize3B", "TestSnapshotSize4C"];
+
 /// Defines a test for each scenario: `name: servers, network, snapshots => body`. `network` is reliable, quick
 /// (reliable, with low latency for every seed) or unreliable; `snapshots` is `NONE` or the course's `maxraftstate`.
 macro_rules! scenarios {
@@ -101,6 +104,7 @@ macro_rules! scenarios {
                     reliable: stringify!($network) != "unreliable",
                     quick: stringify!($network) == "quick",
                     max_raft_state: $snapshots,
+                    keeps_history: !WITHOUT_HISTORY.contains(&stringify!($name)),
                 },
                 body: |lab| Box::pin($body(lab $(, $($argument),*)?)),
             }
