@@ -429,7 +429,7 @@ pub enum Target {
     Value(#[serde(with = "blob")] Bytes),
     /// The lease. An absent key has none, and none is less than any lease.
     Lease(Option<LeaseId>),
-    /// Whether there is no key in the whole range, other than those of the cluster itself.
+    /// Whether the range is empty. Reserved keys do not count.
     Empty(bool),
 }
 
