@@ -111,33 +111,25 @@
 //! * [`sim`]: deterministic simulation of whole clusters in virtual time.
 //! * [`cli`]: the commands of the `quorate` binary.
 
-/// Whether the named mutant (an intentional bug, see [`mutants`]) is active. Always `false` without the feature
-/// `mutants`.
-#[cfg(feature = "mutants")]
-macro_rules! mutant {
-    ($name:ident) => {
-        $crate::mutants::is_on($crate::mutants::Mutant::$name)
-    };
-}
-#[cfg(not(feature = "mutants"))]
-macro_rules! mutant {
-    ($name:ident) => {
-        false
-    };
-}
+#[macro_use(mutant)]
+extern crate quorate_logic;
 
 pub mod actors;
 pub mod cli;
+pub mod client;
 mod compat;
+pub mod launcher;
 pub mod logic;
-pub mod mapreduce;
 pub mod messages;
-#[cfg(feature = "mutants")]
-pub mod mutants;
 pub mod net;
 pub mod node;
 pub mod sim;
-pub mod storage;
 
+pub use client::{Client, ClientOptions};
 pub use logic::clerk::ClerkError as Error;
-pub use node::client::{Client, ClientOptions};
+#[cfg(feature = "mutants")]
+pub use quorate_logic::mutants;
+#[doc(inline)]
+pub use quorate_mapreduce as mapreduce;
+#[doc(inline)]
+pub use quorate_storage as storage;

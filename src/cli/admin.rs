@@ -8,11 +8,11 @@ use super::cluster::{ClusterArgs, addresses, parse_node};
 use super::group::POLL_INTERVAL;
 use super::output::{self, Output};
 use super::text::{age_text, aligned, size_text};
+use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
-use crate::node::client::Client;
 use crate::node::cluster_status::{
     NodeResponse, ask_all, leaders, missing, notes, shards, status_json, step,
 };

@@ -15,12 +15,12 @@ use super::input;
 use super::kv::{ChangeCommand, KeyArgs, OnCluster, counters, execute, show_value};
 use super::output::{Output, warn};
 use super::text::parse_revision;
+use crate::client::{Client, key_at};
 use crate::compat::commands::Fields;
 use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{Compare, KvError, Op, OpResult, Record, Revision, Txn, Version};
-use crate::node::client::{Client, key_at};
 use crate::node::exit::{self, Failure, no_thread};
 use crate::node::text_input::TextError;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::text::parse_duration;
+use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
@@ -14,7 +15,6 @@ use crate::logic::kv::op::Range;
 use crate::logic::notation;
 use crate::messages::admin::NodeStatus;
 use crate::net::transport::{TcpTransport, Transport};
-use crate::node::client::{Client, ClientOptions};
 use crate::node::cluster_status::{NodeResponse, ask_all};
 use crate::node::config::Config;
 use crate::node::exit::{self, Failure};

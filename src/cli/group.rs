@@ -8,9 +8,9 @@ use serde_json::json;
 use super::cluster::{ClusterArgs, parse_node};
 use super::output;
 use super::progress::Progress;
+use crate::client::Client;
 use crate::logic::cluster::{ClusterChange, ClusterMap};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
-use crate::node::client::Client;
 use crate::node::cluster_status::{MOVE_COMPLETE, leaders, step, why_needed};
 use crate::node::exit::{self, Failure};
 

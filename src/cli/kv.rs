@@ -9,12 +9,12 @@ use super::cluster::ClusterArgs;
 use super::input;
 use super::output::Output;
 use super::text::{self, Keep, escape};
+use crate::client::{Client, Fence};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{KvError, LeaseId, Lifetime, Op, OpResult, Range, Revision, Version};
 use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
-use crate::node::client::{Client, Fence};
 use crate::node::exit::Failure;
 
 /// The commands that change one key. `T` has their common arguments, which a line of `quorate batch` does not take.

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use super::cluster::ClusterArgs;
 use super::output::{Output, print, warn};
 use super::text::{Keep, age_text, aligned, escape, parse_ttl};
+use crate::client::{Client, Lease};
 use crate::logic::clerk::ClerkError;
 use crate::logic::hex;
 use crate::logic::kv::op::{LeaseId, LeaseStatus, Range};
-use crate::node::client::{Client, Lease};
 use crate::node::exit::Failure;
 
 /// Grant, renew, revoke and show leases.
@@ -130,7 +130,7 @@ async fn show(client: &Client, lease: LeaseId, prefix: Option<String>, json: boo
 
 fn table(leases: &[LeaseStatus]) -> String {
     let time = |ms: u64| if ms < 1000 { format!("{ms}ms") } else { age_text(ms) };
-    let row = |LeaseStatus { lease, ttl_ms, left_ms, owner }: &LeaseStatus| {
+    let row = |LeaseStatus { lease, ttl_ms, left_ms, owner, .. }: &LeaseStatus| {
         let owner = if owner.is_empty() { "-".to_owned() } else { owner.clone() };
         [lease.to_string(), time(*ttl_ms), time(*left_ms), owner]
     };

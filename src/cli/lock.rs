@@ -16,11 +16,11 @@ use super::process_tree::{ProcessTree, exit_code, signal_exit_code};
 use super::progress::Progress;
 use super::relay::{CaughtStops, Relay, STOPS};
 use super::text::{Keep, escape, fence_text, parse_duration, parse_ttl};
+use crate::client::{Client, Lock, LockGuard, LockStatus};
+use crate::launcher::end_with_parent;
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::quoted;
-use crate::node::client::{Client, Lock, LockGuard, LockStatus};
 use crate::node::exit::{self, Failure};
-use crate::node::launcher::end_with_parent;
 
 /// Gives the command its fence, for `--fence`.
 const FENCE_VARIABLE: &str = "QUORATE_FENCE";

@@ -13,12 +13,12 @@ use super::output;
 use super::progress::Progress;
 use super::text::{counted, parse_duration};
 use crate::compat::migration::{self, Migrated, Migration, Report};
+use crate::launcher::check_addresses;
 use crate::logic::ids::NodeId;
 use crate::net::transport::TcpTransport;
 use crate::node::config::{Config, check_listening};
 use crate::node::exit::{self, Failure};
 use crate::node::identity::DataDir;
-use crate::node::launcher::check_addresses;
 use crate::node::security;
 
 /// Convert the data of a stopped cluster from an earlier format.

@@ -21,7 +21,7 @@
 //! * Every command has examples in its help. A test parses them.
 //!
 //! Commands keep no state between runs: each opens and closes its own session. Programs can do the same things with
-//! [`Client`](crate::Client), [`Node`](crate::node::assembly::Node) and [`Launcher`](crate::node::launcher::Launcher).
+//! [`Client`](crate::Client), [`Node`](crate::node::assembly::Node) and [`Launcher`](crate::launcher::Launcher).
 
 mod admin;
 mod backup;

@@ -7,10 +7,10 @@ use super::cluster::ClusterArgs;
 use super::kv::ReadArgs;
 use super::output::{Output, warn};
 use super::text::{self, Keep, escape};
+use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{Order, Range, Record, Revision, Select};
-use crate::node::client::Client;
 use crate::node::exit::Failure;
 
 /// List keys and their values in byte order.

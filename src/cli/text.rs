@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::client::Fence;
 pub(super) use crate::logic::capacity::size_text;
 use crate::logic::hex;
 pub(super) use crate::logic::notation::{parse_ms, parse_size};
-use crate::node::client::Fence;
 use crate::node::exit::Failure;
 
 /// Parses a duration, as [`parse_ms`] does.

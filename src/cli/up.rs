@@ -16,11 +16,11 @@ use super::migrate;
 use super::node::load;
 use super::output;
 use super::signals::{Signals, watch};
+use crate::launcher::{Console, Launcher, Notice, Order, Outcome, Settings, check_addresses};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::node::config::{Config, WARNED_VARIABLE};
 use crate::node::etcd;
 use crate::node::exit::{self, Failure};
-use crate::node::launcher::{Console, Launcher, Notice, Order, Outcome, Settings, check_addresses};
 use crate::node::logging::{FLUSH_TIMEOUT, colours};
 
 /// Run a cluster on this machine, with one process per node.

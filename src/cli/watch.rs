@@ -12,10 +12,10 @@ use super::cluster::ClusterArgs;
 use super::output::Output;
 use super::process_tree::exit_code;
 use super::text::{self, Keep, escape, parse_ttl};
+use crate::client::{Batch, Client, Cursor, ListAndWatch, RequestError, Update, Watch, WatchOptions};
+use crate::launcher::end_with_parent;
 use crate::logic::kv::op::{Event, Record};
-use crate::node::client::{Batch, Client, Cursor, ListAndWatch, RequestError, Update, Watch, WatchOptions};
 use crate::node::exit::{self, Failure};
-use crate::node::launcher::end_with_parent;
 
 /// Gives the command the cursor after its input.
 const CURSOR_VARIABLE: &str = "QUORATE_CURSOR";

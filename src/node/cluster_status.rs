@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::client::Client;
+use crate::client::Client;
 use crate::logic::capacity::{common_limit, size_text};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;

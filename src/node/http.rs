@@ -34,13 +34,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 use self::connection::Activity;
-use super::client::{Client, ClientOptions};
 use super::exit::Failure;
 use super::server::probe;
 use super::shared::Shared;
 use super::{cluster_status, settings};
 use crate::actors::listener::{Serve, bind, server};
 use crate::actors::supervision::{ChildSpec, FutureActor, Supervisor};
+use crate::client::{Client, ClientOptions};
 use crate::logic::access::{Token, user_of};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;

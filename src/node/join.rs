@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::client::{Client, ClientOptions};
 use super::config::{Config, ID_PLACEHOLDER};
 use super::environment::NodeFiles;
 use super::exit::{Failure, UNAVAILABLE};
 use super::identity::{DataDir, RealFiles};
 use super::security;
+use crate::client::{Client, ClientOptions};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::ids::NodeId;

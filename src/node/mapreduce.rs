@@ -1,15 +1,17 @@
 //! Builds the actors for MapReduce: the coordinator, and workers inside or outside a node.
 
+pub mod collect;
+pub mod worker;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::client::{Client, ClientOptions};
+use self::worker::WorkerOptions;
 use super::exit::{Failure, REFUSED, UNAVAILABLE, no_thread};
 use super::settings;
 use super::shared::Shared;
-use super::worker::WorkerOptions;
 use crate::actors::admin::ShardPorts;
 use crate::actors::background::Background;
 use crate::actors::caller::Incoming;
@@ -23,6 +25,7 @@ use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::mapreduce::worker::{WorkerActor, WorkerSpec};
 use crate::actors::store::LocalStore;
 use crate::actors::supervision::{ActorSlot, Child, ChildSpec, FutureActor, Strategy, Supervisor};
+use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
 use crate::logic::clerk::ClerkError;
 use crate::logic::mapreduce::record::WorkerIncarnation;

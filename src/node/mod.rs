@@ -27,11 +27,7 @@
 
 pub mod assembly;
 pub mod background_writer;
-pub mod backup;
-pub mod check;
-pub mod client;
 pub mod cluster_status;
-pub mod collect;
 pub mod config;
 mod disk;
 pub mod environment;
@@ -41,11 +37,10 @@ mod handover;
 mod http;
 pub mod identity;
 pub mod join;
-pub mod launcher;
 mod listen;
 pub mod logging;
+mod maintenance;
 mod mapreduce;
-pub mod recover;
 pub mod resources;
 pub mod run;
 pub mod security;
@@ -55,4 +50,9 @@ mod shard;
 mod shared;
 mod sizing;
 pub(crate) mod text_input;
-pub mod worker;
+
+pub use self::maintenance::{backup, check, recover};
+pub use self::mapreduce::{collect, worker};
+// The paths under which these two were released.
+#[doc(hidden)]
+pub use crate::{client, launcher};

@@ -17,6 +17,7 @@ use super::trace::{Kind, Who};
 use super::watch::Watch;
 use crate::actors::admin::PeerLinkFaults;
 use crate::actors::supervision::Registry;
+use crate::client::{Client, ClientOptions};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterChange, ClusterMap, all_shards};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
@@ -24,7 +25,6 @@ use crate::logic::raft::Role;
 use crate::net::faults::LinkFaults;
 use crate::net::memory::MemoryNetwork;
 use crate::node::assembly::Node;
-use crate::node::client::{Client, ClientOptions};
 use crate::node::config::{ClusterNode, Config};
 use crate::node::exit::Failure;
 

@@ -11,10 +11,10 @@ use tokio::time::sleep;
 use super::cluster::Cluster;
 use super::watch::Watch;
 use super::watchers::RULE;
+use crate::client::{Client, RequestError};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, Lifetime, Op, Order, Range, Revision, Select, Txn};
-use crate::node::client::{Client, RequestError};
 
 /// See the module documentation.
 pub(super) struct PastClient {

@@ -21,8 +21,8 @@ use super::watch::Violation;
 use super::watchers::{self, Watcher};
 use super::workload::{WorkloadClient, WorkloadOptions, check_history, read_all};
 use crate::actors::supervision::panic_text;
+use crate::client::Client;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
-use crate::node::client::Client;
 
 /// How long a cluster may take after the last fault until it serves requests and all replicas are equal.
 const RECOVERY: Duration = Duration::from_secs(60);

@@ -12,11 +12,11 @@ use tokio::time::{Instant, sleep};
 use super::cluster::Cluster;
 use super::oracle::without_ttls;
 use super::watch::Watch;
+use crate::client::{Batch, Client, Cursor, RequestError, WatchOptions};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, Range, Revision};
 use crate::messages::client::Consistency;
-use crate::node::client::{Batch, Client, Cursor, RequestError, WatchOptions};
 
 /// The name of the rule in violations.
 pub(super) const RULE: &str = "watches and reads of the past";

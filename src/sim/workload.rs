@@ -10,12 +10,12 @@ use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::watch::Watch;
+use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Command, Compare, Lifetime, Op, OpResult, Range, Reply, Txn, Version};
 use crate::logic::kv::quoted;
 use crate::logic::verify::{self, Answer, Operation};
 use crate::messages::client::Consistency;
-use crate::node::client::Client;
 
 /// The client's deadline for a call.
 const DEADLINE: Duration = Duration::from_secs(20);

@@ -16,7 +16,6 @@ mod hadoop;
 mod inputs;
 mod keys;
 mod liveness;
-mod local;
 #[cfg(feature = "object-store")]
 mod objects;
 mod processes;

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use super::load::{Load, Recorder};
 use crate::cli::cluster::{addresses, token};
 use crate::cli::progress::Progress;
+use crate::client::Client;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Command, LeaseId, Op, OpResult, Reply, Stamp};
@@ -24,7 +25,6 @@ use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
 use crate::net::opening::dial;
 use crate::net::{NetSettings, Outbound};
-use crate::node::client::Client;
 use crate::node::cluster_status::{self, ask_all};
 use crate::node::exit::{self, Failure};
 

@@ -12,9 +12,9 @@ use tokio::task::JoinHandle;
 use super::direct;
 use crate::cli::cluster::{Target, close};
 use crate::cli::progress::Progress;
+use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::Op;
-use crate::node::client::Client;
 use crate::node::exit::Failure;
 
 /// The highest latency of the histograms. Higher ones are counted as this one.

@@ -11,11 +11,11 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{Output, print, warn};
 use crate::cli::signals::Signals;
 use crate::cli::text::{aligned, counted};
+use crate::client::Client;
 use crate::logic::mapreduce::coordinator::JobState;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::mapreduce::output::OutputDirectory;
 use crate::mapreduce::shared_output::SharedOutput;
-use crate::node::client::Client;
 use crate::node::collect::{CollectError, Collected, collect, shared_output};
 use crate::node::exit::{self, Failure};
 

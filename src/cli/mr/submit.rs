@@ -13,6 +13,7 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::print;
 use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
+use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::mapreduce::coordinator::JobState;
 use crate::logic::mapreduce::job::{Job, Plan};
@@ -24,7 +25,6 @@ use crate::mapreduce::plan::{Planning, plan};
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::mapreduce::task::Control;
 use crate::messages::mapreduce::JobSummary;
-use crate::node::client::Client;
 use crate::node::collect::no_output;
 use crate::node::exit::{self, Failure};
 

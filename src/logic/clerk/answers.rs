@@ -1,10 +1,10 @@
 //! From a response to the result of the call, or to a retry.
 
+use super::ClerkError;
 use super::backoff;
 use super::call::{Action, Destination, Outcome};
 use super::core::{Clerk, Output};
 use super::endpoints::EndpointId;
-use super::error::ClerkError;
 use super::pending::{Owner, Pending, State, parse_request_id};
 use super::rules;
 use super::session::Session;

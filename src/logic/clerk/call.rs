@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::error::ClerkError;
+use super::ClerkError;
 use crate::logic::features::{FIRST, HISTORY, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;

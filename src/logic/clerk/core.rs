@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::ClerkError;
 use super::call::{Call, CallId, Destination, Outcome};
 use super::endpoints::{EndpointId, Endpoints};
-use super::error::ClerkError;
 use super::pending::{Owner, Pending, State};
 use super::route::Route;
 use super::session::Session;

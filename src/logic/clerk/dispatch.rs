@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use super::ClerkError;
 use super::call::{Action, Call, Destination, Outcome};
 use super::core::{Clerk, Output, Shard};
 use super::endpoints::EndpointId;
-use super::error::ClerkError;
 use super::pending::{Owner, Pending, State, request_id};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;

@@ -24,7 +24,6 @@
 //! | file | content |
 //! |---|---|
 //! | `call` | calls, and the node that can answer them |
-//! | `error` | errors, by what the caller should do next |
 //! | `rules` | retries without a session: which requests are safe to retry, and what a rejection then means |
 //! | `session` | sequence numbers, the window, acknowledgements |
 //! | `endpoints` | addresses, connecting, and the node at each address |
@@ -43,7 +42,6 @@ mod call;
 mod core;
 mod dispatch;
 mod endpoints;
-mod error;
 mod pending;
 mod route;
 mod rules;
@@ -54,4 +52,5 @@ mod tests;
 pub use self::call::{Action, Call, CallId, Outcome};
 pub use self::core::{Clerk, ClerkOptions, Input, Output};
 pub use self::endpoints::EndpointId;
-pub use self::error::ClerkError;
+#[doc(inline)]
+pub use quorate_logic::clerk_error::ClerkError;

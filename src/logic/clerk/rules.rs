@@ -5,8 +5,8 @@
 //! condition is never retried, even if it is idempotent: the retry could overwrite a change that another client has
 //! made in the meantime.
 
+use super::ClerkError;
 use super::call::{Action, Outcome};
-use super::error::ClerkError;
 use crate::logic::kv::op::{Command, Compare, KvError, Op, OpResult, Relation, Target, Txn};
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::Answer;

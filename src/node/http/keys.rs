@@ -11,12 +11,12 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 
 use super::{AppState, has_local_host, token, unavailable};
+use crate::client::Client;
 use crate::logic::access::user_of;
 use crate::logic::clerk::ClerkError;
 use crate::logic::hex;
 use crate::logic::kv::op::{Op, Range, Record};
 use crate::net::transport::Security;
-use crate::node::client::Client;
 
 /// Maximum number of listings at a time, so that open pages leave room for health checks.
 pub(super) const MAX_LISTINGS: usize = 4;

@@ -8,12 +8,12 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::AppState;
+use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
-use crate::node::client::Client;
 use crate::node::cluster_status::{NodeResponse, ask_all, missing, notes, shards, step};
 
 /// All open pages share one result for this time, so that their number does not add load to the nodes.

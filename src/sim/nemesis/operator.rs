@@ -10,9 +10,9 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::Nemesis;
+use crate::client::Client;
 use crate::logic::cluster::{ClusterChange, ClusterMap};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
-use crate::node::client::Client;
 use crate::sim::shard_view::Replica;
 use crate::sim::trace::Kind;
 

@@ -1,0 +1,304 @@
+//! The users of a cluster, their tokens and their permissions.
+//!
+//! Tokens are long and random, so a plain hash of them can be public: the users are part of the cluster
+//! [configuration](super::cluster::ClusterMap), which every node has and every user may read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::hex;
+use super::kv::op::{Command, Compare, Op, Range, Txn};
+use super::kv::quoted;
+
+/// The beginning of a token that only names a user.
+const ON_BEHALF: &str = "user:";
+
+/// The users of a cluster, by name.
+pub type Users = BTreeMap<String, User>;
+
+/// A user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    /// [`Token::digest`] of the user's token.
+    pub token: String,
+    /// The permissions of the user.
+    pub access: Access,
+}
+
+/// The permissions of a user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    /// Prefixes of the keys that the user may read.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub read: BTreeSet<String>,
+    /// Prefixes of the keys that the user may read and write.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub write: BTreeSet<String>,
+    /// Whether the user may run MapReduce jobs. A job can run any command on the worker nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub jobs: bool,
+    /// Whether the user may do everything, including changes to the cluster and its users.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub admin: bool,
+}
+
+/// The secret that authenticates a user. Its `Debug` output hides it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Token(String);
+
+impl Token {
+    /// Creates a token from random bytes.
+    pub fn new(random: [u8; 32]) -> Token {
+        Token(hex::write(&random))
+    }
+
+    /// Returns the token with which a client that has the rights of a node restricts itself to those of a user. It is
+    /// no secret, and gives no other client any rights.
+    #[doc(hidden)]
+    pub fn on_behalf_of(user: &User) -> Token {
+        Token(format!("{ON_BEHALF}{}", user.token))
+    }
+
+    /// Returns the digest of the user, if this is a token from [`on_behalf_of`](Self::on_behalf_of).
+    #[doc(hidden)]
+    pub fn represented(&self) -> Option<&str> {
+        self.0.strip_prefix(ON_BEHALF)
+    }
+
+    /// Returns the secret as text.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// Whether the token is empty, that is, the client sent none.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the SHA-256 hash of the token in hexadecimal, which is what the cluster stores.
+    pub fn digest(&self) -> String {
+        hex::write(digest(&SHA256, self.0.as_bytes()).as_ref())
+    }
+}
+
+impl From<&str> for Token {
+    fn from(text: &str) -> Token {
+        // A token from a file may begin with a byte order mark. That of UTF-16 arrives as replacement characters.
+        Token(text.trim_start_matches(['\u{feff}', char::REPLACEMENT_CHARACTER]).trim().to_owned())
+    }
+}
+
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if self.is_empty() { "Token(none)" } else { "Token(secret)" })
+    }
+}
+
+/// Returns the name and the user with this token.
+pub fn user_of<'a>(users: &'a Users, token: &Token) -> Option<(&'a str, &'a User)> {
+    let digest = token.digest();
+    users.iter().find(|(_, user)| user.token == digest).map(|(name, user)| (name.as_str(), user))
+}
+
+impl Access {
+    /// Checks whether the user may execute a command.
+    ///
+    /// # Errors
+    /// The missing permission, as the end of a sentence: `write "a/b"`.
+    pub fn check_command(&self, command: &Command) -> Result<(), String> {
+        if self.admin {
+            return Ok(());
+        }
+        match command {
+            Command::Do(op) => self.check_op(op),
+            Command::Txn(txn) => self.check_txn(txn),
+            Command::RaiseRevision { .. } | Command::Compact { .. } | Command::LimitHistory { .. } => {
+                Err("administer the cluster".to_owned())
+            }
+            Command::Grant { .. } | Command::GrantWithId { .. } => self.check_writer(),
+            Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => self.check_writer(),
+        }
+    }
+
+    /// Only writers need leases and sessions.
+    fn check_writer(&self) -> Result<(), String> {
+        if self.write.is_empty() { Err("write".to_owned()) } else { Ok(()) }
+    }
+
+    fn check_txn(&self, txn: &Txn) -> Result<(), String> {
+        txn.conditions().try_for_each(|compare| self.check_compare(compare))?;
+        txn.ops().try_for_each(|op| self.check_op(op))
+    }
+
+    /// Checks whether the user may execute an operation.
+    ///
+    /// # Errors
+    /// See [`check_command`](Self::check_command).
+    pub fn check_op(&self, op: &Op) -> Result<(), String> {
+        match op {
+            _ if self.admin => Ok(()),
+            Op::Txn(txn) => self.check_txn(txn),
+            Op::Lease { keys: None, .. } => self.check_writer(),
+            Op::Leases { .. } => Err("list the leases".to_owned()),
+            Op::DeleteRange { start, end } => {
+                match self.write.iter().any(|prefix| covers(prefix, start, end)) {
+                    true => Ok(()),
+                    false => Err(format!("delete {}", keys_between(start, end))),
+                }
+            }
+            _ if let Some((start, end)) = op.bounds() => self.check_range(start, end),
+            _ if op.is_read() => self.check_key(op.key()),
+            _ if begins_with_any(op.key(), &self.write) => Ok(()),
+            _ => Err(format!("write {}", quoted(op.key()))),
+        }
+    }
+
+    fn check_compare(&self, compare: &Compare) -> Result<(), String> {
+        match compare.range_end.is_empty() {
+            true => self.check_key(&compare.key),
+            false => self.check_range(&compare.key, &compare.range_end),
+        }
+    }
+
+    fn check_key(&self, key: &[u8]) -> Result<(), String> {
+        match begins_with_any(key, &self.read) || begins_with_any(key, &self.write) {
+            true => Ok(()),
+            false => Err(format!("read {}", quoted(key))),
+        }
+    }
+
+    /// Checks the keys from `start` to before `end`. An empty `end` means all keys from `start` on.
+    fn check_range(&self, start: &[u8], end: &[u8]) -> Result<(), String> {
+        let contains = |prefix: &String| covers(prefix, start, end);
+        let is_in_queue = |name: &[u8]| {
+            let queue = Range::prefix([b"{", name, b"}//"].concat());
+            !end.is_empty() && end <= &queue.end[..] && self.check_key(start).is_ok()
+        };
+        match self.read.iter().chain(&self.write).any(contains)
+            || lock_in_braces(start).is_some_and(is_in_queue)
+        {
+            true => Ok(()),
+            false => Err(format!("read {}", keys_between(start, end))),
+        }
+    }
+}
+
+/// Whether all keys from `start` to before `end` have the prefix.
+fn covers(prefix: &str, start: &[u8], end: &[u8]) -> bool {
+    let all = Range::prefix(prefix);
+    start >= &all.start[..] && (all.end.is_empty() || (!end.is_empty() && end <= &all.end[..]))
+}
+
+fn keys_between(start: &[u8], end: &[u8]) -> String {
+    match end {
+        [] => format!("all keys from {}", quoted(start)),
+        _ => format!("the keys from {} to {}", quoted(start), quoted(end)),
+    }
+}
+
+fn begins_with_any(key: &[u8], prefixes: &BTreeSet<String>) -> bool {
+    let begins = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    begins(key) || lock_in_braces(key).is_some_and(|name| begins(&[name, b"//"].concat()))
+}
+
+/// Returns `NAME` if the key begins with `{NAME}//`. With several shards, such keys are the queue of the lock `NAME`.
+/// They need the same permissions as `NAME//`, which is the queue with one shard.
+fn lock_in_braces(key: &[u8]) -> Option<&[u8]> {
+    let rest = key.strip_prefix(b"{")?;
+    Some(&rest[..rest.windows(3).position(|bytes| bytes == b"}//")?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::op::Target;
+
+    fn access(read: &[&str], write: &[&str]) -> Access {
+        let set = |prefixes: &[&str]| prefixes.iter().map(ToString::to_string).collect();
+        Access { read: set(read), write: set(write), ..Access::default() }
+    }
+
+    fn get(key: &'static str) -> Op {
+        Op::Get { key: key.into() }
+    }
+
+    fn range(start: &'static str, end: &'static str) -> Op {
+        Op::Range(Range { start: start.into(), end: end.into(), ..Range::default() })
+    }
+
+    #[test]
+    fn access_is_by_prefix_and_write_access_includes_read() {
+        let app = access(&["config/"], &["app/"]);
+        assert_eq!(app.check_op(&get("config/a")), Ok(()));
+        assert_eq!(app.check_op(&get("app/a")), Ok(()));
+        assert_eq!(app.check_op(&Op::put("app/a", "1")), Ok(()));
+        assert_eq!(app.check_op(&Op::put("config/a", "1")), Err("write \"config/a\"".to_owned()));
+        assert_eq!(app.check_op(&get("confi")), Err("read \"confi\"".to_owned()));
+        let everything = access(&[""], &[]);
+        assert_eq!(everything.check_op(&range("", "")), Ok(()));
+        assert!(everything.check_op(&Op::put("a", "1")).is_err());
+    }
+
+    #[test]
+    fn a_range_must_lie_within_one_prefix() {
+        let app = access(&["app/"], &[]);
+        assert_eq!(app.check_op(&range("app/", "app0")), Ok(()));
+        assert_eq!(app.check_op(&range("app/b", "app/c")), Ok(()));
+        for (start, end) in [("app/", ""), ("app/", "app1"), ("app", "app/c"), ("", "")] {
+            assert!(app.check_op(&range(start, end)).is_err(), "{start:?} to {end:?}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_covers_the_queues_of_its_locks_and_no_other_keys_in_braces() {
+        let app = access(&["config/"], &["app/"]);
+        assert_eq!(app.check_op(&Op::put("{app/l}//1:7", "")), Ok(()));
+        assert_eq!(app.check_op(&Op::Range(Range::prefix("{config/l}//"))), Ok(()));
+        for key in ["{config/l}//1:7", "{other}//1:7", "{app/l}/data", "{app/l}", "x{app/l}//1:7"] {
+            assert!(app.check_op(&Op::put(key, "")).is_err(), "{key}");
+        }
+        for (start, end) in [("{app/l}//", ""), ("{app/l}//", "{app/l}/1"), ("{other}//", "{other}/0")] {
+            assert!(app.check_op(&range(start, end)).is_err(), "{start:?} to {end:?}");
+        }
+    }
+
+    #[test]
+    fn a_transaction_needs_the_permissions_of_all_its_parts() {
+        let app = access(&[], &["app/"]);
+        let txn = |compare: &'static str, then: &'static str, or_else: &'static str| {
+            let compare = Compare::new(compare, Target::Version(0));
+            Command::Txn(Txn {
+                compare: vec![compare],
+                then: vec![Op::put(then, "1")],
+                or_else: vec![get(or_else)],
+            })
+        };
+        assert_eq!(app.check_command(&txn("app/a", "app/b", "app/c")), Ok(()));
+        for (compare, then, or_else) in
+            [("x", "app/b", "app/c"), ("app/a", "x", "app/c"), ("app/a", "app/b", "x")]
+        {
+            assert!(app.check_command(&txn(compare, then, or_else)).is_err(), "{compare} {then} {or_else}");
+        }
+        let everywhere = Compare { range_end: "b".into(), ..Compare::new("app/", Target::Version(0)) };
+        let txn = Txn { compare: vec![everywhere], then: Vec::new(), or_else: Vec::new() };
+        assert!(app.check_command(&Command::Txn(txn)).is_err());
+        assert!(access(&["app/"], &[]).check_command(&Command::Grant { ttl_ms: 1, window: 1 }).is_err());
+        assert!(app.check_command(&Command::RaiseRevision { to: 1 }).is_err());
+    }
+
+    #[test]
+    fn a_user_is_found_by_the_token_hash_and_the_token_is_not_printed() {
+        let token = Token::new([7; 32]);
+        let user = User { token: token.digest(), access: Access::default() };
+        let users = Users::from([("app".to_owned(), user)]);
+        assert_eq!(user_of(&users, &token).map(|(name, _)| name), Some("app"));
+        assert_eq!(user_of(&users, &Token::default()), None);
+        assert_eq!(format!("{token:?}"), "Token(secret)");
+        // A published test vector.
+        let known = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        assert_eq!(Token::from("abc").digest(), known);
+    }
+}

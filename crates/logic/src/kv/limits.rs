@@ -1,0 +1,264 @@
+//! Limits of the store, on two levels.
+//!
+//! **Server limits** ([`Limits`]): before a server proposes a command, it checks the command against its own
+//! configuration. These limits may differ between nodes and change on restart, because every replica executes what is
+//! in the log, whatever its own configuration.
+//!
+//! **Caps of the machine** ([`caps`]): constants that are checked when an entry is applied. They must be the same on
+//! all replicas; changing one changes the meaning of existing logs.
+//!
+//! If a configured limit affects the state for longer than one command (the maximum size of a value after appends,
+//! the TTL and window of a session), the server writes it into the log entry. The quota of the whole store is also a
+//! server limit. It is checked against the latest [`Stats`] of the machine, so the commands in flight at that moment
+//! can exceed it. Deletes are always accepted.
+
+use super::machine::Stats;
+use super::op::{Command, Compare, KvError, Lifetime, Op, Txn};
+use super::row::RECORD_OVERHEAD;
+use crate::cluster::MAP_KEY;
+
+/// Constant limits that the machine enforces when it applies an entry.
+pub mod caps {
+    /// Maximum size of a key in bytes.
+    pub const KEY_BYTES: u64 = 64 << 10;
+    /// Maximum size of a value in bytes. Appends are also subject to the limit in their log entry.
+    pub const VALUE_BYTES: u64 = 8 << 20;
+    /// Maximum number of conditions and operations in a transaction.
+    pub const TXN_OPS: u64 = 16_384;
+    /// Maximum number of transactions within each other. Deeper ones would exceed the nesting that a frame may have.
+    pub const TXN_DEPTH: u64 = 12;
+    /// Maximum size of the keys and values in a transaction, in bytes.
+    pub const TXN_BYTES: u64 = 16 << 20;
+    /// Maximum cost of a transaction, as counted by [`Machine::effort`](crate::kv::Machine::effort). Each
+    /// append in a transaction copies the whole value, and the old value is kept until the transaction has succeeded.
+    /// So without this limit, a small request could block every replica for seconds and take gigabytes of memory.
+    pub const TXN_EFFORT: u64 = 32 << 20;
+    /// Maximum window of a session; larger ones are reduced.
+    pub const SESSION_WINDOW: u32 = 4096;
+    /// Maximum size of the stored replies of a session, in bytes. A session above it accepts no further commands.
+    pub const SESSION_BYTES: u64 = 16 << 20;
+    /// Maximum number of leases, including sessions.
+    pub const LEASES: u64 = 1 << 20;
+    /// Maximum size of the keys and values in the reply to a range, in bytes. At least one record is always returned.
+    pub const REPLY_BYTES: u64 = 8 << 20;
+    /// Maximum number of records in the reply to a range.
+    pub const REPLY_RECORDS: usize = 65_536;
+    /// Maximum number of keys per lease below feature level [`HISTORY`](crate::features::HISTORY).
+    pub const LEASE_KEYS: u64 = 1024;
+    /// Number of keys and leases after which an `Advance` stops. It can remove more, because a lease is removed with
+    /// all its keys.
+    pub const EXPIRIES: usize = 1024;
+    /// Maximum revision that `RaiseRevision` can set; higher ones are reduced. It leaves enough revisions for all later
+    /// entries, and floating-point numbers, as which many programs read JSON, are exact up to this one.
+    pub const RAISED_REVISION: u64 = 1 << 53;
+
+    /// Returns the cap for the configured limit with this name.
+    pub fn of(limit: &str) -> u64 {
+        match limit {
+            "max_key_bytes" => KEY_BYTES,
+            "max_value_bytes" => VALUE_BYTES,
+            "max_txn_ops" => TXN_OPS,
+            "max_txn_depth" => TXN_DEPTH,
+            "max_txn_bytes" => TXN_BYTES,
+            "max_txn_effort" => TXN_EFFORT,
+            "max_reply_bytes" => REPLY_BYTES,
+            "session_window" => SESSION_WINDOW as u64,
+            "max_leases" => LEASES,
+            "max_lease_keys" => LEASE_KEYS,
+            _ => u64::MAX,
+        }
+    }
+}
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Minimum TTL of a lease in milliseconds. A shorter one is raised, and the reply contains the actual TTL. Renewals are
+/// written to the log, so shorter leases would mostly cause load.
+const MIN_LEASE_TTL_MS: u64 = 500;
+
+/// Maximum TTL of a key in milliseconds. A longer one is probably a mistake, such as a wrong unit.
+const MAX_KEY_TTL_MS: u64 = 3650 * DAY_MS;
+
+/// The name of the configured limit of the store size.
+pub const MAX_STORE_BYTES: &str = "max_store_bytes";
+/// The name of the limit of the unacknowledged replies of a session, both their number and their size.
+pub const SESSION_WINDOW: &str = "session_window";
+
+/// The configured limits of a server. See the module documentation for the difference to [`caps`].
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// Maximum size of a key in bytes.
+    pub max_key_bytes: u64,
+    /// Maximum size of a value in bytes, including appends.
+    pub max_value_bytes: u64,
+    /// Maximum number of conditions and operations in a transaction.
+    pub max_txn_ops: u64,
+    /// Maximum size of the keys and values in a transaction, in bytes.
+    pub max_txn_bytes: u64,
+    /// Maximum size of the keys and values in the reply to a range, in bytes.
+    pub max_reply_bytes: u64,
+    /// Maximum size of the store, as [`Stats::bytes`] counts it. Above it, only commands that do not make it grow are
+    /// accepted.
+    pub max_store_bytes: u64,
+    /// The name of that limit in errors, because it may depend on the disk or memory of a node.
+    pub store_limit: String,
+    /// Maximum window of a session.
+    pub session_window: u32,
+    /// The TTL of a session in milliseconds. Every command of the session renews it.
+    pub session_ttl_ms: u64,
+    /// Maximum number of leases, including sessions.
+    pub max_leases: u64,
+    /// Maximum TTL of a lease in milliseconds.
+    pub max_lease_ttl_ms: u64,
+    /// The size of the history that the leader keeps, as [`Stats::history_bytes`] counts it.
+    pub history_bytes: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Limits {
+            max_key_bytes: 4 << 10,
+            max_value_bytes: 1 << 20,
+            max_txn_ops: 1024,
+            max_txn_bytes: 2 << 20,
+            // Takes 10 ms at 1 Gbit/s. The client then requests the next page.
+            max_reply_bytes: 1 << 20,
+            max_store_bytes: 4 << 30,
+            store_limit: MAX_STORE_BYTES.to_owned(),
+            // As many requests as a connection may have unanswered.
+            session_window: 1024,
+            session_ttl_ms: 60_000,
+            max_leases: 200_000,
+            max_lease_ttl_ms: DAY_MS,
+            history_bytes: 64 << 20,
+        }
+    }
+}
+
+impl Limits {
+    /// Checks a command before it is proposed, and adds the settings of this server, such as the TTL of a session.
+    /// Returns the command for the log.
+    ///
+    /// # Errors
+    /// [`KvError::Limit`], or a [`KvError::Operation`] that contains it.
+    pub fn admit(&self, mut command: Command, stats: &Stats) -> Result<Command, KvError> {
+        // The limits are for clients, which cannot write the cluster map. It must be possible to change it even if the
+        // store is full: to add a node with more space, or to remove a user.
+        if command.ops().any(|op| !op.is_read() && is_of_cluster_map(op)) {
+            return Ok(command);
+        }
+        let growth = match &mut command {
+            Command::Do(op) => self.check_op(op)?,
+            Command::Txn(txn) => self.check_txn(txn)?,
+            Command::Grant { ttl_ms, window: window @ 1.. } => {
+                at_most("max_leases", "number of leases", self.max_leases, stats.leases + 1)?;
+                (*ttl_ms, *window) = (self.session_ttl_ms, self.session_window.min(*window));
+                0
+            }
+            Command::Grant { ttl_ms, .. } | Command::GrantWithId { ttl_ms, .. } => {
+                at_most("max_leases", "number of leases", self.max_leases, stats.leases + 1)?;
+                at_most("max_lease_ttl_ms", "lease TTL", self.max_lease_ttl_ms, *ttl_ms)?;
+                *ttl_ms = MIN_LEASE_TTL_MS.max(*ttl_ms);
+                0
+            }
+            Command::Renew { .. } | Command::Revoke { .. } => 0,
+            Command::Advance | Command::RaiseRevision { .. } => 0,
+            Command::Compact { .. } | Command::LimitHistory { .. } => 0,
+        };
+        if growth > 0 {
+            let asked = stats.bytes.saturating_add(growth);
+            at_most(&self.store_limit, "store size", self.max_store_bytes, asked)?;
+        }
+        Ok(command)
+    }
+
+    /// Checks a read, and reduces its size limit to that of this server.
+    ///
+    /// # Errors
+    /// [`KvError::Limit`] if a key is too long.
+    pub fn admit_read(&self, mut op: Op) -> Result<Op, KvError> {
+        if !is_of_cluster_map(&op) {
+            self.check_op(&mut op)?;
+        }
+        Ok(op)
+    }
+
+    fn check_key(&self, key: &[u8]) -> Result<(), KvError> {
+        at_most("max_key_bytes", "key size", self.max_key_bytes, key.len() as u64)
+    }
+
+    /// Checks an operation. Returns the maximum growth of the store.
+    fn check_op(&self, op: &mut Op) -> Result<u64, KvError> {
+        if let Op::Txn(txn) = op {
+            return self.check_txn(txn);
+        }
+        if let Some((start, end)) = op.bounds() {
+            // A range that starts or ends right after a key has a bound that is one byte longer than the key.
+            for bound in [start, end] {
+                self.check_key(bound.strip_suffix(b"\0").unwrap_or(bound))?;
+            }
+        } else {
+            self.check_key(op.key())?;
+        }
+        let max_bytes = match op {
+            Op::Range(range) => Some(&mut range.max_bytes),
+            Op::Select(select) => Some(&mut select.range.max_bytes),
+            Op::Changes(changes) => Some(&mut changes.max_bytes),
+            Op::Lease { keys: Some(range), .. } => Some(&mut range.max_bytes),
+            _ => None,
+        };
+        if let Some(max_bytes) = max_bytes {
+            let most = u32::try_from(self.max_reply_bytes).unwrap_or(u32::MAX);
+            *max_bytes = if *max_bytes == 0 { most } else { most.min(*max_bytes) };
+        }
+        if let Some(Lifetime::Ttl(ttl_ms)) = op.lifetime() {
+            at_most("max_key_ttl_ms", "key TTL", MAX_KEY_TTL_MS, ttl_ms)?;
+        }
+        if let Some(value) = op.value() {
+            at_most("max_value_bytes", "value size", self.max_value_bytes, value.len() as u64)?;
+        }
+        Ok(op.stored_bytes().map_or(0, |bytes| (op.key().len() + bytes) as u64 + RECORD_OVERHEAD))
+    }
+
+    /// Like [`check_op`](Self::check_op). Only one of the two lists of operations is executed.
+    fn check_txn(&self, txn: &mut Txn) -> Result<u64, KvError> {
+        check_depth(txn)?;
+        let count = txn.len() as u64;
+        at_most("max_txn_ops", "number of transaction operations", self.max_txn_ops, count)?;
+        at_most("max_txn_bytes", "transaction size", self.max_txn_bytes, txn.payload() as u64)?;
+        txn.compare.iter().try_for_each(|Compare { key, .. }| self.check_key(key))?;
+        let check = |ops: &mut [Op]| -> Result<u64, KvError> {
+            let growth = ops.iter_mut().enumerate();
+            growth.map(|(position, op)| self.check_op(op).map_err(|error| at_position(position, error))).sum()
+        };
+        Ok(check(&mut txn.then)?.max(check(&mut txn.or_else)?))
+    }
+}
+
+/// Whether an operation concerns a cluster map in the store.
+fn is_of_cluster_map(op: &Op) -> bool {
+    op.bounds().is_none() && !matches!(op, Op::Txn(_)) && op.key().starts_with(MAP_KEY.as_bytes())
+}
+
+/// Checks that transactions are not nested too deeply.
+#[doc(hidden)]
+pub fn check_depth(txn: &Txn) -> Result<(), KvError> {
+    at_most("max_txn_depth", "depth of nested transactions", caps::TXN_DEPTH, txn.depth() as u64)
+}
+
+/// Returns the error of a transaction whose operation at `position` has failed.
+pub(super) fn at_position(position: usize, error: KvError) -> KvError {
+    KvError::Operation { position: position as u32, error: Box::new(error) }
+}
+
+/// Returns [`KvError::Limit`] if `asked` exceeds `max`.
+#[inline]
+pub(super) fn at_most(limit: &str, what: &str, max: u64, asked: u64) -> Result<(), KvError> {
+    if asked <= max {
+        return Ok(());
+    }
+    Err(KvError::Limit { limit: limit.to_owned(), what: what.to_owned(), max, asked })
+}
+
+#[cfg(test)]
+mod tests;

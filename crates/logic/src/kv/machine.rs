@@ -1,0 +1,415 @@
+//! The state machine: applies committed commands.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use serde::{Deserialize, Serialize};
+
+use super::history::History;
+use super::journal::{Change, Journal};
+use super::key::Key;
+use super::lease::{Lease, Leases};
+use super::limits::{at_most, caps};
+use super::op::{
+    Command, KvError, LeaseId, Lifetime, LogCommand, Op, OpResult, Outcome, Record, Reply, Revision, Stamp,
+};
+use super::read::rows_between;
+use super::row::RECORD_OVERHEAD;
+use super::rows::Rows;
+use super::state_hash::StateHash;
+use crate::features;
+use crate::ids::{Index, ShardId};
+
+/// The number of keys or changes that an entry can remove without blocking its thread for more than a few milliseconds.
+const QUICK_REMOVALS: usize = 16_384;
+
+/// The replicated store of one shard. It is deterministic: the same commands at the same indices give the same state
+/// and the same outcomes.
+pub struct Machine {
+    pub(super) shard: ShardId,
+    pub(super) applied: Index,
+    pub(super) revision: Revision,
+    pub(super) time_ms: u64,
+    pub(super) rows: Rows,
+    pub(super) leases: Leases,
+    /// Whether an entry of feature level [`HISTORY`](features::HISTORY) was applied. Earlier entries have no history,
+    /// each has its own revision, and that is also the number of the lease that it grants.
+    pub(super) has_history: bool,
+    pub(super) history: History,
+    /// The highest number that the shard has chosen for a lease, once it has a history.
+    pub(super) last_lease: u64,
+    /// The changes of the revision that is being made. They are also the undo log of a transaction.
+    pub(super) changes: Vec<Change>,
+    /// The maximum size of a value after an append, as stored in the current entry.
+    pub(super) max_value_bytes: u64,
+    /// The user of the current entry.
+    user: Option<String>,
+    /// The keys that the last entry deleted; see [`deleted`](Self::deleted).
+    pub(super) deleted: Vec<Key>,
+    /// The cost of the last entry; see [`effort`](Self::effort).
+    pub(super) effort: u64,
+    /// The part of that cost which does not count for [`caps::TXN_EFFORT`].
+    pub(super) unlimited_effort: u64,
+}
+
+/// Statistics of a store, for limits, status and metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stats {
+    /// The number of keys, including expired ones that have not been removed yet, but not the reserved ones.
+    pub keys: u64,
+    /// The memory for records and stored replies of sessions, in bytes: keys, values, and a constant overhead for
+    /// each.
+    pub bytes: u64,
+    /// The number of leases, including sessions.
+    pub leases: u64,
+    /// Log time in milliseconds: the latest time of all commands so far.
+    pub time_ms: u64,
+    /// The current revision.
+    pub revision: Revision,
+    /// The oldest revision that can be read; 0 until the shard keeps a history.
+    #[serde(default)]
+    pub oldest_revision: Revision,
+    /// The memory for the history, in bytes. It is not part of `bytes`, because the history gives way to records.
+    #[serde(default)]
+    pub history_bytes: u64,
+}
+
+/// A lock that is held.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldLock {
+    /// The fencing token.
+    pub token: Revision,
+    /// The lease of the holder. Revoking it releases the lock.
+    pub lease: LeaseId,
+    /// The name that the holder chose.
+    pub owner: String,
+    /// The number of clients that wait for the lock.
+    pub waiting: u64,
+}
+
+impl Machine {
+    /// Creates the empty store of a shard.
+    pub fn new(shard: ShardId) -> Machine {
+        Machine {
+            shard,
+            applied: 0,
+            revision: 0,
+            time_ms: 0,
+            rows: Rows::default(),
+            leases: Leases::default(),
+            has_history: false,
+            history: History::default(),
+            last_lease: 0,
+            changes: Vec::new(),
+            max_value_bytes: caps::VALUE_BYTES,
+            user: None,
+            deleted: Vec::new(),
+            effort: 0,
+            unlimited_effort: 0,
+        }
+    }
+
+    /// Applies the command of the committed entry at `index`.
+    ///
+    /// # Panics
+    /// If `index` does not follow [`applied`](Self::applied). No content of `command` causes a panic.
+    pub fn apply(&mut self, index: Index, command: LogCommand) -> Outcome {
+        if !self.has_history && command.level() >= features::HISTORY {
+            self.start_history();
+        }
+        self.skip(index);
+        self.time_ms = self.time_ms.max(command.time_ms);
+        self.max_value_bytes = command.max_value_bytes.unwrap_or(u64::MAX).min(caps::VALUE_BYTES);
+        self.user = command.user;
+        match command.stamp {
+            None => self.execute(command.command),
+            Some(stamp) => self.execute_once(stamp, command.command),
+        }
+    }
+
+    /// Advances to the committed entry at `index`. An entry without a command (a no-op or a membership change) needs
+    /// nothing else.
+    ///
+    /// # Panics
+    /// If `index` does not follow [`applied`](Self::applied).
+    pub fn skip(&mut self, index: Index) {
+        assert_eq!(index, self.applied + 1, "entries must be applied one by one, in order");
+        self.applied = index;
+        if !self.has_history {
+            self.revision += 1;
+            self.forget_history();
+        }
+        self.deleted.clear();
+        self.deleted.shrink_to(QUICK_REMOVALS);
+        (self.effort, self.unlimited_effort) = (0, 0);
+    }
+
+    fn start_history(&mut self) {
+        let is_new = self.revision <= 1 && self.rows.map().is_empty();
+        self.has_history = true;
+        self.last_lease = self.revision;
+        // In requests, revision 0 means the current one.
+        self.revision = self.revision.max(1);
+        self.history = History::new(if is_new { 0 } else { self.revision }, self.revision, self.revision);
+    }
+
+    /// Lets the history begin at the current revision.
+    pub(super) fn forget_history(&mut self) {
+        self.history = History::new(self.revision, self.revision, self.revision);
+    }
+
+    /// Whether a command may remove so many keys or changes that it should be applied on a thread that may block.
+    pub fn is_slow(&self, LogCommand { command, time_ms, .. }: &LogCommand) -> bool {
+        fn is_many(mut removed: impl Iterator) -> bool {
+            removed.nth(QUICK_REMOVALS).is_some()
+        }
+        match command {
+            Command::Do(Op::DeleteRange { .. } | Op::Txn(_)) | Command::Txn(_) => {
+                let ranges = command.ops().filter(|op| !op.is_read()).filter_map(Op::bounds);
+                is_many(ranges.flat_map(|(start, end)| rows_between(self.rows.map(), start, end)))
+            }
+            Command::Revoke { lease } => is_many(self.rows.keys_of_lease(*lease)),
+            Command::Advance => {
+                let due = self.leases.due(self.time_ms.max(*time_ms)).take(caps::EXPIRIES);
+                is_many(due.flat_map(|lease| self.rows.keys_of_lease(lease)))
+            }
+            Command::Compact { below } => {
+                self.history.journal().position_after(below.saturating_sub(1)) > QUICK_REMOVALS
+            }
+            Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
+            Command::RaiseRevision { .. } => self.history.journal().changes.len() > QUICK_REMOVALS,
+            Command::Do(_) | Command::Grant { .. } | Command::GrantWithId { .. } | Command::Renew { .. } => {
+                false
+            }
+        }
+    }
+
+    /// Returns the keys that have changed within the history. Cloning it is cheap.
+    pub fn journal(&self) -> &Journal {
+        self.history.journal()
+    }
+
+    /// Returns the last index that was applied or skipped; initially 0.
+    pub fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// Returns statistics, in constant time.
+    pub fn stats(&self) -> Stats {
+        Stats {
+            keys: self.rows.keys(),
+            bytes: self.rows.bytes() + self.leases.bytes(),
+            leases: self.leases.table().len() as u64,
+            time_ms: self.time_ms,
+            revision: self.revision,
+            oldest_revision: if self.has_history { self.history.oldest() } else { 0 },
+            history_bytes: self.history.bytes(),
+        }
+    }
+
+    /// Returns the cost of the last entry: the bytes of all values that it read and wrote, plus a constant for each
+    /// operation, each key that a condition checked, and each expired key or lease that was removed. An append in a
+    /// transaction copies the whole value; other appends copy at most its last block.
+    pub fn effort(&self) -> u64 {
+        self.effort + self.unlimited_effort
+    }
+
+    /// Returns the keys that the last entry deleted, for clients that wait for a deletion.
+    pub fn deleted(&self) -> impl Iterator<Item = &[u8]> {
+        self.deleted.iter().map(Key::as_slice)
+    }
+
+    /// Returns the log time at which the next key or lease expires, if any does. If it is not after
+    /// [`Stats::time_ms`], something has expired and will be removed by an [`Advance`](Command::Advance).
+    pub fn next_deadline(&self) -> Option<u64> {
+        let key = self.rows.next_deadline().map(|(deadline_ms, _)| deadline_ms);
+        let lease = self.leases.next_deadline().map(|(deadline_ms, _)| deadline_ms);
+        key.into_iter().chain(lease).min()
+    }
+
+    /// Returns a hash of the replicated state, which is equal on all replicas with the same log. The time it takes
+    /// depends on the number of leases and stored replies, but not on the number of keys.
+    pub fn hash(&self) -> StateHash {
+        self.freeze().hash()
+    }
+
+    /// Returns the held locks by name, for status output. To be fast, it checks only the first thousand records with
+    /// a lease.
+    pub fn locks(&self) -> BTreeMap<String, HeldLock> {
+        const MAX_RECORDS: usize = 1000;
+        let first = LeaseId { shard: ShardId::default(), revision: 0 };
+        let mut locks: BTreeMap<String, HeldLock> = BTreeMap::new();
+        for (lease, key) in self.rows.leased_from(first).take(MAX_RECORDS) {
+            // A client's entry in the queue for a lock; see `Client::lock`.
+            let suffix = format!("//{lease}");
+            let Some(name) = key.as_slice().strip_suffix(suffix.as_bytes()) else { continue };
+            let Some(row) = self.rows.get(key.as_slice()) else { continue };
+            let Record { created, value, .. } = row.record(self.time_ms, false);
+            let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned();
+            let held = HeldLock { token: created, lease, owner: text(&value), waiting: 0 };
+            match locks.entry(text(name)) {
+                Entry::Vacant(first) => drop(first.insert(held)),
+                Entry::Occupied(mut known) => {
+                    let known = known.get_mut();
+                    let waiting = known.waiting + 1;
+                    if held.token < known.token {
+                        *known = held;
+                    }
+                    known.waiting = waiting;
+                }
+            }
+        }
+        locks
+    }
+
+    /// Removes expired leases with all their keys, and expired keys, in a fixed order, until [`caps::EXPIRIES`] is
+    /// reached.
+    fn remove_expired(&mut self) {
+        let (mut removed, now_ms) = (0, self.time_ms);
+        while removed < caps::EXPIRIES {
+            if let Some((_, id)) = self.leases.next_deadline().filter(|(at, _)| *at <= now_ms) {
+                removed += 1 + self.end_lease(id);
+            } else if let Some((_, key)) = self.rows.next_deadline().filter(|(at, _)| *at <= now_ms) {
+                self.delete(key.clone());
+                self.commit();
+                removed += 1;
+            } else {
+                break;
+            }
+        }
+        self.effort += removed as u64 * RECORD_OVERHEAD;
+    }
+
+    /// Removes a lease and its keys. Returns the number of keys.
+    fn end_lease(&mut self, id: LeaseId) -> usize {
+        self.leases.remove(id);
+        if mutant!(LeasesNeverEnd) {
+            return 0;
+        }
+        let keys: Vec<Key> = self.rows.keys_of_lease(id).cloned().collect();
+        let count = keys.len();
+        keys.into_iter().for_each(|key| self.delete(key));
+        self.commit();
+        count
+    }
+
+    /// Checks that the user of the current entry may use a lease, if it exists.
+    fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
+        let Some(user) = self.user.as_ref().filter(|user| !user.is_empty()) else { return Ok(()) };
+        let owner = self.leases.table().get(&lease).and_then(|found| found.owner.as_ref());
+        if owner.is_some_and(|owner| owner != user) && !mutant!(IgnoresOwners) {
+            return Err(KvError::NotOwner { user: user.clone(), lease });
+        }
+        Ok(())
+    }
+
+    fn execute_once(&mut self, stamp: Stamp, command: Command) -> Outcome {
+        let is_session = self.leases.table().get(&stamp.session).is_some_and(|lease| lease.window > 0);
+        // Another user may have chosen the ID of an expired session for a lease.
+        if is_session || !self.has_history {
+            self.check_owner(stamp.session)?;
+        }
+        if !is_session {
+            return Err(KvError::SessionExpired);
+        }
+        let session = self.leases.renew(stamp.session, self.time_ms, stamp.acked_below).expect("it exists");
+        // Renewing or revoking the session itself is idempotent, so it needs no sequence number and does not count for
+        // the window: a client with a full window can still acknowledge replies.
+        if matches!(command, Command::Renew { lease } | Command::Revoke { lease } if lease == stamp.session) {
+            return self.execute(command);
+        }
+        if let Some(outcome) = session.outcome(stamp.seq) {
+            return outcome;
+        }
+        let outcome = self.execute(command);
+        self.leases.remember(stamp.session, stamp.seq, outcome.clone());
+        outcome
+    }
+
+    fn execute(&mut self, command: Command) -> Outcome {
+        if let Command::Renew { lease } | Command::Revoke { lease } = command {
+            self.check_owner(lease)?;
+        }
+        for op in command.ops() {
+            if let Some(Lifetime::Lease(lease)) = op.lifetime() {
+                self.check_owner(lease)?;
+            }
+        }
+        let result = match command {
+            Command::Do(Op::Txn(txn)) => self.txn(&txn)?,
+            Command::Do(op) => self.execute_alone(&op)?,
+            Command::Txn(txn) => self.txn(&txn)?,
+            Command::Grant { ttl_ms, window } => self.grant(None, ttl_ms, window)?,
+            Command::GrantWithId { lease, ttl_ms } => self.grant(Some(lease), ttl_ms, 0)?,
+            Command::Renew { lease } => match self.leases.renew(lease, self.time_ms, 0) {
+                Some(found) => OpResult::Lease { lease, ttl_ms: found.ttl_ms, window: found.window },
+                None => return Err(KvError::LeaseExpired),
+            },
+            Command::Revoke { lease } => {
+                if !self.leases.table().contains_key(&lease) {
+                    return Err(KvError::LeaseExpired);
+                }
+                self.effort += self.end_lease(lease) as u64 * RECORD_OVERHEAD;
+                OpResult::Done
+            }
+            Command::Advance => {
+                self.remove_expired();
+                OpResult::Done
+            }
+            Command::RaiseRevision { to } => {
+                let to = to.min(caps::RAISED_REVISION);
+                if self.has_history {
+                    self.last_lease = self.last_lease.max(to);
+                }
+                // The revisions in between may have had other changes in the cluster that was lost.
+                if to > self.revision {
+                    self.revision = to;
+                    self.forget_history();
+                }
+                OpResult::Done
+            }
+            Command::Compact { below } => OpResult::Compacted(self.history.compact(below)?),
+            Command::LimitHistory { bytes } => {
+                self.history.limit(bytes);
+                OpResult::Done
+            }
+        };
+        Ok(Reply { revision: self.revision, result })
+    }
+
+    /// Returns an ID that the shard has never chosen, and that no client has chosen for an existing lease.
+    fn next_lease(&mut self) -> LeaseId {
+        if !self.has_history {
+            return LeaseId { shard: self.shard, revision: self.revision };
+        }
+        loop {
+            self.last_lease += 1;
+            let lease = LeaseId { shard: self.shard, revision: self.last_lease };
+            if !self.leases.table().contains_key(&lease) {
+                return lease;
+            }
+        }
+    }
+
+    /// Grants a lease with the chosen ID, or with a new one.
+    fn grant(&mut self, chosen: Option<LeaseId>, ttl_ms: u64, window: u32) -> Result<OpResult, KvError> {
+        let asked = self.leases.table().len() as u64 + 1;
+        at_most("max_leases", "number of leases", caps::LEASES, asked)?;
+        let lease = match chosen {
+            Some(lease) if lease.shard != self.shard || lease.revision == 0 => {
+                let text = format!("{lease} is not a valid lease ID; use {}:N, with N above 0", self.shard.0);
+                return Err(KvError::Malformed(text));
+            }
+            Some(lease) if self.leases.table().contains_key(&lease) => {
+                return Err(KvError::LeaseExists { lease });
+            }
+            Some(lease) => lease,
+            None => self.next_lease(),
+        };
+        let window = window.min(caps::SESSION_WINDOW);
+        let mut granted = Lease::new(ttl_ms, window, self.time_ms);
+        granted.owner = self.user.clone();
+        self.leases.add(lease, granted);
+        Ok(OpResult::Lease { lease, ttl_ms, window })
+    }
+}

@@ -1,0 +1,78 @@
+//! The replicated key/value store: the state machine that applies the log of a shard.
+//!
+//! A [`Machine`] applies the committed entries of its shard in order. Every replica gets the same state and the same
+//! results. The machine reads no clock (commands contain the time), uses no randomness, and depends on no
+//! configuration.
+//!
+//! In reading order:
+//!
+//! * [`op`], [`reply`]: commands, operations and results. The log, the wire protocol and files use these types. `blob`:
+//!   the format of keys and values in them.
+//! * [`machine`]: applies commands; exactly-once semantics, expiry. `execute`: conditions, operations, transactions.
+//! * `lease`: leases, and sessions, which are leases that store replies.
+//! * `key`, `row`, `rows`: the records, in one persistent map, and their indices.
+//! * `read`: reads, with a size limit and a cursor.
+//! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
+//!   them, with the arguments in `query`.
+//! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
+//! * `seed`: builds a store from data that comes from elsewhere.
+//! * [`state_hash`]: a hash that detects diverging replicas.
+//! * [`slot`]: maps keys to shards.
+//! * [`limits`]: limits of the server and of the machine. Read it before you add a limit.
+//!
+//! # Rules
+//!
+//! * The *replicated state* consists of the records, the leases with their stored replies, the history, the log time,
+//!   the applied index and the revision. All of it is in snapshots and in the state hash. Everything else, such as
+//!   indices and sums, is derived from it and recomputed by a restore.
+//! * The history starts with the first entry of feature level [`HISTORY`](super::features::HISTORY), and only entries
+//!   shorten it. So it is the same on all replicas, and earlier entries keep their results.
+//! * A key or lease exists until an entry removes it. When something has expired, the leader proposes
+//!   [`Command::Advance`](op::Command::Advance), which removes a bounded number of keys and leases. So expiry may be
+//!   slightly late, but never early.
+//! * An absent key has version 0, and a put creates version 1. A key that was deleted (or has expired) and created
+//!   again starts at 1 again, so a condition on a version cannot distinguish the two. Revisions can, because they
+//!   only increase. Locks use them as fencing tokens.
+//! * A command of a session takes effect exactly once, even if duplicates arrive late or out of order. A command of
+//!   an unknown session has no effect. Errors are stored for retries, too.
+//! * No content of an entry or snapshot makes the machine panic. Calling it out of order does, because that is a bug.
+//!
+//! The machine enforces only constant caps; the server checks its configured limits first (see [`limits`]). Consensus
+//! ensures that reads are linearizable. And the leader decides when to let time pass without traffic, by
+//! [`Machine::next_deadline`](machine::Machine::next_deadline).
+//!
+//! In the code, `mutant!(...)` is a bug that a test can enable. It is `false` in normal builds.
+
+mod blob;
+mod changes;
+mod execute;
+mod history;
+mod journal;
+mod key;
+mod lease;
+pub mod limits;
+pub mod machine;
+pub mod op;
+mod query;
+mod read;
+pub mod reply;
+mod row;
+mod rows;
+mod seed;
+mod select;
+pub mod slot;
+pub mod snapshot;
+pub mod state_hash;
+
+pub use journal::Journal;
+pub use key::quoted;
+pub use limits::Limits;
+pub use machine::{HeldLock, Machine, Stats};
+#[doc(hidden)]
+pub use seed::{Seed, SeedSession};
+pub use slot::Sharding;
+pub use snapshot::{Frozen, RestoreError, Restorer};
+pub use state_hash::StateHash;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,122 @@
+//! The arguments of reads that [`Range`] alone cannot express: selections, and the changes of a range.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::blob;
+use super::op::{Range, Record, Revision};
+
+/// A range of keys as of any revision in the history, which can be counted, filtered and sorted.
+///
+/// The keys are filtered first, then sorted, then limited. Keys of the cluster itself are never selected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Select {
+    /// The keys, and the limits of the reply.
+    pub range: Range,
+    /// The revision to read at; 0: the current state.
+    pub at: Revision,
+    /// Whether to count all keys of the range, whatever the filters and limits.
+    pub count: bool,
+    /// Whether to return only the count.
+    pub count_only: bool,
+    /// What to sort by. Ties are in the byte order of their keys, also if the order is reversed.
+    pub order: Order,
+    /// Whether the highest come first.
+    pub reverse: bool,
+    /// The number of sorted keys to pass over. With [`at`](Self::at), this reads any order in pages.
+    pub offset: u64,
+    /// Selects only keys that were created within these revisions.
+    pub created: Revisions,
+    /// Selects only keys that were last changed within these revisions.
+    pub modified: Revisions,
+}
+
+impl From<Range> for Select {
+    fn from(range: Range) -> Select {
+        Select { range, ..Select::default() }
+    }
+}
+
+/// What a selection is sorted by.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Order {
+    /// The bytes of the key.
+    #[default]
+    Key,
+    /// The version.
+    Version,
+    /// The revision that created the key.
+    Created,
+    /// The revision of the last change.
+    Modified,
+    /// The bytes of the value.
+    Value,
+}
+
+impl Order {
+    /// Compares two records by this field alone.
+    #[doc(hidden)]
+    pub fn compare(self, one: &Record, other: &Record) -> std::cmp::Ordering {
+        match self {
+            Order::Key => one.key.cmp(&other.key),
+            Order::Version => one.version.cmp(&other.version),
+            Order::Created => one.created.cmp(&other.created),
+            Order::Modified => one.modified.cmp(&other.modified),
+            Order::Value => one.value.cmp(&other.value),
+        }
+    }
+}
+
+/// Bounds on a revision. Both are inclusive, and 0 means no bound.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Revisions {
+    /// The lowest revision.
+    pub min: Revision,
+    /// The highest revision.
+    pub max: Revision,
+}
+
+impl Revisions {
+    /// Whether the revision is within the bounds.
+    pub fn contains(self, revision: Revision) -> bool {
+        self.min <= revision && (self.max == 0 || revision <= self.max)
+    }
+}
+
+/// The changes of a range of keys after a revision. Keys of the cluster itself are left out.
+///
+/// To continue, repeat it with the `upto` of the reply as `after`, and with the `skip` of the reply.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Changes {
+    /// The first key.
+    #[serde(with = "blob")]
+    pub start: Bytes,
+    /// The exclusive end; empty for no end.
+    #[serde(with = "blob")]
+    pub end: Bytes,
+    /// The last revision that is not wanted.
+    pub after: Revision,
+    /// The position within the next revision, if an earlier reply had only a part of it.
+    pub skip: u64,
+    /// Whether each event also has the record before the change.
+    pub previous: bool,
+    /// The size of the events at which the reply ends, in bytes; 0: the limit of the server.
+    pub max_bytes: u32,
+}
+
+impl Changes {
+    /// Returns the request for the changes of the keys in `range` after a revision.
+    pub fn of(range: &Range, after: Revision) -> Changes {
+        Changes { start: range.start.clone(), end: range.end.clone(), after, ..Changes::default() }
+    }
+
+    /// Whether the key is in the range.
+    pub fn covers(&self, key: &[u8]) -> bool {
+        *key >= *self.start && (self.end.is_empty() || *key < *self.end)
+    }
+}

@@ -1,0 +1,72 @@
+//! Builds a store from records and leases that no log of this shard has written.
+
+use super::key::Key;
+use super::lease::Lease;
+use super::machine::Machine;
+use super::op::{LeaseId, Lifetime, Outcome, Record, Revision};
+use super::row::{Expiry, Meta, Row};
+use crate::ids::{Index, ShardId};
+
+/// The first state of a shard. Versions, revisions and lease IDs are kept as given, and no limit applies.
+#[doc(hidden)]
+pub struct Seed(Machine);
+
+/// What makes a lease a session.
+#[doc(hidden)]
+pub struct SeedSession {
+    pub window: u32,
+    pub acked_below: u64,
+    /// The stored replies, by sequence number.
+    pub replies: Vec<(u64, Outcome)>,
+}
+
+impl Seed {
+    /// Starts an empty store with this applied index, revision and log time.
+    #[doc(hidden)]
+    pub fn new(shard: ShardId, applied: Index, revision: Revision, time_ms: u64) -> Seed {
+        let mut machine = Machine::new(shard);
+        (machine.applied, machine.revision, machine.time_ms) = (applied, revision, time_ms);
+        machine.forget_history();
+        Seed(machine)
+    }
+
+    /// Adds a lease that expires after `left_ms` unless it is renewed.
+    ///
+    /// # Panics
+    /// If the lease exists, or the shard could grant it again.
+    #[doc(hidden)]
+    pub fn add_lease(&mut self, id: LeaseId, ttl_ms: u64, left_ms: u64, session: Option<SeedSession>) {
+        assert!(id.revision <= self.0.revision, "the lease {id} must be older than the store");
+        let renewed_ms = self.0.time_ms.saturating_add(left_ms).saturating_sub(ttl_ms);
+        let session = session.unwrap_or(SeedSession { window: 0, acked_below: 1, replies: Vec::new() });
+        let mut lease = Lease::new(ttl_ms, session.window, renewed_ms);
+        lease.acked_below = session.acked_below;
+        self.0.leases.add(id, lease);
+        for (seq, outcome) in session.replies {
+            self.0.leases.remember(id, seq, outcome);
+        }
+    }
+
+    /// Adds a record, whose time to live is the remaining one. Returns `false`, and changes nothing, if the key exists.
+    #[doc(hidden)]
+    pub fn add_record(&mut self, record: &Record) -> bool {
+        let Record { key, value, version, created, modified, lifetime } = record;
+        if self.0.rows.get(key).is_some() {
+            return false;
+        }
+        let expiry = match *lifetime {
+            Lifetime::Forever => Expiry::Never,
+            Lifetime::Ttl(left_ms) => Expiry::At(self.0.time_ms.saturating_add(left_ms)),
+            Lifetime::Lease(lease) => Expiry::Lease(lease),
+        };
+        let meta = Meta { version: *version, created: *created, modified: *modified, expiry };
+        self.0.rows.replace(Key::new(key), Some(Row::new(key, meta, value)));
+        true
+    }
+
+    /// Returns the store.
+    #[doc(hidden)]
+    pub fn finish(self) -> Machine {
+        self.0
+    }
+}

@@ -1,0 +1,243 @@
+//! Maps keys to shards.
+//!
+//! Every key has one of 16384 slots, computed as in Redis Cluster: the CRC-16 of its tag, which is the part between
+//! the first `{` and the next `}`, or of the whole key if there is no tag. Each shard owns a contiguous range of
+//! slots. All keys of a command must have the same slot, so that a command does not depend on the number of shards.
+
+use bytes::Bytes;
+
+use super::key::quoted;
+use super::op::{Command, Compare, KvError, LeaseId, Lifetime, Op};
+use crate::ids::ShardId;
+
+/// The number of slots.
+const SLOTS: u32 = 1 << 14;
+
+/// The mapping of keys to the shards of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sharding {
+    shards: u32,
+}
+
+/// Returns the slot of a key.
+pub fn slot_of(key: &[u8]) -> u16 {
+    crc16(tag(key).unwrap_or(key)) & (SLOTS - 1) as u16
+}
+
+/// Returns the tag of a key. Keys with the same tag have the same slot.
+fn tag(key: &[u8]) -> Option<&[u8]> {
+    let inside = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
+    let length = inside.iter().position(|byte| *byte == b'}')?;
+    (length > 0).then(|| &inside[..length])
+}
+
+impl Sharding {
+    /// Creates the mapping for this many data shards: at least one, and at most one per slot.
+    pub fn new(shards: u32) -> Sharding {
+        Sharding { shards: shards.clamp(1, SLOTS) }
+    }
+
+    /// Whether there is only one data shard.
+    pub fn is_single(self) -> bool {
+        self.shards == 1
+    }
+
+    /// Returns all data shards.
+    pub fn all(self) -> impl Iterator<Item = ShardId> + Clone {
+        (1..=self.shards).map(ShardId)
+    }
+
+    /// Returns the shard of a key.
+    pub fn shard_of(self, key: &[u8]) -> ShardId {
+        if self.is_single() { ShardId(1) } else { ShardId(1 + u32::from(slot_of(key)) * self.shards / SLOTS) }
+    }
+
+    /// Returns the shard of a command, or `None` if the command contains neither keys nor leases.
+    ///
+    /// # Errors
+    /// If its keys or ranges are not all in one slot, or its lease belongs to another shard.
+    pub fn shard_of_command(self, command: &Command) -> Result<Option<ShardId>, KvError> {
+        match command {
+            Command::Renew { lease } | Command::Revoke { lease } => return Ok(Some(lease.shard)),
+            Command::GrantWithId { lease, .. } => return Ok(Some(lease.shard)),
+            Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
+            Command::Compact { .. } | Command::LimitHistory { .. } => return Ok(None),
+            Command::Do(_) if self.is_single() => return Ok(Some(ShardId(1))),
+            // Each shard can be asked to delete its own keys of a range.
+            Command::Do(op @ Op::DeleteRange { .. }) => return Ok(self.shard_of_read(op)),
+            Command::Do(_) | Command::Txn(_) => {}
+        }
+        let compared = command.conditions().map(|compare| (&compare.key, compare.slot()));
+        let mut named = compared.chain(command.ops().map(|op| (op.key(), op.slot())));
+        let Some((first, slot)) = named.next() else { return Ok(None) };
+        let shard = self.shard_of(first);
+        if self.is_single() {
+            return Ok(Some(shard));
+        }
+        for (key, other) in [(first, slot)].into_iter().chain(named) {
+            if other.is_none() {
+                return Err(KvError::Malformed(format!(
+                    "the range from {} spans several slots; in a transaction, use a prefix that includes a part in \
+                     braces, such as {{user7}}/",
+                    quoted(key)
+                )));
+            }
+            if other != slot {
+                return Err(KvError::CrossSlot { first: first.clone(), second: key.clone() });
+            }
+        }
+        for op in command.ops() {
+            if matches!(op.lifetime(), Some(Lifetime::Lease(LeaseId { shard: granted, .. })) if granted != shard)
+            {
+                return Err(KvError::ForeignLease { key: op.key().clone() });
+            }
+        }
+        Ok(Some(shard))
+    }
+
+    /// Returns the shard of a read, or `None` if it concerns all shards.
+    pub fn shard_of_read(self, op: &Op) -> Option<ShardId> {
+        match op {
+            Op::Lease { lease, .. } => Some(lease.shard),
+            Op::Leases { .. } => self.is_single().then_some(ShardId(1)),
+            _ => (self.is_single() || op.slot().is_some()).then(|| self.shard_of(op.key())),
+        }
+    }
+}
+
+impl Op {
+    /// The slot of its keys; `None` when they may have several.
+    fn slot(&self) -> Option<u16> {
+        match self.bounds() {
+            Some((start, end)) => slot_between(start, end),
+            None => Some(slot_of(self.key())),
+        }
+    }
+}
+
+impl Compare {
+    /// The slot of its keys; `None` when they may have several.
+    fn slot(&self) -> Option<u16> {
+        if self.range_end.is_empty() {
+            Some(slot_of(&self.key))
+        } else {
+            slot_between(&self.key, &self.range_end)
+        }
+    }
+}
+
+/// Returns the slot of all keys from `start` to before `end`, if they share one.
+fn slot_between(start: &Bytes, end: &Bytes) -> Option<u16> {
+    if end.strip_suffix(b"\0") == Some(&start[..]) {
+        return Some(slot_of(start));
+    }
+    // All keys in the range have the common prefix of its ends.
+    let common = start.iter().zip(end).take_while(|(one, other)| one == other).count();
+    tag(&start[..common]).map(|_| slot_of(start))
+}
+
+/// CRC-16/XMODEM.
+fn crc16(bytes: &[u8]) -> u16 {
+    bytes.iter().fold(0, |crc, byte| crc << 8 ^ CRC_TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+}
+
+const CRC_TABLE: [u16; 256] = {
+    let mut table = [0; 256];
+    let mut at = 0;
+    while at < 256 {
+        let mut crc = (at as u16) << 8;
+        let mut bit = 0;
+        while bit < 8 {
+            crc = if crc & 0x8000 != 0 { crc << 1 ^ 0x1021 } else { crc << 1 };
+            bit += 1;
+        }
+        table[at] = crc;
+        at += 1;
+    }
+    table
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::op::{Range, Txn};
+
+    /// Examples from the Redis specification, and slots that its clients compute.
+    #[test]
+    fn slots_are_those_of_redis_cluster() {
+        assert_eq!(crc16(b"123456789"), 0x31c3);
+        for (key, slot) in [("", 0), ("foo", 12182), ("bar", 5061), ("somekey", 11058)] {
+            assert_eq!(slot_of(key.as_bytes()), slot, "{key}");
+        }
+        let same = |one: &str, other: &str| slot_of(one.as_bytes()) == slot_of(other.as_bytes());
+        assert!(same("{user1000}.following", "{user1000}.followers"));
+        assert!(same("foo{{bar}}zap", "{bar") && same("foo{bar}{zap}", "bar"));
+        assert_eq!(slot_of(b"foo{}{bar}"), crc16(b"foo{}{bar}") % 16384, "an empty tag is ignored");
+        assert_eq!(slot_of(b"a{b"), crc16(b"a{b") % 16384);
+    }
+
+    #[test]
+    fn keys_are_spread_evenly() {
+        for shards in [1, 2, 3, 16, 100, 1024] {
+            let sharding = Sharding::new(shards);
+            let mut counts = vec![0_u32; shards as usize + 1];
+            (0..40_000_u32).for_each(|n| counts[sharding.shard_of(&n.to_be_bytes()).0 as usize] += 1);
+            assert_eq!(counts[0], 0);
+            let fair = 40_000 / shards;
+            assert!(
+                counts[1..].iter().all(|count| *count > fair / 3 && *count < fair * 3),
+                "{shards}: {counts:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn all_keys_of_a_command_must_share_a_slot() {
+        let sharding = Sharding::new(16);
+        let shard = |then: Vec<Op>| sharding.shard_of_command(&Command::Txn(Txn { then, ..Txn::default() }));
+        assert_eq!(shard(vec![Op::put("{a}1", ""), Op::put("{a}2", "")]), Ok(Some(sharding.shard_of(b"a"))));
+        let error = shard(vec![Op::put("{a}1", ""), Op::put("b", "")]).expect_err("the slots are different");
+        assert_eq!(
+            error.to_string(),
+            "the keys \"{a}1\" and \"b\" have different slots; give all keys of a transaction, and the lock that \
+             guards them, a common part in braces, such as {user7}"
+        );
+        let put_under = |shard| {
+            let lifetime = Lifetime::Lease(LeaseId { shard, revision: 7 });
+            Op::Put { key: "k".into(), value: "".into(), lifetime }
+        };
+        let home = sharding.shard_of(b"k");
+        assert_eq!(shard(vec![put_under(home)]), Ok(Some(home)));
+        let foreign = shard(vec![put_under(ShardId(home.0 % 16 + 1))]);
+        assert_eq!(foreign, Err(KvError::ForeignLease { key: Bytes::from_static(b"k") }));
+        let compare = vec![Compare::version("a", 1), Compare::version("b", 1)];
+        let guard = Command::Txn(Txn { compare, ..Txn::default() });
+        assert!(sharding.shard_of_command(&guard).is_err());
+        assert_eq!(Sharding::new(1).shard_of_command(&guard), Ok(Some(ShardId(1))));
+    }
+
+    /// A single shard would answer from its own keys alone.
+    #[test]
+    fn a_transaction_cannot_read_or_compare_a_range_of_several_slots() {
+        let read = |prefix| Txn { then: vec![Op::Range(Range::prefix(prefix))], ..Txn::default() };
+        let compare = |prefix| Txn { compare: vec![Compare::version(prefix, 0).every()], ..Txn::default() };
+        let shard = |shards, txn| Sharding::new(shards).shard_of_command(&Command::Txn(txn));
+        for txn in [read("a"), read(""), compare("a"), compare("")] {
+            assert_eq!(shard(1, txn.clone()), Ok(Some(ShardId(1))));
+            let error = shard(16, txn).expect_err("the range has no tag");
+            assert!(error.to_string().contains("spans several slots"), "{error}");
+        }
+        assert!(shard(16, read("{a}/")).is_ok() && shard(16, compare("{a}/")).is_ok());
+    }
+
+    #[test]
+    fn a_range_within_a_tag_belongs_to_one_shard() {
+        let sharding = Sharding::new(16);
+        let shard = |range| sharding.shard_of_read(&Op::Range(range));
+        assert_eq!(shard(Range::prefix("cart:{u7}:")), Some(sharding.shard_of(b"u7")));
+        assert_eq!(shard(Range::version_of(&"cart".into())), Some(sharding.shard_of(b"cart")));
+        for prefix in ["cart:{u7", "cart:", ""] {
+            assert_eq!(shard(Range::prefix(prefix)), None);
+        }
+    }
+}

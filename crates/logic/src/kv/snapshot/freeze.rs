@@ -1,0 +1,261 @@
+//! Takes and encodes snapshots.
+
+use std::iter;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use super::{
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, MAGIC, PREFIX, RECORD,
+    REPLY, WHOLE,
+};
+use crate::ids::{Index, ShardId};
+use crate::kv::history::History;
+use crate::kv::journal::{Change, State};
+use crate::kv::key::Key;
+use crate::kv::lease::Lease;
+use crate::kv::machine::Machine;
+use crate::kv::op::{LeaseId, Outcome, Range, Reply, Revision, Select};
+use crate::kv::read::read_range;
+use crate::kv::row::Row;
+use crate::kv::select::{Source, Stop};
+use crate::kv::state_hash::StateHash;
+
+/// A copy of the replicated state at one applied index. It shares memory with the machine until the machine changes
+/// it. Dropping the last copy of a large state takes a while, so drop it on the thread that writes it.
+#[derive(Clone)]
+pub struct Frozen {
+    shard: ShardId,
+    applied: Index,
+    revision: Revision,
+    time_ms: u64,
+    rows: OrdMap<Key, Row>,
+    rows_digest: u128,
+    leases: OrdMap<LeaseId, Arc<Lease>>,
+    has_history: bool,
+    history: History,
+    last_lease: u64,
+}
+
+impl Machine {
+    /// Returns a copy of the replicated state, which another thread can write as a snapshot. It takes about a
+    /// microsecond, whatever the size; afterwards, the first change to each shared node of the map copies that node.
+    pub fn freeze(&self) -> Frozen {
+        Frozen {
+            shard: self.shard,
+            applied: self.applied,
+            revision: self.revision,
+            time_ms: self.time_ms,
+            rows: self.rows.map().clone(),
+            rows_digest: self.rows.digest(),
+            leases: self.leases.table().clone(),
+            has_history: self.has_history,
+            history: self.history.clone(),
+            last_lease: self.last_lease,
+        }
+    }
+}
+
+impl Frozen {
+    /// Returns the revision of the copy.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Reads a range from the copy, like [`Machine::read`].
+    pub fn range(&self, range: &Range) -> Reply {
+        Reply { revision: self.revision, result: read_range(&self.rows, self.time_ms, range) }
+    }
+
+    /// Executes a selection on the copy, like [`Machine::read`].
+    ///
+    /// # Errors
+    /// If the history does not have its revision.
+    pub fn select(&self, select: &Select) -> Outcome {
+        let source = Source { rows: &self.rows, history: &self.history, time_ms: self.time_ms };
+        match source.select(select, u64::MAX) {
+            Ok((result, _)) => Ok(Reply { revision: self.revision, result }),
+            Err(Stop::Rejected(error)) => Err(error),
+            Err(Stop::TooLong) => unreachable!("no read takes that long"),
+        }
+    }
+
+    /// Returns the hash of the state, which is that of [`Machine::hash`] when the copy was taken.
+    pub fn hash(&self) -> StateHash {
+        let mut hasher = Xxh3::new();
+        let mut item = Vec::new();
+        put_header(&mut item, self);
+        if self.has_history {
+            put_history(&mut item, self);
+            item.extend_from_slice(&self.history.digest().to_le_bytes());
+        }
+        hasher.update(&item);
+        hasher.update(&(self.rows.len() as u64).to_le_bytes());
+        hasher.update(&self.rows_digest.to_le_bytes());
+        for (id, lease) in self.leases() {
+            item.clear();
+            put_lease(&mut item, *id, lease);
+            for (seq, outcome) in replies(lease) {
+                put_reply(&mut item, *seq, outcome);
+            }
+            hasher.update(&(item.len() as u64).to_le_bytes());
+            hasher.update(&item);
+        }
+        StateHash(hasher.digest128())
+    }
+
+    fn leases(&self) -> impl Iterator<Item = (&LeaseId, &Arc<Lease>)> {
+        self.leases.iter().filter(|(_, lease)| lease.window == 0 || !mutant!(SnapshotWithoutSessions))
+    }
+
+    /// Returns the items of the snapshot in order.
+    fn items(&self) -> impl Iterator<Item = Item<'_>> {
+        let leases = self.leases().flat_map(|(id, lease)| {
+            let replies = replies(lease).map(|(seq, outcome)| Item::Reply(*seq, outcome));
+            iter::once(Item::Lease(*id, lease)).chain(replies)
+        });
+        iter::once(Item::Header(self))
+            .chain(self.has_history.then_some(Item::History(self)))
+            .chain(leases)
+            .chain(self.rows.values().map(Item::Record))
+            .chain(self.history.journal().changes.iter().map(Item::Change))
+            .chain(iter::once(Item::End(self)))
+    }
+
+    /// Returns the state as chunks of at most `max_chunk_bytes`, or of one larger item. Each chunk is encoded when it
+    /// is requested.
+    pub fn chunks(&self, max_chunk_bytes: usize) -> impl Iterator<Item = Vec<u8>> {
+        let mut items = self.items().peekable();
+        (0_u32..).map_while(move |number| {
+            items.peek()?;
+            let mut chunk = Vec::with_capacity(max_chunk_bytes.min(super::DEFAULT_CHUNK_BYTES));
+            chunk.extend_from_slice(&[0; CHECKSUM_BYTES]);
+            chunk.extend_from_slice(&number.to_le_bytes());
+            let empty = chunk.len();
+            while let Some(item) = items.peek() {
+                let start = chunk.len();
+                item.encode(&mut chunk);
+                // The first item always fits.
+                if chunk.len() > max_chunk_bytes && start > empty {
+                    chunk.truncate(start);
+                    break;
+                }
+                items.next();
+            }
+            let checksum = xxh3_64(&chunk[CHECKSUM_BYTES..]);
+            chunk[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
+            Some(chunk)
+        })
+    }
+}
+
+/// An item of a snapshot.
+enum Item<'a> {
+    Header(&'a Frozen),
+    History(&'a Frozen),
+    Lease(LeaseId, &'a Lease),
+    /// A stored reply of the preceding lease, and its sequence number.
+    Reply(u64, &'a Outcome),
+    Record(&'a Row),
+    Change(&'a Change),
+    End(&'a Frozen),
+}
+
+impl Item<'_> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&[0; ITEM_PREFIX]);
+        out[start] = match self {
+            Item::Header(frozen) => {
+                put_header(out, frozen);
+                HEADER
+            }
+            Item::Lease(id, lease) => {
+                put_lease(out, *id, lease);
+                LEASE
+            }
+            Item::Reply(seq, outcome) => {
+                put_reply(out, *seq, outcome);
+                REPLY
+            }
+            Item::Record(row) => {
+                out.extend_from_slice(row.body());
+                RECORD
+            }
+            Item::History(frozen) => {
+                put_history(out, frozen);
+                HISTORY
+            }
+            Item::Change(change) => {
+                put_change(out, change);
+                CHANGE
+            }
+            Item::End(frozen) => {
+                out.extend_from_slice(&frozen.hash().to_bytes());
+                END
+            }
+        };
+        let length = (out.len() - start - ITEM_PREFIX) as u32;
+        out[start + 1..start + ITEM_PREFIX].copy_from_slice(&length.to_le_bytes());
+    }
+}
+
+fn put_header(out: &mut Vec<u8>, frozen: &Frozen) {
+    out.extend_from_slice(&MAGIC);
+    out.extend_from_slice(&FORMAT.to_le_bytes());
+    out.extend_from_slice(&frozen.shard.0.to_le_bytes());
+    out.extend_from_slice(&frozen.applied.to_le_bytes());
+    out.extend_from_slice(&frozen.time_ms.to_le_bytes());
+    // Programs that do not know `RaiseRevision` expect no revision here.
+    if frozen.revision != frozen.applied {
+        out.extend_from_slice(&frozen.revision.to_le_bytes());
+    }
+}
+
+fn put_history(out: &mut Vec<u8>, frozen: &Frozen) {
+    for number in [frozen.last_lease, frozen.history.journal().floor(), frozen.history.oldest()] {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+}
+
+fn put_change(out: &mut Vec<u8>, change: &Change) {
+    out.extend_from_slice(&change.revision.to_le_bytes());
+    match &change.old {
+        State::Absent => {
+            out.push(ABSENT);
+            out.extend_from_slice(change.key());
+        }
+        State::Whole(row) => {
+            out.push(WHOLE);
+            out.extend_from_slice(row.body());
+        }
+        State::Prefix(head, length) => {
+            out.push(PREFIX);
+            out.extend_from_slice(&length.to_le_bytes());
+            out.extend_from_slice(head.body());
+        }
+    }
+}
+
+/// Returns the stored replies of a lease, by sequence number.
+fn replies(lease: &Lease) -> impl Iterator<Item = (&u64, &Outcome)> {
+    lease.replies.iter().filter(|_| !mutant!(SnapshotWithoutReplies))
+}
+
+fn put_lease(out: &mut Vec<u8>, id: LeaseId, lease: &Lease) {
+    out.extend_from_slice(&id.shard.0.to_le_bytes());
+    out.extend_from_slice(&id.revision.to_le_bytes());
+    out.extend_from_slice(&lease.ttl_ms.to_le_bytes());
+    out.extend_from_slice(&lease.renewed_ms.to_le_bytes());
+    out.extend_from_slice(&lease.window.to_le_bytes());
+    out.extend_from_slice(&lease.acked_below.to_le_bytes());
+    if let Some(owner) = lease.owner.as_ref().filter(|_| !mutant!(SnapshotWithoutOwners)) {
+        rmp_serde::encode::write(out, owner).expect("a name can be encoded");
+    }
+}
+
+fn put_reply(out: &mut Vec<u8>, seq: u64, outcome: &Outcome) {
+    out.extend_from_slice(&seq.to_le_bytes());
+    rmp_serde::encode::write(out, outcome).expect("an outcome can be encoded");
+}

@@ -1,0 +1,247 @@
+//! Restores a state machine from a snapshot.
+
+use std::collections::BTreeMap;
+
+use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, MAGIC, PREFIX, RECORD, REPLY, WHOLE,
+};
+use crate::ids::ShardId;
+use crate::kv::history::History;
+use crate::kv::journal::{Change, State};
+use crate::kv::key::Key;
+use crate::kv::lease::Lease;
+use crate::kv::machine::Machine;
+use crate::kv::op::LeaseId;
+use crate::kv::row::Row;
+use crate::kv::state_hash::StateHash;
+use crate::messagepack;
+
+/// Why a snapshot cannot be restored. Fetch it again, or use another one.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{0}")]
+pub struct RestoreError(String);
+
+/// Restores a machine from the chunks of a snapshot, in order.
+pub struct Restorer {
+    machine: Machine,
+    /// The number of the next chunk.
+    number: u32,
+    previous: Previous,
+    /// The changes so far with their keys. Their new states are known only at the end.
+    changes: Vec<(Key, Change)>,
+}
+
+/// The previous item, which determines what may follow.
+enum Previous {
+    Nothing,
+    Header,
+    History,
+    /// A lease, and the sequence number of its last reply so far.
+    Lease(LeaseId, Option<u64>),
+    Record(Key),
+    Change,
+    End(StateHash),
+}
+
+impl Restorer {
+    /// Starts to restore the store of `shard`.
+    pub fn new(shard: ShardId) -> Restorer {
+        Restorer { machine: Machine::new(shard), number: 0, previous: Previous::Nothing, changes: Vec::new() }
+    }
+
+    /// Returns the machine after the last chunk.
+    ///
+    /// # Errors
+    /// A [`RestoreError`] if chunks are missing or the state differs from the saved one.
+    pub fn finish(mut self) -> Result<Machine, RestoreError> {
+        let Previous::End(expected) = self.previous else {
+            return Err(RestoreError("the snapshot is incomplete".to_owned()));
+        };
+        self.restore_history()?;
+        let actual = self.machine.hash();
+        if actual != expected {
+            return Err(RestoreError(format!("the restored state has hash {actual}, expected {expected}")));
+        }
+        Ok(self.machine)
+    }
+
+    fn restore_history(&mut self) -> Result<(), RestoreError> {
+        let mut later: BTreeMap<&Key, State> = BTreeMap::new();
+        for (key, change) in self.changes.iter_mut().rev() {
+            change.new = match later.insert(key, change.old.clone()) {
+                Some(State::Whole(row)) => State::of(&row),
+                Some(state) => state,
+                None => self.machine.rows.get(key.as_slice()).map_or(State::Absent, State::of),
+            };
+            if change.old.head().or(change.new.head()).is_none() {
+                return Err(RestoreError("the history has a change of a key that never existed".to_owned()));
+            }
+        }
+        drop(later);
+        let (mut revision, mut position) = (0, 0);
+        for (_, change) in std::mem::take(&mut self.changes) {
+            position = if change.revision == revision { position + 1 } else { 0 };
+            revision = change.revision;
+            self.machine.history.push(change, position);
+        }
+        Ok(())
+    }
+
+    /// Reads the next chunk. After an error, the restore cannot be continued.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub fn chunk(mut self, chunk: &[u8]) -> Result<Self, RestoreError> {
+        let number = self.number;
+        let is_intact =
+            |parts: &(&[u8; CHECKSUM_BYTES], &[u8])| u64::from_le_bytes(*parts.0) == xxh3_64(parts.1);
+        let Some((_, items)) = chunk.split_first_chunk().filter(is_intact) else {
+            return Err(RestoreError(format!("chunk {number} of the snapshot is damaged")));
+        };
+        self.items(Reader(items))
+            .map_err(|why| RestoreError(format!("chunk {number} of the snapshot is malformed: {why}")))?;
+        self.number = number.saturating_add(1);
+        Ok(self)
+    }
+
+    fn items(&mut self, mut reader: Reader<'_>) -> Result<(), String> {
+        let found = reader.u32()?;
+        if found != self.number {
+            return Err(format!("it has the number {found}"));
+        }
+        while !reader.0.is_empty() {
+            let (tag, body) = reader.item()?;
+            self.item(tag, Reader(body))?;
+        }
+        Ok(())
+    }
+
+    fn item(&mut self, tag: u8, mut body: Reader<'_>) -> Result<(), String> {
+        let machine = &mut self.machine;
+        self.previous = match (tag, &self.previous) {
+            (_, Previous::End(_)) => return Err("items after the end".to_owned()),
+            (HEADER, Previous::Nothing) => {
+                if body.array()? != MAGIC {
+                    return Err("not a snapshot of the store".to_owned());
+                }
+                if body.u32()? != FORMAT {
+                    return Err("an unsupported format version".to_owned());
+                }
+                let shard = ShardId(body.u32()?);
+                if shard != machine.shard {
+                    return Err(format!("it belongs to shard {shard}, not to {}", machine.shard));
+                }
+                machine.applied = body.u64()?;
+                machine.time_ms = body.u64()?;
+                machine.revision = if body.0.is_empty() { machine.applied } else { body.u64()? };
+                machine.forget_history();
+                Previous::Header
+            }
+            (_, Previous::Nothing) => return Err("the header is missing".to_owned()),
+            (HISTORY, Previous::Header) => {
+                let (last_lease, floor, oldest) = (body.u64()?, body.u64()?, body.u64()?);
+                if floor > oldest || oldest == 0 || oldest > machine.revision {
+                    return Err("a history outside the revisions".to_owned());
+                }
+                (machine.has_history, machine.last_lease) = (true, last_lease);
+                machine.history = History::new(floor, oldest, machine.revision);
+                Previous::History
+            }
+            (CHANGE, _) if machine.has_history => {
+                let revision = body.u64()?;
+                let first = machine.history.journal().floor().saturating_add(1);
+                let lowest = self.changes.last().map_or(first, |(_, last)| last.revision);
+                if revision < lowest || revision > machine.revision {
+                    return Err("the changes are out of order".to_owned());
+                }
+                let (key, old) = body.state()?;
+                self.changes.push((key, Change { revision, old, new: State::Absent }));
+                Previous::Change
+            }
+            (RECORD, Previous::Change) => return Err("a record after the changes".to_owned()),
+            (LEASE, previous @ (Previous::Header | Previous::History | Previous::Lease(..))) => {
+                let id = LeaseId { shard: ShardId(body.u32()?), revision: body.u64()? };
+                // Without a history, the IDs of this shard contain its revision, so none can exceed the current one.
+                if !machine.has_history && id.shard == machine.shard && id.revision > machine.revision {
+                    return Err("a lease ID above the revision".to_owned());
+                }
+                if matches!(previous, Previous::Lease(before, _) if *before >= id) {
+                    return Err("the leases are out of order".to_owned());
+                }
+                let (ttl_ms, renewed_ms) = (body.u64()?, body.u64()?);
+                let mut lease = Lease::new(ttl_ms, body.u32()?, renewed_ms);
+                lease.acked_below = body.u64()?;
+                if !body.0.is_empty() {
+                    let owner = messagepack::from_slice(std::mem::take(&mut body.0));
+                    lease.owner = Some(owner.map_err(|_| "an invalid owner")?);
+                }
+                machine.leases.add(id, lease);
+                Previous::Lease(id, None)
+            }
+            (REPLY, Previous::Lease(lease, before)) => {
+                let (lease, seq) = (*lease, body.u64()?);
+                if before.is_some_and(|before| before >= seq) {
+                    return Err("the replies are out of order".to_owned());
+                }
+                let outcome = messagepack::from_slice(std::mem::take(&mut body.0));
+                machine.leases.remember(lease, seq, outcome.map_err(|_| "an invalid reply")?);
+                Previous::Lease(lease, Some(seq))
+            }
+            (REPLY, _) => return Err("a reply without a lease".to_owned()),
+            (RECORD, previous) => {
+                let row = Row::from_body(std::mem::take(&mut body.0)).ok_or("an invalid record")?;
+                let key = Key::new(row.key());
+                if matches!(previous, Previous::Record(before) if *before >= key) {
+                    return Err("the records are out of order".to_owned());
+                }
+                machine.rows.replace(key.clone(), Some(row));
+                Previous::Record(key)
+            }
+            (END, _) => Previous::End(StateHash::from_bytes(body.array()?)),
+            _ => return Err("an unknown or misplaced item".to_owned()),
+        };
+        if body.0.is_empty() { Ok(()) } else { Err("unexpected bytes in an item".to_owned()) }
+    }
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
+        let (array, rest) = self.0.split_first_chunk::<N>().ok_or("a truncated item")?;
+        self.0 = rest;
+        Ok(*array)
+    }
+
+    fn u32(&mut self) -> Result<u32, &'static str> {
+        self.array().map(u32::from_le_bytes)
+    }
+
+    fn u64(&mut self) -> Result<u64, &'static str> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    /// Reads the rest as the state of a key before a change.
+    fn state(&mut self) -> Result<(Key, State), &'static str> {
+        let length = match self.array()? {
+            [ABSENT] => return Ok((Key::new(std::mem::take(&mut self.0)), State::Absent)),
+            [WHOLE] => None,
+            [PREFIX] => Some(self.u32()?),
+            _ => return Err("an unknown kind of change"),
+        };
+        let row = Row::from_body(std::mem::take(&mut self.0)).ok_or("an invalid record")?;
+        let key = Key::new(row.key());
+        Ok((key, if let Some(length) = length { State::Prefix(row, length) } else { State::Whole(row) }))
+    }
+
+    fn item(&mut self) -> Result<(u8, &'a [u8]), &'static str> {
+        let [tag] = self.array()?;
+        let length = self.u32()? as usize;
+        let (body, rest) = self.0.split_at_checked(length).ok_or("a truncated item")?;
+        self.0 = rest;
+        Ok((tag, body))
+    }
+}

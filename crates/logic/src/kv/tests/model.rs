@@ -1,0 +1,107 @@
+//! The machine compared with the model, which is too simple to be wrong.
+
+use proptest::prelude::*;
+
+use super::arbitrary::{log, log_command, select};
+use super::*;
+use crate::kv::Stats;
+use crate::verify::store::StoreModel;
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_machine_and_the_model_give_the_same_results(log in log(90)) {
+        let mut machine = Machine::new(SHARD);
+        let mut model = StoreModel::new(SHARD);
+        let all = Command::Do(Op::Range(Range::default()));
+        for (index, command) in (1..).zip(log) {
+            let outcome = machine.apply(index, command.clone());
+            prop_assert_eq!(&outcome, &model.apply(&command), "entry {}: {:?}", index, command);
+            if let Command::LimitHistory { .. } = command.command {
+                model.compact(machine.stats().oldest_revision);
+            }
+            let contents = machine.read(&Op::Range(Range::default()));
+            prop_assert_eq!(contents, model.execute(&all), "after entry {}: {:?}", index, command);
+            let exists = |key: &[u8]| machine.rows.get(key).is_some();
+            prop_assert!(!machine.deleted().any(exists), "after entry {}: {:?}", index, command);
+        }
+        prop_assert_eq!(machine.stats().time_ms, model.model.now_ms);
+    }
+
+    #[test]
+    fn the_past_and_the_changes_are_those_of_the_model(
+        log in log(90),
+        selects in proptest::collection::vec(select(), 4),
+        restore_at in 1..90u64,
+        max_bytes in 1..400u32,
+    ) {
+        let (mut machine, mut model) = (Machine::new(SHARD), StoreModel::new(SHARD));
+        let start = LogCommand::new(0, None, Command::LimitHistory { bytes: u64::MAX });
+        for (index, command) in (1..).zip(log.into_iter().chain([start])) {
+            prop_assert_eq!(machine.apply(index, command.clone()), model.apply(&command));
+            model.compact(machine.stats().oldest_revision);
+            if index == restore_at {
+                machine = restored(&machine, 300);
+            }
+        }
+        let Stats { oldest_revision, revision, .. } = machine.stats();
+        for select in selects.into_iter().chain([Select::default()]) {
+            for at in oldest_revision - 1..=revision + 1 {
+                let select = Select { at, ..select.clone() };
+                let found = machine.read(&Op::Select(Box::new(select.clone()))).map(|reply| reply.result);
+                prop_assert_eq!(found, model.select(&select), "{:?}", select);
+            }
+            let previous = select.count;
+            let request = Changes { previous, max_bytes, ..Changes::of(&select.range, machine.journal().floor()) };
+            prop_assert_eq!(all_changes(&machine, request.clone()), Ok(model.changes(&request, revision)));
+        }
+    }
+
+    #[test]
+    fn restoring_snapshots_does_not_change_later_results(
+        log in log(90),
+        restores in proptest::collection::btree_set(1..90u64, 0..6),
+        chunk_bytes in 16..400usize,
+    ) {
+        let mut original = Machine::new(SHARD);
+        let mut restored_copy = Machine::new(SHARD);
+        for (index, command) in (1..).zip(log) {
+            prop_assert_eq!(original.apply(index, command.clone()), restored_copy.apply(index, command.clone()));
+            prop_assert!(original.deleted().eq(restored_copy.deleted()));
+            if restores.contains(&index) {
+                restored_copy = restored(&restored_copy, chunk_bytes);
+            }
+            prop_assert_eq!(original.hash(), restored_copy.hash(), "after entry {}: {:?}", index, command);
+            prop_assert_eq!(original.stats(), restored_copy.stats());
+        }
+    }
+
+    #[test]
+    fn different_states_have_different_hashes(log in log(40)) {
+        let mut machine = Machine::new(SHARD);
+        for (index, command) in (1..).zip(log) {
+            machine.apply(index, command).ok();
+        }
+        let index = machine.applied() + 1;
+        let mut other = restored(&machine, 1 << 20);
+        let log = |command| LogCommand::new(0, None, command);
+        machine.apply(index, log(Command::Advance)).unwrap();
+        other.apply(index, log(Command::Do(put("a", "something that no random command puts")))).unwrap();
+        prop_assert_ne!(machine.hash(), other.hash());
+    }
+
+    #[test]
+    fn encoded_commands_can_be_decoded(command in log_command()) {
+        prop_assert_eq!(LogCommand::decode(&command.encode()), Ok(command.clone()));
+        let json = serde_json::to_string(&command.command).expect("plain data");
+        prop_assert_eq!(serde_json::from_str::<Command>(&json).expect("it was just serialized"), command.command);
+    }
+
+    #[test]
+    fn random_bytes_never_cause_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        if let Ok(command) = LogCommand::decode(&bytes) {
+            let _ = Machine::new(SHARD).apply(1, command);
+        }
+    }
+}

@@ -1,0 +1,508 @@
+//! The leader: appends proposals, replicates and commits them (paper, sections 5.3 and 5.4.2), answers reads, and
+//! steps down if it loses contact with a quorum (dissertation, section 6.2).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::config::{Config, MAX_INFLIGHT_BYTES};
+use super::entry::{Entry, Payload};
+use super::log::take_batch;
+use super::membership::Membership;
+use super::membership_change::{is_voter, leave_joint, plan, with_births};
+use super::message::{AppendOutcome, Message};
+use super::output::{ChunkWanted, EntriesWanted, Refusal};
+use super::progress::{Mode, Progress, SnapshotTransfer};
+use super::quorum;
+use super::read::Reads;
+use super::replica::{Raft, State};
+use super::transfer::LeadershipTransfer;
+use crate::ids::{Index, LogPosition, NodeId};
+
+/// The volatile state of a leader.
+#[derive(Debug)]
+pub(super) struct LeaderState {
+    /// The progress of the other members.
+    pub progress: BTreeMap<NodeId, Progress>,
+    /// The index of the first entry of the leader's term.
+    pub first: Index,
+    pub reads: Reads,
+    /// Whether to send a heartbeat to all members.
+    heartbeat_due: bool,
+    heartbeat_at: Duration,
+    /// The number of consecutive heartbeats with nothing else to do; see [`IDLE_HEARTBEATS`].
+    idle_heartbeats: u32,
+    /// When the shard last became active. The answers to earlier heartbeats may be old.
+    active_since: Duration,
+    pub transfer: Option<LeadershipTransfer>,
+    /// A TimeoutNow was sent. Its recipient may start an election at any later time in this term, so leases are no
+    /// longer safe.
+    pub lease_revoked: bool,
+    /// The index of the joint configuration that this leader appended, if that was its last membership change.
+    pub joint_at: Option<Index>,
+    /// When this leader last changed the voters or the placement. Learners that do not answer are added again
+    /// repeatedly, which must not restart [`Timeouts::placement`](super::Timeouts::placement).
+    pub members_changed_at: Duration,
+}
+
+impl LeaderState {
+    fn new(config: &Config, members: &BTreeSet<NodeId>, first: Index, now: Duration) -> Self {
+        let mut leading = LeaderState {
+            progress: BTreeMap::new(),
+            first,
+            reads: Reads::default(),
+            heartbeat_due: true,
+            heartbeat_at: now.saturating_add(config.timeouts.heartbeat),
+            idle_heartbeats: 0,
+            active_since: now,
+            transfer: None,
+            lease_revoked: false,
+            joint_at: None,
+            members_changed_at: now,
+        };
+        leading.track(config.id, members, first, now);
+        leading
+    }
+
+    /// Follows a membership change. The first probe of a new member is at `next`.
+    fn track(&mut self, me: NodeId, members: &BTreeSet<NodeId>, next: Index, now: Duration) {
+        self.progress.retain(|node, _| members.contains(node));
+        for node in members.iter().filter(|node| **node != me) {
+            self.progress.entry(*node).or_insert_with(|| Progress::new(next, now));
+        }
+    }
+
+    /// Returns the largest value that a quorum has reached. `own` is the value of the leader itself, the only member
+    /// whose progress is not tracked.
+    pub fn reached<T: Ord + Copy>(
+        &self,
+        membership: &Membership,
+        own: T,
+        value: impl Fn(&Progress) -> T,
+    ) -> Option<T> {
+        quorum::reached(membership, |node| self.progress.get(&node).map_or(own, &value))
+    }
+
+    pub fn next_timer(&self) -> Duration {
+        self.transfer.as_ref().map_or(self.heartbeat_at, |transfer| transfer.deadline.min(self.heartbeat_at))
+    }
+}
+
+/// After this many heartbeats with nothing else to do, the shard is idle and heartbeats become less frequent. By then
+/// all followers know that everything is committed.
+const IDLE_HEARTBEATS: u32 = 4;
+
+/// A leader refuses reads while this many are unanswered.
+const MAX_PENDING_READS: usize = 1 << 16;
+
+/// The maximum number of snapshot chunks in flight to one follower.
+const MAX_INFLIGHT_CHUNKS: u32 = 4;
+
+/// A learner that lacks more entries than this is not promoted, because commits might have to wait for it.
+pub(super) const MAX_PROMOTION_LAG: u64 = 1000;
+
+/// Becoming leader, and client requests.
+impl Raft {
+    pub(super) fn become_leader(&mut self) {
+        let first = self.log.last().index + 1;
+        let members = self.history.current().members();
+        self.leader = Some(self.config.id);
+        self.incoming = None;
+        self.state = State::Leader(Box::new(LeaderState::new(&self.config, &members, first, self.now)));
+        self.append_own(Payload::Noop);
+    }
+
+    pub(super) fn append_own(&mut self, payload: Payload) -> LogPosition {
+        let position = LogPosition { index: self.log.last().index + 1, term: self.hard_state.term };
+        self.append(Entry { index: position.index, term: position.term, payload });
+        position
+    }
+
+    /// Appends a membership, which takes effect immediately.
+    pub(super) fn append_membership(&mut self, planned: Membership) -> LogPosition {
+        let position = LogPosition { index: self.log.last().index + 1, term: self.hard_state.term };
+        let membership = with_births(planned, self.history.current(), position);
+        let (members, is_joint) = (membership.members(), membership.is_joint());
+        let current = self.history.current();
+        let changes_learners =
+            (&membership.voters, membership.placement) == (&current.voters, current.placement);
+        self.append_own(Payload::Membership(membership));
+        if let State::Leader(leading) = &mut self.state {
+            leading.track(self.config.id, &members, position.index, self.now);
+            leading.joint_at = is_joint.then_some(position.index);
+            if !changes_learners {
+                leading.members_changed_at = self.now;
+            }
+        }
+        position
+    }
+
+    /// Returns the leader state.
+    ///
+    /// # Errors
+    /// If this replica is not the leader.
+    pub(super) fn leading(&mut self) -> Result<&mut LeaderState, Refusal> {
+        match &mut self.state {
+            State::Leader(leading) => Ok(leading),
+            _ => Err(Refusal::NotLeader { leader: self.leader }),
+        }
+    }
+
+    pub(super) fn on_propose(&mut self, id: u64, command: Bytes) {
+        match self.check_proposal() {
+            Ok(()) => {
+                let position = self.append_own(Payload::Command(command));
+                self.output.accepted.push((id, position));
+            }
+            Err(refusal) => self.output.refused.push((id, refusal)),
+        }
+    }
+
+    fn check_proposal(&mut self) -> Result<(), Refusal> {
+        if self.leading()?.transfer.is_some() {
+            return Err(Refusal::Transferring);
+        }
+        if self.log.uncommitted_bytes() >= self.config.max_uncommitted_bytes {
+            return Err(Refusal::Busy { limit: "uncommitted bytes" });
+        }
+        if self.log.bytes() >= self.config.max_log_bytes {
+            return Err(Refusal::Busy { limit: "raft.max_log_bytes" });
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_read(&mut self, id: u64, lease: bool) {
+        match self.leading() {
+            Err(refusal) => self.output.refused.push((id, refusal)),
+            Ok(leading) if leading.reads.unanswered() >= MAX_PENDING_READS => {
+                self.output.refused.push((id, Refusal::Busy { limit: "pending reads" }));
+            }
+            Ok(leading) => {
+                leading.reads.add(id, lease);
+                // Only a time measured after the read arrived can show that the lease is still valid.
+                self.clock_is_fresh &= !lease || mutant!(LeaseByOldClock);
+            }
+        }
+    }
+
+    pub(super) fn on_propose_membership(
+        &mut self,
+        id: u64,
+        voters: BTreeSet<NodeId>,
+        learners: BTreeSet<NodeId>,
+    ) {
+        let allowed = self.check_change_allowed();
+        let plan = |()| plan(self.history.current(), voters, learners).map_err(Refusal::BadChange);
+        match allowed.and_then(plan) {
+            Ok(planned) => {
+                let position = self.append_membership(planned);
+                self.output.accepted.push((id, position));
+            }
+            Err(refusal) => self.output.refused.push((id, refusal)),
+        }
+    }
+
+    /// Checks that the members may be changed now.
+    pub(super) fn check_change_allowed(&mut self) -> Result<(), Refusal> {
+        let commit = self.log.commit();
+        let is_committed = (!self.history.current().is_joint() && self.history.current_index() <= commit)
+            || mutant!(ChangesOverlap);
+        let leading = self.leading()?;
+        if leading.transfer.is_some() {
+            return Err(Refusal::Transferring);
+        }
+        // The leader must first have committed an entry of its current term. Otherwise a change of an earlier leader
+        // might still win, and two changes could be decided by majorities that do not overlap.
+        if !is_committed || (commit < leading.first && !mutant!(ChangesBeforeOwnEntry)) {
+            return Err(Refusal::ChangeUnderWay);
+        }
+        Ok(())
+    }
+}
+
+/// Replies from followers.
+impl Raft {
+    pub(super) fn on_append_reply(&mut self, from: NodeId, outcome: AppendOutcome, round: u64) {
+        let State::Leader(leading) = &mut self.state else { return };
+        let (base, last) = (self.log.base().index, self.log.last().index);
+        let newest = leading.reads.round();
+        let Some(progress) = leading.progress.get_mut(&from) else { return };
+        if round > newest {
+            return;
+        }
+        match outcome {
+            AppendOutcome::Accepted { matched } if matched > last => return,
+            AppendOutcome::Accepted { matched } => {
+                if self.log.is_in_memory(matched + 1) {
+                    progress.behind = None;
+                } else if matched > progress.matched {
+                    progress.behind = Some(self.now);
+                }
+                progress.accept(matched);
+                if matches!(progress.mode, Mode::Snapshot(_)) && matched >= base {
+                    progress.probe_from(matched + 1);
+                }
+            }
+            AppendOutcome::Rejected { prev, hint } => {
+                let retry = if hint.index < base {
+                    hint.index
+                } else {
+                    self.log.find_conflict_by_term(hint.index, hint.term)
+                };
+                progress.reject(prev, retry);
+            }
+        }
+        progress.contact = self.now;
+        progress.has_answered = true;
+        progress.round = progress.round.max(round);
+    }
+
+    /// Sends entries that were read back from disk to a follower that lags behind.
+    pub(super) fn on_entries_read(&mut self, to: NodeId, entries: Vec<Entry>) {
+        let State::Leader(leading) = &mut self.state else { return };
+        let Some(progress) = leading.progress.get_mut(&to) else { return };
+        let Mode::Replicate(window) = &mut progress.mode else { return };
+        // A late answer is dropped, and the entries are requested again.
+        let is_next = entries.first().is_some_and(|first| first.index == progress.next);
+        if !std::mem::take(&mut window.is_reading) || !is_next {
+            return;
+        }
+        let mut entries = entries.into_iter().peekable();
+        let (acknowledged, mut appends) = (progress.matched, Vec::new());
+        while entries.peek().is_some() {
+            let batch = take_batch(&mut entries, self.config.max_append_bytes);
+            let first = progress.next;
+            progress.next += batch.len() as u64;
+            window.appends.push_back(progress.next - 1);
+            appends.push((first, batch));
+        }
+        for (first, batch) in appends {
+            self.send_entries(to, acknowledged, first, batch);
+        }
+    }
+}
+
+/// Timers, and the work done once per batch of inputs.
+impl Raft {
+    pub(super) fn leader_tick(&mut self) {
+        let (now, timeouts) = (self.now, &self.config.timeouts);
+        let has_work = self.has_work();
+        let State::Leader(leading) = &mut self.state else { return };
+        let is_heartbeat = now >= leading.heartbeat_at;
+        if is_heartbeat {
+            leading.heartbeat_due = true;
+            leading.idle_heartbeats = if has_work { 0 } else { leading.idle_heartbeats.saturating_add(1) };
+            let is_idle = leading.idle_heartbeats > IDLE_HEARTBEATS;
+            let pause = if is_idle { timeouts.idle_heartbeat } else { timeouts.heartbeat };
+            leading.heartbeat_at = now.saturating_add(pause);
+        }
+        let idle_grace =
+            if leading.idle_heartbeats > IDLE_HEARTBEATS { timeouts.idle_grace() } else { Duration::ZERO };
+        let heard = leading.reached(self.history.current(), now, |progress| progress.contact);
+        let heard = heard.unwrap_or_default();
+        let silence = now.saturating_sub(heard.max(leading.active_since));
+        let has_lost_quorum = silence >= timeouts.quorum_contact + idle_grace;
+        // If only the new members of an uncommitted change are missing, it reverts the change and remains leader.
+        if has_lost_quorum && !self.revert_change() && !mutant!(NeverStepsDown) {
+            return self.become_follower(self.hard_state.term, None);
+        }
+        if is_heartbeat {
+            self.continue_compaction();
+        }
+        self.expire_leadership_transfer();
+        self.transfer_if_disk_is_stuck();
+    }
+
+    /// Whether the leader is waiting for anything other than the next request.
+    fn has_work(&self) -> bool {
+        let State::Leader(leading) = &self.state else { return false };
+        let last = self.log.last().index;
+        self.log.commit() < last
+            || leading.reads.unanswered() > 0
+            || leading.transfer.is_some()
+            || leading.progress.values().any(|progress| progress.matched < last)
+    }
+
+    /// The first request to an idle shard restores the normal heartbeat interval.
+    fn wake(&mut self) {
+        let has_work = self.has_work();
+        let (now, heartbeat) = (self.now, self.config.timeouts.heartbeat);
+        let State::Leader(leading) = &mut self.state else { return };
+        if has_work && leading.idle_heartbeats > 0 {
+            if leading.idle_heartbeats > IDLE_HEARTBEATS {
+                leading.active_since = now;
+            }
+            leading.idle_heartbeats = 0;
+            leading.heartbeat_at = leading.heartbeat_at.min(now.saturating_add(heartbeat));
+        }
+    }
+
+    /// Processes the consequences of all inputs since the last call.
+    pub(super) fn leader_ready(&mut self) {
+        if !matches!(self.state, State::Leader(_)) {
+            return;
+        }
+        self.wake();
+        self.advance_commit();
+        self.conclude_change();
+        self.follow_placement();
+        self.continue_leadership_transfer();
+        self.serve_reads();
+        self.broadcast();
+    }
+
+    /// Advances the commit index to the highest entry that is durable on a quorum, if that entry is of the current
+    /// term. Entries of earlier terms are only committed together with one of the current term (paper, section 5.4.2
+    /// and figure 8).
+    fn advance_commit(&mut self) {
+        let State::Leader(leading) = &self.state else { return };
+        let (members, own) = (self.history.current(), self.log.durable_for_commit());
+        let Some(index) = leading.reached(members, own, |progress| progress.matched) else { return };
+        let is_own = self.log.term_at(index) == Some(self.hard_state.term) || mutant!(CountsOldTerms);
+        if index > self.log.commit() && is_own {
+            self.log.commit_to(index);
+        }
+    }
+
+    /// Leaves a joint configuration once it is committed. A leader that is no longer a voter steps down and asks the
+    /// most up-to-date voter to take over (paper, section 6).
+    fn conclude_change(&mut self) {
+        let State::Leader(leading) = &self.state else { return };
+        let commit = self.log.commit();
+        if self.history.current_index() > commit || commit < leading.first {
+            return;
+        }
+        let membership = self.history.current();
+        if membership.is_joint() {
+            let membership = leave_joint(membership);
+            self.append_membership(membership);
+        } else if !is_voter(membership, self.config.id) {
+            self.output.successor = self.best_successor();
+            if let Some(successor) = self.output.successor {
+                self.send(successor, Message::TimeoutNow);
+            }
+            self.become_follower(self.hard_state.term, None);
+        }
+    }
+
+    fn serve_reads(&mut self) {
+        let State::Leader(leading) = &mut self.state else { return };
+        let (now, commit) = (self.now, self.log.commit());
+        let reads = &mut leading.reads;
+        // Until an entry of this term is committed, the commit index may be lower than that of earlier leaders.
+        if commit >= leading.first || mutant!(ReadsBeforeOwnEntry) {
+            let trusts_lease = self.clock_is_fresh && !leading.lease_revoked && leading.transfer.is_none();
+            reads.answer_lease_reads(trusts_lease.then_some(now), commit, &mut self.output.reads);
+            leading.heartbeat_due |= reads.needs_round();
+            if leading.heartbeat_due {
+                reads.start_round(now, commit);
+            }
+        }
+        let newest = reads.round();
+        if let Some(round) = leading.reached(self.history.current(), newest, |progress| progress.round) {
+            let lease = self.config.lease_reads.then_some(self.config.timeouts.lease);
+            leading.reads.confirm(round, lease, &mut self.output.reads);
+        }
+    }
+
+    fn broadcast(&mut self) {
+        let State::Leader(leading) = &mut self.state else { return };
+        let heartbeat_due = std::mem::take(&mut leading.heartbeat_due);
+        // Taken out while the messages are created from the rest of the state.
+        let mut followers = std::mem::take(&mut leading.progress);
+        for (node, progress) in &mut followers {
+            self.replicate(*node, progress, heartbeat_due);
+        }
+        if let State::Leader(leading) = &mut self.state {
+            leading.progress = followers;
+        }
+    }
+
+    /// Sends a follower what it needs next, and at least a heartbeat if one is due.
+    fn replicate(&mut self, to: NodeId, progress: &mut Progress, heartbeat_due: bool) {
+        let before = self.output.send.len();
+        if progress.next <= self.log.base().index && !matches!(progress.mode, Mode::Snapshot(_)) {
+            let meta = self.snapshot.clone().expect("a compacted log has a snapshot");
+            progress.mode = Mode::Snapshot(SnapshotTransfer::new(meta, self.now));
+            progress.behind = Some(self.now);
+        }
+        match &mut progress.mode {
+            Mode::Probe { waiting: true } => {}
+            Mode::Probe { waiting } => {
+                *waiting = true;
+                let entries = if self.log.is_in_memory(progress.next) {
+                    self.log.batch(progress.next, self.config.max_append_bytes)
+                } else {
+                    Vec::new()
+                };
+                self.send_entries(to, progress.matched, progress.next, entries);
+            }
+            Mode::Replicate(_) => self.fill_window(to, progress),
+            Mode::Snapshot(transfer) => {
+                self.request_chunks(to, transfer, progress.contact);
+                if heartbeat_due {
+                    self.send_append(to, progress.matched, LogPosition::default(), Vec::new());
+                }
+                return;
+            }
+        }
+        if heartbeat_due && self.output.send.len() == before {
+            self.send_entries(to, progress.matched, progress.next, Vec::new());
+        }
+    }
+
+    /// Sends as many entries as the window allows. Entries that are not in memory are requested from disk once, and
+    /// sent when they arrive.
+    fn fill_window(&mut self, to: NodeId, progress: &mut Progress) {
+        let Config { max_inflight_appends, max_append_bytes, .. } = self.config;
+        let Mode::Replicate(window) = &mut progress.mode else { return };
+        while progress.next <= self.log.last().index
+            && window.appends.len() < max_inflight_appends
+            && self.log.bytes_between(progress.matched, progress.next - 1) < MAX_INFLIGHT_BYTES
+        {
+            let first = progress.next;
+            if !self.log.is_in_memory(first) {
+                progress.behind.get_or_insert(self.now);
+                if !std::mem::replace(&mut window.is_reading, true) {
+                    // Large enough for good throughput, even though a read waits for the disk's current write.
+                    let max_bytes = max_append_bytes.max(MAX_INFLIGHT_BYTES / 4);
+                    self.output.entries_wanted.push(EntriesWanted { to, first, max_bytes });
+                }
+                return;
+            }
+            let entries = self.log.batch(first, max_append_bytes);
+            progress.next += entries.len() as u64;
+            window.appends.push_back(progress.next - 1);
+            self.send_entries(to, progress.matched, first, entries);
+        }
+    }
+
+    /// Sends the entries from `next` on. Without entries, it only checks whether the logs match before `next`.
+    fn send_entries(&mut self, to: NodeId, acknowledged: Index, next: Index, entries: Vec<Entry>) {
+        let prev = self.log.position(next - 1).expect("compacted entries are sent as a snapshot");
+        self.send_append(to, acknowledged, prev, entries);
+    }
+
+    fn send_append(&mut self, to: NodeId, acknowledged: Index, prev: LogPosition, entries: Vec<Entry>) {
+        let State::Leader(leading) = &self.state else { return };
+        let (commit, round) = (self.log.commit(), leading.reads.round());
+        self.send(to, Message::Append { prev, entries, commit, round, acknowledged });
+    }
+
+    /// Requests the chunks that a follower can receive now. A follower that does not answer gets none, and one that
+    /// could not store them gets none during the pause.
+    fn request_chunks(&mut self, to: NodeId, transfer: &mut SnapshotTransfer, contact: Duration) {
+        let (now, timeouts) = (self.now, &self.config.timeouts);
+        if now.saturating_sub(contact) >= timeouts.follower_contact || transfer.is_paused(now) {
+            return;
+        }
+        if now.saturating_sub(transfer.advanced_at) >= timeouts.snapshot_retry {
+            transfer.resend(now);
+        }
+        let snapshot = transfer.meta.last;
+        for number in transfer.take_requests(MAX_INFLIGHT_CHUNKS) {
+            self.output.snapshot_wanted.push(ChunkWanted { to, snapshot, number });
+        }
+    }
+}

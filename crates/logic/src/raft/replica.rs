@@ -1,0 +1,363 @@
+//! The state of a replica, its interface, and the term check for incoming messages. The behaviour of each role is in
+//! the sibling modules.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::config::Config;
+use super::durability::Disk;
+use super::entry::{Entry, HardState, Payload, SnapshotMeta};
+use super::input::Input;
+use super::leader::LeaderState;
+use super::log::Log;
+use super::membership::{Membership, Placement};
+use super::membership_change::History;
+use super::message::{AppendOutcome, Envelope, Message};
+use super::output::{Output, Refusal, Role, RoleChange};
+use super::snapshot::Incoming;
+use crate::ids::{Index, LogPosition, NodeId, Term};
+
+/// The maximum valid term and index in a message. It rules out arithmetic overflow.
+pub(super) const LIMIT: u64 = 1 << 62;
+
+/// How often the election timeout of a candidate can double. With the default timeout, an election succeeds even if
+/// each vote takes two seconds to reach the disk.
+const MAX_ELECTION_DOUBLINGS: u32 = 4;
+
+/// A replica of one shard. Pass inputs to [`Raft::step`], then carry out the result of [`Raft::ready`].
+#[derive(Debug)]
+pub struct Raft {
+    pub(super) config: Config,
+    pub(super) rng: fastrand::Rng,
+    /// The time since the start.
+    pub(super) now: Duration,
+    /// Whether a tick has arrived since the last lease read.
+    pub(super) clock_is_fresh: bool,
+    pub(super) hard_state: HardState,
+    pub(super) log: Log,
+    pub(super) history: History,
+    /// The latest complete snapshot.
+    pub(super) snapshot: Option<SnapshotMeta>,
+    /// Compact up to this index as soon as the log is durable up to there and no follower needs the entries.
+    pub(super) compaction_target: Index,
+    pub(super) state: State,
+    /// The leader of the current term, if known.
+    pub(super) leader: Option<NodeId>,
+    /// The time of the first tick after the last message from a leader.
+    pub(super) heard_at: Option<Duration>,
+    /// Whether it has heard from a leader since the last tick.
+    pub(super) heard_since_tick: bool,
+    pub(super) election_at: Duration,
+    /// Whether the last message of the leader was an idle heartbeat, so that the next one may take longer.
+    pub(super) leader_is_idle: bool,
+    /// The highest heartbeat round of the current leader that this replica has confirmed.
+    pub(super) confirmed_round: u64,
+    /// The log is known to match that of the current leader up to this index.
+    pub(super) matched: Index,
+    pub(super) incoming: Option<Incoming>,
+    /// The number of incoming snapshot transfers so far.
+    pub(super) transfers: u64,
+    pub(super) disk: Disk,
+    /// The latest placement that this replica has received.
+    pub(super) placement: Option<Placement>,
+    /// The births of the latest senders, for replies. Founding members are omitted.
+    pub(super) sender_births: BTreeMap<NodeId, LogPosition>,
+    /// Whether the replica has stopped, because acknowledged entries are lost or because it was removed.
+    pub(super) has_stopped: bool,
+    pub(super) output: Output,
+    pub(super) reported: RoleChange,
+}
+
+/// The role of a replica, with the state that only this role needs.
+#[derive(Debug)]
+pub(super) enum State {
+    Follower,
+    /// `pre`: it only asks whether it could win an election.
+    Candidate {
+        pre: bool,
+        votes: BTreeMap<NodeId, bool>,
+        /// The number of its elections immediately before this one that were not decided in time.
+        undecided: u32,
+    },
+    Leader(Box<LeaderState>),
+}
+
+impl Raft {
+    /// Processes an input. [`Raft::ready`] returns the resulting actions.
+    pub fn step(&mut self, input: Input) {
+        if self.has_stopped {
+            return;
+        }
+        match input {
+            Input::Tick { elapsed } => self.on_tick(elapsed),
+            Input::Message(envelope) => self.on_message(envelope),
+            Input::Propose { id, command } => self.on_propose(id, command),
+            Input::Read { id, lease } => self.on_read(id, lease),
+            Input::TransferLeader { id, to } => self.on_transfer(id, to),
+            Input::ProposeMembership { id, voters, learners } => {
+                self.on_propose_membership(id, voters, learners)
+            }
+            Input::Place(placement) => self.on_place(placement),
+            Input::Persisted { ticket } => self.on_persisted(ticket),
+            Input::SnapshotTaken { position, keep_bytes } => self.on_snapshot_taken(position, keep_bytes),
+            Input::EntriesRead { to, entries } => self.on_entries_read(to, entries),
+            Input::ChunkRead { to, chunk } => self.on_chunk_read(to, chunk),
+            Input::ChunkUnavailable { to, snapshot } => self.on_chunk_unavailable(to, snapshot),
+            Input::ChunkStored { transfer, number } => self.on_chunk_stored(transfer, number),
+            Input::SnapshotFailed { transfer } => self.on_snapshot_failed(transfer),
+            Input::Campaign => self.on_campaign(),
+        }
+    }
+
+    /// Processes the consequences of all inputs since the last call: commits, answers reads, and replicates, with one
+    /// message per follower if possible. Returns the actions to carry out.
+    pub fn ready(&mut self) -> Output {
+        if self.has_stopped {
+            // Actions prepared earlier may depend on the lost entries.
+            let Output { loss, removed, .. } = std::mem::take(&mut self.output);
+            return Output { loss, removed, ..Output::default() };
+        }
+        self.leader_ready();
+        let persist = self.take_persist();
+        self.send_held_messages();
+        let mut output = std::mem::take(&mut self.output);
+        output.persist = persist;
+        output.committed = self.log.take_committed();
+        output.garbage.append(&mut self.log.evict(self.config.cache_bytes));
+        let role = RoleChange { role: self.role(), term: self.hard_state.term, leader: self.leader };
+        if role != self.reported {
+            self.reported = role;
+            output.role = Some(role);
+        }
+        output
+    }
+
+    /// Removes the entries from the log of a replica that is no longer used, because freeing a million of them takes
+    /// a while and can be done on another thread.
+    pub fn take_log_entries(&mut self) -> VecDeque<Entry> {
+        self.log.take_entries()
+    }
+
+    /// Returns the time until the next tick is due.
+    pub fn until_timer(&self) -> Duration {
+        let due = match &self.state {
+            _ if self.has_stopped => Duration::MAX,
+            State::Leader(leading) => leading.next_timer(),
+            _ => self.election_at,
+        };
+        due.saturating_sub(self.now)
+    }
+
+    fn on_tick(&mut self, elapsed: Duration) {
+        self.now = self.now.saturating_add(elapsed);
+        self.clock_is_fresh = true;
+        // An event between two ticks may have happened just now. A leader's lease starts at the tick before it sent
+        // the heartbeat, and a follower's promise to it at the tick after it received the heartbeat, so the lease
+        // always ends first.
+        if std::mem::take(&mut self.heard_since_tick) {
+            self.heard_at = Some(self.now);
+        }
+        if matches!(self.state, State::Leader(_)) {
+            return self.leader_tick();
+        }
+        if !mutant!(CutIsNotRetried) {
+            self.continue_compaction();
+        }
+        if self.now >= self.election_at {
+            self.on_election_timeout();
+        }
+    }
+
+    /// Accepts only messages of the current term that another member sent to this replica. A higher term is adopted
+    /// first, except from delayed replies to a role that this replica no longer has. The sender of a lower term is told
+    /// the current one (paper, figure 2, "Rules for Servers").
+    fn on_message(&mut self, envelope: Envelope) {
+        let Envelope { shard, from, to, term, births, body } = envelope;
+        let me = self.config.id;
+        if shard != self.config.shard || to != me || from == me || term == 0 || term > LIMIT {
+            return;
+        }
+        if body == Message::AskMembership {
+            return self.on_ask_membership(from, births.from);
+        }
+        if !self.check_births(from, births) {
+            return;
+        }
+        if body == Message::Removed {
+            return self.stop_after_removal();
+        }
+        if let Message::RequestVote { last, pre, transfer } = body {
+            return self.on_request_vote(from, term, last, pre, transfer);
+        }
+        if term < self.hard_state.term {
+            return self.reject_stale_leader(from, &body);
+        }
+        if let Message::VoteReply { pre: true, granted: true } = body {
+            return self.on_pre_vote(from, term);
+        }
+        if term > self.hard_state.term {
+            // A delayed reply to a role that this replica no longer has must not change its term: it may have
+            // promised its current leader not to elect another one for a while.
+            let leader = match (&body, &self.state) {
+                (Message::Append { .. } | Message::SnapshotChunk(_) | Message::TimeoutNow, _) => Some(from),
+                (Message::VoteReply { .. }, State::Candidate { .. }) => None,
+                (Message::AppendReply { .. } | Message::SnapshotReply { .. }, State::Leader(_)) => None,
+                _ => return,
+            };
+            self.become_follower(term, leader);
+            if let Message::Append { prev, entries, round, .. } = &body
+                && mutant!(AnswersNewTermUnseen)
+            {
+                let outcome = AppendOutcome::Accepted { matched: prev.index + entries.len() as u64 };
+                return self.send_when_durable(from, Message::AppendReply { outcome, round: *round });
+            }
+        }
+        self.on_current_term(from, body);
+    }
+
+    fn on_current_term(&mut self, from: NodeId, body: Message) {
+        match body {
+            Message::Append { prev, entries, commit, round, acknowledged } => {
+                self.on_append(from, prev, entries, commit, round, acknowledged);
+            }
+            Message::AppendReply { outcome, round } => self.on_append_reply(from, outcome, round),
+            Message::VoteReply { pre, granted } => self.on_vote(from, pre, granted),
+            Message::SnapshotChunk(chunk) => self.on_chunk(from, *chunk),
+            Message::SnapshotReply { last, next, installed } => {
+                self.on_snapshot_reply(from, last, next, installed);
+            }
+            Message::TimeoutNow => self.on_timeout_now(from),
+            Message::StoreLimit(_) => {}
+            Message::RequestVote { .. } | Message::AskMembership | Message::Removed => {
+                unreachable!("handled before the term check")
+            }
+        }
+    }
+
+    /// Becomes a follower of `leader`, if known, in `term`.
+    pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
+        assert!(term >= self.hard_state.term, "the term must not decrease");
+        if term > self.hard_state.term || leader != self.leader {
+            self.confirmed_round = 0;
+            self.matched = 0;
+        }
+        if term > self.hard_state.term {
+            self.set_hard_state(HardState { term, vote: None });
+        }
+        self.leader = leader;
+        match std::mem::replace(&mut self.state, State::Follower) {
+            State::Follower => {}
+            State::Candidate { .. } => self.reset_election_timer(),
+            State::Leader(mut leading) => {
+                self.reset_election_timer();
+                let refused = leading.reads.drain().map(|id| (id, Refusal::NotLeader { leader }));
+                self.output.refused.extend(refused);
+            }
+        }
+    }
+
+    pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
+        if self.hard_state != hard_state {
+            self.hard_state = hard_state;
+            self.disk.hard_state_changed = true;
+        }
+    }
+
+    /// Chooses a random time for the next election. It doubles after each undecided election of a candidate.
+    pub(super) fn reset_election_timer(&mut self) {
+        let range = &self.config.timeouts.election;
+        let spread = u64::try_from((range.end - range.start).as_nanos()).unwrap_or(u64::MAX);
+        let timeout = range.start + Duration::from_nanos(self.rng.u64(0..spread));
+        let doublings = self.undecided_elections().min(MAX_ELECTION_DOUBLINGS);
+        self.election_at = self.now.saturating_add(timeout.saturating_mul(1 << doublings));
+    }
+
+    /// Appends to the log. A membership takes effect immediately (dissertation, section 4.1).
+    pub(super) fn append(&mut self, entry: Entry) {
+        if let Payload::Membership(membership) = &entry.payload {
+            self.history.append(entry.index, membership.clone());
+        }
+        self.log.push(entry);
+    }
+}
+
+/// Accessors.
+impl Raft {
+    /// The current role.
+    pub fn role(&self) -> Role {
+        match self.state {
+            State::Follower => Role::Follower,
+            State::Candidate { pre: true, .. } => Role::PreCandidate,
+            State::Candidate { .. } => Role::Candidate,
+            State::Leader(_) => Role::Leader,
+        }
+    }
+
+    /// The position of the entry that added this replica to its shard; 0@0 for a founding member.
+    pub fn birth(&self) -> LogPosition {
+        self.config.birth
+    }
+
+    /// The current term.
+    pub fn term(&self) -> Term {
+        self.hard_state.term
+    }
+
+    /// The leader of the current term, if known.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.leader
+    }
+
+    /// The commit index.
+    pub fn commit(&self) -> Index {
+        self.log.commit()
+    }
+
+    /// The last index that was passed to the state machine.
+    pub fn applied(&self) -> Index {
+        self.log.applied()
+    }
+
+    /// The size of the log in bytes, and the limit at which a leader refuses proposals.
+    pub fn log_bytes(&self) -> (usize, usize) {
+        (self.log.bytes(), self.config.max_log_bytes)
+    }
+
+    /// The size of the committed entries in the log, in bytes.
+    pub fn committed_log_bytes(&self) -> usize {
+        self.log.committed_bytes()
+    }
+
+    /// Sets the maximum size of the log in bytes.
+    pub fn limit_log(&mut self, bytes: usize) {
+        self.config.max_log_bytes = bytes;
+    }
+
+    /// The size in bytes of the log after the latest snapshot.
+    pub fn bytes_since_snapshot(&self) -> usize {
+        self.log.bytes_after(self.snapshot.as_ref().map_or(0, |meta| meta.last.index))
+    }
+
+    /// The membership in force: the latest in the log, committed or not.
+    pub fn membership(&self) -> &Membership {
+        self.history.current()
+    }
+
+    /// Returns the position at `index`, unless it is compacted or does not exist yet.
+    pub fn position(&self, index: Index) -> Option<LogPosition> {
+        self.log.position(index)
+    }
+
+    /// Returns the metadata of a snapshot taken after applying `index`. Returns `None` if no snapshot can be taken
+    /// there: `index` is 0, not committed, or compacted, or this replica was added later and has not yet received the
+    /// membership of its shard.
+    pub fn snapshot_meta(&self, index: Index) -> Option<SnapshotMeta> {
+        let mut last =
+            self.log.position(index).filter(|last| (1..=self.log.commit()).contains(&last.index))?;
+        if mutant!(SnapshotOfPresentTerm) {
+            last.term = self.hard_state.term;
+        }
+        let membership = self.history.at(index).filter(|membership| !membership.voters.is_empty())?;
+        Some(SnapshotMeta { shard: self.config.shard, last, membership: membership.clone() })
+    }
+}

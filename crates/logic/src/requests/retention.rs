@@ -1,0 +1,124 @@
+//! Decides when the leader starts and shortens the history of the store.
+
+use std::time::Duration;
+
+use crate::kv::{Limits, Stats};
+
+/// The history may keep what deletions have freed for at least this time, and at most twice as long. So watchers
+/// receive a deletion that is larger than the budget, and the node needs hardly more memory than before it.
+const GRACE: Duration = Duration::from_secs(60);
+
+/// A proposal that has had no effect after this time is repeated.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// The history is shortened by this part at a time: rarely enough for the log, and quickly enough for the event loop.
+const STEPS: u64 = 16;
+
+/// A full store keeps a history of this part of its limit, so that its watchers can follow.
+const LEAST_PART: u64 = 32;
+
+/// Follows the size of a store and its history.
+#[derive(Debug, Default)]
+pub struct Retention {
+    stats: Stats,
+    /// The largest size of the store in the previous and in the current period of [`GRACE`].
+    peaks: [u64; 2],
+    period_start: Duration,
+    /// The time of the last proposal, until the history changes.
+    proposed: Option<Duration>,
+}
+
+impl Retention {
+    /// Notes the statistics of the store. Followers do this too, because they may become the leader.
+    pub fn observe(&mut self, stats: Stats, now: Duration) {
+        self.pass_time(now);
+        self.peaks[1] = self.peaks[1].max(stats.bytes);
+        if stats.oldest_revision != self.stats.oldest_revision {
+            self.proposed = None;
+        }
+        self.stats = stats;
+    }
+
+    fn pass_time(&mut self, now: Duration) {
+        let passed = now.saturating_sub(self.period_start);
+        if passed >= GRACE {
+            let previous = if passed >= 2 * GRACE { self.stats.bytes } else { self.peaks[1] };
+            (self.peaks, self.period_start) = ([previous, self.stats.bytes], now);
+        }
+    }
+
+    /// Returns the size to which the leader should limit the history now, if it should.
+    pub fn due(&mut self, limits: &Limits, now: Duration) -> Option<u64> {
+        self.pass_time(now);
+        let Stats { bytes, history_bytes, oldest_revision, .. } = self.stats;
+        // The history of a deleted record needs less than twice its size.
+        let grace = 2 * self.peaks[0].max(self.peaks[1]).saturating_sub(bytes);
+        let free = limits.max_store_bytes.saturating_sub(bytes).max(limits.max_store_bytes / LEAST_PART);
+        let allowed = limits.history_bytes.saturating_add(grace).min(free);
+        let is_waiting = self.proposed.is_some_and(|at| now < at + RETRY);
+        if is_waiting || (oldest_revision > 0 && history_bytes <= allowed) {
+            return None;
+        }
+        self.proposed = Some(now);
+        // Before the first statistics, the store may have a history that the limits would allow.
+        Some(if oldest_revision == 0 {
+            u64::MAX
+        } else {
+            allowed - allowed.min(limits.history_bytes) / STEPS
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limits() -> Limits {
+        Limits { history_bytes: 1600, max_store_bytes: 32_000, ..Limits::default() }
+    }
+
+    fn stats(bytes: u64, history_bytes: u64) -> Stats {
+        Stats { bytes, history_bytes, oldest_revision: 1, ..Stats::default() }
+    }
+
+    fn due(stats: Stats) -> Option<u64> {
+        let mut retention = Retention::default();
+        retention.observe(stats, Duration::ZERO);
+        retention.due(&limits(), Duration::ZERO)
+    }
+
+    #[test]
+    fn the_history_is_started_kept_within_its_budget_and_gives_way_to_records() {
+        assert_eq!(due(Stats::default()), Some(u64::MAX));
+        assert_eq!(due(stats(100, 1600)), None);
+        assert_eq!(due(stats(100, 1601)), Some(1500));
+        assert_eq!(due(stats(30_720, 1600)), Some(1200));
+        assert_eq!(due(stats(32_000, 1000)), None);
+        assert_eq!(due(stats(32_000, 1001)), Some(938));
+    }
+
+    #[test]
+    fn a_proposal_is_repeated_only_after_a_pause_or_its_effect() {
+        let mut retention = Retention::default();
+        retention.observe(stats(0, 2000), Duration::ZERO);
+        assert!(retention.due(&limits(), Duration::ZERO).is_some());
+        retention.observe(stats(0, 2100), RETRY / 2);
+        assert_eq!(retention.due(&limits(), RETRY / 2), None);
+        assert!(retention.due(&limits(), RETRY).is_some());
+        retention.observe(Stats { oldest_revision: 9, ..stats(0, 1700) }, RETRY);
+        assert!(retention.due(&limits(), RETRY).is_some());
+    }
+
+    #[test]
+    fn a_large_deletion_is_kept_for_a_while_whenever_it_happens() {
+        for idle_s in [0, 59, 60, 119, 120, 5000] {
+            let mut retention = Retention::default();
+            retention.observe(stats(10_000, 1500), Duration::ZERO);
+            let deleted = Duration::from_secs(idle_s);
+            retention.observe(stats(0, 21_000), deleted);
+            let is_due = |s: &u64| retention.due(&limits(), deleted + Duration::from_secs(*s)).is_some();
+            let kept_s = (0..).find(is_due).expect("the search has no end");
+            assert!((60..=120).contains(&kept_s), "{kept_s} s after {idle_s} s");
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Operations of a history: what a client requested, when, and the answer. As JSON, an operation is a line of a
+//! history file (`docs/history.md`).
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::clerk_error::ClerkError;
+use crate::kv::op::{Command, Lifetime, Op, OpResult, Record, Reply, Txn};
+
+/// An operation of a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Operation {
+    /// The client, for reports only. A client may have several concurrent operations.
+    #[serde(default)]
+    pub client: u64,
+    /// The time of the call. All clients must use the same clock; the unit does not matter.
+    pub call: u64,
+    /// The time of the answer, not before the call. Ignored for [`Answer::Unknown`] and [`Answer::Failed`].
+    #[serde(rename = "return", default = "never", skip_serializing_if = "is_never")]
+    pub returned: u64,
+    /// The command.
+    pub command: Command,
+    /// The answer.
+    pub answer: Answer,
+}
+
+fn never() -> u64 {
+    u64::MAX
+}
+
+fn is_never(moment: &u64) -> bool {
+    *moment == never()
+}
+
+/// The answer to an operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Answer {
+    /// The command was executed. Versions and revisions of 0 and the result `done` mean that the client did not learn
+    /// more.
+    Ok(Reply),
+    /// The command was executed or rejected between the call and the return, and has no effect later. The `ErrMaybe`
+    /// of the MIT labs.
+    #[serde(rename = "maybe")]
+    OkOrFailed,
+    /// There was no answer. The command was executed at any time after the call, even after the client gave up, or
+    /// never. [`ClerkError::Maybe`] means this, too.
+    Unknown,
+    /// The command was definitely not executed.
+    Failed,
+}
+
+impl Answer {
+    /// Converts a result of the client library.
+    pub fn of(result: &Result<Reply, ClerkError>) -> Answer {
+        match result {
+            Ok(reply) => Answer::Ok(reply.clone()),
+            Err(error) if error.is_maybe() => Answer::Unknown,
+            Err(_) => Answer::Failed,
+        }
+    }
+}
+
+impl Operation {
+    /// Returns the keys that the operation reads or changes, possibly with duplicates.
+    ///
+    /// # Errors
+    /// An explanation, if the operation is invalid or not supported.
+    pub(super) fn keys(&self) -> Result<Vec<&Bytes>, String> {
+        if self.returned < self.call && !matches!(self.answer, Answer::Unknown | Answer::Failed) {
+            return Err(format!("the return time {} is before the call time {}", self.returned, self.call));
+        }
+        if !matches!(self.command, Command::Do(_) | Command::Txn(_)) {
+            return Err("leases and `advance` are not supported".into());
+        }
+        let several_keys = || "conditions and reads that span several keys are not supported".to_owned();
+        let mut keys = Vec::new();
+        for compare in self.command.conditions() {
+            if !compare.range_end.is_empty() {
+                return Err(several_keys());
+            }
+            keys.push(&compare.key);
+        }
+        for op in self.command.ops() {
+            match op {
+                Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => {
+                    return Err("reads of changes and of leases are not supported".into());
+                }
+                Op::Select(select) if select.at != 0 => {
+                    return Err("reads of the past are not supported in transactions".into());
+                }
+                _ if op.lifetime().is_some_and(|lifetime| lifetime != Lifetime::Forever) => {
+                    return Err("keys that expire are not supported".into());
+                }
+                _ if op.bounds().is_some_and(|(start, end)| end.strip_suffix(b"\0") != Some(start)) => {
+                    return Err(several_keys());
+                }
+                op => keys.push(op.key()),
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Turns a read of the past into a read that may have happened at any time before its answer, and that saw the
+    /// revision that it asked for.
+    pub(super) fn move_to_its_revision(&mut self) {
+        let Command::Do(Op::Select(select)) = &mut self.command else { return };
+        let at = std::mem::take(&mut select.at);
+        if let (1.., Answer::Ok(reply)) = (at, &mut self.answer) {
+            (self.call, reply.revision) = (0, at);
+        }
+    }
+
+    /// Whether the answer shows that the operation changed nothing.
+    pub(super) fn is_observation(&self) -> bool {
+        let Answer::Ok(Reply { result, .. }) = &self.answer else { return false };
+        match &self.command {
+            Command::Do(op) => changed_nothing(op, result),
+            Command::Txn(txn) => txn_changed_nothing(txn, result),
+            _ => false,
+        }
+    }
+}
+
+fn changed_nothing(op: &Op, result: &OpResult) -> bool {
+    match op {
+        Op::Txn(txn) => txn_changed_nothing(txn, result),
+        _ => op.is_read() || matches!(result, OpResult::Deleted(false) | OpResult::DeletedRange(0)),
+    }
+}
+
+fn txn_changed_nothing(txn: &Txn, result: &OpResult) -> bool {
+    let OpResult::Txn { succeeded, results } = result else { return false };
+    let ops = if *succeeded { &txn.then } else { &txn.or_else };
+    // The results of the operations may be missing.
+    let observed =
+        results.len() == ops.len() && ops.iter().zip(results).all(|(op, result)| changed_nothing(op, result));
+    observed || ops.iter().all(Op::is_read)
+}
+
+/// Whether an answer is consistent with the expected one; the answer may contain less information.
+pub(super) fn is_consistent(actual: &OpResult, expected_result: &OpResult) -> bool {
+    let equal_if_known = |actual: u64, expected: u64| actual == 0 || expected == 0 || actual == expected;
+    let record = |actual: &Record, expected: &Record| {
+        actual.value == expected.value
+            && equal_if_known(actual.version, expected.version)
+            && equal_if_known(actual.created, expected.created)
+            && equal_if_known(actual.modified, expected.modified)
+    };
+    let all = |actual: &[OpResult], expected: &[OpResult]| {
+        actual.len() == expected.len()
+            && actual.iter().zip(expected).all(|(actual, expected)| is_consistent(actual, expected))
+    };
+    match (actual, expected_result) {
+        (OpResult::Done, _) => true,
+        (OpResult::Version(actual), OpResult::Version(expected)) => equal_if_known(*actual, *expected),
+        // A store without versions may not distinguish absent keys from empty values.
+        (OpResult::Record(Some(actual)), OpResult::Record(None)) => {
+            actual.value.is_empty() && actual.version == 0
+        }
+        (OpResult::Record(Some(actual)), OpResult::Record(Some(expected))) => record(actual, expected),
+        (OpResult::Selected { count: actual, .. }, OpResult::Selected { count: expected, .. })
+            if actual != expected =>
+        {
+            false
+        }
+        (OpResult::Records { records: actual, .. }, OpResult::Records { records: expected, .. })
+        | (OpResult::Selected { records: actual, .. }, OpResult::Selected { records: expected, .. }) => {
+            actual.len() == expected.len()
+                && actual.iter().zip(expected).all(|(actual, expected)| record(actual, expected))
+        }
+        (
+            OpResult::Txn { succeeded: actual, results },
+            OpResult::Txn { succeeded: expected, results: expected_results },
+        ) => actual == expected && (results.is_empty() || all(results, expected_results)),
+        (actual, expected) => actual == expected,
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} by client {}, called at {}, ", json(&self.command), self.client, self.call)?;
+        match &self.answer {
+            Answer::Ok(reply) => write!(f, "answered at {} with {}", self.returned, json(&reply.result)),
+            Answer::OkOrFailed => write!(f, "answered at {} with \"maybe\"", self.returned),
+            Answer::Unknown => f.write_str("never answered"),
+            Answer::Failed => f.write_str("failed"),
+        }
+    }
+}
+
+/// Formats a value as JSON, truncated to a readable length.
+pub(super) fn json(value: &impl Serialize) -> String {
+    const LONGEST: usize = 200;
+    let mut text = serde_json::to_string(value).expect("plain data can be written");
+    if let Some((end, _)) = text.char_indices().nth(LONGEST) {
+        text.truncate(end);
+        text += "...";
+    }
+    text
+}

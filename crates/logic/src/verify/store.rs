@@ -1,0 +1,263 @@
+//! The model with leases, sessions and past revisions, which histories do not contain. It checks the state machine of
+//! the store, and the watchers of the simulation.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::model::{is_between, is_reserved};
+use crate::features::HISTORY;
+use crate::ids::ShardId;
+use crate::kv::op::{
+    Changes, Command, Event, KvError, LeaseId, Lifetime, LogCommand, OpResult, Outcome, Record, Reply,
+    Revision, Select, Stamp,
+};
+use crate::verify::Model;
+
+/// A model of a whole store.
+#[doc(hidden)]
+pub struct StoreModel {
+    shard: ShardId,
+    pub model: Model,
+    leases: BTreeMap<LeaseId, Lease>,
+    /// The user of the current command.
+    user: Option<String>,
+    /// The number of the last lease; `None` until the history has started.
+    last_lease: Option<u64>,
+    /// Every change since the history has started, whatever was compacted. TTLs are stored as in the model.
+    events: Vec<Event>,
+}
+
+/// A lease, or a session.
+struct Lease {
+    owner: Option<String>,
+    ttl_ms: u64,
+    deadline_ms: u64,
+    window: u32,
+    acked_below: u64,
+    replies: BTreeMap<u64, Outcome>,
+}
+
+impl StoreModel {
+    /// Creates an empty store.
+    pub fn new(shard: ShardId) -> StoreModel {
+        let (model, leases) = (Model::default(), BTreeMap::new());
+        StoreModel { shard, model, leases, user: None, last_lease: None, events: Vec::new() }
+    }
+
+    /// Applies an entry without a command.
+    pub fn skip(&mut self) {
+        self.model.revision += u64::from(self.last_lease.is_none());
+    }
+
+    /// Returns the events of a range after `request.after`, up to a revision. It ignores the limits of the request.
+    pub fn changes(&self, request: &Changes, upto: Revision) -> Vec<Event> {
+        let first = self.events.partition_point(|event| event.revision() <= request.after);
+        let events = self.events[first..].iter().take_while(|event| event.revision() <= upto);
+        let is_wanted = |key| is_between(key, &request.start, &request.end) && !is_reserved(key);
+        let for_reply = |Event { record, previous }: &Event| Event {
+            record: self.model.for_reply(record),
+            previous: previous
+                .as_ref()
+                .filter(|_| request.previous)
+                .map(|record| self.model.for_reply(record)),
+        };
+        events.filter(|event| is_wanted(&event.record.key)).map(for_reply).collect()
+    }
+
+    /// Executes a selection.
+    pub fn select(&self, select: &Select) -> Result<OpResult, KvError> {
+        self.model.select(select)
+    }
+
+    /// Forgets the revisions below this one. Returns whether there was one.
+    pub fn compact(&mut self, below: Revision) -> bool {
+        let kept = self.model.past.split_off(&below);
+        !std::mem::replace(&mut self.model.past, kept).is_empty()
+    }
+
+    /// Ends a revision in which these keys were changed, if there are any.
+    fn commit(&mut self, keys: Vec<Bytes>) {
+        if self.last_lease.is_none() || keys.is_empty() {
+            return;
+        }
+        let Model { revision, records, past, .. } = &mut self.model;
+        let before = past.get(revision).expect("the current revision can be read");
+        *revision += 1;
+        for (at, key) in keys.iter().enumerate() {
+            let (record, previous) = (records.get(key).cloned(), before.get(key).cloned());
+            if !keys[..at].contains(key) && (record.is_some() || previous.is_some()) {
+                let deletion = Record { key: key.clone(), modified: *revision, ..Record::default() };
+                self.events.push(Event { record: record.unwrap_or(deletion), previous });
+            }
+        }
+        past.insert(*revision, records.clone());
+    }
+
+    /// Deletes the records with this lifetime.
+    fn delete_all(&mut self, lifetime: Lifetime) -> Vec<Bytes> {
+        let ended = self.model.records.extract_if(.., |_, record| record.lifetime == lifetime);
+        ended.map(|(key, _)| key).collect()
+    }
+
+    fn end_lease(&mut self, lease: LeaseId) {
+        self.leases.remove(&lease);
+        self.model.leases.remove(&lease);
+        let keys = self.delete_all(Lifetime::Lease(lease));
+        self.commit(keys);
+    }
+
+    fn remove_expired(&mut self) {
+        let now = self.model.now_ms;
+        let mut leases: Vec<_> = self.leases.iter().map(|(id, lease)| (lease.deadline_ms, *id)).collect();
+        leases.sort();
+        leases
+            .into_iter()
+            .filter(|(deadline, _)| *deadline <= now)
+            .for_each(|(_, lease)| self.end_lease(lease));
+        let expired = |record: &Record| match record.lifetime {
+            Lifetime::Ttl(deadline) if deadline <= now => Some((deadline, record.key.clone())),
+            _ => None,
+        };
+        let mut keys: Vec<_> = self.model.records.values().filter_map(expired).collect();
+        keys.sort();
+        for (_, key) in keys {
+            self.model.records.remove(&key);
+            self.commit(vec![key]);
+        }
+    }
+
+    fn grant(&mut self, lease: LeaseId, ttl_ms: u64, window: u32) -> OpResult {
+        let (owner, deadline_ms) = (self.user.clone(), self.model.now_ms + ttl_ms);
+        let granted = Lease { owner, ttl_ms, deadline_ms, window, acked_below: 1, replies: BTreeMap::new() };
+        self.leases.insert(lease, granted);
+        self.model.leases.insert(lease);
+        OpResult::Lease { lease, ttl_ms, window }
+    }
+
+    fn next_lease(&mut self) -> LeaseId {
+        let id = |revision| LeaseId { shard: self.shard, revision };
+        let Some(last) = self.last_lease else { return id(self.model.revision) };
+        let lease = (last + 1..).map(id).find(|lease| !self.leases.contains_key(lease)).expect("one is free");
+        self.last_lease = Some(lease.revision);
+        lease
+    }
+
+    /// Applies the next command of a log.
+    pub fn apply(&mut self, entry: &LogCommand) -> Outcome {
+        let LogCommand { time_ms, stamp, command, user, .. } = entry;
+        self.user = user.clone();
+        if self.last_lease.is_none() && entry.level() >= HISTORY {
+            self.last_lease = Some(self.model.revision);
+            self.model.revision = self.model.revision.max(1);
+            self.model.past.insert(self.model.revision, self.model.records.clone());
+        }
+        self.skip();
+        self.model.now_ms = self.model.now_ms.max(*time_ms);
+        match stamp {
+            None => self.execute(command),
+            Some(stamp) => self.execute_once(stamp, command),
+        }
+    }
+
+    fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
+        match (self.user.as_deref(), self.leases.get(&lease).and_then(|lease| lease.owner.as_deref())) {
+            (None | Some(""), _) | (_, None) => Ok(()),
+            (Some(user), Some(owner)) if user == owner => Ok(()),
+            (Some(user), _) => Err(KvError::NotOwner { user: user.to_owned(), lease }),
+        }
+    }
+
+    fn execute_once(&mut self, stamp: &Stamp, command: &Command) -> Outcome {
+        if self.last_lease.is_none() || self.leases.get(&stamp.session).is_some_and(|lease| lease.window > 0)
+        {
+            self.check_owner(stamp.session)?;
+        }
+        let session = self.leases.get_mut(&stamp.session).filter(|lease| lease.window > 0);
+        let session = session.ok_or(KvError::SessionExpired)?;
+        session.deadline_ms = self.model.now_ms + session.ttl_ms;
+        session.acked_below = session.acked_below.max(stamp.acked_below);
+        session.replies.retain(|seq, _| *seq >= session.acked_below);
+        if matches!(command, Command::Renew { lease } | Command::Revoke { lease } if *lease == stamp.session)
+        {
+            return self.execute(command);
+        }
+        if stamp.seq < session.acked_below {
+            return Err(KvError::Duplicate);
+        }
+        if let Some(reply) = session.replies.get(&stamp.seq) {
+            return reply.clone();
+        }
+        if session.replies.len() == session.window as usize {
+            return Err(KvError::Limit {
+                limit: "session_window".into(),
+                what: "number of unacknowledged commands of the session".into(),
+                max: session.window.into(),
+                asked: u64::from(session.window) + 1,
+            });
+        }
+        let outcome = self.execute(command);
+        let session = self.leases.get_mut(&stamp.session).expect("only its own commands end a session");
+        session.replies.insert(stamp.seq, outcome.clone());
+        outcome
+    }
+
+    /// Executes a command at the current revision.
+    pub fn execute(&mut self, command: &Command) -> Outcome {
+        match command {
+            Command::Renew { lease } | Command::Revoke { lease } => self.check_owner(*lease)?,
+            _ => command.ops().try_for_each(|op| match op.lifetime() {
+                Some(Lifetime::Lease(lease)) => self.check_owner(lease),
+                _ => Ok(()),
+            })?,
+        }
+        let result = match command {
+            Command::Do(_) | Command::Txn(_) => {
+                let next = u64::from(self.last_lease.is_some());
+                self.model.revision += next;
+                let outcome = self.model.execute(command);
+                self.model.revision -= next;
+                let written = std::mem::take(&mut self.model.written);
+                self.commit(written);
+                outcome?.result
+            }
+            Command::Grant { ttl_ms, window } => {
+                let lease = self.next_lease();
+                self.grant(lease, *ttl_ms, *window)
+            }
+            Command::GrantWithId { lease, .. } if self.leases.contains_key(lease) => {
+                return Err(KvError::LeaseExists { lease: *lease });
+            }
+            Command::GrantWithId { lease, ttl_ms } => self.grant(*lease, *ttl_ms, 0),
+            Command::Renew { lease } => {
+                let found = self.leases.get_mut(lease).ok_or(KvError::LeaseExpired)?;
+                found.deadline_ms = self.model.now_ms + found.ttl_ms;
+                OpResult::Lease { lease: *lease, ttl_ms: found.ttl_ms, window: found.window }
+            }
+            Command::Revoke { lease } => {
+                self.leases.get(lease).ok_or(KvError::LeaseExpired)?;
+                self.end_lease(*lease);
+                OpResult::Done
+            }
+            Command::Advance => {
+                self.remove_expired();
+                OpResult::Done
+            }
+            Command::RaiseRevision { to } => {
+                self.last_lease = self.last_lease.map(|last| last.max(*to));
+                if *to > self.model.revision && self.last_lease.is_some() {
+                    self.model.past = BTreeMap::from([(*to, self.model.records.clone())]);
+                }
+                self.model.revision = self.model.revision.max(*to);
+                OpResult::Done
+            }
+            Command::Compact { below } if *below > self.model.revision => {
+                return Err(KvError::FutureRevision { asked: *below, current: self.model.revision });
+            }
+            Command::Compact { below } => OpResult::Compacted(self.compact(*below)),
+            // The model does not know sizes.
+            Command::LimitHistory { .. } => OpResult::Done,
+        };
+        Ok(Reply { revision: self.model.revision, result })
+    }
+}

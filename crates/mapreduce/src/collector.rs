@@ -1,0 +1,207 @@
+//! Receives the pairs of a map task, sorts or aggregates them in memory, and writes them to one partitioned file.
+
+use std::path::PathBuf;
+
+use super::aggregator::Aggregator;
+use super::combine::{check_length, combine};
+use super::external_sort::ExternalSort;
+use super::function::{Decimal, number};
+use super::merge::{Merge, merge_to_fit};
+use super::run_file::{Index, RunWriter, Source};
+use super::sink::Sink;
+use super::sorter::Sorter;
+use super::task::{Control, Env, Task, TaskOutput};
+use crate::logic::counters::{self, Counters};
+use crate::logic::failure::TaskFailure;
+use crate::logic::job::Function;
+use crate::logic::key_fields::Order;
+use crate::logic::partition::Partitions;
+use crate::logic::record::TaskResult;
+use quorate_logic::kv::quoted;
+
+/// The aggregator gets this fraction of the memory, as a divisor. Its content is copied to the sorter before it is
+/// written.
+const AGGREGATOR_SHARE: usize = 3;
+/// The output of a combiner gets this fraction of the memory to be sorted in, as a divisor.
+const COMBINED_SHARE: usize = 8;
+/// Memory that a merge and the writer of a file need besides the data, in bytes.
+const BUFFERS: usize = 1 << 20;
+
+/// Collects the pairs of one map task.
+pub(super) struct Collector<'a> {
+    task: &'a Task,
+    env: &'a Env,
+    control: &'a Control,
+    memory: usize,
+    aggregator: Option<Aggregator>,
+    partitions: Partitions<'a>,
+    sorter: Sorter,
+    /// Sorts the output of the combiner. One that only folds numbers needs none.
+    combined: Option<ExternalSort<'a>>,
+    /// Sorted runs that were written to disk when the memory was full.
+    runs: Vec<(PathBuf, Index)>,
+    pairs: u64,
+    counters: Counters,
+}
+
+impl<'a> Collector<'a> {
+    /// Creates an empty collector that uses about `memory` bytes.
+    pub(super) fn new(
+        task: &'a Task,
+        env: &'a Env,
+        memory: usize,
+        control: &'a Control,
+    ) -> Result<Self, TaskFailure> {
+        let fold = match &task.setup.job.combiner {
+            Some(Function::Builtin { name, args }) => {
+                env.functions.make_reducer(name, args).map_err(TaskFailure::permanent)?.fold()
+            }
+            _ => None,
+        };
+        let memory = memory.saturating_sub(BUFFERS);
+        let is_sorted = task.setup.job.combiner.is_some() && fold.is_none();
+        let for_combined = if is_sorted { memory / COMBINED_SHARE } else { 0 };
+        let combined = is_sorted
+            .then(|| ExternalSort::new(&task.setup.job, env.scratch.join("combined"), for_combined, control));
+        let memory = memory - for_combined;
+        let for_aggregator = if fold.is_some() { memory / AGGREGATOR_SHARE } else { 0 };
+        Ok(Self {
+            task,
+            env,
+            control,
+            memory,
+            aggregator: fold.map(|fold| Aggregator::new(fold, for_aggregator)),
+            partitions: Partitions::of(&task.setup),
+            sorter: Sorter::new(memory - for_aggregator, Order::of(&task.setup.job)),
+            combined,
+            runs: Vec::new(),
+            pairs: 0,
+            counters: Counters::default(),
+        })
+    }
+
+    fn sort_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
+        if !self.sorter.has_room(key.len() + value.len()) {
+            self.spill()?;
+        }
+        let partition = self.partitions.partition(key);
+        self.sorter.push(partition, key, value);
+        Ok(())
+    }
+
+    /// Aggregates a key for which there is no room. Writes the other keys to disk first.
+    #[cold]
+    fn aggregate_after_spill(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
+        check_length(&self.task.setup, "mapper", key.len())?;
+        self.flush_aggregator()?;
+        self.spill()?;
+        self.aggregator.as_mut().expect("numbers are aggregated").add(key, number);
+        Ok(())
+    }
+
+    /// Moves the aggregated numbers to the sorter.
+    fn flush_aggregator(&mut self) -> Result<(), TaskFailure> {
+        let Some(mut aggregator) = self.aggregator.take() else { return Ok(()) };
+        for (key, number) in aggregator.iter() {
+            self.sort_pair(key, Decimal::new(number).as_bytes())?;
+        }
+        aggregator.clear();
+        self.aggregator = Some(aggregator);
+        Ok(())
+    }
+
+    /// Writes the pairs in memory to disk as a sorted run.
+    fn spill(&mut self) -> Result<(), TaskFailure> {
+        if self.sorter.is_empty() {
+            return Ok(());
+        }
+        let run = self.write_memory(&format!("run-{}", self.runs.len()))?;
+        self.runs.push(run);
+        self.counters.count(counters::SPILLED_RUNS, 1);
+        Ok(())
+    }
+
+    fn write_memory(&mut self, name: &str) -> Result<(PathBuf, Index), TaskFailure> {
+        self.sorter.sort(self.control)?;
+        let (setup, functions) = (&self.task.setup, &self.env.functions);
+        let mut writer = RunWriter::create(self.env.scratch.join(name), setup.reducers, setup.job.compress)?;
+        for partition in 0..setup.reducers {
+            writer.advance_to(partition)?;
+            let mut pairs = self.sorter.partition(partition, self.control);
+            let (counters, sort) = (&mut self.counters, self.combined.as_mut());
+            combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
+        }
+        self.sorter.clear();
+        writer.finish()
+    }
+
+    /// Writes the output of the task.
+    pub(super) fn finish(mut self) -> Result<TaskOutput, TaskFailure> {
+        self.flush_aggregator()?;
+        let (path, index) = if self.runs.is_empty() {
+            self.write_memory("output")?
+        } else {
+            self.spill()?;
+            // Free the memory for the merge.
+            self.sorter = Sorter::new(0, Order::Bytes);
+            self.aggregator = None;
+            self.merge_runs()?
+        };
+        let (bytes, mut counters) = (index.bytes(), self.counters);
+        let written: u64 = index.0.iter().map(|extent| extent.pairs).sum();
+        counters.count(counters::MAP_OUTPUT_RECORDS, self.pairs);
+        counters.count(counters::COMBINED_RECORDS, self.pairs.saturating_sub(written));
+        counters.count(counters::MAP_OUTPUT_BYTES, bytes);
+        Ok(TaskOutput { path, index, result: TaskResult { bytes, counters, ..TaskResult::default() } })
+    }
+
+    fn merge_runs(&mut self) -> Result<(PathBuf, Index), TaskFailure> {
+        let (setup, scratch) = (&self.task.setup, &self.env.scratch);
+        let (order, compress) = (&Order::of(&setup.job), setup.job.compress);
+        let mut writer = RunWriter::create(scratch.join("output"), setup.reducers, compress)?;
+        for partition in 0..setup.reducers {
+            writer.advance_to(partition)?;
+            let source = |(path, index): &(PathBuf, Index)| Source {
+                map: None,
+                path: path.clone(),
+                extent: index.0[partition as usize],
+            };
+            let sources = self.runs.iter().map(source).collect();
+            let sources = merge_to_fit(sources, order, self.memory, compress, scratch, self.control)?;
+            if !sources.is_empty() {
+                let mut pairs = Merge::open(&sources, order, self.control)?;
+                let functions = &self.env.functions;
+                let (counters, sort) = (&mut self.counters, self.combined.as_mut());
+                combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
+            }
+        }
+        writer.finish()
+    }
+}
+
+impl Sink for Collector<'_> {
+    #[inline]
+    fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
+        self.pairs += 1;
+        check_length(&self.task.setup, "mapper", key.len() + value.len())?;
+        let Some(aggregator) = &mut self.aggregator else { return self.sort_pair(key, value) };
+        let number = number(value).ok_or_else(|| {
+            let value = quoted(value);
+            TaskFailure::function(format!("the combiner expects numbers, but the mapper emitted {value}"))
+        })?;
+        if aggregator.add(key, number) { Ok(()) } else { self.aggregate_after_spill(key, number) }
+    }
+
+    #[inline]
+    fn push_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
+        let Some(aggregator) = &mut self.aggregator else {
+            return self.push(key, Decimal::new(number).as_bytes());
+        };
+        self.pairs += 1;
+        if aggregator.add(key, number) { Ok(()) } else { self.aggregate_after_spill(key, number) }
+    }
+
+    fn counter(&mut self, group: &str, name: &str, amount: u64) {
+        self.counters.add(group, name, amount);
+    }
+}

@@ -1,0 +1,471 @@
+//! Inputs on this machine: files, directories and patterns.
+
+use std::cmp::Ordering;
+use std::collections::HashSet;
+use std::fs::{self, DirEntry, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use glob::Pattern;
+
+use super::exclude::Exclusions;
+use super::new_formats::is_new;
+use super::{Found, HIDDEN, OpenInput, UNSUPPORTED_FORMAT, WILDCARDS};
+use crate::logic::failure::TaskFailure;
+use crate::logic::split::{Compression, FileRange, FileVersion, Format, InputFile};
+
+const NOT_UTF8: &str = "has a name that is not UTF-8; rename it";
+
+/// Adds the files that match an input, sorted by name.
+pub(super) fn find(input: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), String> {
+    let path = Path::new(input);
+    let mut search = Search { exclusions, found, seen: None };
+    let (base, rest) = split_at_existing(input);
+    if !path.exists() && rest.contains(WILDCARDS) {
+        return search.add_matches(base, rest);
+    }
+    let unreadable = |problem: String| format!("the input {} {problem}", path.display());
+    if path.is_dir() {
+        let entries = sorted_entries(path).map_err(unreadable)?;
+        return search.add_entries(&entries, "");
+    }
+    let inspected = inspect(path).map_err(unreadable)?;
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if exclusions.matches(&name) { Ok(()) } else { search.add_file(inspected) }
+}
+
+/// Divides an input after its leading directories that exist. Their names are no patterns, even if they look like
+/// some, as that of the current directory may.
+fn split_at_existing(input: &str) -> (&str, &str) {
+    let ends = input.match_indices('/').map(|(at, _)| at + 1);
+    input.split_at(ends.take_while(|end| Path::new(&input[..*end]).is_dir()).last().unwrap_or(0))
+}
+
+/// A file that can be an input.
+struct Inspected {
+    file: InputFile,
+    has_new_format: bool,
+}
+
+/// Searches an input. Methods return an error only if there are too many files.
+struct Search<'a> {
+    exclusions: &'a Exclusions,
+    found: &'a mut Found,
+    /// The paths that a pattern has found so far. A pattern may match a directory and files in it.
+    seen: Option<HashSet<PathBuf>>,
+}
+
+impl Search<'_> {
+    /// Adds the matches of a pattern in the directory `base`, which is empty or ends with a slash.
+    fn add_matches(&mut self, base: &str, rest: &str) -> Result<(), String> {
+        let (input, escaped) = (format!("{base}{rest}"), Pattern::escape(base));
+        let pattern = format!("{escaped}{rest}");
+        let (prefix, recursive) = without_trailing_stars(&pattern);
+        let matches = glob::glob(prefix).map_err(|error| {
+            let position = error.pos.saturating_sub(escaped.len() - base.len());
+            format!("the input pattern {input:?} is invalid at character {position}: {}", error.msg)
+        })?;
+        self.seen = Some(HashSet::new());
+        let mut has_matches = self.skip_matches_that_are_not_utf8(prefix, base);
+        for path in matches {
+            let path = match path {
+                Ok(path) if recursive && !path.is_dir() => continue,
+                Ok(path) => path,
+                Err(error) => {
+                    self.skip(error.path(), &problem(error.error()));
+                    has_matches = true;
+                    continue;
+                }
+            };
+            if matches_hidden(prefix, &path.to_string_lossy()) {
+                continue;
+            }
+            has_matches = true;
+            let relative = path.strip_prefix(base).unwrap_or(&path).to_string_lossy().into_owned();
+            self.add(&path, &relative)?;
+        }
+        if has_matches { Ok(()) } else { Err(format!("no file matches the input {input:?}")) }
+    }
+
+    /// Lists the names that match the last part of a pattern, but that the crate `glob` passes over. Returns whether
+    /// there are any.
+    fn skip_matches_that_are_not_utf8(&mut self, pattern: &str, base: &str) -> bool {
+        let (parents, last) = pattern.split_at(pattern.rfind('/').map_or(0, |at| at + 1));
+        if !last.contains(WILDCARDS) {
+            return false;
+        }
+        let parents = glob::glob(if parents.is_empty() { "." } else { parents });
+        let (Ok(parents), Ok(last)) = (parents, Pattern::new(last)) else { return false };
+        let before = self.found.skipped.count;
+        for entry in parents.flatten().filter_map(|parent| fs::read_dir(parent).ok()).flatten().flatten() {
+            let Err(name) = entry.file_name().into_string() else { continue };
+            let path = entry.path();
+            let relative = path.strip_prefix(if base.is_empty() { "." } else { base }).unwrap_or(&path);
+            let relative = relative.to_string_lossy();
+            let text = if base.is_empty() { relative.clone() } else { path.to_string_lossy() };
+            let is_match = last.matches(&name.to_string_lossy()) && !matches_hidden(pattern, &text);
+            if is_match && !self.exclusions.matches(&relative) && self.is_first_visit(&path) {
+                self.skip(&path, NOT_UTF8);
+            }
+        }
+        self.found.skipped.count > before
+    }
+
+    fn add_entries(&mut self, entries: &[DirEntry], directory: &str) -> Result<(), String> {
+        for entry in entries {
+            let (name, path) = (entry.file_name(), entry.path());
+            if matches!(name.as_encoded_bytes().first(), Some(b'.' | b'_')) {
+                continue;
+            }
+            let relative = format!("{directory}/{}", name.to_string_lossy());
+            let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+            if is_link && path.is_dir() && !self.exclusions.matches(&relative) {
+                // Such links may form a cycle.
+                self.skip(&path, "is a link to a directory, which is not followed");
+            } else {
+                self.add(&path, &relative)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a file, or all files below a directory. `relative` is its path below the input.
+    fn add(&mut self, path: &Path, relative: &str) -> Result<(), String> {
+        if !self.is_first_visit(path) || self.exclusions.matches(relative) {
+            return Ok(());
+        }
+        if path.is_dir() {
+            match sorted_entries(path) {
+                Ok(entries) => return self.add_entries(&entries, relative),
+                Err(problem) => self.skip(path, &problem),
+            }
+        } else {
+            match inspect(path) {
+                Ok(inspected) => return self.add_file(inspected),
+                Err(problem) => self.skip(path, &problem),
+            }
+        }
+        Ok(())
+    }
+
+    fn is_first_visit(&mut self, path: &Path) -> bool {
+        self.seen.as_mut().is_none_or(|seen| seen.insert(path.to_owned()))
+    }
+
+    fn add_file(&mut self, Inspected { file, has_new_format }: Inspected) -> Result<(), String> {
+        self.found.has_new_formats |= has_new_format;
+        self.found.add(file)
+    }
+
+    fn skip(&mut self, path: &Path, problem: &str) {
+        self.found.skipped.add(format!("{} {problem}", path.display()));
+    }
+}
+
+/// Returns whether a wildcard has matched the leading `.` or `_` of a name: the path then has more such names than the
+/// pattern. The crate `glob` has an option for dots, but then it does not find `.a` with the pattern `.*` either.
+fn matches_hidden(pattern: &str, path: &str) -> bool {
+    let count = |text: &str, first: char, is_special: bool| {
+        let hidden = text.split('/').filter(|name| name.starts_with(first));
+        hidden.filter(|name| matches!(*name, "." | "..") == is_special).count()
+    };
+    let mut kinds = HIDDEN.into_iter().flat_map(|first| [(first, false), (first, true)]);
+    kinds.any(|(first, is_special)| count(path, first, is_special) > count(pattern, first, is_special))
+}
+
+/// Removes `/**` from the end of a pattern, and returns whether there was one. The crate `glob` would find only
+/// directories there, but it should match everything below the directories that match the rest.
+fn without_trailing_stars(pattern: &str) -> (&str, bool) {
+    let mut rest = pattern.trim_end_matches('/');
+    while let Some(prefix) = rest.strip_suffix("/**") {
+        rest = prefix;
+    }
+    match rest {
+        "**" => (".", true),
+        "" => ("/", true),
+        _ if rest == pattern.trim_end_matches('/') => (pattern, false),
+        _ => (rest, true),
+    }
+}
+
+/// Returns the entries of a directory, or the problem if it cannot be read.
+fn sorted_entries(path: &Path) -> Result<Vec<DirEntry>, String> {
+    let entries = fs::read_dir(path).and_then(|entries| entries.collect::<Result<Vec<_>, _>>());
+    let mut entries = entries.map_err(|error| problem(&error))?;
+    entries.sort_by_key(DirEntry::file_name);
+    Ok(entries)
+}
+
+/// Checks that a file can be read, and finds out its format. Returns the problem if it cannot be an input.
+fn inspect(path: &Path) -> Result<Inspected, String> {
+    // Opening a named pipe would wait for a writer.
+    if !fs::metadata(path).map_err(|error| problem(&error))?.is_file() {
+        return Err("is neither a file nor a directory".into());
+    }
+    let name = path.to_str().ok_or(NOT_UTF8)?;
+    let read = || {
+        let file = File::open(path)?;
+        let metadata = file.metadata()?;
+        Ok((sample(&file, metadata.len())?, metadata, file))
+    };
+    let (sample, metadata, file) = read().map_err(|error| problem(&error))?;
+    let format = Format::of(name, &sample).ok_or(UNSUPPORTED_FORMAT)?;
+    let has_new_format = !sample.is_empty() && is_new(format, &sample, file);
+    let version = FileVersion { size: metadata.len(), fingerprint: fingerprint(&sample) };
+    let file = InputFile { path: name.to_string(), compression: format.compression(), version };
+    Ok(Inspected { file, has_new_format })
+}
+
+fn problem(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => "does not exist".into(),
+        _ => format!("cannot be read: {error}"),
+    }
+}
+
+/// Returns the first and last bytes of a file with this size.
+fn sample(file: &File, size: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(size.min(2 * Compression::HEAD)).expect("a small number")];
+    let head = bytes.len().min(Compression::HEAD as usize);
+    let (head, tail) = bytes.split_at_mut(head);
+    file.read_exact_at(head, 0)?;
+    file.read_exact_at(tail, size - tail.len() as u64)?;
+    Ok(bytes)
+}
+
+fn fingerprint(sample: &[u8]) -> u16 {
+    // 0 means unknown.
+    (crc32fast::hash(sample) as u16).max(1)
+}
+
+/// Opens a file one byte before a range, or at its beginning.
+pub(super) fn open(range: &FileRange) -> io::Result<OpenInput<'static>> {
+    let mut file = Arc::new(File::open(super::local_path(&range.file).unwrap_or(&range.file))?);
+    let (path, version) = (range.file.clone(), range.version);
+    let mut changes = ChangeDetector { file: file.clone(), path, version, modified: None };
+    changes.check()?;
+    file.seek(SeekFrom::Start(range.offset.saturating_sub(1)))?;
+    let reader: Box<dyn Read + Send> = match range.compression {
+        Compression::Plain => Box::new(file),
+        _ => Box::new(file.take(range.length)),
+    };
+    Ok(OpenInput { reader, changes: Some(changes) })
+}
+
+/// Notices when an open file is not the one that the job was planned with.
+#[derive(Debug)]
+pub(crate) struct ChangeDetector {
+    file: Arc<File>,
+    path: String,
+    version: FileVersion,
+    /// The modification time at the last check.
+    modified: Option<SystemTime>,
+}
+
+impl ChangeDetector {
+    /// Returns an error if the content that the job was planned with has changed. Appending to a file, such as a log,
+    /// is not an error: the job reads the lines that existed when it was planned.
+    pub(crate) fn check(&mut self) -> io::Result<()> {
+        let (metadata, expected) = (self.file.metadata()?, self.version);
+        let modified = Some(metadata.modified()?);
+        if modified == self.modified {
+            return Ok(());
+        }
+        let may_be_equal = match metadata.len().cmp(&expected.size) {
+            Ordering::Less => false,
+            Ordering::Equal => self.modified.is_none(),
+            Ordering::Greater => true,
+        };
+        if !may_be_equal
+            || ![0, fingerprint(&sample(&self.file, expected.size)?)].contains(&expected.fingerprint)
+        {
+            return Err(io::Error::other(TaskFailure::permanent(format!(
+                "{} changed during the job; run the job again, and do not change its inputs while it runs",
+                self.path
+            ))));
+        }
+        self.modified = modified;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::input::find;
+    use crate::logic::problems::FileProblems;
+
+    fn tree() -> tempfile::TempDir {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::create_dir_all(dir.path().join("d/deep")).expect("created");
+        for name in ["b.txt", "a.txt", "c.log", "d/deep/e.txt", "d/.hidden", "d/_SUCCESS", "d/f"] {
+            fs::write(dir.path().join(name), name).expect("written");
+        }
+        dir
+    }
+
+    fn names(dir: &Path, inputs: &[&str]) -> Result<Vec<String>, String> {
+        let root = dir.to_str().expect("UTF-8");
+        let inputs: Vec<String> = inputs.iter().map(|input| format!("{root}/{input}")).collect();
+        let found = find(&inputs, &[]).map_err(|error| error.replace(root, ""))?;
+        assert_eq!(found.skipped, FileProblems::default());
+        Ok(found.files.into_iter().map(|file| file.path[root.len() + 1..].to_string()).collect())
+    }
+
+    #[test]
+    fn files_directories_and_patterns_are_found_in_order() {
+        let dir = tree();
+        assert_eq!(names(dir.path(), &["*.txt"]).expect("found"), ["a.txt", "b.txt"]);
+        assert_eq!(names(dir.path(), &["d", "a.txt"]).expect("found"), ["d/deep/e.txt", "d/f", "a.txt"]);
+        assert_eq!(names(dir.path(), &["**/e.txt"]).expect("found"), ["d/deep/e.txt"]);
+        fs::write(dir.path().join("odd[1].txt"), "x").expect("written");
+        assert_eq!(
+            names(dir.path(), &["odd[1].txt"]).expect("found"),
+            ["odd[1].txt"],
+            "an existing name is not a pattern"
+        );
+    }
+
+    #[test]
+    fn a_pattern_finds_each_file_once() {
+        let dir = tree();
+        fs::create_dir_all(dir.path().join("d/deep/deeper")).expect("created");
+        fs::write(dir.path().join("d/deep/deeper/g"), "g").expect("written");
+        let all = ["d/deep/deeper/g", "d/deep/e.txt", "d/f"];
+        for pattern in ["d/**", "d/**/", "d/**/**", "?/**", "d/[df]*"] {
+            assert_eq!(names(dir.path(), &[pattern]).expect("found"), all, "{pattern}");
+        }
+        assert_eq!(names(dir.path(), &["d/**/*"]).expect("found"), all);
+        assert_eq!(
+            names(dir.path(), &["d/f", "d/**"]).expect("found").len(),
+            4,
+            "only duplicates within an input are removed"
+        );
+        assert_eq!(names(dir.path(), &["*.txt/**"]), Err("no file matches the input \"/*.txt/**\"".into()));
+    }
+
+    #[test]
+    fn wildcards_do_not_match_a_leading_dot() {
+        let dir = tree();
+        fs::create_dir_all(dir.path().join(".git")).expect("created");
+        fs::write(dir.path().join(".git/f"), "f").expect("written");
+        assert_eq!(names(dir.path(), &["d/*[nf]"]).expect("found"), ["d/f"]);
+        assert_eq!(names(dir.path(), &["**/f"]).expect("found"), ["d/f"]);
+        assert_eq!(names(dir.path(), &["d/.*"]).expect("found"), ["d/.hidden"], "not `d/.` and `d/..`");
+        assert_eq!(names(dir.path(), &[".git/*"]).expect("found"), [".git/f"]);
+        assert_eq!(names(dir.path(), &["d/*en"]), Err("no file matches the input \"/d/*en\"".into()));
+    }
+
+    #[test]
+    fn a_named_input_must_be_readable() {
+        let dir = tree();
+        let error = |input: &str| names(dir.path(), &["a.txt", input]).expect_err(input);
+        assert_eq!(error("nothing.txt"), "the input /nothing.txt does not exist");
+        assert_eq!(error("*.pdf"), "no file matches the input \"/*.pdf\"");
+        assert!(error("[.txt").contains("is invalid at character"));
+        let mut tar = vec![0; 1024];
+        tar[257..262].copy_from_slice(b"ustar");
+        for (name, bytes) in [
+            ("tar", &tar[..]),
+            ("zip", b"PK\x03\x04..."),
+            ("old.lz4", b"text"),
+            ("x.tgz", b""),
+            ("y.tar.gz", b""),
+        ] {
+            fs::write(dir.path().join(name), bytes).expect("written");
+            assert_eq!(error(name), format!("the input /{name} {UNSUPPORTED_FORMAT}"));
+        }
+        let fifo = std::process::Command::new("mkfifo").arg(dir.path().join("fifo")).status();
+        assert!(fifo.expect("mkfifo runs").success());
+        assert_eq!(error("fifo"), "the input /fifo is neither a file nor a directory");
+    }
+
+    #[test]
+    fn unreadable_files_in_directories_and_matches_are_skipped_and_listed() {
+        use std::os::unix::ffi::OsStringExt;
+        use std::os::unix::fs::symlink;
+        let dir = tree();
+        let path = |name: &str| dir.path().join("d").join(name);
+        fs::write(path("old.lz4"), "text").expect("written");
+        symlink("nowhere", path("dangling")).expect("linked");
+        symlink("deep", path("link")).expect("linked");
+        fs::write(path("").join(std::ffi::OsString::from_vec(b"latin-\xe9".into())), "x").expect("written");
+        assert!(std::process::Command::new("mkfifo").arg(path("pipe")).status().expect("it runs").success());
+        let root = dir.path().to_str().expect("UTF-8");
+        let found = |input: &str, exclude: &[&str]| {
+            let exclude: Vec<String> = exclude.iter().map(ToString::to_string).collect();
+            find(&[format!("{root}/{input}")], &exclude).map_err(|error| error.replace(root, ""))
+        };
+        let expected = [
+            "/d/dangling does not exist",
+            "/d/latin-\u{fffd} has a name that is not UTF-8; rename it",
+            "/d/link is a link to a directory, which is not followed",
+            &format!("/d/old.lz4 {UNSUPPORTED_FORMAT}"),
+            "/d/pipe is neither a file nor a directory",
+        ];
+        for input in ["d", "?", "d/**"] {
+            let found = found(input, &[]).expect("the other files are readable");
+            assert_eq!(found.files.len(), 2, "{input}");
+            let listed: Vec<String> = found.skipped.first.iter().map(|text| text.replace(root, "")).collect();
+            assert_eq!((found.skipped.count, listed), (5, expected.map(ToString::to_string).to_vec()));
+        }
+        let found_without = found("d", &["*[!f]"]).expect("f is left");
+        assert_eq!((found_without.files.len(), found_without.skipped.count), (1, 0));
+        assert_eq!(found("d", &["*"]).expect_err("nothing"), "no input file is left; check --exclude");
+        let error = found("d/*.lz4", &[]).expect_err("nothing is readable");
+        assert_eq!(error, format!("no input file can be read: /d/old.lz4 {UNSUPPORTED_FORMAT}"));
+    }
+
+    /// Opens a file, and checks it after a change.
+    fn check_changed(is_open: bool, change: impl FnOnce(&Path)) -> Result<(), String> {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("log");
+        let text = "a line of text\n".repeat(1000);
+        fs::write(&path, &text).expect("written");
+        // The clock of file systems may be coarse.
+        let time = SystemTime::now() - std::time::Duration::from_secs(10);
+        File::options().append(true).open(&path).and_then(|file| file.set_modified(time)).expect("set");
+        let range = inspect(&path).expect("readable").file.into();
+        let opened = is_open.then(|| open(&range).expect("unchanged"));
+        change(&path);
+        let opened = opened.map_or_else(|| open(&range), Ok);
+        let checked = opened.and_then(|opened| opened.changes.expect("a file has a detector").check());
+        checked.map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn changed_files_are_noticed_but_appended_lines_are_allowed() {
+        use std::io::Write;
+        let text = |line: &str| line.repeat(1000);
+        for is_open in [false, true] {
+            let unchanged = |result: Result<(), String>| assert_eq!(result, Ok(()), "{is_open}");
+            unchanged(check_changed(is_open, |_| ()));
+            unchanged(check_changed(is_open, |path| {
+                let mut file = File::options().append(true).open(path).expect("open");
+                file.write_all(b"another line\n").expect("written");
+            }));
+            let changed = |change: &dyn Fn(&Path)| {
+                let error = check_changed(is_open, change).expect_err("it has changed");
+                assert!(error.contains("log changed during the job"), "{error}");
+            };
+            changed(&|path| fs::write(path, "short").expect("written"));
+            changed(&|path| fs::write(path, text("other lines and more\n")).expect("written"));
+        }
+        let replace = |path: &Path| {
+            fs::write(path.with_extension("new"), text("A LINE OF TEXT\n")).expect("written");
+            fs::rename(path.with_extension("new"), path).expect("renamed");
+        };
+        assert!(check_changed(false, replace).is_err());
+        assert_eq!(check_changed(true, replace), Ok(()), "the old file is still open");
+        // A change in the middle can be noticed only while the file is open.
+        let middle = |path: &Path| {
+            let file = File::options().write(true).open(path).expect("open");
+            file.write_all_at(b"A LINE", 7500).expect("written");
+        };
+        assert!(check_changed(true, middle).is_err());
+        assert_eq!(check_changed(false, middle), Ok(()));
+    }
+}

@@ -1,0 +1,85 @@
+//! Finds the files that workers below feature level 6 cannot read, or would misread. They know only gzip and zstd, and
+//! no byte order marks. A job with such a file gets an option, which keeps it away from them.
+
+use std::io::{self, Read};
+
+use super::{Found, UNSUPPORTED_FORMAT};
+use crate::decompress;
+use crate::logic::split::{Compression, FileRange, Format, InputFile};
+use crate::logic::text::Encoding;
+use crate::task::Control;
+
+/// The size of requests for the start of a compressed file.
+const READ_BYTES: usize = 1 << 10;
+/// The length of the longest byte order mark.
+const MARK_BYTES: u64 = 4;
+/// More zero bytes than those at the end of an empty gzip file.
+const PADDING: [u8; 10] = [0; 10];
+/// The window descriptor of a zstd frame for the largest window that these workers accept, 32 MiB.
+const OLD_ZSTD_WINDOW: u8 = 15 << 3;
+/// The number of objects whose first bytes are requested at the same time.
+const REQUESTS: usize = 16;
+
+/// Returns whether a file has a new format. `sample` are its first and last bytes, and `file` is at its start.
+pub(super) fn is_new(format: Format, sample: &[u8], file: impl Read + Send) -> bool {
+    match (format, sample) {
+        (Format::Plain, _) => Encoding::of_mark(sample).is_some(),
+        (Format::Gzip, _) if sample.ends_with(&PADDING) => true,
+        (Format::Gzip, _) => content_has_mark(format, file),
+        // A frame with a single segment has no window descriptor: its window is its content.
+        (Format::Zstd, [0x28, _, _, _, flags, window, ..]) if flags & 0x20 == 0 => {
+            *window > OLD_ZSTD_WINDOW || content_has_mark(format, file)
+        }
+        (Format::Zstd, [0x28, ..]) => {
+            let size = zstd::zstd_safe::get_frame_content_size(sample).ok().flatten();
+            size.is_some_and(|size| size > 32 << 20) || content_has_mark(format, file)
+        }
+        _ => true,
+    }
+}
+
+/// A damaged file has no mark: its task reports the damage.
+fn content_has_mark(format: Format, file: impl Read + Send) -> bool {
+    let mut start = Vec::new();
+    let content = decompress::content(format, Box::new(file), READ_BYTES);
+    let _ = content.and_then(|content| content.take(MARK_BYTES).read_to_end(&mut start));
+    Encoding::of_mark(&start).is_some()
+}
+
+impl Found {
+    /// Reads the first bytes of the objects that are larger than `bytes`, before they are divided. Their names may not
+    /// tell that they are compressed. Smaller objects are not worth a request, because their tasks see these bytes.
+    pub(crate) fn inspect_objects(&mut self, bytes: u64, control: &Control) -> Result<(), String> {
+        let is_divided = |file: &&mut InputFile| {
+            super::local_path(&file.path).is_none()
+                && file.compression == Compression::Plain
+                && file.version.size > bytes
+        };
+        let mut objects: Vec<&mut InputFile> = self.files.iter_mut().filter(is_divided).collect();
+        for objects in objects.chunks_mut(REQUESTS) {
+            self.has_new_formats |= std::thread::scope(|threads| {
+                let requests: Vec<_> = objects
+                    .iter_mut()
+                    .map(|object| threads.spawn(move || inspect(object, control)))
+                    .collect();
+                requests.into_iter().try_fold(false, |is_new, request| {
+                    Ok::<_, String>(is_new | request.join().expect("a request does not panic")?)
+                })
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Corrects the compression of an object. Returns whether it has a new format.
+fn inspect(object: &mut InputFile, control: &Control) -> Result<bool, String> {
+    let describe = |error: io::Error| match super::task_failure_in(&error) {
+        Some(failure) => failure.message.clone(),
+        None => format!("cannot read {}: {error}", object.path),
+    };
+    let head = super::head(&FileRange::from(object.clone()), control).map_err(describe)?;
+    let format = Format::of(&object.path, &head)
+        .ok_or_else(|| format!("the input {} {UNSUPPORTED_FORMAT}", object.path))?;
+    object.compression = format.compression();
+    Ok(format != Format::Plain || Encoding::of_mark(&head).is_some())
+}

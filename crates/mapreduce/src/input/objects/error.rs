@@ -1,0 +1,172 @@
+//! Errors of object stores, and what they mean for a job.
+
+use std::error::Error as _;
+use std::io;
+
+use object_store::Error;
+
+use super::background::TIMEOUT;
+use crate::logic::failure::{Cause, TaskFailure};
+
+/// The maximum length of an error message. Some servers return whole pages.
+const MAX_CHARS: usize = 400;
+/// The metadata service of cloud machines, which clients ask for credentials if the environment has none.
+const METADATA_SERVICE: &str = "://169.254.169.254/";
+
+/// The reason why a request failed.
+#[derive(Debug)]
+pub(super) enum StoreError {
+    /// The store returned an error.
+    Store(Error),
+    /// The store did not respond in time.
+    Timeout,
+    /// The store sent less data than announced.
+    Truncated,
+    /// The object has changed since the job was planned.
+    Replaced,
+    /// No object has this prefix or matches the pattern.
+    NoMatch,
+    /// The key is invalid.
+    InvalidKey(String),
+    /// The task was cancelled.
+    Cancelled,
+    /// The client panicked.
+    Panicked,
+    /// The background thread could not be started.
+    Spawn(io::Error),
+}
+
+impl StoreError {
+    /// Returns the task failure for an action on an object, such as `"read s3://bucket/key"`.
+    pub(super) fn failure(&self, url: &str, action: &str) -> TaskFailure {
+        TaskFailure::new(self.cause(), self.message(url, action))
+    }
+
+    /// Returns `Cause::Machine` if another attempt may succeed, as after a network error.
+    fn cause(&self) -> Cause {
+        match self {
+            Self::Cancelled => Cause::Cancelled,
+            Self::Replaced | Self::NoMatch | Self::InvalidKey(_) => Cause::Permanent,
+            Self::Store(
+                Error::NotFound { .. }
+                | Error::Precondition { .. }
+                | Error::PermissionDenied { .. }
+                | Error::Unauthenticated { .. }
+                | Error::InvalidPath { .. }
+                | Error::NotSupported { .. }
+                | Error::NotImplemented { .. },
+            ) => Cause::Permanent,
+            Self::Store(_) | Self::Timeout | Self::Truncated | Self::Panicked | Self::Spawn(_) => {
+                Cause::Machine
+            }
+        }
+    }
+
+    /// Returns the error message for the user.
+    pub(super) fn message(&self, url: &str, action: &str) -> String {
+        let cannot = format!("cannot {action}");
+        match self {
+            Self::Store(Error::NotFound { .. }) => format!("{cannot}: the object does not exist"),
+            Self::Store(Error::Precondition { .. }) | Self::Replaced => format!(
+                "{cannot}: the object was replaced during the job; do not change inputs while a job runs"
+            ),
+            Self::Store(error @ (Error::PermissionDenied { .. } | Error::Unauthenticated { .. })) => format!(
+                "{cannot}: access denied; check the credentials in the environment ({}): {}",
+                variables(url),
+                summary(error)
+            ),
+            Self::Store(error) => {
+                let summary = summary(error);
+                let hint = if summary.contains(METADATA_SERVICE) {
+                    format!(
+                        "; found no credentials in the environment ({}) and no machine identity",
+                        variables(url)
+                    )
+                } else {
+                    String::new()
+                };
+                format!("{cannot}: {summary}{hint}")
+            }
+            Self::Timeout => format!("{cannot}: the store did not respond within {} s", TIMEOUT.as_secs()),
+            Self::Truncated => format!("{cannot}: the store sent less data than announced"),
+            Self::NoMatch => format!("no object matches {url}"),
+            Self::InvalidKey(text) => text.clone(),
+            Self::Cancelled => TaskFailure::cancelled().message,
+            Self::Panicked => format!("{cannot}: the store client panicked"),
+            Self::Spawn(error) => format!("{cannot}: cannot start a thread: {error}"),
+        }
+    }
+}
+
+/// Returns the names of the variables with the credentials of a store.
+fn variables(url: &str) -> &'static str {
+    match url.split(':').next().unwrap_or_default() {
+        "gs" => "GOOGLE_SERVICE_ACCOUNT, GOOGLE_APPLICATION_CREDENTIALS",
+        "az" | "abfs" | "abfss" => "AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY",
+        _ => "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read",
+    }
+}
+
+/// Returns the first part of an error message on one line, and its root cause.
+pub(super) fn summary(error: &Error) -> String {
+    let text = error.to_string();
+    let mut short = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    if let Some((end, _)) = short.char_indices().nth(MAX_CHARS) {
+        short.truncate(end);
+        short.push_str("...");
+    }
+    let mut cause = error.source();
+    while let Some(inner) = cause.and_then(|cause| cause.source()) {
+        cause = Some(inner);
+    }
+    match cause.map(ToString::to_string) {
+        // HTTP clients do not include causes such as a refused connection in their message.
+        Some(cause) if cause.len() <= MAX_CHARS && !text.contains(&cause) => format!("{short}: {cause}"),
+        _ => short,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_temporary_errors_are_retried() {
+        let source = || "why".into();
+        let path = || "k".to_string();
+        let cause = |error| StoreError::Store(error).failure("s3://b/k", "read s3://b/k").cause;
+        assert_eq!(cause(Error::NotFound { path: path(), source: source() }), Cause::Permanent);
+        assert_eq!(cause(Error::PermissionDenied { path: path(), source: source() }), Cause::Permanent);
+        assert_eq!(cause(Error::Precondition { path: path(), source: source() }), Cause::Permanent);
+        assert_eq!(cause(Error::Generic { store: "S3", source: source() }), Cause::Machine);
+        assert_eq!(StoreError::Timeout.failure("s3://b/k", "read s3://b/k").cause, Cause::Machine);
+        assert_eq!(StoreError::Cancelled.failure("s3://b/k", "read s3://b/k"), TaskFailure::cancelled());
+    }
+
+    #[test]
+    fn messages_contain_the_root_cause_and_hints_about_credentials() {
+        let root_cause = io::Error::other(io::Error::other(io::Error::other("Connection refused")));
+        let text = |source| {
+            StoreError::Store(Error::Generic { store: "S3", source }).message("gs://b/k", "read gs://b/k")
+        };
+        let message = text(Box::new(Wrapper(root_cause)));
+        assert_eq!(message, "cannot read gs://b/k: Generic S3 error: wrapped: Connection refused");
+        let message = text("GET http://169.254.169.254/token: 403".into());
+        assert!(message.contains("no credentials in the environment (GOOGLE_SERVICE_ACCOUNT"), "{message}");
+    }
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("wrapped")]
+    struct Wrapper(#[source] io::Error);
+
+    #[test]
+    fn long_error_messages_are_truncated() {
+        let source = format!("<html>\n{}", "é".repeat(5000)).into();
+        let text =
+            StoreError::Store(Error::Generic { store: "S3", source }).message("s3://b/k", "read s3://b/k");
+        assert!(
+            text.starts_with("cannot read s3://b/k: Generic S3 error: <html> éé") && text.len() < 1000,
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,96 @@
+//! Reads objects (`s3://bucket/key`, `gs://`, `az://`, `http://`) with the crate `object_store`.
+//!
+//! * `url`: parses URLs. `stores`: creates the client of a store from the environment, or finds a registered store.
+//! * `search`: finds the objects of an input. `listing`: marks keys that cannot be read. `reader`: reads an object in
+//!   chunks.
+//! * `background`: runs requests on a background thread. `error`: errors, and what they mean for a job.
+//!
+//! Invariants:
+//!
+//! * Callers wait on a channel, not in a runtime, so all functions may be called from any thread.
+//! * Every wait has a timeout (`background::TIMEOUT`), and ends soon after the task is cancelled.
+//! * A reader keeps at most two chunks in memory, and all its data is from the same version of the object.
+//! * Error messages contain no credentials: URLs with credentials are rejected, and clients omit them.
+//!
+//! This module never writes to a store. It keeps no state except the clients.
+
+mod background;
+mod error;
+mod listing;
+mod reader;
+mod search;
+mod stores;
+mod url;
+
+use std::io;
+
+use self::reader::Reader;
+use self::search::Objects;
+use self::url::ObjectUrl;
+use super::exclude::Exclusions;
+use super::{Found, OpenInput, UNSUPPORTED_FORMAT};
+use crate::logic::failure::TaskFailure;
+use crate::logic::split::{Compression, FileRange, FileVersion, Format, InputFile};
+use crate::task::Control;
+
+pub(super) use self::reader::MEMORY;
+pub use self::stores::register;
+
+const UNREADABLE_KEY: &str =
+    "has a key with an empty part, a part . or .., or a control character; rename it";
+
+/// Adds the objects that match an input, sorted by key.
+pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), String> {
+    let object_url = ObjectUrl::parse(url)?;
+    let store = stores::find(&object_url)?;
+    let max_files = super::MAX_FILES.saturating_sub(found.files.len());
+    let search = search::find_objects(store, object_url, exclusions.clone(), max_files);
+    // There is no control here that could cancel the request.
+    let objects = background::start(search).and_then(|objects| objects.wait(&Control::default()));
+    match objects.map_err(|error| error.message(url, &format!("find {url}")))? {
+        Objects::Named(object) if Compression::is_unsupported(&object.path) => {
+            Err(format!("the input {url} {UNSUPPORTED_FORMAT}"))
+        }
+        Objects::Named(object) => {
+            let name = object.path.rsplit('/').next().unwrap_or_default();
+            if exclusions.matches(name) { Ok(()) } else { add(found, object) }
+        }
+        Objects::Found(objects) => {
+            for object in objects {
+                if let Some(url) = listing::unreadable(&object.path) {
+                    // An empty one has no lines, and usually stands for a directory.
+                    if object.version.size > 0 {
+                        found.skipped.add(format!("{url} {UNREADABLE_KEY}"));
+                    }
+                } else if Compression::is_unsupported(&object.path) {
+                    found.skipped.add(format!("{} {UNSUPPORTED_FORMAT}", object.path));
+                } else {
+                    add(found, object)?;
+                }
+            }
+            Ok(())
+        }
+    }
+}
+
+fn add(found: &mut Found, object: InputFile) -> Result<(), String> {
+    found.has_new_formats |=
+        !matches!(Format::of_name(&object.path), Format::Plain | Format::Gzip | Format::Zstd);
+    found.add(object)
+}
+
+/// Opens an object one byte before a range, or at its beginning.
+pub(super) fn open<'a>(range: &FileRange, control: &'a Control) -> io::Result<OpenInput<'a>> {
+    let permanent = |text: String| io::Error::other(TaskFailure::permanent(text));
+    let url = ObjectUrl::parse(&range.file).map_err(permanent)?;
+    let (store, path) = (stores::find(&url).map_err(permanent)?, url.path().map_err(permanent)?);
+    let reader = Reader::new(store, path, range, control);
+    Ok(OpenInput { reader: Box::new(reader), changes: None })
+}
+
+/// Returns the version of an object. Stores write the same tag in different ways when they list objects and when they
+/// return one.
+fn version(tag: Option<&str>, size: u64) -> FileVersion {
+    let tag = tag.map(|tag| tag.trim_start_matches("W/").trim_matches('"')).filter(|tag| !tag.is_empty());
+    FileVersion { size, fingerprint: tag.map_or(0, |tag| crc32fast::hash(tag.as_bytes()) as u16) }
+}

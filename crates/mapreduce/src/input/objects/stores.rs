@@ -1,0 +1,126 @@
+//! The clients of object stores.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::http::HttpBuilder;
+use object_store::memory::InMemory;
+use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
+
+use super::error::summary;
+use super::listing::Connector;
+use super::url::ObjectUrl;
+use crate::input::unknown_scheme;
+
+/// The timeout of a single request, including the connection. Three of them fit into the total timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(14);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the client repeats a failed request. After that, the attempt fails.
+const MAX_RETRIES: usize = 2;
+
+/// Open stores by the URL of their root.
+static STORES: Mutex<BTreeMap<String, Arc<dyn ObjectStore>>> = Mutex::new(BTreeMap::new());
+
+/// Registers a store under a URL, for example a custom store or one for tests. In this process, inputs below the URL
+/// are read from it. The URL consists of a scheme and a bucket, such as `memory://tests`. The scheme may be a new one.
+/// An existing registration is replaced.
+///
+/// # Errors
+/// If the URL has no scheme, or contains a key.
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use object_store::memory::InMemory;
+/// use quorate_mapreduce::input::objects::register;
+///
+/// register("memory://books", Arc::new(InMemory::new())).unwrap();
+/// assert!(register("memory://books/key", Arc::new(InMemory::new())).is_err());
+/// ```
+pub fn register(url: &str, store: Arc<dyn ObjectStore>) -> Result<(), String> {
+    let store_url = ObjectUrl::parse(url)?;
+    if !store_url.key.is_empty() {
+        return Err(format!("{url} is not the URL of a store, because it contains a key"));
+    }
+    let mut stores = STORES.lock().unwrap_or_else(PoisonError::into_inner);
+    stores.insert(store_url.root(), store);
+    Ok(())
+}
+
+/// Returns the store of a URL.
+pub(super) fn find(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, String> {
+    let mut stores = STORES.lock().unwrap_or_else(PoisonError::into_inner);
+    let root = url.root();
+    if let Some(store) = stores.get(&root) {
+        return Ok(store.clone());
+    }
+    if let Some(error) = unknown_scheme(&root) {
+        return Err(error);
+    }
+    let store = build(url).map_err(|error| format!("cannot use the store {root}: {}", summary(&error)))?;
+    stores.insert(root, store.clone());
+    Ok(store)
+}
+
+/// Creates a client that is configured by the environment variables with this prefix. The builders would also accept
+/// names without a prefix, but a variable such as `TOKEN` is probably not meant for the store.
+macro_rules! client {
+    ($builder:expr, $url:expr, $prefix:expr) => {{
+        let builder = $builder
+            .with_http_connector(Connector)
+            .with_url(format!("{}/", $url.root()))
+            .with_retry(retries())
+            .with_client_options(options());
+        let builder = variables($prefix).fold(builder, |builder, (name, value)| match name.parse() {
+            Ok(key) => builder.with_config(key, value),
+            Err(_) => builder,
+        });
+        Arc::new(builder.build()?)
+    }};
+}
+
+fn build(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, object_store::Error> {
+    Ok(match url.scheme.as_str() {
+        "s3" | "s3a" => client!(AmazonS3Builder::new(), url, "AWS_"),
+        "gs" => client!(GoogleCloudStorageBuilder::new(), url, "GOOGLE_"),
+        "az" | "abfs" | "abfss" => client!(azure_builder(), url, "AZURE_"),
+        "memory" => Arc::new(InMemory::new()),
+        _ => {
+            let options = options().with_allow_http(url.scheme == "http");
+            let builder = HttpBuilder::new().with_url(url.root());
+            Arc::new(builder.with_retry(retries()).with_client_options(options).build()?)
+        }
+    })
+}
+
+/// App Service, Functions and Container Apps announce their identity service in a variable without the prefix.
+fn azure_builder() -> MicrosoftAzureBuilder {
+    match std::env::var("IDENTITY_ENDPOINT") {
+        Ok(endpoint) => MicrosoftAzureBuilder::new().with_msi_endpoint(endpoint),
+        Err(_) => MicrosoftAzureBuilder::new(),
+    }
+}
+
+/// Returns the environment variables with this prefix. The names are in lower case, as the builders expect them.
+fn variables(prefix: &'static str) -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os().filter_map(move |(name, value)| {
+        let (name, value) = (name.into_string().ok()?, value.into_string().ok()?);
+        name.starts_with(prefix).then(|| (name.to_ascii_lowercase(), value))
+    })
+}
+
+fn options() -> ClientOptions {
+    ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_connect_timeout(CONNECT_TIMEOUT)
+}
+
+fn retries() -> RetryConfig {
+    RetryConfig {
+        backoff: BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() },
+        max_retries: MAX_RETRIES,
+        retry_timeout: 2 * REQUEST_TIMEOUT,
+    }
+}

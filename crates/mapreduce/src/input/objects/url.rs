@@ -1,0 +1,113 @@
+//! URLs of objects.
+
+use object_store::path::Path;
+
+/// A URL, split into a store and a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ObjectUrl {
+    /// The scheme in lower case.
+    pub(super) scheme: String,
+    /// The bucket, container or host. May be empty.
+    pub(super) bucket: String,
+    /// A key, a prefix or a pattern, without the slash before it.
+    pub(super) key: String,
+}
+
+impl ObjectUrl {
+    /// Parses a URL.
+    pub(super) fn parse(url: &str) -> Result<Self, String> {
+        let (scheme, rest) =
+            url.split_once("://").ok_or_else(|| format!("{url} is not a valid URL: it has no scheme"))?;
+        let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
+        let scheme = scheme.to_ascii_lowercase();
+        if bucket.rsplit_once('@').is_some_and(|(user, _)| user.contains(':')) {
+            return Err(format!(
+                "an input {scheme}://... contains a password, which would be stored and displayed with the job; set \
+                 credentials in the environment instead"
+            ));
+        }
+        let parsed = Self { scheme, bucket: bucket.to_string(), key: key.to_string() };
+        if parsed.is_http() && rest.contains('?') {
+            // The query may contain a signature, which is a secret.
+            let scheme = parsed.scheme;
+            return Err(format!("an input {scheme}://... has a query (?...), which is not supported"));
+        }
+        if !parsed.is_http() && bucket.contains(crate::input::WILDCARDS) {
+            return Err(format!(
+                "the input {url} has a pattern in the bucket name; patterns are supported only in keys"
+            ));
+        }
+        Ok(parsed)
+    }
+
+    /// Returns the URL of the store.
+    pub(super) fn root(&self) -> String {
+        format!("{}://{}", self.scheme, self.bucket)
+    }
+
+    /// Returns the URL of an object in this store.
+    pub(super) fn url(&self, path: &Path) -> String {
+        let root = self.root();
+        if self.is_http() {
+            format!("{root}/{}", path.as_ref().replace('%', "%25"))
+        } else {
+            format!("{root}/{path}")
+        }
+    }
+
+    /// Returns the key in the format of the store.
+    pub(super) fn path(&self) -> Result<Path, String> {
+        // Like other tools, this expects unencoded keys in URLs, except for HTTP.
+        let path = if self.is_http() { Path::from_url_path(&self.key) } else { Path::parse(&self.key) };
+        path.map_err(|error| format!("the input {}/{} is invalid: {error}", self.root(), self.key))
+    }
+
+    pub(super) fn is_http(&self) -> bool {
+        matches!(self.scheme.as_str(), "http" | "https")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_parsed_and_formatted() {
+        for (url, bucket, path) in [
+            ("s3://b/a key/50%/x.txt", "b", "a key/50%/x.txt"),
+            ("gs://b/x", "b", "x"),
+            ("az://c/tmp/x#1.gz", "c", "tmp/x#1.gz"),
+            (
+                "abfss://container@account.dfs.core.windows.net/x",
+                "container@account.dfs.core.windows.net",
+                "x",
+            ),
+            ("https://host:8080/100%25/x", "host:8080", "100%/x"),
+        ] {
+            let parsed = ObjectUrl::parse(url).expect(url);
+            let key = parsed.path().expect(url);
+            assert_eq!((parsed.bucket.as_str(), key.as_ref()), (bucket, path), "{url}");
+            assert_eq!(parsed.url(&key), url);
+        }
+        assert_eq!(
+            ObjectUrl::parse("https://h/a%20b").expect("a URL").path().expect("a path").as_ref(),
+            "a b"
+        );
+        assert_eq!(ObjectUrl::parse("S3://bucket").expect("a URL").path().expect("a path").as_ref(), "");
+    }
+
+    #[test]
+    fn secrets_are_rejected_and_do_not_appear_in_errors() {
+        for url in ["https://me:secret@host/x", "s3://key:secret@bucket/x", "https://host/x?sig=secret"] {
+            let error = ObjectUrl::parse(url).expect_err(url);
+            assert!(!error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn invalid_urls_are_rejected() {
+        assert!(ObjectUrl::parse("s3://b*/x").expect_err("a pattern").contains("in the bucket name"));
+        let result = ObjectUrl::parse("s3://b/a//x").expect("a URL").path();
+        assert!(result.expect_err("an empty part").contains("the input s3://b/a//x is invalid"));
+    }
+}

@@ -1,0 +1,41 @@
+//! Replaces `objects` in a build without the feature `object-store`. All functions return an error.
+
+use std::io;
+
+use super::exclude::Exclusions;
+use super::{Found, OpenInput, unknown_scheme};
+use crate::logic::split::FileRange;
+use crate::task::Control;
+
+pub(super) const MEMORY: usize = 0;
+
+pub(super) fn find(url: &str, _: &Exclusions, _: &mut Found) -> Result<(), String> {
+    Err(unsupported(url))
+}
+
+pub(super) fn open<'a>(range: &FileRange, _: &'a Control) -> io::Result<OpenInput<'a>> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, unsupported(&range.file)))
+}
+
+fn unsupported(url: &str) -> String {
+    unknown_scheme(url).unwrap_or_else(|| {
+        let (scheme, _) = url.split_once("://").unwrap_or((url, ""));
+        format!(
+            "the input {scheme}://... is in an object store, which this build of quorate does not support; build it \
+             with `--features object-store`, or copy the input to local files"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::input::find;
+
+    #[test]
+    fn the_error_names_the_missing_feature() {
+        let error = |input: &str| find(&[input.to_string()], &[]).expect_err(input);
+        let text = error("s3://bucket/key");
+        assert!(text.contains("build it with `--features object-store`"), "{text}");
+        assert!(error("ftp://host/file").contains("unsupported URL scheme ftp://"));
+    }
+}

@@ -1,0 +1,168 @@
+//! The files of a job, and the working directories of its commands.
+//!
+//! A job with files runs each attempt in a directory of its own, in which every file appears as a hard link. Unlike
+//! symbolic links, hard links let a Python script import the modules beside it. A script that would not run as it is
+//! appears as a corrected copy.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::run_file::cannot_write;
+use super::stream::{add_file, wait_for_starts};
+use super::task::Control;
+use crate::logic::failure::TaskFailure;
+use crate::logic::shipped::{MAX_BYTES, MAX_FILES, ShippedFile, ShippedFiles, too_large, too_many};
+
+/// The files of a job on this machine: the originals of the user, or the copies of a worker.
+#[derive(Clone, Debug, Default)]
+pub struct JobFiles {
+    /// The directories, each after its parent. Paths are relative to the working directory.
+    pub directories: Vec<String>,
+    /// The path of each file in the working directory, and where the file is.
+    pub files: Vec<(String, PathBuf)>,
+}
+
+impl JobFiles {
+    /// Finds the files and directories that the user has named. Symbolic links are followed.
+    ///
+    /// # Errors
+    /// If one does not exist, is neither a file nor a directory, or has the same name as another one. The message is
+    /// for the user.
+    pub fn find(paths: &[String]) -> Result<JobFiles, String> {
+        let mut found = JobFiles::default();
+        let mut names: Vec<(String, &String)> = Vec::new();
+        for path in paths {
+            let name = Path::new(path).file_name().ok_or_else(|| {
+                format!("--file {path} has no name that it could have on the workers; name the files in it")
+            })?;
+            let name = utf8(name.to_os_string().into())?;
+            if let Some((_, other)) = names.iter().find(|(other, _)| *other == name) {
+                return Err(format!(
+                    "--file {other} and --file {path} would both be {name} in the working directory; rename one, or \
+                     ship a directory that contains both"
+                ));
+            }
+            found.add(name.clone(), path.into())?;
+            names.push((name, path));
+        }
+        Ok(found)
+    }
+
+    /// Adds a file, or a directory with everything in it.
+    fn add(&mut self, name: String, source: PathBuf) -> Result<(), String> {
+        let mut pending = vec![(name, source)];
+        while let Some((name, source)) = pending.pop() {
+            let failed = |error: io::Error| format!("--file: cannot read {}: {error}", source.display());
+            let kind = fs::metadata(&source).map_err(failed)?;
+            if kind.is_dir() {
+                for entry in fs::read_dir(&source).map_err(failed)? {
+                    let entry = entry.map_err(failed)?;
+                    if self.directories.len() + self.files.len() + pending.len() >= MAX_FILES {
+                        return Err(too_many());
+                    }
+                    pending.push((format!("{name}/{}", utf8(entry.file_name().into())?), entry.path()));
+                }
+                self.directories.push(name);
+            } else if kind.is_file() {
+                self.files.push((name, fs::canonicalize(&source).map_err(failed)?));
+            } else {
+                return Err(format!("--file: {} is neither a file nor a directory", source.display()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads all files, to ship them. Returns their list and their concatenated contents. `upload` identifies them.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or they are too large together. The message is for the user.
+    pub fn pack(&self, upload: u64) -> Result<(ShippedFiles, Bytes), String> {
+        let mut contents = Vec::new();
+        let mut files = Vec::new();
+        for (path, source) in &self.files {
+            let offset = contents.len();
+            let read = File::open(source).and_then(|file| {
+                let executable = file.metadata()?.permissions().mode() & 0o111 != 0;
+                file.take(MAX_BYTES + 1 - offset as u64).read_to_end(&mut contents)?;
+                Ok(executable)
+            });
+            let executable =
+                read.map_err(|error| format!("--file: cannot read {}: {error}", source.display()))?;
+            if contents.len() as u64 > MAX_BYTES {
+                return Err(too_large(path));
+            }
+            let added = &contents[offset..];
+            let (size, checksum) = (added.len() as u64, xxh3_64(added));
+            files.push(ShippedFile { path: path.clone(), executable, offset: offset as u64, size, checksum });
+        }
+        Ok((ShippedFiles { upload, directories: self.directories.clone(), files }, contents.into()))
+    }
+
+    /// Creates a working directory with the files, in which the commands of this attempt will run. The caller must
+    /// remove it.
+    ///
+    /// # Errors
+    /// If the file system fails.
+    pub fn create_directory(&self, path: &Path, control: &Control) -> Result<(), TaskFailure> {
+        let path = std::path::absolute(path).map_err(|error| cannot_write(path, &error))?;
+        let create =
+            |directory: &Path| fs::create_dir(directory).map_err(|error| cannot_write(directory, &error));
+        create(&path)?;
+        self.directories.iter().try_for_each(|directory| create(&path.join(directory)))?;
+        for (name, source) in &self.files {
+            let target = path.join(name);
+            add_file(source, &target).map_err(|error| {
+                let (source, target) = (source.display(), target.display());
+                TaskFailure::machine(format!("cannot copy {source} to {target}: {error}"))
+            })?;
+            control.step();
+        }
+        wait_for_starts();
+        control.set_directory(path);
+        Ok(())
+    }
+}
+
+fn utf8(name: PathBuf) -> Result<String, String> {
+    let text = name.into_os_string().into_string();
+    text.map_err(|name| format!("--file: the name {} is not UTF-8", name.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_appear_in_the_working_directory_under_their_names() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
+        fs::create_dir_all(path("src/lib/empty")).expect("created");
+        fs::write(path("src/lib/a.py"), "a").expect("written");
+        fs::write(path("src/m.py"), "main").expect("written");
+        fs::set_permissions(path("src/m.py"), fs::Permissions::from_mode(0o750)).expect("changed");
+        std::os::unix::fs::symlink("src/m.py", path("link")).expect("created");
+        let found = JobFiles::find(&[path("src/m.py"), path("src/lib/"), path("link")]).expect("they exist");
+        let control = Control::default();
+        found.create_directory(&dir.path().join("work"), &control).expect("created");
+        assert_eq!(control.directory(), Some(&*dir.path().join("work")));
+        for (name, text) in [("m.py", "main"), ("lib/a.py", "a"), ("link", "main")] {
+            assert_eq!(fs::read_to_string(path(&format!("work/{name}"))).expect("readable"), text);
+        }
+        assert!(fs::symlink_metadata(path("work/link")).expect("it exists").is_file());
+        assert!(dir.path().join("work/lib/empty").is_dir());
+
+        let (shipped, contents) = found.pack(7).expect("readable");
+        assert_eq!((shipped.check(), contents.len()), (Ok(()), 9));
+        let listed = shipped.files.iter().map(|file| {
+            let range = file.offset as usize..(file.offset + file.size) as usize;
+            assert_eq!(xxh3_64(&contents[range]), file.checksum);
+            (file.path.as_str(), file.executable)
+        });
+        assert_eq!(listed.collect::<Vec<_>>(), [("m.py", true), ("lib/a.py", false), ("link", true)]);
+    }
+}

@@ -1,0 +1,74 @@
+//! The MapReduce engine: runs map and reduce tasks on blocking threads, within a memory budget.
+//!
+//! ```text
+//! run_map     split ─▶ records ─▶ mapper ─▶ collector ─▶ sorter, aggregator ─▶ combiner
+//!                   ─▶ partitioned file
+//! run_reduce  one source for each map output ─▶ merge ─▶ groups ─▶ reducer
+//!                   ─▶ file ─▶ output directory
+//! ```
+//!
+//! In reading order:
+//!
+//! * [`plan`], [`input`]: find the input files and objects of a job and cut them into splits.
+//! * [`job_files`]: the files of a job, and the working directories of its commands.
+//! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
+//! * [`function`]: the traits of mappers and reducers, and the table that finds them by name. [`builtin`] contains
+//!   those that come with Quorate. `hadoop_classes`: those that come with Hadoop. `stream` runs shell commands.
+//! * `line_reader`, `decompress`: read the lines of a split. [`cat`] reads those of whole inputs.
+//! * `sink`: receives the pairs that a function emits. `collector`: those of a mapper. `sorter` and `aggregator` buffer
+//!   them, `combine` combines them, and `external_sort` sorts the result.
+//! * [`run_file`], `block`: the file format of sorted pairs.
+//! * `merge`, `groups`: merge sorted sources and group the pairs by key.
+//! * [`output`]: the output directory. `part_writer`: writes one file in it. [`checksum`]: computes its checksum.
+//!   `encoder`: compresses it.
+//! * [`shared_output`]: an output directory that all workers of a cluster share.
+//! * [`local`], `task_pool`: run a whole job on this machine. [`generate`]: test input.
+//!
+//! Invariants:
+//!
+//! * A task always produces the same bytes if its functions are deterministic.
+//! * Incomplete output is never visible: files are synced, then renamed, and `_SUCCESS` is written last.
+//! * Memory is bounded by [`task::Env::memory_bytes`] plus one record. The number of values of a key is not limited.
+//! * Every block from disk or another node has a checksum, which is verified before the block is parsed.
+//! * A task that fails or is cancelled leaves no processes, and no files except in its scratch directory.
+//!
+//! Scheduling (which task runs where, how often, and whose output counts) is in [`logic::coordinator`].
+//! This crate uses neither actors nor the network: remote data is fetched into a file first.
+
+#[macro_use(mutant)]
+extern crate quorate_logic;
+
+mod aggregator;
+mod block;
+pub mod builtin;
+pub mod cat;
+pub mod checksum;
+mod collector;
+mod combine;
+mod decompress;
+#[doc(hidden)]
+pub mod encoder;
+mod external_sort;
+pub mod function;
+pub mod generate;
+mod groups;
+#[doc(hidden)]
+pub mod hadoop_classes;
+pub mod input;
+pub mod job_files;
+mod line_reader;
+pub mod local;
+pub mod logic;
+pub mod map;
+mod merge;
+pub mod output;
+mod part_writer;
+pub mod plan;
+pub mod reduce;
+pub mod run_file;
+pub mod shared_output;
+mod sink;
+mod sorter;
+mod stream;
+pub mod task;
+mod task_pool;

@@ -1,0 +1,165 @@
+//! The counters of tasks and jobs.
+//!
+//! A task returns its counters with its result, and only the accepted attempt counts. So retries do not change the
+//! counters of a job.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The group of the counters that every job has.
+pub const TASK: &str = "task";
+/// Records that mappers have read.
+pub const MAP_INPUT_RECORDS: &str = "map input records";
+/// Bytes in these records, including line ends, after decompression.
+pub const MAP_INPUT_BYTES: &str = "map input bytes";
+/// Pairs that mappers have emitted.
+pub const MAP_OUTPUT_RECORDS: &str = "map output records";
+/// Pairs that remained after combining.
+pub const COMBINED_RECORDS: &str = "combined records";
+/// Sorted runs that were written to disk because they did not fit into memory.
+pub const SPILLED_RUNS: &str = "spilled runs";
+/// Size of the map output on disk.
+pub const MAP_OUTPUT_BYTES: &str = "map output bytes";
+/// Keys that reducers have processed.
+pub const REDUCE_INPUT_KEYS: &str = "reduce input keys";
+/// Pairs that reducers have processed.
+pub const REDUCE_INPUT_RECORDS: &str = "reduce input records";
+/// Lines of output.
+pub const OUTPUT_RECORDS: &str = "output records";
+/// Bytes of output.
+pub const OUTPUT_BYTES: &str = "output bytes";
+/// How often a counter was dropped because there were too many.
+pub const DROPPED_COUNTERS: &str = "dropped counters";
+
+/// The counters of the group [`TASK`] that are never dropped.
+const BUILT_IN: [&str; 11] = [
+    MAP_INPUT_RECORDS,
+    MAP_INPUT_BYTES,
+    MAP_OUTPUT_RECORDS,
+    COMBINED_RECORDS,
+    SPILLED_RUNS,
+    MAP_OUTPUT_BYTES,
+    REDUCE_INPUT_KEYS,
+    REDUCE_INPUT_RECORDS,
+    OUTPUT_RECORDS,
+    OUTPUT_BYTES,
+    DROPPED_COUNTERS,
+];
+
+/// The maximum number of other counters. They are kept in memory and in the cluster's store.
+#[doc(hidden)]
+pub const MAX_NAMES: usize = 1000;
+/// The maximum length of a name in bytes. Longer names are truncated.
+const MAX_NAME_BYTES: usize = 128;
+
+/// Counters, ordered by group and name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counters(BTreeMap<String, BTreeMap<String, u64>>);
+
+impl Counters {
+    /// Adds to a counter. Names are truncated to 128 bytes. Besides the built-in counters, there is room for 1000. New
+    /// ones beyond these are dropped, which [`DROPPED_COUNTERS`] counts.
+    pub fn add(&mut self, group: &str, name: &str, amount: u64) {
+        let (group, name) = (truncate(group), truncate(name));
+        if let Some(count) = self.0.get_mut(group).and_then(|names| names.get_mut(name)) {
+            *count = count.saturating_add(amount);
+        } else if (group == TASK && BUILT_IN.contains(&name)) || self.len() < MAX_NAMES {
+            self.0.entry(group.to_string()).or_default().insert(name.to_string(), amount);
+        } else {
+            self.count(DROPPED_COUNTERS, 1);
+        }
+    }
+
+    /// Subtracts from the counters that exist. Removes those that become negative, and returns their absolute values.
+    pub(crate) fn subtract(&mut self, other: &Self) -> Self {
+        let mut negative = Self::default();
+        // If `other` has dropped counters, the result is no more complete because of it.
+        for (group, name, amount) in other.iter().filter(|(g, n, _)| (*g, *n) != (TASK, DROPPED_COUNTERS)) {
+            let Some(names) = self.0.get_mut(group) else { continue };
+            match names.get_mut(name) {
+                Some(count) if *count >= amount => *count -= amount,
+                Some(count) => {
+                    negative.add(group, name, amount - *count);
+                    names.remove(name);
+                }
+                None => {}
+            }
+        }
+        self.0.retain(|_, names| !names.is_empty());
+        negative
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds to a counter of the group [`TASK`].
+    pub fn count(&mut self, name: &str, amount: u64) {
+        self.add(TASK, name, amount);
+    }
+
+    /// Adds all counters of `other`.
+    pub fn merge(&mut self, other: &Self) {
+        for (group, name, amount) in other.iter() {
+            self.add(group, name, amount);
+        }
+    }
+
+    /// Returns the value of a counter, or 0 if it does not exist.
+    pub fn get(&self, group: &str, name: &str) -> u64 {
+        self.0.get(group).and_then(|names| names.get(name)).copied().unwrap_or(0)
+    }
+
+    /// Returns all counters: group, name and value.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str, u64)> {
+        self.0.iter().flat_map(|(group, names)| {
+            names.iter().map(move |(name, amount)| (group.as_str(), name.as_str(), *amount))
+        })
+    }
+
+    /// Returns the number of counters that are not built in.
+    fn len(&self) -> usize {
+        let built_in =
+            self.0.get(TASK).map(|names| BUILT_IN.iter().filter(|name| names.contains_key(**name)));
+        self.0.values().map(BTreeMap::len).sum::<usize>() - built_in.map_or(0, Iterator::count)
+    }
+}
+
+fn truncate(name: &str) -> &str {
+    &name[..name.floor_char_boundary(MAX_NAME_BYTES)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_are_added_up_and_sorted_by_name() {
+        let mut a = Counters::default();
+        a.add("g", "b", 1);
+        a.add("g", "a", 2);
+        let mut b = Counters::default();
+        b.count(OUTPUT_RECORDS, 7);
+        b.add("g", "b", u64::MAX);
+        a.merge(&b);
+        let found: Vec<_> = a.iter().collect();
+        assert_eq!(found, [("g", "a", 2), ("g", "b", u64::MAX), (TASK, OUTPUT_RECORDS, 7)]);
+        assert_eq!(a.get("g", "a"), 2);
+        assert_eq!(a.get("g", "c"), 0);
+    }
+
+    #[test]
+    fn the_number_and_length_of_names_are_limited() {
+        let mut counters = Counters::default();
+        for n in 0..2 * MAX_NAMES {
+            counters.add("é".repeat(1000).as_str(), &n.to_string(), 1);
+        }
+        assert_eq!(counters.len(), MAX_NAMES);
+        assert!(counters.iter().all(|(group, _, _)| group == TASK || group.len() == MAX_NAME_BYTES));
+        counters.count(OUTPUT_RECORDS, 7);
+        assert_eq!((counters.get(TASK, OUTPUT_RECORDS), counters.get(TASK, DROPPED_COUNTERS)), (7, 1000));
+        counters.add(&"é".repeat(64), "0", 1);
+        assert_eq!(counters.get(&"é".repeat(64), "0"), 2, "existing counters still count");
+    }
+}

@@ -1,0 +1,411 @@
+//! Turns a job into tasks: finds the input files, cuts them into splits, and samples keys for range partitioning.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use super::function::Functions;
+use super::input::{Found, find};
+use super::job_files::JobFiles;
+use super::line_reader::LineReader;
+use super::map::run_mapper;
+use super::sink::Sink;
+use super::task::{Control, Task};
+use crate::logic::failure::{Cause, TaskFailure};
+use crate::logic::job::{Attempt, Function, Job, Plan, Setup, TaskId};
+use crate::logic::key_fields::Order;
+use crate::logic::partition::{Partitioner, Partitioning, boundaries_in};
+use crate::logic::reading::Reading;
+use crate::logic::split::{self, Compression, FileRange, InputFile, Split};
+
+/// The maximum number of splits that are sampled, evenly spaced.
+const MAX_SAMPLES: usize = 24;
+/// Bytes of input that are read from each sampled split.
+const SAMPLE_BYTES: u64 = 64 << 10;
+/// Bytes of a key that are kept. That is enough to separate it from its neighbours.
+const MAX_KEY_PREFIX: usize = 256;
+/// Bytes of keys that are kept from each sampled split, because a mapper may emit far more than it reads.
+const SAMPLE_KEY_BYTES: usize = 1 << 20;
+/// The assumed compression ratio, used to choose the number of reducers.
+const COMPRESSION_RATIO: u64 = 4;
+/// The maximum time to wait for the end of planning when it is cancelled.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// More tasks would not fit into the coordinator's memory.
+const MAX_SPLITS: usize = 1_000_000;
+
+/// Finds the inputs of a job and creates its tasks. `slots` is the number of tasks that can run at the same time.
+///
+/// If the job is partitioned by ranges, this runs the mapper on a small sample of the input, for at most the task
+/// timeout. `control` must be used for this plan only; cancelling it stops the sampling.
+///
+/// # Errors
+/// If the job or its inputs are invalid. The message is for the user.
+pub fn plan(
+    id: String,
+    mut job: Job,
+    slots: u32,
+    functions: &Functions,
+    control: &Control,
+) -> Result<Plan, String> {
+    job.check()?;
+    let mut found = find(&job.inputs, &job.exclude)?;
+    check_functions(&job, functions)?;
+    let bytes = found.files.iter().map(uncompressed_bytes).sum();
+    let split_bytes = job.limits.split_bytes.unwrap_or_else(|| split::split_bytes(bytes, slots));
+    found.inspect_objects(if job.limits.lines_per_task.is_some() { 0 } else { split_bytes }, control)?;
+    let Found { files, skipped, has_new_formats } = found;
+    if has_new_formats {
+        job.note_new_formats();
+    }
+    let reading = job.reading()?;
+    // Without reducers, Hadoop writes an output file for each input file, so small files share no task.
+    let for_slots = if job.is_streaming() && job.reducers == Some(0) { u32::MAX } else { slots };
+    let splits = match (job.limits.lines_per_task, job.keeps_files_whole()) {
+        (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
+        (Some(lines), false) => cut_by_lines(&files, lines, reading, job.limits.max_record_bytes, control)?,
+        (None, true) => split::cut_between_files(&files, split_bytes, for_slots),
+        (None, false) => split::cut(&files, split_bytes, for_slots),
+    };
+    if splits.len() > MAX_SPLITS {
+        return Err(format!(
+            "the input has {} splits, but the maximum is {MAX_SPLITS}; increase their size",
+            splits.len()
+        ));
+    }
+    let reducers = job.reducers.unwrap_or_else(|| split::reducers(bytes, slots));
+    let maps = u32::try_from(splits.len()).expect("at most MAX_SPLITS");
+    let mut setup = Setup::new(id, job, maps, reducers);
+    setup.partitioner = match &setup.job.partitioning {
+        Partitioning::Hash => Partitioner::Hash,
+        Partitioning::Fields { separator, first } => {
+            Partitioner::Fields { separator: *separator, first: *first }
+        }
+        Partitioning::Range => {
+            let order = setup.job.order;
+            let keys = match reducers {
+                1 => Vec::new(),
+                _ => sample_with_files(&setup, &splits, functions, control)?,
+            };
+            Partitioner::Range { boundaries: boundaries_in(keys, reducers, &Order::of(&setup.job)), order }
+        }
+    };
+    Ok(Plan { setup, splits, skipped })
+}
+
+/// Planning on a separate thread, because a slow file system or a sampled mapper can block.
+pub struct Planning<T> {
+    control: Arc<Control>,
+    planned: Receiver<Result<T, String>>,
+}
+
+impl<T: Send + 'static> Planning<T> {
+    /// Starts the thread. Dropping the returned value cancels the planning.
+    ///
+    /// # Errors
+    /// If the system cannot create a thread.
+    pub fn start(plan: impl FnOnce(&Control) -> Result<T, String> + Send + 'static) -> std::io::Result<Self> {
+        let control = Arc::new(Control::default());
+        let (sender, planned) = channel();
+        let shared = control.clone();
+        // Sending fails if the planning was cancelled.
+        let work = move || drop(sender.send(plan(&shared)));
+        std::thread::Builder::new().name("plan".into()).spawn(work)?;
+        Ok(Self { control, planned })
+    }
+
+    /// Returns the result, or `None` if there is none within this time.
+    pub fn wait(&self, time: Duration) -> Option<Result<T, String>> {
+        match self.planned.recv_timeout(time) {
+            Ok(planned) => Some(planned),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => {
+                Some(Err("a function panicked while the job was planned".into()))
+            }
+        }
+    }
+}
+
+impl<T> Drop for Planning<T> {
+    fn drop(&mut self) {
+        self.control.cancel();
+        // Lets the thread remove the working directory of a sampled mapper.
+        let _ = self.planned.recv_timeout(STOP_TIMEOUT);
+    }
+}
+
+/// Divides files into splits with at most this many lines. To find the lines, it reads all files.
+fn cut_by_lines(
+    files: &[InputFile],
+    lines: u64,
+    reading: Reading,
+    max_line: u32,
+    control: &Control,
+) -> Result<Vec<Split>, String> {
+    let mut splits = Vec::new();
+    for file in files.iter().filter(|file| file.version.size > 0) {
+        if file.compression != Compression::Plain {
+            return Err(format!(
+                "the input {} is compressed, so it cannot be divided by lines; decompress it, or leave out \
+                 --lines-per-task",
+                file.path
+            ));
+        }
+        let file = FileRange::from(file.clone());
+        let add = |splits: &mut Vec<Split>, offset: u64, end: u64| {
+            splits.push(Split::new(&[FileRange { offset, length: end - offset, ..file.clone() }]));
+        };
+        let to_text = |failure: TaskFailure| failure.message;
+        let mut records = LineReader::open(&file, reading, max_line, control).map_err(to_text)?;
+        let (mut start, mut count) = (0, 0);
+        while let Some((offset, _)) = records.next().map_err(to_text)? {
+            if count == lines {
+                add(&mut splits, start, offset);
+                (start, count) = (offset, 0);
+            }
+            count += u64::from(offset > 0 || !reading.header);
+        }
+        records.finish().map_err(to_text)?;
+        add(&mut splits, start, file.length);
+    }
+    Ok(splits)
+}
+
+fn uncompressed_bytes(file: &InputFile) -> u64 {
+    match file.compression {
+        Compression::Plain => file.version.size,
+        _ => file.version.size.saturating_mul(COMPRESSION_RATIO),
+    }
+}
+
+fn check_functions(job: &Job, functions: &Functions) -> Result<(), String> {
+    if let Function::Builtin { name, args } = &job.mapper {
+        functions.make_mapper(name, args)?;
+    }
+    for function in job.combiner.iter().chain([&job.reducer]) {
+        if let Function::Builtin { name, args } = function {
+            functions.make_reducer(name, args)?;
+        }
+    }
+    Ok(())
+}
+
+/// Samples in a temporary working directory if the job has files.
+fn sample_with_files(
+    setup: &Setup,
+    splits: &[Split],
+    functions: &Functions,
+    control: &Control,
+) -> Result<Vec<Vec<u8>>, String> {
+    if setup.job.files.is_empty() {
+        return sample(setup, splits, functions, control);
+    }
+    let files = JobFiles::find(&setup.job.files)?;
+    let directory = std::env::temp_dir().join(format!("quorate-sample-{:016x}", fastrand::u64(..)));
+    let created = files.create_directory(&directory, control).map_err(|failure| failure.message);
+    let keys = created.and_then(|()| sample(setup, splits, functions, control));
+    // A command that was killed may still write there.
+    let _ = std::fs::remove_dir_all(directory);
+    keys
+}
+
+/// Returns the keys that the mapper emits for a sample of the input.
+fn sample(
+    setup: &Setup,
+    splits: &[Split],
+    functions: &Functions,
+    control: &Control,
+) -> Result<Vec<Vec<u8>>, String> {
+    let limit = Duration::from_millis(setup.job.limits.task_timeout_ms);
+    let mut sample = KeySample::default();
+    cancel_after(limit, control, || collect_samples(setup, splits, functions, control, &mut sample))?
+        .map_err(|failure| failure.message)?;
+    if sample.keys.is_empty() && control.is_cancelled() {
+        return Err(format!(
+            "the mapper {} emitted no key within {limit:?} when the input was sampled for range partitioning; \
+             increase --task-timeout, or use one reducer",
+            setup.job.mapper
+        ));
+    }
+    Ok(sample.keys)
+}
+
+/// Runs `work`, and cancels it after `limit`.
+fn cancel_after<T>(limit: Duration, control: &Control, work: impl FnOnce() -> T) -> Result<T, String> {
+    std::thread::scope(|threads| {
+        let (done, waiting) = channel::<()>();
+        let timer = move || {
+            if waiting.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+                control.cancel();
+            }
+        };
+        let timer = std::thread::Builder::new().name("sample-clock".into()).spawn_scoped(threads, timer);
+        timer.map_err(|error| format!("cannot start a thread: {error}"))?;
+        let result = work();
+        drop(done);
+        Ok(result)
+    })
+}
+
+fn collect_samples(
+    setup: &Setup,
+    splits: &[Split],
+    functions: &Functions,
+    control: &Control,
+    sample: &mut KeySample,
+) -> Result<(), TaskFailure> {
+    let step = splits.len().div_ceil(MAX_SAMPLES).max(1);
+    let setup = Arc::new(setup.clone());
+    let mut samples: Vec<_> = splits.iter().enumerate().step_by(step).zip(0u32..).collect();
+    // Halves, then quarters, then eighths: the samples are spread over the whole input even if time runs out.
+    samples.sort_by_key(|(_, order)| order.reverse_bits());
+    for ((number, split), _) in samples {
+        let index = u32::try_from(number).expect("at most MAX_SPLITS");
+        let earlier_keys = sample.keys.len();
+        for number in 1.. {
+            let attempt = Attempt { task: TaskId::map(index), number };
+            let task = Task { setup: setup.clone(), attempt, worker: None };
+            sample.keys.truncate(earlier_keys);
+            sample.remaining_bytes = SAMPLE_KEY_BYTES;
+            match run_mapper(&task, split, functions, control, sample, SAMPLE_BYTES) {
+                // The time is up, or there are enough keys from this split.
+                Err(failure) if failure.cause == Cause::Cancelled => break,
+                Err(failure) if failure.cause != Cause::Permanent && number < setup.job.limits.attempts => {}
+                result => {
+                    result?;
+                    break;
+                }
+            }
+        }
+        if control.is_cancelled() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+#[derive(Default)]
+struct KeySample {
+    keys: Vec<Vec<u8>>,
+    /// Bytes of keys that may still be kept from this split.
+    remaining_bytes: usize,
+}
+
+impl Sink for KeySample {
+    /// Stops mappers that emit too much, or without end.
+    fn push(&mut self, key: &[u8], _value: &[u8]) -> Result<(), TaskFailure> {
+        if self.remaining_bytes == 0 {
+            return Err(TaskFailure::cancelled());
+        }
+        let key = key[..key.len().min(MAX_KEY_PREFIX)].to_vec();
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(key.len() + size_of_val(&key));
+        self.keys.push(key);
+        Ok(())
+    }
+
+    fn counter(&mut self, _group: &str, _name: &str, _amount: u64) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::job::Job;
+
+    /// Plans a job with a command as mapper and two reducers.
+    fn plan_command(
+        mapper: &str,
+        input: &std::path::Path,
+        timeout_ms: u64,
+        control: &Control,
+    ) -> Result<Plan, String> {
+        let inputs = vec![input.to_str().expect("UTF-8").to_string()];
+        let pairs = Function::builtin("pairs", Vec::new());
+        let mut job = Job::new("sampled", inputs, Function::command(mapper), pairs, "out");
+        (job.reducers, job.partitioning) = (Some(2), Partitioning::Range);
+        (job.limits.split_bytes, job.limits.task_timeout_ms) = (Some(100), timeout_ms);
+        plan("1".into(), job, 1, &Functions::builtin(), control)
+    }
+
+    fn boundaries_of(plan: &Plan) -> Vec<&[u8]> {
+        match &plan.setup.partitioner {
+            Partitioner::Range { boundaries, .. } => boundaries.iter().map(Vec::as_slice).collect(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn input(dir: &std::path::Path) -> std::path::PathBuf {
+        let lines: String = (100..500).map(|n| format!("{n}\n")).collect();
+        std::fs::write(dir.join("in"), lines).expect("written");
+        dir.join("in")
+    }
+
+    #[test]
+    fn an_endless_mapper_is_sampled_up_to_the_limit() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let plan = plan_command("yes", &input(dir.path()), 600_000, &Control::default()).expect("planned");
+        assert_eq!(boundaries_of(&plan), [b"y"]);
+    }
+
+    #[test]
+    fn a_failed_sample_is_repeated() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (input, seen) = (input(dir.path()), dir.path().join("seen"));
+        let plan = |mapper: &str| plan_command(mapper, &input, 600_000, &Control::default());
+        let fails_once = format!("cat; [ -e {0} ] || {{ touch {0}; exit 9; }}", seen.display());
+        let expected = plan("cat").expect("planned");
+        assert_eq!(boundaries_of(&plan(&fails_once).expect("planned")), boundaries_of(&expected));
+        assert!(plan("cat; exit 9").is_err());
+    }
+
+    #[test]
+    fn a_mapper_without_keys_before_the_timeout_is_an_error() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let refused = plan_command("exec sleep 100000", &input(dir.path()), 300, &Control::default());
+        let text = refused.expect_err("no key");
+        assert!(text.contains("emitted no key within 300ms") && text.contains("--task-timeout"), "{text}");
+    }
+
+    #[test]
+    fn an_interrupted_sample_covers_the_whole_input() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (input, seen, control) = (input(dir.path()), dir.path().join("seen"), Control::default());
+        // It hangs at the fifth of sixteen samples.
+        let hang = format!("[ $(wc -l < {0}) -lt 5 ] || exec sleep 100000", seen.display());
+        let mapper = format!("cat; echo >> {}; {hang}", seen.display());
+        let plan = std::thread::scope(|threads| {
+            let planning = threads.spawn(|| plan_command(&mapper, &input, 600_000, &control));
+            while std::fs::read(&seen).map_or(0, |seen| seen.len()) < 5 {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            control.cancel();
+            planning.join().expect("no panic").expect("planned")
+        });
+        let border = String::from_utf8_lossy(boundaries_of(&plan)[0]).into_owned();
+        assert!(("200".to_string().."400".to_string()).contains(&border), "{border}");
+    }
+
+    #[test]
+    fn splits_can_have_a_number_of_lines() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_string();
+        std::fs::write(path("a"), "1\n22\n\n4\n5").expect("written");
+        std::fs::write(path("b"), "1\n2\n").expect("written");
+        std::fs::write(path("empty"), "").expect("written");
+        let words = || Function::builtin("wc", Vec::new());
+        let plan = |inputs: &[&str], lines: u64| {
+            let inputs = inputs.iter().map(|name| path(name)).collect();
+            let mut job = Job::new("few", inputs, words(), Function::builtin("sum", Vec::new()), "out");
+            job.limits.lines_per_task = Some(lines);
+            super::plan("1".into(), job, 8, &Functions::builtin(), &Control::default())
+        };
+        let ranges = |lines: u64| {
+            let plan = plan(&["a", "b", "empty"], lines).expect("planned");
+            let ranges = plan.splits.iter().map(|split| split.ranges().next().expect("one").expect("valid"));
+            ranges.map(|range| (range.offset, range.length)).collect::<Vec<_>>()
+        };
+        assert_eq!(ranges(2), [(0, 5), (5, 3), (8, 1), (0, 4)]);
+        assert_eq!(ranges(1), [(0, 2), (2, 3), (5, 1), (6, 2), (8, 1), (0, 2), (2, 2)]);
+        assert_eq!(ranges(100), [(0, 9), (0, 4)]);
+        std::fs::write(path("c.gz"), "compressed").expect("written");
+        assert!(plan(&["c.gz"], 1).expect_err("compressed").contains("c.gz is compressed, so it cannot be"));
+    }
+}

@@ -1,0 +1,148 @@
+//! A shell command with its environment.
+
+use std::io::{self, Write};
+
+use super::{hadoop, line_ends, process};
+use crate::groups::Pairs;
+use crate::input;
+use crate::line_reader::LineReader;
+use crate::logic::failure::TaskFailure;
+use crate::logic::job::{Attempt, EMPTY_VALUE, Phase, Setup, Switch};
+use crate::logic::split::FileRange;
+use crate::logic::streaming::Streaming;
+use crate::part_writer::{write_joined, write_pair};
+use crate::sink::Sink;
+use crate::task::{Control, Task};
+
+/// A command that runs for a task.
+#[derive(Debug)]
+pub(crate) struct Command<'a> {
+    /// Mapper, combiner or reducer, for error messages.
+    pub(crate) role: &'static str,
+    pub(crate) line: &'a str,
+    pub(crate) task: &'a Task,
+    /// The input of a mapper.
+    pub(crate) range: Option<&'a FileRange>,
+}
+
+impl Command<'_> {
+    /// Returns the variables that are added to the environment of the command.
+    ///
+    /// They are the variables that Hadoop Streaming derives from the job configuration, with their current and their
+    /// old names, as far as programs are known to use them.
+    pub(super) fn environment(&self) -> Vec<(String, String)> {
+        let Setup { id, job, maps, reducers, .. } = &*self.task.setup;
+        let Attempt { task, number } = self.task.attempt;
+        let phase = if task.phase == Phase::Map { "m" } else { "r" };
+        let task_name = format!("task_{id}_{phase}_{:06}", task.index);
+        let attempt_name = format!("attempt_{id}_{phase}_{:06}_{}", task.index, number - 1);
+        let mut variables: Vec<(&str, String)> = vec![
+            ("mapreduce_job_id", id.clone()),
+            ("mapreduce_job_name", job.name.clone()),
+            ("mapreduce_job_maps", maps.to_string()),
+            ("mapreduce_job_reduces", reducers.to_string()),
+            ("mapreduce_job_output_dir", job.output.directory.clone()),
+            ("mapreduce_task_id", task_name.clone()),
+            ("mapreduce_task_attempt_id", attempt_name.clone()),
+            ("mapreduce_task_partition", task.index.to_string()),
+            ("mapreduce_task_ismap", (task.phase == Phase::Map).to_string()),
+            ("mapred_job_id", id.clone()),
+            ("mapred_job_name", job.name.clone()),
+            ("mapred_map_tasks", maps.to_string()),
+            ("mapred_reduce_tasks", reducers.to_string()),
+            ("mapred_tip_id", task_name),
+            ("mapred_task_id", attempt_name),
+            ("mapred_task_partition", task.index.to_string()),
+            ("mapred_task_is_map", (task.phase == Phase::Map).to_string()),
+        ];
+        if let Some(range) = self.range {
+            variables.extend([
+                ("mapreduce_map_input_file", input::absolute(&range.file)),
+                ("mapreduce_map_input_start", range.offset.to_string()),
+                ("mapreduce_map_input_length", range.length.to_string()),
+                ("map_input_file", input::absolute(&range.file)),
+                ("map_input_start", range.offset.to_string()),
+                ("map_input_length", range.length.to_string()),
+            ]);
+        }
+        hadoop::adapt_variables(&self.task.setup, &mut variables);
+        let job_variables = job.variables().cloned();
+        variables.into_iter().map(|(name, value)| (name.to_string(), value)).chain(job_variables).collect()
+    }
+
+    /// Runs a mapper on the lines of a file or a part of it.
+    pub(crate) fn map(
+        &self,
+        records: &mut LineReader<'_>,
+        control: &Control,
+        out: &mut impl Sink,
+    ) -> Result<(), TaskFailure> {
+        let rules = Streaming::of(&self.task.setup.job);
+        let feed = |stdin: &mut dyn Write| -> io::Result<()> {
+            while let Some((offset, line)) = records.next().map_err(io::Error::other)? {
+                if let Some(rules) = &rules {
+                    hadoop::write_record(stdin, rules, offset, line)?;
+                    continue;
+                }
+                stdin.write_all(line)?;
+                stdin.write_all(b"\n")?;
+            }
+            Ok(())
+        };
+        self.run(control, feed, out)
+    }
+
+    /// Runs a combiner or reducer on pairs.
+    pub(crate) fn reduce<P: Pairs + Send>(
+        &self,
+        pairs: &mut P,
+        control: &Control,
+        out: &mut impl Sink,
+    ) -> Result<(), TaskFailure> {
+        let separator = self.task.setup.job.fields.separator;
+        let no_value = if self.task.setup.job.has(Switch::AlwaysSeparator) { EMPTY_VALUE } else { &[] };
+        let rules = Streaming::of(&self.task.setup.job);
+        let feed = |stdin: &mut dyn Write| -> io::Result<()> {
+            while let Some((key, value)) = pairs.peek() {
+                match &rules {
+                    Some(rules) => write_joined(stdin, key, rules.reduce_input.as_bytes(), value)?,
+                    None => {
+                        write_pair(stdin, key, separator, if value.is_empty() { no_value } else { value })?
+                    }
+                };
+                pairs.advance().map_err(io::Error::other)?;
+                control.step();
+            }
+            Ok(())
+        };
+        self.run(control, feed, out)
+    }
+
+    /// Runs the command. `feed` writes its input. Each output line is a pair, or a line of the job's output.
+    fn run(
+        &self,
+        control: &Control,
+        feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
+        out: &mut impl Sink,
+    ) -> Result<(), TaskFailure> {
+        let setup = &self.task.setup;
+        let is_output = self.role == "reducer" || setup.is_map_only();
+        let rules = Streaming::of(&setup.job);
+        let cut = rules.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
+        let mut is_first = true;
+        let add_line = |line: &[u8]| {
+            let line = if is_output { line } else { line_ends::trim(line, std::mem::take(&mut is_first)) };
+            let (key, value) = match cut {
+                Some(cut) => cut.cut(line),
+                None if is_output => (line, &[][..]),
+                None => setup.job.fields.cut(line),
+            };
+            out.push(key, value)
+        };
+        let counters = process::run(self, control, feed, add_line)?;
+        for (group, name, amount) in counters.iter() {
+            out.counter(group, name, amount);
+        }
+        Ok(())
+    }
+}

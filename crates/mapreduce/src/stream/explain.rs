@@ -1,0 +1,104 @@
+//! Error messages for failed commands: where and how it failed, its last output, and how to reproduce it.
+
+use std::fmt::Write;
+
+use super::command::Command;
+use crate::input;
+use crate::logic::failure::TaskFailure;
+use crate::logic::job::Job;
+use crate::logic::reading::Reading;
+use crate::logic::split::{Compression, FileRange};
+use crate::logic::text::Encoding;
+
+/// Returns the failure of a command. `tail` is the end of its standard error.
+pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFailure {
+    let mut text = format!("the {} `{}` {reason}", command.role, command.line);
+    if let Some(range) = command.range {
+        let _ = write!(text, "\n  input: {range}");
+    }
+    match tail {
+        "" => text.push_str("\n  it wrote nothing to standard error"),
+        tail => {
+            text.push_str("\n  the end of its standard error:");
+            for line in tail.lines() {
+                let _ = write!(text, "\n    {line}");
+            }
+        }
+    }
+    if let Some(range) = command.range {
+        let place = if command.task.setup.job.files.is_empty() {
+            ""
+        } else {
+            " in a directory with the files of --file"
+        };
+        let command_line =
+            format!("{} | {}", read_range(&command.task.setup.job, range), shell_command(command, range));
+        let _ = write!(text, "\n  to reproduce it{place}: {command_line}");
+    } else if command.role == "reducer" {
+        let setup = &command.task.setup;
+        let file = setup.job.naming().file_name(command.task.attempt.task);
+        let _ = write!(
+            text,
+            "\n  to get its input, run the job with --reducer cat --reducers {}; it is then in {file}",
+            setup.reducers
+        );
+    }
+    TaskFailure::function(text)
+}
+
+fn read_range(job: &Job, range: &FileRange) -> String {
+    let bytes = match range.compression {
+        Compression::Plain => format!(" --bytes {}-{}", range.offset, range.offset + range.length),
+        _ => String::new(),
+    };
+    let Reading { header, cr_ends_lines, encoding, .. } = job.reading().unwrap_or_default();
+    let options = [
+        (header, " --header".to_owned()),
+        (cr_ends_lines, " --cr-ends-lines".to_owned()),
+        (encoding != Encoding::Utf8, format!(" --encoding {}", encoding.name())),
+    ];
+    let options: String = options.into_iter().filter_map(|(is_set, text)| is_set.then_some(text)).collect();
+    format!("quorate mr cat {}{bytes}{options}", quote_file(&range.file))
+}
+
+fn shell_command(command: &Command<'_>, range: &FileRange) -> String {
+    let job_variables = command.task.setup.job.variables();
+    let job_variables: String =
+        job_variables.map(|(name, value)| format!("{name}={} ", quote(value))).collect();
+    let path = if command.task.setup.job.files.is_empty() { "" } else { "PATH=\"$PWD:$PATH\" " };
+    let (file, line) = (quote_file(&input::absolute(&range.file)), quote(command.line));
+    format!("mapreduce_map_input_file={file} {job_variables}{path}sh -c {line}")
+}
+
+/// Quotes the name of a file for the shell, without control characters.
+fn quote_file(name: &str) -> String {
+    if !name.contains(char::is_control) {
+        return quote(name);
+    }
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._".contains(&byte);
+    let escape = |byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
+    format!("\"$(printf '{}')\"", name.bytes().map(escape).collect::<String>())
+}
+
+/// Quotes a word for the shell.
+fn quote(word: &str) -> String {
+    // The shell cannot receive words with a zero byte, either.
+    shlex::try_quote(word).map_or_else(|_| word.to_owned(), |quoted| quoted.into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_words_are_parsed_by_the_shell() {
+        for word in ["", "plain.txt", "two words", "it's", "$HOME `x` \"y\" \\", "a\nb\t", "-\x1b%é'1"] {
+            let out = std::process::Command::new("sh")
+                .arg("-c")
+                .arg(format!("printf %s {} {}", quote(word), quote_file(word)))
+                .output()
+                .expect("sh runs");
+            assert_eq!(String::from_utf8_lossy(&out.stdout), word.repeat(2));
+        }
+    }
+}

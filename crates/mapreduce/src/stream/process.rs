@@ -1,0 +1,212 @@
+//! Runs a command: writes its input, reads its output, and waits for its end.
+
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
+use std::process::{Child, ExitStatus, Stdio};
+
+use super::command::Command;
+use super::explain::explain;
+use super::line_ends::LineEnds;
+use super::orphans::Guarded;
+use super::programs;
+use super::stderr::{Remarks, read_stderr};
+use crate::input::task_failure_in;
+use crate::logic::counters::Counters;
+use crate::logic::failure::TaskFailure;
+use crate::task::{Control, PROCESS_MARK, kill_group, kill_marked};
+
+const BUFFER: usize = 64 << 10;
+
+/// Runs a command to its end. `feed` writes its input on a separate thread, `line` receives each output line.
+pub(super) fn run(
+    command: &Command<'_>,
+    control: &Control,
+    feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
+    line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
+) -> Result<Counters, TaskFailure> {
+    let _marked = Guarded::mark(control.process_mark());
+    let mut child =
+        start(command, control).map_err(|error| TaskFailure::machine(format!("cannot start sh: {error}")))?;
+    let group = i32::try_from(child.id()).expect("a process id is positive");
+    let guarded = Guarded::group(group);
+    control.add_group(group);
+    let outcome = communicate(&mut child, group, command, control, feed, line);
+    control.remove_group(group);
+    if outcome.is_err() || control.is_cancelled() {
+        // Some processes may have closed their pipes and still run.
+        kill_marked(control.process_mark());
+    } else {
+        // So may background processes. Searching for those that have left the group would take too long for jobs with
+        // many small files.
+        kill_group(group);
+    }
+    drop(guarded);
+    // The process has exited, so this only reaps it.
+    let status = child
+        .wait()
+        .map_err(|error| TaskFailure::machine(format!("cannot wait for the command: {error}")))?;
+    let (counters, remarks) = outcome?;
+    control.check()?;
+    if status.success() {
+        control.remarks().append(&remarks);
+        return Ok(counters);
+    }
+    let mut reason = exit_text(status, command.line);
+    if let Some(126 | 127) = status.code()
+        && let Some(obstacle) = programs::obstacle(control.directory().unwrap_or(Path::new("")), command.line)
+    {
+        reason = format!("{reason}: {obstacle}");
+    }
+    Err(explain(command, &reason, &remarks.tail))
+}
+
+fn start(command: &Command<'_>, control: &Control) -> io::Result<Child> {
+    let mut shell = std::process::Command::new(programs::SHELL);
+    shell.arg0("sh").arg("-c").envs(command.environment());
+    if let Some(directory) = control.directory() {
+        // As with Hadoop, shipped programs are found without `./`.
+        let of_job = shell.get_envs().find(|(name, _)| *name == "PATH").and_then(|(_, value)| value);
+        let path = of_job.map(ToOwned::to_owned).or_else(|| std::env::var_os("PATH"));
+        programs::prepare(directory, command.line)?;
+        shell.current_dir(directory).env("PATH", programs::search_path(directory, path));
+        shell.arg(programs::with_aliases(directory, command.line));
+    } else {
+        shell.arg(command.line);
+    }
+    shell
+        .env(PROCESS_MARK, control.process_mark())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        // A separate process group, so that a whole pipeline can be killed at once and does not receive Ctrl-C.
+        .process_group(0);
+    kill_with_this_thread(&mut shell);
+    kill_first_without_memory(&mut shell);
+    programs::spawn(&mut shell)
+}
+
+/// Makes the kernel choose the command when memory runs out. It would otherwise inherit the protection of a node.
+fn kill_first_without_memory(shell: &mut std::process::Command) {
+    // SAFETY: the closure makes only system calls, which are allowed between fork and exec, with valid pointers.
+    #[cfg(target_os = "linux")]
+    unsafe {
+        shell.pre_exec(|| {
+            let file = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
+            // If this fails, the command runs with the inherited value.
+            libc::write(file, b"1000".as_ptr().cast(), 4);
+            Ok(())
+        });
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = shell;
+}
+
+/// Makes the kernel kill the shell when this thread ends, because a killed process cannot clean up. The other processes
+/// of the command are [`Guarded`].
+fn kill_with_this_thread(shell: &mut std::process::Command) {
+    // SAFETY: the closure makes one system call, which is allowed between fork and exec.
+    #[cfg(target_os = "linux")]
+    unsafe {
+        shell.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        });
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = shell;
+}
+
+/// Writes the input and reads the output of a command until it has exited. Does not reap it.
+fn communicate(
+    child: &mut Child,
+    group: i32,
+    command: &Command<'_>,
+    control: &Control,
+    feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
+    line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
+) -> Result<(Counters, Remarks), TaskFailure> {
+    let stdin = child.stdin.take().expect("it is piped");
+    let stdout = child.stdout.take().expect("it is piped");
+    let stderr = child.stderr.take().expect("it is piped");
+    std::thread::scope(|threads| {
+        let feeder = threads.spawn(move || {
+            let mut stdin = BufWriter::with_capacity(BUFFER, stdin);
+            let fed = feed(&mut stdin).and_then(|()| stdin.flush());
+            // Any other error means that the command has stopped reading, as `head` does.
+            let failure = fed.err().and_then(|error| task_failure_in(&error).cloned());
+            if failure.is_some() {
+                // With incomplete input, the command must not succeed.
+                control.kill_commands();
+            }
+            failure
+        });
+        let stderr_reader = threads.spawn(move || read_stderr(stderr, control));
+        let read = read_lines(stdout, command, control, line);
+        if read.is_err() {
+            control.kill_commands();
+        }
+        wait_for_exit(group);
+        let failure = feeder.join().expect("writing input does not panic");
+        let summary = stderr_reader.join().expect("reading standard error does not panic");
+        failure.map_or(read, Err).map(|()| summary)
+    })
+}
+
+fn read_lines(
+    stdout: impl Read,
+    command: &Command<'_>,
+    control: &Control,
+    mut each: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
+) -> Result<(), TaskFailure> {
+    let limit = u64::from(command.task.setup.job.limits.max_record_bytes) + 1;
+    let stdout = LineEnds::new(stdout, command.task.setup.job.cr_ends_lines());
+    let mut stdout = BufReader::with_capacity(BUFFER, stdout);
+    let mut line = Vec::new();
+    loop {
+        line.clear();
+        let read = (&mut stdout).take(limit).read_until(b'\n', &mut line);
+        let read = read.map_err(|error| TaskFailure::machine(format!("cannot read from a pipe: {error}")))?;
+        if read == 0 {
+            return Ok(());
+        }
+        if line.last() == Some(&b'\n') {
+            line.pop();
+        } else if read as u64 == limit {
+            let reason = format!(
+                "wrote a line longer than {} bytes; if this is intended, increase --max-record",
+                limit - 1
+            );
+            return Err(explain(command, &reason, ""));
+        }
+        each(&line)?;
+        control.step();
+    }
+}
+
+/// Waits until a process has exited, but does not reap it. So its id cannot be reused yet.
+fn wait_for_exit(process: i32) {
+    let id = libc::id_t::try_from(process).expect("a process id is positive");
+    loop {
+        // SAFETY: the pointer is valid during the call, and all zeros is a valid value.
+        let result = unsafe {
+            let mut info: libc::siginfo_t = std::mem::zeroed();
+            libc::waitid(libc::P_PID, id, &mut info, libc::WEXITED | libc::WNOWAIT)
+        };
+        if result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
+            return;
+        }
+    }
+}
+
+fn exit_text(status: ExitStatus, line: &str) -> String {
+    match (status.code(), status.signal()) {
+        (Some(127), _) => "exited with code 127 (command not found)".into(),
+        (Some(1), _) if line.contains("grep") => {
+            "exited with code 1 (grep does this if no line matches)".into()
+        }
+        (Some(code), _) => format!("exited with code {code}"),
+        (None, Some(signal)) => format!("was killed by signal {signal}"),
+        (None, None) => "ended with an unknown status".into(),
+    }
+}

@@ -1,0 +1,252 @@
+//! Runs the tasks of a job on threads of this process.
+//!
+//! Scheduling is done by the same [`Coordinator`] as on a cluster. Here it has a single worker, which reports whenever
+//! a task ends, and otherwise ten times a second. Its records are not stored, because the job ends with the process.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+use super::job_files::JobFiles;
+use super::local::{JobFailure, LocalOptions};
+use super::map::run_map;
+use super::output::OutputDirectory;
+use super::reduce::run_reduce;
+use super::run_file::{Source, cannot_write};
+use super::task::{Control, Env, Task, TaskOutput, catch_panics, kill_marked, memory_for_slot};
+use crate::logic::coordinator::{Coordinator, Input, JobSpec, JobState, JobStatus, JobTimeouts};
+use crate::logic::failure::TaskFailure;
+use crate::logic::job::{Attempt, Phase, Plan, Setup};
+use crate::logic::record::{JobId, WorkerId, WorkerIncarnation};
+use crate::logic::report::{Ending, Report, Work};
+use crate::logic::split::Split;
+
+/// The interval at which progress is reported to the coordinator and the observer.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum time to wait for cancelled tasks.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const JOB: JobId = JobId(1);
+const WORKER: WorkerIncarnation = WorkerIncarnation { worker: WorkerId(1), boot: 1 };
+/// The only worker cannot be lost, no other worker could run a second attempt, and no output waits to be collected.
+const NO_TIMEOUTS: JobTimeouts = JobTimeouts {
+    worker: Duration::MAX,
+    straggler_min_runtime: Duration::MAX,
+    uncollected_ttl: Duration::MAX,
+    max_uncollected: usize::MAX,
+};
+
+type EndedAttempt = (Attempt, Result<TaskOutput, TaskFailure>);
+
+/// The running tasks of a job and the output of finished ones.
+pub(super) struct TaskPool<'a> {
+    coordinator: Coordinator,
+    started_at: Instant,
+    slots: u32,
+    setup: Arc<Setup>,
+    splits: Vec<Split>,
+    options: &'a LocalOptions,
+    /// The directory for map output, and for the scratch directories of attempts.
+    scratch: PathBuf,
+    /// `None` if commands run in the working directory of this process.
+    files: Option<Arc<JobFiles>>,
+    output: &'a OutputDirectory,
+    running: BTreeMap<Attempt, Arc<Control>>,
+    /// The output of finished map tasks, by index.
+    map_outputs: BTreeMap<u32, (Attempt, TaskOutput)>,
+    ended: Receiver<EndedAttempt>,
+    sender: Sender<EndedAttempt>,
+}
+
+impl<'a> TaskPool<'a> {
+    pub(super) fn new(
+        plan: Plan,
+        options: &'a LocalOptions,
+        scratch: PathBuf,
+        files: Option<JobFiles>,
+        slots: u32,
+        output: &'a OutputDirectory,
+    ) -> Self {
+        // `finish_attempt` commits the output, so no task is needed for that.
+        let spec = JobSpec { commits: 0, ..JobSpec::from(&plan) };
+        let mut coordinator = Coordinator::new(NO_TIMEOUTS);
+        let input = Input::Job { job: JOB, spec, records: Vec::new() };
+        coordinator.receive(Duration::ZERO, input, &mut Vec::new());
+        let (sender, ended) = channel();
+        Self {
+            coordinator,
+            started_at: Instant::now(),
+            slots,
+            setup: Arc::new(plan.setup),
+            splits: plan.splits,
+            options,
+            scratch,
+            files: files.map(Arc::new),
+            output,
+            running: BTreeMap::new(),
+            map_outputs: BTreeMap::new(),
+            ended,
+            sender,
+        }
+    }
+
+    /// Runs the job to its end.
+    pub(super) fn run(
+        &mut self,
+        cancel: &AtomicBool,
+        watch: &mut dyn FnMut(&JobStatus),
+    ) -> Result<JobStatus, JobFailure> {
+        let mut last_update = Instant::now();
+        self.report(None);
+        loop {
+            if cancel.load(Ordering::Relaxed) {
+                return Err(JobFailure::Cancelled);
+            }
+            let done = self
+                .coordinator
+                .table(JOB)
+                .is_some_and(|table| table.succeeded() || table.outcome().is_some());
+            if done || last_update.elapsed() >= POLL_INTERVAL {
+                last_update = Instant::now();
+                let status = self.coordinator.status(JOB).expect("the coordinator knows the job");
+                watch(&status);
+                match status.state {
+                    JobState::Running | JobState::Unreadable { .. } => {}
+                    JobState::Succeeded | JobState::Collected => return Ok(status),
+                    JobState::Failed { attempt, why } => {
+                        return Err(JobFailure::Failed {
+                            attempt,
+                            why: self.setup.locate(&self.splits, attempt, why),
+                        });
+                    }
+                    JobState::Cancelled => return Err(JobFailure::Cancelled),
+                }
+            }
+            let next = match self.ended.recv_timeout(POLL_INTERVAL) {
+                Ok(ended) => Some(ended),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => unreachable!("the pool holds a sender"),
+            };
+            self.report(next);
+        }
+    }
+
+    /// Reports the current state to the coordinator, and follows its orders.
+    fn report(&mut self, ended: Option<EndedAttempt>) {
+        let ended: Vec<(Work, Ending)> =
+            ended.and_then(|ended| self.finish_attempt(ended)).into_iter().collect();
+        let running = self.running.iter().map(|(attempt, control)| (work(*attempt), control.progress()));
+        let report = Report {
+            incarnation: WORKER,
+            address: "local".into(),
+            slots: self.slots,
+            running: running.collect(),
+            waiting: Vec::new(),
+            ended,
+            keeps: Vec::new(),
+            knows: vec![JOB],
+        };
+        self.coordinator.step(self.started_at.elapsed(), Input::Report(report), &mut Vec::new());
+        let orders = self.coordinator.orders(WORKER.worker);
+        for Work { attempt, .. } in orders.stop {
+            // The task ends soon. A Rust function that hangs keeps its thread until the process ends.
+            if let Some(control) = self.running.remove(&attempt) {
+                control.cancel();
+                // If this fails the job, the process does not wait for the thread of the attempt.
+                kill_marked(control.process_mark());
+            }
+        }
+        for Work { attempt, .. } in orders.start {
+            self.start(attempt);
+        }
+    }
+
+    /// Records how an attempt ended. Returns `None` if the attempt had been stopped.
+    fn finish_attempt(&mut self, (attempt, result): EndedAttempt) -> Option<(Work, Ending)> {
+        self.running.remove(&attempt)?;
+        let result = result.and_then(|output| {
+            let result = output.result.clone();
+            if self.setup.writes_output(attempt.task) {
+                self.output.commit(&output.path, &self.setup.job.naming().file_name(attempt.task))?;
+            } else {
+                self.map_outputs.insert(attempt.task.index, (attempt, output));
+            }
+            Ok(result)
+        });
+        let ending = match result {
+            Ok(result) => Ending::Done(result),
+            Err(failure) => Ending::failed(failure, self.map_outputs.values().map(|(attempt, _)| *attempt)),
+        };
+        Some((work(attempt), ending))
+    }
+
+    fn start(&mut self, attempt: Attempt) {
+        let control = Arc::new(Control::default());
+        self.running.insert(attempt, control.clone());
+        let task = Task { setup: self.setup.clone(), attempt, worker: None };
+        let env = Env {
+            scratch: self.scratch.join(attempt.to_string()),
+            attempts: self.output.attempts(),
+            memory_bytes: memory_for_slot(self.options.memory_bytes, self.slots as usize),
+            functions: self.options.functions.clone(),
+        };
+        let index = attempt.task.index as usize;
+        let split = (attempt.task.phase == Phase::Map).then(|| self.splits[index].clone());
+        let source = |(map, (_, output)): (&u32, &(Attempt, TaskOutput))| Source {
+            map: Some(*map),
+            path: output.path.clone(),
+            extent: output.index.0[index],
+        };
+        let sources: Vec<Source> = match split {
+            Some(_) => Vec::new(),
+            None => self.map_outputs.iter().map(source).collect(),
+        };
+        let map_output = self.scratch.join(format!("{attempt}.out"));
+        let (files, sender) = (self.files.clone(), self.sender.clone());
+        let spawned = std::thread::Builder::new().name(attempt.to_string()).spawn(move || {
+            let result = catch_panics(|| {
+                fs::create_dir(&env.scratch).map_err(|error| cannot_write(&env.scratch, &error))?;
+                if let Some(files) = files {
+                    files.create_directory(&env.scratch.join("work"), &control)?;
+                }
+                let mut output = match &split {
+                    Some(split) => run_map(&task, split, &env, &control)?,
+                    None => run_reduce(&task, &sources, &env, &control)?,
+                };
+                if !task.setup.writes_output(attempt.task) {
+                    fs::rename(&output.path, &map_output)
+                        .map_err(|error| cannot_write(&map_output, &error))?;
+                    output.path = map_output;
+                }
+                Ok(output)
+            });
+            // What is left is removed with the directory above.
+            let _ = fs::remove_dir_all(&env.scratch);
+            // Sending fails if the job is over.
+            let _ = sender.send((attempt, result));
+        });
+        if let Err(error) = spawned {
+            let failure = TaskFailure::machine(format!("cannot start a thread: {error}"));
+            self.sender.send((attempt, Err(failure))).expect("the pool holds the receiver");
+        }
+    }
+
+    /// Cancels the running tasks and waits for them, so that they cannot recreate files that are removed afterwards.
+    pub(super) fn stop_tasks(&mut self) {
+        self.running.values().for_each(|control| control.cancel());
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while !self.running.is_empty() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let Ok((attempt, _)) = self.ended.recv_timeout(remaining) else { return };
+            self.running.remove(&attempt);
+        }
+    }
+}
+
+fn work(attempt: Attempt) -> Work {
+    Work { job: JOB, attempt }
+}

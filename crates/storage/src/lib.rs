@@ -1,0 +1,71 @@
+//! The node's write-ahead log and its snapshots, on a real disk or a simulated faulty one.
+//!
+//! All shards of a node share one log: pending batches of all shards become one frame and one durable write.
+//! `docs/storage.md` describes the files byte by byte, and the rules that make them safe.
+//!
+//! In reading order:
+//!
+//! * `disk`: the file operations that storage needs. `real` implements them with a directory (`directory` creates it,
+//!   `lock` locks it against other processes), `sim` with a simulated disk that fails at random from a seed. `faults`
+//!   controls the faults of a real disk: slow writes, errors, no free space.
+//! * `batch`, `error`: the changes to store, the recovered state, and the errors.
+//! * `frame`, `record`: the format of a segment, and of a frame's payload.
+//! * `log`: appending. `shard` is the in-memory index of a shard, `segment` starts segments and keeps spare files,
+//!   `collect` reads entries back and frees old segments for reuse, `recover` opens the log.
+//! * `writer`: the threads around the log, and a single-threaded variant.
+//! * `snapshot`: snapshot files.
+//!
+//! Invariants:
+//!
+//! * Whatever was reported durable survives any crash, or the log refuses to open and reports where the damage is.
+//! * A frame is stored completely or not at all, for all its shards.
+//! * The log never reports state that is not on disk.
+//! * After a failed write, the log writes nothing more until the process restarts. A full disk only rejects single
+//!   writes.
+//!
+//! Storage does not repair damage: a replica that lost data must not guess its votes. It does not cache entries,
+//! track commit indexes, or decide when to take a snapshot.
+
+#[macro_use(mutant)]
+extern crate quorate_logic;
+
+mod batch;
+mod collect;
+mod directory;
+mod disk;
+mod error;
+mod faults;
+mod frame;
+mod lock;
+mod log;
+mod real;
+mod record;
+mod recover;
+mod segment;
+mod shard;
+mod sim;
+mod snapshot;
+mod writer;
+
+pub use batch::{Batch, Recovered, RecoveredShard};
+#[doc(hidden)]
+pub use directory::{create_durably, replace_file, temporary_name};
+pub use disk::Disk;
+#[doc(hidden)]
+pub use error::REPLACE_NODE;
+pub use error::StorageError;
+#[doc(hidden)]
+pub use error::is_full;
+pub use faults::DiskFaults;
+#[doc(hidden)]
+pub use lock::lock;
+#[doc(hidden)]
+pub use log::MAX_SEGMENT;
+pub use log::{Log, LogOptions};
+pub use quorate_logic::raft::entry::SnapshotMark;
+pub use real::RealDisk;
+#[doc(hidden)]
+pub use real::free_bytes;
+pub use sim::SimDisk;
+pub use snapshot::{SnapshotReader, SnapshotStore, SnapshotWriter};
+pub use writer::{Completed, Done, Fatal, LogWriter, SteppedLog, WalHandle};

@@ -1,0 +1,411 @@
+//! Opening a log: reading the segments, and distinguishing a torn last write from damage.
+//!
+//! A frame is written only after the previous one is durable. So only the last frame can be incomplete after a crash;
+//! it was never acknowledged, and is dropped. Durable data is lost if a valid frame follows an invalid one, if the
+//! next segment shows that more frames existed, or if a file is shorter than before. In these cases the log refuses to
+//! open.
+
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::batch::Recovered;
+use super::collect::ROUNDS;
+use super::disk::Disk;
+use super::error::{REPLACE_NODE, StorageError};
+use super::frame::{self, FRAME_HEADER, FrameHeader, SegmentHeader};
+use super::log::{Log, LogOptions, Reserve};
+use super::record::{Change, Reader, Record};
+use super::segment::{FileKind, Spares, discard, file_kind, segment_name};
+use super::shard::{Position, ShardLog};
+use quorate_logic::ids::ShardId;
+
+/// State while the segments are read in order.
+struct Replay<'a> {
+    options: &'a LogOptions,
+    shards: BTreeMap<ShardId, ShardLog>,
+    /// Sequence number of the next frame; `None` before the first segment.
+    seq: Option<u64>,
+    /// Where the frames of the last segment read end.
+    end: u64,
+    /// Whether the last segment read notes that another one follows.
+    is_followed: bool,
+    notes: Vec<String>,
+}
+
+/// A segment read into memory.
+struct Image {
+    id: u32,
+    name: String,
+    bytes: Vec<u8>,
+}
+
+/// Implements [`Log::open`].
+pub(super) fn open(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Recovered), StorageError> {
+    let io = |call, file: &str, error| StorageError::failed(call, file, &error);
+    if !mutant!(NamesUnsyncedAtOpen) {
+        disk.sync_dir().map_err(|error| io("sync", "the log directory", error))?;
+    }
+    let (ids, spares) = inventory(&*disk, &options)?;
+    if ids.is_empty() && options.must_exist {
+        return Err(StorageError::Unusable(format!(
+            "the log is missing: the directory `log` in the data directory contains no segment, but this node has \
+             stored votes and entries there. Starting without them would be unsafe. Restore the files; if they are \
+             lost, {REPLACE_NODE}"
+        )));
+    }
+    let mut replay = Replay {
+        options: &options,
+        shards: BTreeMap::new(),
+        seq: None,
+        end: 0,
+        is_followed: false,
+        notes: Vec::new(),
+    };
+    let mut segments = VecDeque::new();
+    for id in ids {
+        segments.push_back(replay.segment(load(&*disk, id)?)?);
+    }
+    if let Some(last) = segments.back().filter(|_| replay.is_followed) {
+        return Err(missing_behind(last.id));
+    }
+    let lowest = segments.front().map_or_else(String::new, |segment| segment_name(segment.id));
+    replay.check_complete(&lowest)?;
+    let Replay { shards, seq, end, notes, .. } = replay;
+    let last = segments.back().copied();
+    let mut log = Log {
+        disk,
+        shards,
+        segments,
+        active: last.map_or_else(String::new, |last| segment_name(last.id)),
+        offset: end,
+        is_reopened: last.is_some(),
+        seq: seq.unwrap_or(1),
+        spares,
+        buffer: Vec::new(),
+        pinning: Vec::new(),
+        rounds: ROUNDS,
+        considered: Vec::new(),
+        stopped: false,
+        options,
+    };
+    match last {
+        Some(_) => log.check_free_space()?,
+        None => log.start_segment(0, Reserve::Use)?,
+    }
+    let ids: Vec<ShardId> = log.shards.keys().copied().collect();
+    let shards = log.read_shards(ids)?;
+    Ok((log, Recovered { shards, notes }))
+}
+
+/// Returns the numbers of the segments in ascending order, and the spares.
+fn inventory(disk: &dyn Disk, options: &LogOptions) -> Result<(Vec<u32>, Spares), StorageError> {
+    let mut ids = Vec::new();
+    let mut spares = Spares::default();
+    for name in disk.list().map_err(|error| StorageError::failed("list", "the log directory", &error))? {
+        match file_kind(&name) {
+            FileKind::Segment(id) => ids.push(id),
+            FileKind::Spare(number) => {
+                let bytes = disk.size(&name).map_err(|error| StorageError::failed("stat", &name, &error))?;
+                // A shorter file was not completely written, or predates a larger segment size. It cannot serve as a
+                // reserve for a full disk, and its space may be needed before the first append.
+                if bytes < options.segment_bytes {
+                    discard(disk, &name)?;
+                } else {
+                    // Appends rely on the length of the file, which may not be durable yet. A sync would not be enough:
+                    // after one that failed in an earlier process, the kernel has nothing left to write.
+                    let end = vec![0; options.block as usize];
+                    disk.write_durable(&name, bytes - end.len() as u64, &end)
+                        .map_err(|error| StorageError::failed("write", &name, &error))?;
+                    spares.found(number, bytes);
+                }
+            }
+            FileKind::Other => {}
+        }
+    }
+    for pair in ids.windows(2) {
+        if pair[1] != pair[0] + 1 {
+            return Err(missing_behind(pair[0]));
+        }
+    }
+    Ok((ids, spares))
+}
+
+fn missing_behind(id: u32) -> StorageError {
+    StorageError::damaged(
+        &segment_name(id + 1),
+        0,
+        format!("the file is missing, but it was created after {}", segment_name(id)),
+    )
+}
+
+/// Reads a segment from the device rather than from the page cache.
+fn load(disk: &dyn Disk, id: u32) -> Result<Image, StorageError> {
+    let name = segment_name(id);
+    let io = |call| {
+        let name = name.clone();
+        move |error| StorageError::failed(call, &name, &error)
+    };
+    if !mutant!(FilesUnsyncedAtOpen) {
+        disk.sync(&name).map_err(io("sync"))?;
+    }
+    if !mutant!(StalePagesAtOpen) {
+        disk.evict(&name).map_err(io("evict"))?;
+    }
+    let length = disk.size(&name).map_err(io("stat"))?;
+    if length > u64::from(u32::MAX) {
+        return Err(StorageError::damaged(&name, 0, format!("{length} bytes, expected less than 4 GiB")));
+    }
+    let mut bytes = vec![0; usize::try_from(length).expect("checked to be below 4 GiB")];
+    disk.read(&name, 0, &mut bytes).map_err(io("read"))?;
+    Ok(Image { id, name, bytes })
+}
+
+impl Replay<'_> {
+    /// Replays a segment.
+    fn segment(&mut self, mut image: Image) -> Result<SegmentHeader, StorageError> {
+        let header = self.header(&image)?;
+        self.check_length(&mut image, &header)?;
+        let last_block = image.bytes.split_off(header.end() as usize);
+        self.is_followed = frame::open(&last_block, header.salt).is_some();
+        let first_seq = header.first_seq;
+        let (block, mut offset, mut seq) = (header.block as usize, header.block as usize, first_seq);
+        while let Some((found, payload)) =
+            image.bytes.get(offset..).and_then(|rest| frame::open(rest, header.salt))
+            && (found == seq || mutant!(FramesFitAnywhere))
+        {
+            let at = u32::try_from(offset + FRAME_HEADER).expect("a segment is shorter than 4 GiB");
+            self.payload(&image, at, payload, seq == first_seq)?;
+            seq = found + 1;
+            offset += (FRAME_HEADER + payload.len()).next_multiple_of(block);
+        }
+        if seq == first_seq {
+            let found =
+                "the first frame of the segment is damaged, but it was durable before the file was renamed";
+            return Err(StorageError::damaged(&image.name, offset as u64, found));
+        }
+        self.check_tail(&image, &header, offset, seq)?;
+        (self.seq, self.end) = (Some(seq), offset as u64);
+        Ok(header)
+    }
+
+    /// Checks that the file is at least as long as when it became a segment. Ignores data that were appended to it by
+    /// another program.
+    fn check_length(&mut self, image: &mut Image, header: &SegmentHeader) -> Result<(), StorageError> {
+        let (found, written) = (image.bytes.len() as u64, header.bytes);
+        if found < written {
+            let found = format!(
+                "the file ends here, but it was {written} bytes long: acknowledged writes may be lost"
+            );
+            return Err(StorageError::damaged(&image.name, image.bytes.len() as u64, found));
+        }
+        if found > written {
+            self.notes.push(format!(
+                "{} has {found} bytes, but this node wrote only {written}; the rest is ignored",
+                image.name
+            ));
+            image.bytes.truncate(written as usize);
+        }
+        Ok(())
+    }
+
+    /// Reads and checks a segment header.
+    fn header(&self, image: &Image) -> Result<SegmentHeader, StorageError> {
+        let name = &image.name;
+        let header = SegmentHeader::decode(name, &image.bytes)?;
+        if header.node != self.options.node {
+            let (found, expected) = (header.node.0, self.options.node.0);
+            return Err(StorageError::Unusable(format!(
+                "{name} belongs to node {found}, but this is node {expected}. Check the node id and the data directory"
+            )));
+        }
+        if header.id != image.id {
+            let found = format!("the header belongs to {}", segment_name(header.id));
+            return Err(StorageError::damaged(name, 0, found));
+        }
+        match self.seq {
+            Some(seq) if seq != header.first_seq && !mutant!(FramesFitAnywhere) => {
+                let first = header.first_seq;
+                let before = segment_name(image.id - 1);
+                let found = format!(
+                    "the segment begins with frame {first}, but {before} ends before frame {seq}: \
+                     acknowledged frames at its end are lost"
+                );
+                Err(StorageError::damaged(name, 0, found))
+            }
+            _ => Ok(header),
+        }
+    }
+
+    /// Checks that nothing but a torn write follows the last valid frame. Data from earlier uses of the file have
+    /// another salt.
+    fn check_tail(
+        &mut self,
+        image: &Image,
+        header: &SegmentHeader,
+        end: usize,
+        seq: u64,
+    ) -> Result<(), StorageError> {
+        for offset in (end..image.bytes.len()).step_by(header.block as usize) {
+            if let Some((follows, _)) = frame::open(&image.bytes[offset..], header.salt) {
+                let found = format!("frame {seq} is damaged, but frame {follows} follows at byte {offset}");
+                return Err(StorageError::damaged(&image.name, end as u64, found));
+            }
+        }
+        let torn = image.bytes.get(end..).and_then(FrameHeader::read);
+        let is_torn = torn.is_some_and(|torn| torn.length > 0 && (torn.seq, torn.salt) == (seq, header.salt));
+        // If another segment follows, an earlier start has already reported the torn write.
+        if is_torn && !self.is_followed {
+            self.notes.push(format!(
+                "{} at byte {end}: dropped a torn last write (frame {seq}), which was never acknowledged",
+                image.name
+            ));
+        }
+        Ok(())
+    }
+
+    /// Replays the records of a frame whose payload begins at byte `at` of the segment.
+    fn payload(&mut self, image: &Image, at: u32, payload: &[u8], first: bool) -> Result<(), StorageError> {
+        let bad = |reason: &str| {
+            StorageError::damaged(&image.name, at.into(), format!("a valid frame contains {reason}"))
+        };
+        let mut reader = Reader::new(payload);
+        let mut announced = None;
+        let mut described = 0;
+        while let Some((shard, record)) = reader.record().map_err(bad)? {
+            match record {
+                // In this record, the shard ID is a number of shards.
+                Record::Begin if first && announced.is_none() => announced = Some(shard.0),
+                Record::Meta(meta) if announced.is_some() => {
+                    described += 1;
+                    let known = match self.shards.get(&shard) {
+                        Some(shard) => shard.meta == meta,
+                        None => self.seq.is_none(),
+                    };
+                    if !known {
+                        return Err(bad(&format!(
+                            "a state of {shard} that contradicts the previous segments"
+                        )));
+                    }
+                    self.shards.entry(shard).or_insert_with(|| ShardLog::new(meta));
+                }
+                record if !first => self.record(image, at, shard, record).map_err(|reason| bad(&reason))?,
+                _ => return Err(bad("an unexpected record at the start of a segment")),
+            }
+        }
+        if first && (announced != Some(described) || self.shards.len() != described as usize) {
+            return Err(bad("the state of only some of the shards"));
+        }
+        Ok(())
+    }
+
+    /// Replays a record.
+    fn record(
+        &mut self,
+        image: &Image,
+        payload_at: u32,
+        shard: ShardId,
+        record: Record,
+    ) -> Result<(), String> {
+        let shard = self.shards.entry(shard).or_default();
+        match record {
+            Record::Change(change) => {
+                if let Change::Compact { to, keep_tail: true } = change {
+                    shard.can_compact(to)?;
+                }
+                shard.apply(change);
+            }
+            Record::Entries { first, spans } => {
+                shard.accepts(first)?;
+                if mutant!(DemandsTheBeginning) && shard.first > shard.meta.compacted.index + 1 {
+                    return Err("entries after a gap".to_owned());
+                }
+                shard.cut(first);
+                for (index, span) in (first..).zip(spans) {
+                    let (frame, at) = (payload_at - FRAME_HEADER as u32, payload_at + span.at);
+                    let position =
+                        Position { term: span.term, segment: image.id, frame, at, length: span.length };
+                    shard.push(index, position);
+                }
+            }
+            Record::Begin | Record::Meta(_) => {
+                return Err("a record that belongs at the start of a segment".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no shard lacks entries.
+    fn check_complete(&self, lowest: &str) -> Result<(), StorageError> {
+        for (id, shard) in &self.shards {
+            if shard.has_gap() {
+                let (from, to) = (shard.meta.compacted.index + 1, shard.meta.last.index);
+                let found = format!("no segment contains entries {from} to {to} of {id}");
+                return Err(StorageError::damaged(lowest, 0, found));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::segment::salt;
+    use crate::{Batch, SimDisk};
+    use quorate_logic::ids::{LogPosition, NodeId};
+    use quorate_logic::raft::entry::{Entry, Payload, SnapshotMark, SnapshotMeta};
+    use quorate_logic::raft::membership::Membership;
+
+    const SHARD: ShardId = ShardId(1);
+    const BLOCK: u32 = 512;
+
+    fn put(index: u64, value: Vec<u8>) -> Batch {
+        let entry = Entry { index, term: 1, payload: Payload::Command(value.into()) };
+        Batch { entries: vec![entry], ..Batch::new(SHARD) }
+    }
+
+    /// Returns a value that contains a frame with this salt in each block of the file that it is written to.
+    fn value_of_frames(salt: u64) -> Vec<u8> {
+        // The value follows the headers of the frame, the record and the entry.
+        let mut value = vec![0; BLOCK as usize - FRAME_HEADER - 17 - 13];
+        for _ in 0..20 {
+            let start = value.len();
+            value.extend_from_slice(&[0; FRAME_HEADER]);
+            value.extend_from_slice(b"attack");
+            frame::seal(&mut value, start, salt, 9, BLOCK);
+        }
+        value
+    }
+
+    /// Opens a log whose newest segment is in a recycled file that contained a client's value.
+    fn open_after(value: Vec<u8>, seed: u64) -> Result<(Log, Recovered), StorageError> {
+        let disk = Arc::new(SimDisk::new(1));
+        let options =
+            LogOptions { segment_bytes: 16 << 10, block: BLOCK, seed, ..LogOptions::new(NodeId(1)) };
+        let (mut log, _) = Log::open(Arc::clone(&disk) as Arc<_>, options.clone())?;
+        log.append(&[put(1, value)])?;
+        log.append(&[put(2, vec![1; 12 << 10])])?;
+        let last = LogPosition { index: 2, term: 1 };
+        let meta = SnapshotMeta { shard: SHARD, last, membership: Membership::default() };
+        let mark = SnapshotMark { meta, name: "s".to_owned(), digest: 0 };
+        log.append(&[Batch { snapshot: Some(mark), compact_to: Some(last), ..Batch::new(SHARD) }])?;
+        log.maintain()?;
+        log.append(&[put(3, vec![1; 8 << 10])])?;
+        assert_eq!(log.segments.iter().map(|segment| segment.id).collect::<Vec<_>>(), [2, 3]);
+        drop(log);
+        Log::open(disk, options)
+    }
+
+    #[test]
+    fn a_value_cannot_be_mistaken_for_a_frame() {
+        const SEED: u64 = 5;
+        let with_salt = open_after(value_of_frames(salt(SEED, 3)), SEED).map(|_| ());
+        assert!(
+            matches!(with_salt, Err(StorageError::Damaged { .. })),
+            "the value is in the file: {with_salt:?}"
+        );
+        let (_, recovered) = open_after(value_of_frames(0), SEED).expect("the salt is unknown to clients");
+        assert_eq!(recovered.shards[&SHARD].last().index, 3);
+    }
+}

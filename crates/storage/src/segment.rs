@@ -1,0 +1,326 @@
+//! Segment files: naming them, keeping spare files ready, and starting a new segment.
+//!
+//! A file becomes a segment in these steps, each durable before the next: fill it with zeros (or recycle one), write
+//! the header and the first frame, rename it, and note its existence in the last block of the previous segment. So a
+//! file with the name of a segment always has its full length and a valid beginning. A crash in between leaves a spare
+//! file, and a lost newest segment is detected.
+
+use std::io;
+
+use super::collect::ROUNDS;
+use super::disk::Disk;
+use super::error::{StorageError, is_full};
+use super::frame::{self, FRAME_HEADER, SegmentHeader};
+use super::log::{Log, Reserve};
+use super::record;
+use quorate_logic::raft::entry::HardState;
+
+/// Bytes to write and sync at a time while preparing a spare. Small steps avoid delaying appends.
+const STEP: usize = 1 << 20;
+
+/// Returns the file name of a segment.
+pub(super) fn segment_name(id: u32) -> String {
+    format!("{id:08x}.wal")
+}
+
+fn spare_name(number: u64) -> String {
+    format!("{number:016x}.free")
+}
+
+/// Returns the salt of a segment.
+pub(super) fn salt(seed: u64, id: u32) -> u64 {
+    fastrand::Rng::with_seed(seed ^ u64::from(id)).u64(..)
+}
+
+/// The kind of a file in the log directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FileKind {
+    Segment(u32),
+    Spare(u64),
+    Other,
+}
+
+/// Determines the kind of a file from its name.
+pub(super) fn file_kind(name: &str) -> FileKind {
+    let segment = name.strip_suffix(".wal").and_then(|id| u32::from_str_radix(id, 16).ok());
+    if let Some(id) = segment.filter(|id| segment_name(*id) == name) {
+        return FileKind::Segment(id);
+    }
+    let spare = name.strip_suffix(".free").and_then(|number| u64::from_str_radix(number, 16).ok());
+    spare.filter(|number| spare_name(*number) == name).map_or(FileKind::Other, FileKind::Spare)
+}
+
+/// An empty file that is ready to become a segment.
+#[derive(Clone, Debug)]
+pub(super) struct Spare {
+    name: String,
+    /// Length in bytes, at least that of a segment. Every byte has been written.
+    bytes: u64,
+}
+
+/// The spares of a log.
+#[derive(Debug, Default)]
+pub(super) struct Spares {
+    ready: Vec<Spare>,
+    next: u64,
+    preparing: usize,
+    discard: Vec<String>,
+    /// Whether the disk was full when it was last checked. Every new segment checks it again.
+    pub disk_is_full: bool,
+}
+
+impl Spares {
+    /// Registers a spare found at startup.
+    pub fn found(&mut self, number: u64, bytes: u64) {
+        self.ready.push(Spare { name: spare_name(number), bytes });
+        self.next = self.next.max(number + 1);
+    }
+
+    /// Returns the size of all spares in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.ready.iter().map(|spare| spare.bytes).sum()
+    }
+
+    fn fresh_name(&mut self) -> String {
+        self.next += 1;
+        spare_name(self.next - 1)
+    }
+}
+
+/// Work that can run on another thread, in parallel to appends.
+#[derive(Clone, Debug)]
+pub(super) enum FileTask {
+    /// Create a file and fill it with zeros.
+    Prepare { name: String, bytes: u64 },
+    /// Delete a file.
+    Discard { name: String },
+}
+
+impl FileTask {
+    /// Runs the task.
+    ///
+    /// # Errors
+    /// `Full` leaves nothing behind; any other error is fatal.
+    pub fn run(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+        match self {
+            FileTask::Prepare { name, bytes } => {
+                disk.create(name).map_err(|error| StorageError::of_write("create", name, *bytes, &error))?;
+                fill_with_zeros(disk, name, 0, *bytes).or_else(|error| {
+                    if !error.is_fatal() {
+                        discard(disk, name)?;
+                    }
+                    Err(error)
+                })
+            }
+            FileTask::Discard { name } => discard(disk, name),
+        }
+    }
+}
+
+/// Writes zeros from `from` to `to`, durably, after checking the free space.
+fn fill_with_zeros(disk: &dyn Disk, name: &str, from: u64, to: u64) -> Result<(), StorageError> {
+    let space =
+        disk.available().map_err(|error| StorageError::failed("get the free space for", name, &error))?;
+    if space < to - from {
+        return Err(StorageError::Full { file: name.to_owned(), needed: to - from });
+    }
+    let zeros = vec![0; STEP.min(usize::try_from(to - from).unwrap_or(STEP))];
+    let mut at = from;
+    while at < to {
+        let step = zeros.len().min(usize::try_from(to - at).unwrap_or(STEP));
+        disk.write_durable(name, at, &zeros[..step])
+            .map_err(|error| StorageError::of_write("allocate", name, to - from, &error))?;
+        at += step as u64;
+    }
+    Ok(())
+}
+
+/// Deletes a file, truncating it step by step first, because deleting a large file at once stalls the device.
+pub(super) fn discard(disk: &dyn Disk, name: &str) -> Result<(), StorageError> {
+    const CUT: u64 = 32 << 20;
+    let failed = |error: io::Error| StorageError::failed("delete", name, &error);
+    let mut length = disk.size(name).map_err(failed)?;
+    while length > CUT {
+        length -= CUT;
+        disk.truncate(name, length).map_err(failed)?;
+    }
+    disk.remove(name).map_err(failed)
+}
+
+impl Log {
+    /// Starts a segment with space for a frame of `frame_bytes`.
+    ///
+    /// # Errors
+    /// `Full` leaves the log unchanged; any other error stops it.
+    pub(super) fn start_segment(&mut self, frame_bytes: u64, reserve: Reserve) -> Result<(), StorageError> {
+        let id = self.segments.back().map_or(1, |segment| segment.id + 1);
+        let block = self.options.block;
+        self.encode_state();
+        let head = frame::padded(self.buffer.len(), block) as u64;
+        let bytes = self.options.segment_bytes.max(head + frame_bytes + u64::from(block));
+        let spare = self.take_spare(bytes, reserve)?;
+        let salt = if mutant!(FramesFitAnywhere) { 0 } else { salt(self.options.seed, id) };
+        let (node, first_seq, bytes) = (self.options.node, self.seq, spare.bytes);
+        let segment = SegmentHeader { id, node, block, first_seq, bytes, salt };
+        segment.write(&mut self.buffer);
+        frame::seal(&mut self.buffer, block as usize, salt, first_seq, block);
+        let name = segment_name(id);
+        if mutant!(NameBeforeHead) {
+            self.name_segment(&spare.name, &name)?;
+        }
+        let target = if mutant!(NameBeforeHead) { &name } else { &spare.name };
+        if let Err(error) = self.disk.write_durable(target, 0, &self.buffer) {
+            if is_full(&error) {
+                self.spares.ready.push(spare.clone());
+                return Err(StorageError::Full { file: spare.name, needed: head });
+            }
+            return Err(self.fail("write", &spare.name, &error));
+        }
+        if !mutant!(NameBeforeHead) {
+            self.name_segment(&spare.name, &name)?;
+        }
+        self.note_successor(id)?;
+        self.segments.push_back(segment);
+        self.active = name;
+        self.offset = head;
+        self.is_reopened = false;
+        self.seq += 1;
+        if reserve == Reserve::Keep {
+            self.rounds = ROUNDS;
+        }
+        self.check_free_space()
+    }
+
+    /// Checks whether the disk has space for another segment.
+    pub(super) fn check_free_space(&mut self) -> Result<(), StorageError> {
+        let free = self.disk.available();
+        let free = free.map_err(|error| self.fail("get the free space for", "the log directory", &error))?;
+        self.spares.disk_is_full = free < self.options.segment_bytes;
+        Ok(())
+    }
+
+    /// Durably gives a file the name of a segment.
+    fn name_segment(&mut self, from: &str, name: &str) -> Result<(), StorageError> {
+        self.disk.rename(from, name).map_err(|error| self.fail("rename", name, &error))?;
+        self.disk.sync_dir().map_err(|error| self.fail("sync", "the log directory", &error))
+    }
+
+    /// Encodes the state of every shard as the first frame of a segment, after space for the header.
+    fn encode_state(&mut self) {
+        let mut out = std::mem::take(&mut self.buffer);
+        out.clear();
+        out.resize(self.options.block as usize + FRAME_HEADER, 0);
+        record::encode_begin(&mut out, self.shards.len());
+        for (shard, log) in &self.shards {
+            let mut meta = log.meta.clone();
+            if mutant!(HardStateOnlyOnce) {
+                meta.hard_state = HardState::default();
+            }
+            record::encode_meta(&mut out, *shard, &meta);
+        }
+        self.buffer = out;
+    }
+
+    /// Notes in the last segment that another one follows it. The new segment must be durable.
+    fn note_successor(&mut self, id: u32) -> Result<(), StorageError> {
+        let Some(last) = self.segments.back().copied() else { return Ok(()) };
+        let mut note = vec![0; FRAME_HEADER];
+        note.extend_from_slice(&id.to_le_bytes());
+        frame::seal(&mut note, 0, last.salt, self.seq, last.block);
+        let name = segment_name(last.id);
+        self.disk.write_durable(&name, last.end(), &note).map_err(|error| self.fail("write", &name, &error))
+    }
+
+    /// Returns a spare of at least `bytes`. Its blocks are allocated, so writing frames to it cannot fill the disk.
+    fn take_spare(&mut self, bytes: u64, reserve: Reserve) -> Result<Spare, StorageError> {
+        let reserved = usize::from(reserve == Reserve::Keep);
+        let mut spare = if self.spares.ready.len() > reserved {
+            self.spares.ready.remove(0)
+        } else {
+            let name = self.spares.fresh_name();
+            let task = FileTask::Prepare { name: name.clone(), bytes };
+            task.run(&*self.disk).inspect_err(|error| self.stopped |= error.is_fatal())?;
+            Spare { name, bytes }
+        };
+        if spare.bytes < bytes {
+            if let Err(error) = fill_with_zeros(&*self.disk, &spare.name, spare.bytes, bytes) {
+                self.stopped |= error.is_fatal();
+                if !self.stopped {
+                    let cut = self.disk.truncate(&spare.name, spare.bytes);
+                    cut.map_err(|error| self.fail("truncate", &spare.name, &error))?;
+                }
+                self.spares.ready.push(spare);
+                return Err(error);
+            }
+            spare.bytes = bytes;
+        }
+        Ok(spare)
+    }
+
+    /// Releases the lowest segment, which must have no live entries.
+    pub(super) fn release_lowest(&mut self) -> Result<(), StorageError> {
+        let segment = self.segments.pop_front().expect("there is a lowest segment");
+        let name = segment_name(segment.id);
+        let spare = self.spares.fresh_name();
+        self.disk.rename(&name, &spare).map_err(|error| self.fail("rename", &name, &error))?;
+        if !mutant!(ReusesBeforeSync) {
+            self.disk.sync_dir().map_err(|error| self.fail("sync", "the log directory", &error))?;
+        }
+        // The configured segment size may have grown since this segment was created.
+        if segment.bytes >= self.options.segment_bytes {
+            self.spares.ready.push(Spare { name: spare, bytes: segment.bytes });
+        } else {
+            self.spares.discard.push(spare);
+            self.spares.disk_is_full = false;
+        }
+        Ok(())
+    }
+
+    pub(super) fn lacks_spares(&self) -> bool {
+        self.spares.ready.len() + self.spares.preparing < self.options.spares
+    }
+
+    /// Returns work to run in parallel to appends. Report the result of each with [`Log::finish`].
+    pub(super) fn file_tasks(&mut self) -> Vec<FileTask> {
+        // Other programs would use the space that is freed on a full disk.
+        if !self.spares.disk_is_full {
+            // A spare is replaced as soon as it is used. So unless one more is kept, every released segment would be
+            // deleted, and every new one filled with zeros, which doubles the bytes written.
+            let surplus = self.spares.ready.len().saturating_sub(self.options.spares + 1);
+            self.spares.discard.extend(self.spares.ready.drain(..surplus).map(|spare| spare.name));
+        }
+        let discards = self.spares.discard.drain(..).map(|name| FileTask::Discard { name });
+        let mut file_tasks: Vec<FileTask> = discards.collect();
+        while !self.spares.disk_is_full && self.lacks_spares() {
+            self.spares.preparing += 1;
+            let name = self.spares.fresh_name();
+            file_tasks.push(FileTask::Prepare { name, bytes: self.options.segment_bytes });
+        }
+        file_tasks
+    }
+
+    /// Records the result of a task.
+    ///
+    /// # Errors
+    /// The task's error if it is fatal, which stops the log.
+    pub(super) fn finish(
+        &mut self,
+        task: FileTask,
+        result: Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        if let FileTask::Prepare { name, bytes } = task {
+            self.spares.preparing -= 1;
+            match &result {
+                Ok(()) => self.spares.ready.push(Spare { name, bytes }),
+                Err(_) => self.spares.disk_is_full = true,
+            }
+        }
+        match result {
+            Err(error) if error.is_fatal() => {
+                self.stopped = true;
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The log's in-memory index of a shard: its state and the positions of its live entries.
+
+use std::collections::VecDeque;
+
+use super::record::{Change, ShardMeta};
+use quorate_logic::ids::{Index, LogPosition, Term};
+
+/// The position of an entry on disk. The index stores 24 bytes per live entry of the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// Term of the entry.
+    pub term: Term,
+    /// Number of the segment.
+    pub segment: u32,
+    /// Offset of its frame in the segment.
+    pub frame: u32,
+    /// Offset of the entry in the segment.
+    pub at: u32,
+    /// Length of the entry.
+    pub length: u32,
+}
+
+/// The state of a shard's log.
+///
+/// During recovery, entries between `meta.compacted` and `first` may be missing: their segments were released because
+/// a later record compacts or replaces them. After recovery no entry may be missing.
+#[derive(Clone, Debug)]
+pub(crate) struct ShardLog {
+    /// The state that every segment begins with.
+    pub meta: ShardMeta,
+    /// Index of the first element of `positions`; `last + 1` if it is empty.
+    pub first: Index,
+    /// The positions of the entries from `first` to `last` on disk.
+    pub positions: VecDeque<Position>,
+    /// The size of these entries in bytes.
+    pub bytes: u64,
+}
+
+impl Default for ShardLog {
+    /// Returns the state of a shard that was never written to.
+    fn default() -> Self {
+        ShardLog::new(ShardMeta::default())
+    }
+}
+
+impl ShardLog {
+    /// Returns the state of a shard at the start of a segment. All its entries are in earlier segments.
+    pub fn new(meta: ShardMeta) -> Self {
+        ShardLog { first: meta.last.index + 1, meta, positions: VecDeque::new(), bytes: 0 }
+    }
+
+    /// Applies a change that was written to the log, now or before a restart.
+    pub fn apply(&mut self, change: Change) {
+        match change {
+            Change::Incarnation(incarnation) => {
+                *self = ShardLog::new(ShardMeta { incarnation, ..ShardMeta::default() });
+            }
+            Change::HardState(hard_state) => self.meta.hard_state = hard_state,
+            Change::Commit(index) => self.meta.commit = index,
+            Change::Compact { to, keep_tail } => self.compact(to, keep_tail),
+            Change::Snapshot(mark) => self.meta.snapshot = Some(mark),
+        }
+    }
+
+    /// Returns the term of the entry at `index`, if it is known.
+    pub fn term_at(&self, index: Index) -> Option<Term> {
+        let ShardMeta { compacted, last, .. } = &self.meta;
+        if let Some(end) = [compacted, last].into_iter().find(|end| end.index == index) {
+            return Some(end.term);
+        }
+        let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        self.positions.get(offset).map(|position| position.term)
+    }
+
+    /// Checks that entries can be written from `first` on.
+    pub fn accepts(&self, first: Index) -> Result<(), String> {
+        let ShardMeta { compacted, last, .. } = &self.meta;
+        if first <= compacted.index || first > last.index + 1 {
+            return Err(format!(
+                "cannot write entries from {first} on: the log is compacted to {compacted} and ends at {last}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Drops the entries from `index` on.
+    pub fn cut(&mut self, index: Index) {
+        while self.first + self.positions.len() as u64 > index {
+            let Some(position) = self.positions.pop_back() else {
+                self.first = index;
+                break;
+            };
+            self.bytes -= u64::from(position.length);
+        }
+    }
+
+    /// Adds an entry after the last one.
+    pub fn push(&mut self, index: Index, position: Position) {
+        if self.positions.is_empty() {
+            self.first = index;
+        }
+        self.meta.last = LogPosition { index, term: position.term };
+        self.bytes += u64::from(position.length);
+        self.positions.push_back(position);
+    }
+
+    /// Checks that the log can be compacted to this position without losing later entries.
+    pub fn can_compact(&self, to: LogPosition) -> Result<(), String> {
+        let ShardMeta { compacted, last, .. } = &self.meta;
+        if to.index > last.index || self.term_at(to.index).is_some_and(|term| term != to.term) {
+            return Err(format!(
+                "{to} is not in the log, which is compacted to {compacted} and ends at {last}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Compacts the log up to and including `to`.
+    fn compact(&mut self, to: LogPosition, keep_tail: bool) {
+        if !keep_tail {
+            self.cut(0);
+            self.meta.last = to;
+            self.first = to.index + 1;
+        }
+        while self.first <= to.index
+            && let Some(position) = self.positions.pop_front()
+        {
+            self.bytes -= u64::from(position.length);
+            self.first += 1;
+        }
+        self.meta.compacted = to;
+    }
+
+    /// Returns whether entries of the log are missing.
+    pub fn has_gap(&self) -> bool {
+        self.first != self.meta.compacted.index + 1
+            || self.first + self.positions.len() as u64 != self.meta.last.index + 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_stays_small() {
+        assert_eq!(std::mem::size_of::<Position>(), 24);
+    }
+}

@@ -1,0 +1,432 @@
+//! The thread that writes the log, and the one that prepares spare segments.
+//!
+//! The log thread writes everything that is queued as one frame and then completes all of it. So frames grow as the
+//! disk slows down. Completions are called on the log thread in the order of submission, so they must be short: send
+//! a message, nothing more. `stepped` runs the same code without threads.
+
+mod stepped;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::thread::JoinHandle;
+
+use super::batch::{Batch, Recovered, RecoveredShard};
+use super::collect::ReadRange;
+use super::disk::Disk;
+use super::error::StorageError;
+use super::log::{Log, LogOptions};
+use super::segment::FileTask;
+use quorate_logic::ids::{Index, ShardId};
+use quorate_logic::raft::entry::Entry;
+
+pub use self::stepped::{Completed, SteppedLog};
+
+/// Called on the log thread with the result of a request.
+pub type Done<T> = Box<dyn FnOnce(Result<T, StorageError>) + Send>;
+/// Called at most once, on the log thread, when storage has failed and the process must end.
+pub type Fatal = Box<dyn FnOnce(StorageError) + Send>;
+
+/// Target size of a frame in bytes. Larger frames do not increase the throughput.
+const FRAME_TARGET: usize = 4 << 20;
+
+#[expect(clippy::large_enum_variant, reason = "nearly every item is a batch")]
+enum Item {
+    Append(Batch, Done<()>),
+    Reload(ShardId, Done<RecoveredShard>),
+    Read(ReadRange, Done<Vec<Entry>>),
+    Finished(FileTask, Result<(), StorageError>),
+}
+
+#[derive(Default)]
+struct Queue {
+    items: Vec<Item>,
+    closing: bool,
+    stopped: bool,
+    /// The task that waits for work if there is no thread.
+    waker: Option<Waker>,
+}
+
+struct Shared {
+    queue: Mutex<Queue>,
+    filled: Condvar,
+    full: AtomicBool,
+    disk_bytes: AtomicU64,
+    room_in_files: AtomicU64,
+    /// The size of all entries that were submitted since the log was opened.
+    entry_bytes: AtomicU64,
+    is_mostly_live: AtomicBool,
+    pinning: Mutex<Vec<ShardId>>,
+}
+
+impl Shared {
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        // No code that can panic runs while the lock is held.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues an item. If the log has stopped, refuses it and returns false.
+    fn push(&self, item: Item) -> bool {
+        let mut queue = self.queue();
+        if queue.stopped || queue.closing && !matches!(item, Item::Finished(..)) {
+            drop(queue);
+            refuse(item);
+            return false;
+        }
+        let first = queue.items.is_empty();
+        queue.items.push(item);
+        let waker = queue.waker.take();
+        drop(queue);
+        if first {
+            self.filled.notify_one();
+        }
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        true
+    }
+}
+
+/// Owns the log threads. Dropping it writes everything that is queued, then joins the threads.
+pub struct LogWriter {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl LogWriter {
+    /// Opens the log and starts its threads. `fatal` is called at most once; the process must then restart to recover
+    /// the state on disk.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub fn start(
+        disk: Arc<dyn Disk>,
+        options: LogOptions,
+        fatal: Fatal,
+    ) -> Result<(LogWriter, WalHandle, Recovered), StorageError> {
+        let (writer, receiver, recovered) = Writer::open(Arc::clone(&disk), options, fatal)?;
+        let shared = Arc::clone(&writer.shared);
+        let back = Arc::clone(&shared);
+        let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
+            let thread = std::thread::Builder::new().name(name.to_owned());
+            thread.spawn(body).map_err(|error| StorageError::failed("start", name, &error))
+        };
+        let threads = vec![
+            spawn("wal", Box::new(move || writer.run()))?,
+            spawn("wal-spares", Box::new(move || run_file_tasks(&*disk, &receiver, &back)))?,
+        ];
+        let handle = WalHandle { shared: Arc::clone(&shared) };
+        Ok((LogWriter { shared, threads }, handle, recovered))
+    }
+}
+
+impl Drop for LogWriter {
+    fn drop(&mut self) {
+        self.shared.queue().closing = true;
+        self.shared.filled.notify_one();
+        for thread in self.threads.drain(..) {
+            if thread.join().is_err() {
+                tracing::error!(target: "quorate::storage::writer", "a log thread panicked");
+            }
+        }
+    }
+}
+
+/// Submits work to the log thread.
+#[derive(Clone)]
+pub struct WalHandle {
+    shared: Arc<Shared>,
+}
+
+impl WalHandle {
+    /// Queues a batch. `done` is called when the batch is durable, after the completions of all earlier batches.
+    ///
+    /// If the disk is full, `done` gets [`StorageError::Full`]. All later batches of the shard are refused too, because
+    /// they build on this one, until the shard calls [`WalHandle::reload`] and continues from the result.
+    /// If the log has stopped, `done` is called immediately, on this thread, with [`StorageError::Stopped`].
+    pub fn submit(&self, batch: Batch, done: Done<()>) {
+        let bytes: usize = batch.entries.iter().map(Entry::cost).sum();
+        self.shared.entry_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.shared.push(Item::Append(batch, done));
+    }
+
+    /// Queues a read of a shard's state from the files, after everything submitted before. A restarted shard begins
+    /// with this.
+    pub fn reload(&self, shard: ShardId, done: Done<RecoveredShard>) {
+        self.shared.push(Item::Reload(shard, done));
+    }
+
+    /// Reads entries of a shard from the files, from `first` on, up to `max_bytes` but at least one. Queued writes
+    /// complete first. `done` gets no entries if the log does not contain `first`.
+    pub fn read(&self, shard: ShardId, first: Index, max_bytes: usize, done: Done<Vec<Entry>>) {
+        self.shared.push(Item::Read(ReadRange { shard, first, max_bytes }, done));
+    }
+
+    /// Returns whether the last frame was refused because the disk is full.
+    pub fn is_full(&self) -> bool {
+        self.shared.full.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size of the log on disk in bytes.
+    pub fn disk_bytes(&self) -> u64 {
+        self.shared.disk_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size of the entries that all shards have submitted since the log was opened, in bytes.
+    #[doc(hidden)]
+    pub fn entry_bytes(&self) -> u64 {
+        self.shared.entry_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns how many bytes of requests fit into the existing files. A full disk allows no more.
+    pub fn room_in_files(&self) -> u64 {
+        self.shared.room_in_files.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether old segments cannot be released until this shard takes a snapshot. If most entries are live,
+    /// that does not matter before the log has `too_much` bytes.
+    pub fn waits_for_snapshot(&self, shard: ShardId, too_much: u64) -> bool {
+        let is_too_long =
+            !self.shared.is_mostly_live.load(Ordering::Relaxed) || self.disk_bytes() >= too_much;
+        is_too_long && self.shared.pinning.lock().unwrap_or_else(PoisonError::into_inner).contains(&shard)
+    }
+}
+
+/// Runs slow work that does not touch live segments.
+fn run_file_tasks(disk: &dyn Disk, file_tasks: &mpsc::Receiver<FileTask>, back: &Shared) {
+    for task in file_tasks {
+        let result = task.run(disk);
+        if !back.push(Item::Finished(task, result)) {
+            return;
+        }
+    }
+}
+
+/// The frame being built.
+#[derive(Default)]
+struct Work {
+    batches: Vec<Batch>,
+    done: Vec<Done<()>>,
+    bytes: usize,
+    /// Shards with a refused batch. Their later batches are refused until they reload.
+    refused: BTreeSet<ShardId>,
+}
+
+struct Writer {
+    log: Log,
+    shared: Arc<Shared>,
+    file_tasks: mpsc::Sender<FileTask>,
+    fatal: Option<Fatal>,
+    work: Work,
+    /// Completions to deliver later; `None`: call them immediately.
+    later: Option<Vec<Completion>>,
+}
+
+/// Reports the result of a batch or a read to its caller.
+type Completion = Box<dyn FnOnce() + Send>;
+
+impl Writer {
+    fn open(
+        disk: Arc<dyn Disk>,
+        options: LogOptions,
+        fatal: Fatal,
+    ) -> Result<(Writer, mpsc::Receiver<FileTask>, Recovered), StorageError> {
+        let (log, recovered) = Log::open(disk, options)?;
+        let shared = Arc::new(Shared {
+            queue: Mutex::default(),
+            filled: Condvar::new(),
+            full: AtomicBool::new(false),
+            disk_bytes: AtomicU64::new(log.disk_bytes()),
+            room_in_files: AtomicU64::new(log.room_in_files()),
+            entry_bytes: AtomicU64::new(0),
+            is_mostly_live: AtomicBool::new(log.is_mostly_live()),
+            pinning: Mutex::default(),
+        });
+        let (file_tasks, receiver) = mpsc::channel();
+        let writer =
+            Writer { log, shared, file_tasks, fatal: Some(fatal), work: Work::default(), later: None };
+        Ok((writer, receiver, recovered))
+    }
+
+    fn complete(&mut self, completion: impl FnOnce() + Send + 'static) {
+        match &mut self.later {
+            None => completion(),
+            Some(later) => later.push(Box::new(completion)),
+        }
+    }
+
+    fn run(mut self) {
+        let mut items = Vec::new();
+        while self.process(items) {
+            items = self.next();
+            if items.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Waits for work. Returns none when the log is closed and the queue is empty.
+    fn next(&self) -> Vec<Item> {
+        let mut queue = self.shared.queue();
+        while queue.items.is_empty() && !queue.closing {
+            queue = self.shared.filled.wait(queue).unwrap_or_else(PoisonError::into_inner);
+        }
+        std::mem::take(&mut queue.items)
+    }
+
+    /// Processes items in order, and maintains the log. After an error, stops the log, refuses the remaining items and
+    /// returns false.
+    fn process(&mut self, items: Vec<Item>) -> bool {
+        let mut rest = items.into_iter();
+        let Err(error) = self.process_each(&mut rest) else { return true };
+        self.stop(error);
+        rest.for_each(refuse);
+        false
+    }
+
+    fn process_each(&mut self, items: &mut std::vec::IntoIter<Item>) -> Result<(), StorageError> {
+        let mut reads = Vec::new();
+        for item in items {
+            match item {
+                Item::Append(batch, done) => {
+                    let cost = batch.cost();
+                    if self.work.bytes > 0 && self.work.bytes + cost > FRAME_TARGET {
+                        self.flush()?;
+                    }
+                    self.add(batch, cost, done);
+                }
+                Item::Reload(shard, done) => {
+                    self.flush()?;
+                    self.work.refused.remove(&shard);
+                    let result = self.log.reload(shard);
+                    let failure = result.as_ref().err().cloned();
+                    self.complete(move || done(result));
+                    failure.map_or(Ok(()), Err)?;
+                }
+                Item::Read(read, done) => reads.push((read, done)),
+                Item::Finished(task, result) => self.log.finish(task, result)?,
+            }
+        }
+        self.flush()?;
+        if !reads.is_empty() {
+            self.read(reads)?;
+        }
+        self.maintain()
+    }
+
+    /// Answers some of the reads, and queues the others again. So writes that arrive in the meantime do not wait for
+    /// all of them.
+    fn read(&mut self, reads: Vec<(ReadRange, Done<Vec<Entry>>)>) -> Result<(), StorageError> {
+        let (ranges, done): (Vec<ReadRange>, Vec<_>) = reads.into_iter().unzip();
+        let found = match self.log.read(&ranges) {
+            Ok(found) => found,
+            Err(error) => {
+                for done in done {
+                    let error = error.clone();
+                    self.complete(move || done(Err(error)));
+                }
+                return Err(error);
+            }
+        };
+        for ((range, done), entries) in ranges.into_iter().zip(done).zip(found) {
+            match entries {
+                Some(entries) => self.complete(move || done(Ok(entries))),
+                // Not refused while the log is being closed.
+                None => self.shared.queue().items.push(Item::Read(range, done)),
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, batch: Batch, cost: usize, done: Done<()>) {
+        if self.work.refused.contains(&batch.shard) {
+            // This cannot overtake an earlier batch of the shard: a refused shard has none in the current frame.
+            let full = StorageError::Full { file: "the log".to_owned(), needed: cost as u64 };
+            return self.complete(move || done(Err(full)));
+        }
+        self.work.batches.push(batch);
+        self.work.done.push(done);
+        self.work.bytes += cost;
+    }
+
+    /// Writes the frame and completes its batches.
+    fn flush(&mut self) -> Result<(), StorageError> {
+        if self.work.batches.is_empty() {
+            return Ok(());
+        }
+        let result = self.log.append(&self.work.batches);
+        self.shared.full.store(matches!(result, Err(StorageError::Full { .. })), Ordering::Relaxed);
+        if result.is_err() {
+            self.work.refused.extend(self.work.batches.iter().map(|batch| batch.shard));
+        }
+        self.work.batches.clear();
+        self.work.bytes = 0;
+        for done in std::mem::take(&mut self.work.done) {
+            let result = result.clone();
+            self.complete(move || done(result));
+        }
+        match result {
+            Err(error) if error.is_fatal() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn maintain(&mut self) -> Result<(), StorageError> {
+        self.log.collect()?;
+        for task in self.log.file_tasks() {
+            // If the other thread has ended, run the task here.
+            if let Err(mpsc::SendError(task)) = self.file_tasks.send(task) {
+                let result = task.run(&*self.log.disk);
+                self.log.finish(task, result)?;
+            }
+        }
+        self.shared.disk_bytes.store(self.log.disk_bytes(), Ordering::Relaxed);
+        self.shared.room_in_files.store(self.log.room_in_files(), Ordering::Relaxed);
+        self.shared.is_mostly_live.store(self.log.is_mostly_live(), Ordering::Relaxed);
+        let mut pinning = self.shared.pinning.lock().unwrap_or_else(PoisonError::into_inner);
+        *pinning = self.log.shards_pinning_segments().to_vec();
+        Ok(())
+    }
+
+    /// Refuses new work, fails everything that is queued, and calls `fatal`.
+    fn stop(&mut self, error: StorageError) {
+        tracing::error!(target: "quorate::storage::writer", %error, "the log has stopped");
+        let mut queue = self.shared.queue();
+        queue.stopped = true;
+        let left = std::mem::take(&mut queue.items);
+        drop(queue);
+        let work = std::mem::take(&mut self.work);
+        for done in work.done {
+            done(Err(StorageError::Stopped));
+        }
+        left.into_iter().for_each(refuse);
+        if let Some(fatal) = self.fatal.take() {
+            fatal(error);
+        }
+    }
+}
+
+impl Drop for Writer {
+    /// A panic on this thread is a bug. It leaves the log in an unknown state, like a failed write.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let reason = "the log thread panicked".to_owned();
+            self.stop(StorageError::Failed { call: "append to", file: "the log".to_owned(), reason });
+        }
+        self.shared.queue().stopped = true;
+    }
+}
+
+fn refuse(item: Item) {
+    match item {
+        Item::Append(_, done) => done(Err(StorageError::Stopped)),
+        Item::Reload(_, done) => done(Err(StorageError::Stopped)),
+        Item::Read(_, done) => done(Err(StorageError::Stopped)),
+        Item::Finished(..) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests;

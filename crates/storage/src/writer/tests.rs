@@ -1,0 +1,165 @@
+use std::sync::mpsc::{Receiver, channel};
+
+use bytes::Bytes;
+
+use super::*;
+use crate::SimDisk;
+use quorate_logic::ids::NodeId;
+use quorate_logic::raft::entry::{Entry, HardState, Payload};
+
+struct Running {
+    writer: Option<LogWriter>,
+    handle: WalHandle,
+    fatal: Receiver<StorageError>,
+    recovered: Recovered,
+}
+
+fn options() -> LogOptions {
+    LogOptions { segment_bytes: 8192, block: 512, ..LogOptions::new(NodeId(1)) }
+}
+
+fn start(disk: Arc<dyn Disk>) -> Running {
+    let (sender, fatal) = channel();
+    let report = Box::new(move |error| sender.send(error).expect("the test listens"));
+    let (writer, handle, recovered) = LogWriter::start(disk, options(), report).expect("a log that opens");
+    Running { writer: Some(writer), handle, fatal, recovered }
+}
+
+fn entries(shard: u32, indexes: std::ops::RangeInclusive<u64>) -> Batch {
+    let payload = Payload::Command(Bytes::from_static(&[9; 100]));
+    let entries = indexes.map(|index| Entry { index, term: 1, payload: payload.clone() }).collect();
+    Batch { entries, ..Batch::new(ShardId(shard)) }
+}
+
+/// Submits a batch. The receiver gets its result.
+fn submit(handle: &WalHandle, batch: Batch) -> Receiver<Result<(), StorageError>> {
+    let (sender, receiver) = channel();
+    handle.submit(batch, Box::new(move |result| sender.send(result).expect("the test listens")));
+    receiver
+}
+
+fn reload(handle: &WalHandle, shard: u32) -> RecoveredShard {
+    let (sender, receiver) = channel();
+    handle.reload(ShardId(shard), Box::new(move |result| sender.send(result).expect("the test listens")));
+    receiver.recv().expect("an answer").expect("a healthy log")
+}
+
+#[test]
+fn completions_are_in_order_and_completed_batches_are_durable() {
+    let disk = Arc::new(SimDisk::new(3));
+    let mut running = start(Arc::clone(&disk) as Arc<dyn Disk>);
+    let (sender, order) = channel();
+    for index in 1..=300 {
+        let sender = sender.clone();
+        let done = Box::new(move |result: Result<(), StorageError>| {
+            result.expect("a healthy disk");
+            sender.send(index).expect("the test listens");
+        });
+        running.handle.submit(entries(1, index..=index), done);
+    }
+    assert_eq!(order.iter().take(300).collect::<Vec<u64>>(), (1..=300).collect::<Vec<u64>>());
+    assert_eq!(reload(&running.handle, 1).entries.len(), 300);
+    running.writer = None;
+    disk.power_loss();
+    assert_eq!(start(disk).recovered.shards[&ShardId(1)].entries.len(), 300);
+}
+
+#[test]
+fn closing_writes_queued_batches_and_refuses_later_ones() {
+    let disk = Arc::new(SimDisk::new(3));
+    let mut running = start(Arc::clone(&disk) as Arc<dyn Disk>);
+    let queued = submit(&running.handle, entries(1, 1..=5));
+    running.writer = None;
+    assert_eq!(queued.recv().expect("an answer"), Ok(()));
+    let late = submit(&running.handle, entries(1, 6..=6));
+    assert_eq!(late.recv().expect("an answer"), Err(StorageError::Stopped));
+    assert!(running.fatal.try_recv().is_err(), "closing the log is not an error");
+}
+
+#[test]
+fn a_failed_sync_is_fatal_and_never_retried() {
+    let disk = Arc::new(SimDisk::new(3));
+    let running = start(Arc::clone(&disk) as Arc<dyn Disk>);
+    submit(&running.handle, entries(1, 1..=1)).recv().expect("an answer").expect("healthy");
+    // The thread that prepares spares may meet the fault instead of the next batch, which then succeeds.
+    disk.fail_sync_in(0);
+    let mut index = 2;
+    while submit(&running.handle, entries(1, index..=index)).recv().expect("an answer").is_ok() {
+        index += 1;
+    }
+    assert!(matches!(running.fatal.recv(), Ok(StorageError::Failed { .. })));
+    let after = submit(&running.handle, entries(1, index..=index)).recv().expect("an answer");
+    assert_eq!(after, Err(StorageError::Stopped));
+}
+
+#[test]
+fn an_invalid_batch_stops_the_log_and_fails_its_callers() {
+    let running = start(Arc::new(SimDisk::new(3)));
+    let gap = submit(&running.handle, entries(1, 5..=5));
+    assert!(matches!(running.fatal.recv(), Ok(StorageError::Failed { .. })));
+    assert_eq!(gap.recv().expect("an answer"), Err(StorageError::Stopped));
+}
+
+#[test]
+fn a_full_disk_refuses_a_shard_until_it_reloads() {
+    let disk = Arc::new(SimDisk::new(3));
+    let running = start(Arc::clone(&disk) as Arc<dyn Disk>);
+    disk.limit_space(0);
+    let mut index = 0;
+    let refusal = loop {
+        index += 1;
+        match submit(&running.handle, entries(1, index..=index)).recv().expect("an answer") {
+            Ok(()) => {}
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(refusal, StorageError::Full { .. }), "{refusal}");
+    // Even a small batch that would fit is refused, because it builds on the refused one.
+    let next = submit(&running.handle, entries(1, index + 1..=index + 1)).recv().expect("an answer");
+    assert!(matches!(next, Err(StorageError::Full { .. })));
+    assert!(running.handle.is_full());
+    assert_eq!(reload(&running.handle, 1).last().index, index - 1);
+    disk.limit_space(u64::MAX);
+    submit(&running.handle, entries(1, index..=index))
+        .recv()
+        .expect("an answer")
+        .expect("enough space again");
+    assert!(!running.handle.is_full());
+    let vote = HardState { term: 2, vote: None };
+    let other = Batch { hard_state: Some(vote), ..Batch::new(ShardId(2)) };
+    submit(&running.handle, other).recv().expect("an answer").expect("enough space again");
+    assert!(running.fatal.try_recv().is_err());
+}
+
+/// Otherwise, followers that lag behind in many shards would delay all writes.
+#[test]
+fn entries_that_are_far_apart_are_read_in_separate_steps() {
+    let disk = Arc::new(SimDisk::new(3));
+    let log = SteppedLog::open(disk, options(), Box::new(|error| panic!("{error}")));
+    let (mut log, handle, _) = log.expect("a new log");
+    for index in 1..=60 {
+        for shard in 1..=2 {
+            let done = Box::new(|written: Result<(), StorageError>| written.expect("a healthy disk"));
+            handle.submit(entries(shard, index..=index), done);
+        }
+        log.step().deliver();
+    }
+    let (sender, found) = channel();
+    for (shard, first) in [(1, 50), (2, 1), (1, 1), (1, 99)] {
+        let sender = sender.clone();
+        let done = Box::new(move |read: Result<Vec<Entry>, StorageError>| {
+            let indexes = read.expect("a healthy disk").iter().map(|entry| entry.index).collect::<Vec<_>>();
+            sender.send((shard, indexes)).expect("the test listens");
+        });
+        handle.read(ShardId(shard), first, 1 << 20, done);
+    }
+    log.step().deliver();
+    let near: Vec<_> = found.try_iter().collect();
+    let first = near[0].1.clone();
+    assert_eq!(near, [(2, first.clone()), (1, first.clone()), (1, Vec::new())]);
+    assert_eq!(first, (1..=first.len() as u64).collect::<Vec<_>>());
+    assert!(first.len() > 5 && first.len() < 50, "the entries of one segment: {first:?}");
+    log.step().deliver();
+    let far: Vec<_> = found.try_iter().collect();
+    assert!(far.len() == 1 && far[0].1.starts_with(&[50]), "{far:?}");
+}

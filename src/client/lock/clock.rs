@@ -1,0 +1,74 @@
+//! The clock by which the holder of a lock measures its lease.
+//!
+//! [`Instant`] and timers stand still while the machine is suspended, but the lease keeps running in the cluster.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The longest time after the machine has resumed until a sleeping task notices it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Smaller changes of the suspended time are errors of measurement, which would make simulations unrepeatable.
+const MIN_SUSPENSION_MS: u64 = 5;
+
+/// A clock that runs while the machine is suspended, and the one of [`Instant`], which does not.
+#[cfg(target_os = "linux")]
+const CLOCKS: [libc::clockid_t; 2] = [libc::CLOCK_BOOTTIME, libc::CLOCK_MONOTONIC];
+#[cfg(target_vendor = "apple")]
+const CLOCKS: [libc::clockid_t; 2] = [libc::CLOCK_MONOTONIC_RAW, libc::CLOCK_UPTIME_RAW];
+#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+const CLOCKS: [libc::clockid_t; 2] = [libc::CLOCK_MONOTONIC; 2];
+
+/// A monotonic clock that includes the time for which the machine was suspended. Its instants can only be compared
+/// with each other.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::client) struct LeaseClock {
+    /// Returns for how long the machine has been suspended in total.
+    pub suspended: fn() -> Duration,
+}
+
+impl LeaseClock {
+    pub const SYSTEM: LeaseClock = LeaseClock { suspended };
+
+    pub fn now(self) -> Instant {
+        Instant::now() + (self.suspended)()
+    }
+
+    /// Returns the time until `instant`, or `None` if it has come.
+    pub fn until(self, instant: Instant) -> Option<Duration> {
+        instant.checked_duration_since(self.now()).filter(|left| !left.is_zero())
+    }
+
+    pub async fn sleep_until(self, instant: Instant) {
+        while let Some(left) = self.until(instant) {
+            tokio::time::sleep(left.min(CHECK_INTERVAL)).await;
+        }
+    }
+}
+
+fn suspended() -> Duration {
+    static KNOWN_MS: AtomicU64 = AtomicU64::new(0);
+    let [total, awake] = CLOCKS;
+    let measured = loop {
+        let (before, total, after) = (read(awake), read(total), read(awake));
+        // Otherwise the thread was interrupted between the calls.
+        if after - before < Duration::from_millis(1) {
+            break total.saturating_sub(before).as_millis() as u64;
+        }
+    };
+    if measured >= KNOWN_MS.load(Ordering::Relaxed) + MIN_SUSPENSION_MS {
+        KNOWN_MS.fetch_max(measured, Ordering::Relaxed);
+    }
+    Duration::from_millis(KNOWN_MS.load(Ordering::Relaxed))
+}
+
+fn read(clock: libc::clockid_t) -> Duration {
+    // SAFETY: all zeros is a valid value of this struct, and the call only writes to it.
+    let time = unsafe {
+        let mut time: libc::timespec = std::mem::zeroed();
+        libc::clock_gettime(clock, &mut time);
+        time
+    };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}

@@ -1,0 +1,246 @@
+//! Reads with more options than a range: of the past, counted, filtered or sorted.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::pages::{MERGED_BYTES, key_after, share_of};
+use super::{Client, RequestError, unexpected_response};
+use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::RESERVED_KEYS;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::Sharding;
+use crate::logic::kv::op::{Op, OpResult, Order, Range, Record, Revision, Revisions, Select};
+
+impl Client {
+    /// Returns a key as it was at a revision of its shard, or `None` if it did not exist then. Revision 0 means now.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn get_at(
+        &self,
+        key: impl Into<Vec<u8>>,
+        at: Revision,
+    ) -> Result<Option<Record>, RequestError> {
+        let select = key_at(key.into().into(), at);
+        self.shards_of_select(&select).await?;
+        Ok(self.select_once(select).await?.records.pop())
+    }
+
+    /// Returns the number of keys in a range at a revision; 0 means now. Keys of the cluster itself are not counted.
+    /// Each shard counts its keys at a moment of its own.
+    ///
+    /// # Errors
+    /// As for [`Selection::next`].
+    pub async fn count(&self, range: Range, at: Revision) -> Result<u64, RequestError> {
+        let select = &Select { range, at, count_only: true, ..Select::default() };
+        let count = |shard| async move {
+            let count = self.with_shard(shard).select_once(select.clone()).await?.count;
+            count.ok_or_else(|| RequestError::from(unexpected_response()))
+        };
+        join_all(self.shards_of_select(select).await?.into_iter().map(count)).await.into_iter().sum()
+    }
+
+    /// Returns an iterator over the pages of a selection, merged from all shards that may have its keys. The limits of
+    /// `select.range` apply to each request. For `count` and `count_only`, use [`count`](Self::count).
+    ///
+    /// ```no_run
+    /// use quorate::logic::kv::op::{Range, Select};
+    ///
+    /// # async fn demo(client: quorate::Client) -> Result<(), quorate::Error> {
+    /// let backwards = Select { reverse: true, ..Range::prefix("log/").into() };
+    /// let records = client.select(backwards).all().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn select(&self, select: Select) -> Selection {
+        let select = Select { count: false, count_only: false, ..select };
+        Selection { client: self.clone(), select, cursors: None }
+    }
+
+    /// Returns the shards that may have keys for an operation on a range.
+    pub(super) async fn shards_of_range(&self, op: &Op) -> Result<Vec<ShardId>, ClerkError> {
+        if let Some(shard) = self.shard {
+            return Ok(vec![shard]);
+        }
+        let sharding = self.sharding().await?;
+        Ok(sharding.shard_of_read(op).map_or_else(|| sharding.all().collect(), |shard| vec![shard]))
+    }
+
+    /// Like [`shards_of_range`](Self::shards_of_range). Rejects a selection whose result would be misleading.
+    async fn shards_of_select(&self, select: &Select) -> Result<Vec<ShardId>, ClerkError> {
+        if self.key_prefix.is_none() && select.range.start.starts_with(RESERVED_KEYS.as_bytes()) {
+            return Err(ClerkError::Invalid(format!(
+                "keys that start with {RESERVED_KEYS} have no history, and cannot be counted or sorted; read them \
+                 without these options"
+            )));
+        }
+        let shards = self.shards_of_range(&Op::Range(select.range.clone())).await?;
+        let names_revisions = select.at != 0
+            || matches!(select.order, Order::Created | Order::Modified)
+            || [select.created, select.modified] != [Revisions::default(); 2];
+        if shards.len() > 1 && names_revisions {
+            let text = "each shard has revisions of its own, and these keys are in several shards; choose one with \
+                        `--shard N`, or use a prefix that includes a part in braces, such as {user7}/";
+            return Err(ClerkError::Invalid(text.to_owned()));
+        }
+        Ok(shards)
+    }
+
+    /// Sends a selection to one shard.
+    pub(super) async fn select_once(&self, select: Select) -> Result<Selected, RequestError> {
+        let reply = self.try_read(Op::Select(Box::new(select))).await?;
+        match reply.result {
+            OpResult::Selected { records, more, count } => {
+                Ok(Selected { records, more, count, revision: reply.revision })
+            }
+            _ => Err(unexpected_response().into()),
+        }
+    }
+}
+
+/// Returns the selection of one key at a revision.
+pub(crate) fn key_at(key: Bytes, at: Revision) -> Select {
+    Select { range: Range { end: key_after(&key), start: key, ..Range::default() }, at, ..Select::default() }
+}
+
+/// The reply of a shard to a selection.
+pub(super) struct Selected {
+    pub(super) records: Vec<Record>,
+    pub(super) more: bool,
+    count: Option<u64>,
+    revision: Revision,
+}
+
+/// The pages of a selection. They show each shard at one revision: the given one, or that of the first page.
+#[derive(Debug)]
+pub struct Selection {
+    client: Client,
+    /// Its `offset` is the number of merged records that are still to be dropped.
+    select: Select,
+    /// `None` until the shards are known.
+    cursors: Option<Vec<Cursor>>,
+}
+
+/// The position of a selection in one shard.
+#[derive(Debug)]
+struct Cursor {
+    shard: ShardId,
+    /// The request for the next page; `None` after the last one.
+    rest: Option<Select>,
+    /// The records that were read but not returned yet.
+    records: VecDeque<Record>,
+}
+
+impl Selection {
+    /// Returns the next records, which may be empty, or `None` after the last page. After an error, call it again to
+    /// retry the same page.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. [`Compacted`](RequestError::Compacted) also if the history loses the revision before the
+    /// last page. [`Invalid`](ClerkError::Invalid) if the keys are in several shards and the selection names or sorts
+    /// by revisions.
+    pub async fn next(&mut self) -> Result<Option<Vec<Record>>, RequestError> {
+        let sharding = self.client.sharding().await?;
+        if self.cursors.is_none() {
+            self.start().await?;
+        }
+        let Selection { client, select, cursors } = self;
+        let cursors = cursors.as_mut().expect("the selection has started");
+        cursors.retain(|cursor| cursor.rest.is_some() || !cursor.records.is_empty());
+        if cursors.is_empty() {
+            return Ok(None);
+        }
+        let filled = join_all(cursors.iter_mut().map(|cursor| cursor.fill(client, sharding))).await;
+        filled.into_iter().collect::<Result<(), RequestError>>()?;
+        let mut records = take_merged(cursors, select);
+        let dropped = records.len().min(usize::try_from(select.offset).unwrap_or(usize::MAX));
+        select.offset -= dropped as u64;
+        records.drain(..dropped);
+        if select.range.keys_only {
+            records.iter_mut().for_each(|record| record.value.clear());
+        }
+        Ok(Some(records))
+    }
+
+    /// Collects all remaining records.
+    ///
+    /// # Errors
+    /// As for [`next`](Self::next).
+    pub async fn all(mut self) -> Result<Vec<Record>, RequestError> {
+        let mut all = Vec::new();
+        while let Some(records) = self.next().await? {
+            all.extend(records);
+        }
+        Ok(all)
+    }
+
+    async fn start(&mut self) -> Result<(), ClerkError> {
+        let shards = self.client.shards_of_select(&self.select).await?;
+        let mut first = self.select.clone();
+        if shards.len() == 1 {
+            self.select.offset = 0;
+        } else {
+            let Range { max_bytes, keys_only, .. } = &mut first.range;
+            *max_bytes = share_of(if *max_bytes == 0 { MERGED_BYTES } else { *max_bytes }, shards.len());
+            // The merge needs the values to sort by them.
+            *keys_only &= first.order != Order::Value;
+            first.offset = 0;
+        }
+        let cursor = |shard| Cursor { shard, rest: Some(first.clone()), records: VecDeque::new() };
+        self.cursors = Some(shards.into_iter().map(cursor).collect());
+        Ok(())
+    }
+}
+
+impl Cursor {
+    /// Reads the next page if all records were returned.
+    async fn fill(&mut self, client: &Client, sharding: Sharding) -> Result<(), RequestError> {
+        let Some(mut rest) = self.rest.clone().filter(|_| self.records.is_empty()) else { return Ok(()) };
+        let Selected { records, more, revision, .. } =
+            client.with_shard(self.shard).select_once(rest.clone()).await?;
+        self.rest = records.last().filter(|_| more).and_then(|last| {
+            if rest.at == 0 {
+                rest.at = revision;
+            }
+            // A smaller range is cheaper for the server than a larger offset.
+            match (rest.order, rest.reverse) {
+                (Order::Key, false) => (rest.range.start, rest.offset) = (key_after(&last.key), 0),
+                (Order::Key, true) => (rest.range.end, rest.offset) = (last.key.clone(), 0),
+                _ => rest.offset += records.len() as u64,
+            }
+            let only = sharding.shard_of_read(&Op::Range(rest.range.clone()));
+            only.is_none_or(|shard| shard == self.shard).then_some(rest)
+        });
+        self.records = records.into();
+        Ok(())
+    }
+}
+
+/// Removes and returns, in order, the records before which no unread record of any shard can come.
+fn take_merged(cursors: &mut [Cursor], select: &Select) -> Vec<Record> {
+    if let [only] = cursors {
+        return std::mem::take(&mut only.records).into();
+    }
+    let order = |one: &Record, other: &Record| compare(select, one, other);
+    let ends =
+        cursors.iter().filter(|cursor| cursor.rest.is_some()).filter_map(|cursor| cursor.records.back());
+    let last = ends.min_by(|one, other| order(one, other)).cloned();
+    let is_safe = |record: &Record| last.as_ref().is_none_or(|last| order(record, last).is_le());
+    let mut merged = Vec::new();
+    for Cursor { records, .. } in cursors {
+        let count = records.partition_point(is_safe);
+        merged.extend(records.drain(..count));
+    }
+    merged.sort_by(order);
+    merged
+}
+
+/// Compares two records as a shard does.
+fn compare(select: &Select, one: &Record, other: &Record) -> Ordering {
+    let order = select.order.compare(one, other);
+    let order = if select.reverse { order.reverse() } else { order };
+    order.then_with(|| one.key.cmp(&other.key))
+}

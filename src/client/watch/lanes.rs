@@ -1,0 +1,167 @@
+//! The connections on which watches wait.
+//!
+//! A waiting poll is one of the unanswered requests of its connection, which a node limits. So only the first watches
+//! of a client share the connections of its other calls. Further ones get *lanes*: clerks of their own, on the same
+//! thread, which end with their last watch, except for the newest.
+//! Each shard of a watch has a *seat* in a lane.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+use crate::client::Client;
+use crate::client::runtime::ClerkRuntime;
+use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::ids::ShardId;
+use crate::messages::client::Answer;
+
+/// After this time beyond its wait, a poll is started again. So the clerk forgets a watch that is not read.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The lanes of a client.
+#[derive(Debug)]
+pub(in crate::client) struct Lanes {
+    /// Uses the clerk of the client.
+    first: Arc<Lane>,
+    others: Mutex<Vec<Weak<Lane>>>,
+    /// Stays open, so that a program that starts and drops many watches does not connect for each.
+    newest: Mutex<Option<Arc<Lane>>>,
+    max_in_flight: usize,
+}
+
+#[derive(Debug)]
+struct Lane {
+    /// Stays empty in the first lane.
+    runtime: OnceCell<Arc<ClerkRuntime>>,
+    seats: Mutex<Seats>,
+}
+
+#[derive(Debug)]
+struct Seats {
+    /// Negative while abandoned polls use more than the free seats.
+    free: isize,
+    /// When each abandoned poll ends at the server, with a number that makes the entry unique.
+    abandoned: BTreeSet<(Instant, u64)>,
+    numbered: u64,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Seats {
+    fn forget_ended(&mut self) {
+        while self.abandoned.first().is_some_and(|(end, _)| *end <= Instant::now()) {
+            self.abandoned.pop_first();
+            self.free += 1;
+        }
+    }
+}
+
+impl Lane {
+    fn new(seats: usize) -> Arc<Lane> {
+        let seats = Seats { free: seats.cast_signed(), abandoned: BTreeSet::new(), numbered: 0 };
+        Arc::new(Lane { runtime: OnceCell::new(), seats: Mutex::new(seats) })
+    }
+
+    fn take_seat(&self) -> bool {
+        let mut seats = lock(&self.seats);
+        seats.forget_ended();
+        let has_one = seats.free > 0;
+        seats.free -= isize::from(has_one);
+        has_one
+    }
+}
+
+impl Lanes {
+    /// Creates the lanes for connections with this many unanswered requests. Locks may wait with half of them.
+    pub(in crate::client) fn new(max_in_flight: usize) -> Lanes {
+        Lanes {
+            first: Lane::new(max_in_flight / 4),
+            others: Mutex::default(),
+            newest: Mutex::default(),
+            max_in_flight,
+        }
+    }
+
+    /// Takes a seat, and returns its lane.
+    fn take_seat(&self) -> Arc<Lane> {
+        if self.first.take_seat() {
+            return self.first.clone();
+        }
+        let mut others = lock(&self.others);
+        others.retain(|lane| lane.strong_count() > 0);
+        others.iter().filter_map(Weak::upgrade).find(|lane| lane.take_seat()).unwrap_or_else(|| {
+            // The rest is for polls that the clerk repeats while the server still has them.
+            let lane = Lane::new((self.max_in_flight / 4 * 3).saturating_sub(1));
+            others.push(Arc::downgrade(&lane));
+            *lock(&self.newest) = Some(lane.clone());
+            lane
+        })
+    }
+}
+
+/// The right to have one poll wait at a shard.
+pub(super) struct Seat {
+    pub(super) shard: ShardId,
+    /// Sends to the shard, through the lane.
+    pub(super) client: Client,
+    lane: Arc<Lane>,
+    /// Keeps the thread of the lane running.
+    _owner: Arc<ClerkRuntime>,
+}
+
+impl Client {
+    /// Takes a seat for each shard.
+    pub(super) async fn take_seats(&self, shards: &[ShardId]) -> Result<Vec<Arc<Seat>>, ClerkError> {
+        let (lanes, mut seats) = (&self.runtime.lanes, Vec::new());
+        for &shard in shards {
+            let client = self.with_shard(shard).with_deadline(PATIENCE);
+            let mut seat = Seat { shard, client, lane: lanes.take_seat(), _owner: self.runtime.clone() };
+            if !Arc::ptr_eq(&seat.lane, &lanes.first) {
+                let start = || async { self.runtime.start_another().await.map(Arc::new) };
+                seat.client.runtime = seat.lane.runtime.get_or_try_init(start).await?.clone();
+            }
+            seats.push(Arc::new(seat));
+        }
+        Ok(seats)
+    }
+}
+
+impl Seat {
+    /// Makes a call that may wait at the server for this time.
+    pub(super) async fn call(&self, action: Action, wait: Duration) -> Result<Answer, ClerkError> {
+        let mut waiting = Waiting { lane: &self.lane, end: Some(Instant::now() + wait) };
+        let outcome = self.client.with_deadline(wait + PATIENCE).call(action).await;
+        waiting.end.take();
+        outcome
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        lock(&self.lane.seats).free += 1;
+    }
+}
+
+/// A poll in progress. The server does not learn that it was dropped, so it then keeps a seat until its `end`.
+/// Otherwise a program that starts and drops many watches would use up the requests of its connection.
+struct Waiting<'a> {
+    lane: &'a Lane,
+    end: Option<Instant>,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let Some(end) = self.end else { return };
+        let mut seats = lock(&self.lane.seats);
+        seats.forget_ended();
+        seats.numbered += 1;
+        let entry = (end, seats.numbered);
+        seats.abandoned.insert(entry);
+        seats.free -= 1;
+    }
+}

@@ -1,0 +1,206 @@
+//! A watch that begins with the current keys, and begins again when it has fallen behind the history.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::stream::{Stream, StreamExt};
+
+use super::{Batch, Cursor, RETRY_DELAY, Running, Seat, Watch, WatchOptions, may_pass};
+use crate::client::{Client, RequestError, unexpected_response};
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Op, OpResult, Range, Record, Select};
+
+/// An item of [`ListAndWatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Update {
+    /// A listing begins: forget all keys. This is the first item, and comes again after the watch has fallen behind the
+    /// history.
+    Reset,
+    /// Some of the keys. All keys of a shard are listed as of one revision, in byte order.
+    Listed(Vec<Record>),
+    /// The listing is complete.
+    Synced,
+    /// Changes after the listing.
+    Changed(Batch),
+}
+
+impl Update {
+    /// Applies the update to a copy of the keys.
+    pub fn apply(self, keys: &mut BTreeMap<Bytes, Record>) {
+        match self {
+            Update::Reset => keys.clear(),
+            Update::Listed(records) => keys.extend(records.into_iter().map(|it| (it.key.clone(), it))),
+            Update::Synced => {}
+            Update::Changed(batch) => {
+                for event in batch.events {
+                    match event.is_deletion() {
+                        true => keys.remove(&event.record.key),
+                        false => keys.insert(event.record.key.clone(), event.record),
+                    };
+                }
+            }
+        }
+    }
+}
+
+impl Client {
+    /// Lists keys and continues with their changes, without a gap or an overlap. With a cursor in the options, it lists
+    /// them only if the history no longer has that position.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> Result<(), quorate::Error> {
+    /// use quorate::node::client::WatchOptions;
+    ///
+    /// let mut keys = std::collections::BTreeMap::new();
+    /// let mut updates = client.list_and_watch(WatchOptions::prefix("config/")).await?;
+    /// while let Some(update) = updates.next().await {
+    ///     update?.apply(&mut keys);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`watch`](Self::watch).
+    pub async fn list_and_watch(
+        &self,
+        options: impl Into<WatchOptions>,
+    ) -> Result<ListAndWatch, RequestError> {
+        let watch = self.watch(options).await?;
+        let (options, seats) = (watch.options.clone(), watch.idle.clone());
+        let state = if options.after.is_some() { State::Watching(Box::new(watch)) } else { State::Starting };
+        Ok(ListAndWatch { options, seats, state })
+    }
+}
+
+/// The keys of a range, and then their changes; see [`Client::list_and_watch`]. Like a [`Watch`], it has no queue, and
+/// ends only after an error, which is never [`RequestError::Compacted`].
+#[must_use = "a watch does nothing unless it is read"]
+pub struct ListAndWatch {
+    options: WatchOptions,
+    seats: Vec<Arc<Seat>>,
+    state: State,
+}
+
+enum State {
+    Starting,
+    Listing {
+        /// The revisions of the shards whose listing has begun.
+        cursor: Cursor,
+        /// The position of the current shard in `seats`.
+        seat: usize,
+        page: Running<Result<Page, RequestError>>,
+    },
+    Listed(Cursor),
+    Watching(Box<Watch>),
+    Ended,
+}
+
+struct Page {
+    records: Vec<Record>,
+    at: (ShardId, u64),
+    /// The next page of the shard.
+    next: Option<Select>,
+}
+
+impl ListAndWatch {
+    /// Returns the position after all events so far; `None` during a listing.
+    pub fn cursor(&self) -> Option<&Cursor> {
+        if let State::Watching(watch) = &self.state { Some(watch.cursor()) } else { None }
+    }
+
+    /// Returns the next update, as the stream does. Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Option<Result<Update, RequestError>> {
+        StreamExt::next(self).await
+    }
+
+    /// Returns the state that reads a page of the shard at this position of `seats`; by default its first one.
+    fn list(&self, cursor: Cursor, seat: usize, select: Option<Select>) -> State {
+        let Some(of_shard) = self.seats.get(seat) else { return State::Listed(cursor) };
+        let first = || Range { max_keys: 0, keys_only: false, ..self.options.range.clone() }.into();
+        State::Listing { cursor, seat, page: Box::pin(read(of_shard.clone(), select.unwrap_or_else(first))) }
+    }
+
+    /// Returns the next update, or `None` if there was only a change of the state.
+    fn step(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Update>, RequestError>> {
+        let update = match &mut self.state {
+            State::Starting => {
+                self.state = self.list(Cursor::default(), 0, None);
+                Some(Update::Reset)
+            }
+            State::Listing { cursor, seat, page } => {
+                let Page { records, at: (shard, revision), next } = ready!(page.as_mut().poll(context))?;
+                cursor.set(shard, revision, 0);
+                let (cursor, seat) = (std::mem::take(cursor), *seat + usize::from(next.is_none()));
+                self.state = self.list(cursor, seat, next);
+                (!records.is_empty()).then_some(Update::Listed(records))
+            }
+            State::Listed(cursor) => {
+                let watch = Watch::new(self.options.clone(), self.seats.clone(), std::mem::take(cursor));
+                self.state = State::Watching(Box::new(watch));
+                Some(Update::Synced)
+            }
+            State::Watching(watch) => {
+                ready!(watch.poll_next_unpin(context)).transpose()?.map(Update::Changed)
+            }
+            State::Ended => None,
+        };
+        Poll::Ready(Ok(update))
+    }
+}
+
+/// Repeats the read of a page until it has an answer, or an error that will not pass.
+async fn read(seat: Arc<Seat>, mut select: Select) -> Result<Page, RequestError> {
+    let reply = loop {
+        match seat.client.try_read(Op::Select(Box::new(select.clone()))).await {
+            // With stale reads, the next page may be read from a replica that has not reached the first one.
+            Err(error) if may_pass(&error) || matches!(error, RequestError::FutureRevision { .. }) => {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            outcome => break outcome?,
+        }
+    };
+    let OpResult::Selected { records, more, .. } = reply.result else {
+        return Err(unexpected_response().into());
+    };
+    if select.at == 0 {
+        select.at = reply.revision;
+    }
+    let at = (seat.shard, select.at);
+    let next = records.last().filter(|_| more).map(|last| {
+        select.range.start = [&last.key[..], b"\0"].concat().into();
+        select
+    });
+    Ok(Page { records, at, next })
+}
+
+impl Stream for ListAndWatch {
+    type Item = Result<Update, RequestError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        while !matches!(self.state, State::Ended) {
+            match ready!(self.step(context)) {
+                Ok(Some(update)) => return Poll::Ready(Some(Ok(update))),
+                Ok(None) => {}
+                Err(RequestError::Compacted { .. }) => self.state = State::Starting,
+                Err(error) => {
+                    self.state = State::Ended;
+                    return Poll::Ready(Some(Err(error)));
+                }
+            }
+        }
+        Poll::Ready(None)
+    }
+}
+
+impl fmt::Debug for ListAndWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("ListAndWatch");
+        fields.field("options", &self.options).field("cursor", &self.cursor()).finish_non_exhaustive()
+    }
+}

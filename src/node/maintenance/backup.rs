@@ -1,0 +1,541 @@
+//! Backup and restore of all keys and users of a cluster.
+//!
+//! Each shard is saved as it was at one moment, from a follower if possible. Keys under a lease are omitted, because
+//! their owners are clients of the old cluster. In a restored cluster, versions start again at 1, but revisions, and
+//! with them fencing tokens, are higher than all those of the old cluster.
+//!
+//! A backup starts with a line that names the format. A sequence of parts follows: the length of the body (u32) and
+//! its XXH3 hash (u64), both little-endian, and the body, a `Part` in MessagePack. The last part has the number of
+//! keys, so that a truncated backup is detected. Format 2 adds a part with the users, so that a release that would
+//! omit them rejects the backup. A cluster without users is saved in format 1.
+
+mod users;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use futures_util::stream::{StreamExt, TryStreamExt, iter};
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::client::Client;
+use crate::logic::access::Users;
+use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::op::{Command, Lifetime, Op, OpResult, Range, Revision};
+use crate::logic::kv::quoted;
+use crate::messages::admin::NodeStatus;
+use crate::node::cluster_status;
+
+/// The first line of a backup without users, and of one with users.
+const FORMAT_1: &[u8] = b"quorate backup 1\n";
+const FORMAT_2: &[u8] = b"quorate backup 2\n";
+/// Maximum length of a body. A part has at least one record, and no record is longer.
+const MAX_PART: u32 = 64 << 20;
+/// Bytes of keys and values per part.
+const PART_BYTES: u32 = 1 << 20;
+/// Maximum number of puts in flight during a restore.
+const MAX_PUTS_IN_FLIGHT: usize = 512;
+/// Maximum number of attempts to save a shard, each from another replica if possible.
+const MAX_ATTEMPTS: usize = 5;
+/// A key that exists in the new cluster during a restore. Its value is the id of the backup.
+const MARKER: &str = "quorate-restore";
+
+/// Why a backup or restore failed.
+#[derive(Debug, Error)]
+pub enum BackupError {
+    /// The cluster returned an error.
+    #[error(transparent)]
+    Cluster(#[from] ClerkError),
+    /// Reading or writing the backup failed.
+    #[error("cannot {0} the backup: {1}")]
+    Io(&'static str, io::Error),
+    /// The backup is damaged or incomplete.
+    #[error("invalid backup: {0}")]
+    Damaged(String),
+    /// The cluster already has data.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// A part of a backup.
+#[derive(Debug, Serialize, Deserialize)]
+enum Part {
+    /// The first part: a random id, and the name of the cluster.
+    Begin { id: u64, cluster: String },
+    /// Keys with their values.
+    Records(Vec<SavedKey>),
+    /// The last part.
+    End { keys: u64 },
+    /// The second part in format 2: the users, with the hashes of their tokens.
+    Users(Users),
+}
+
+/// What a backup or restore has done.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    pub keys: u64,
+    pub users: u64,
+    /// What is missing or different, although the work is complete.
+    pub warnings: Vec<String>,
+}
+
+impl Summary {
+    /// Logs the warnings, and returns the number of keys.
+    fn logged(self) -> u64 {
+        self.warnings.iter().for_each(|warning| tracing::warn!(target: "quorate::node::backup", "{warning}"));
+        self.keys
+    }
+}
+
+/// Key, value, and remaining time to live in milliseconds (0: unlimited).
+#[derive(Debug, Serialize, Deserialize)]
+struct SavedKey(Bytes, Bytes, u64);
+
+/// The destination of a backup.
+pub enum Target {
+    /// A file. If saving a shard is interrupted, it is truncated and the shard is written again.
+    File(BufWriter<File>),
+    /// A stream, which cannot be truncated.
+    Stream(Box<dyn Write>),
+}
+
+impl Target {
+    fn writer(&mut self) -> &mut dyn Write {
+        match self {
+            Target::File(file) => file,
+            Target::Stream(stream) => stream,
+        }
+    }
+
+    fn part(&mut self, part: &Part) -> Result<(), BackupError> {
+        let body = match part {
+            // Permissions omit their empty fields, so the others need names.
+            Part::Users(_) => rmp_serde::to_vec_named(part),
+            _ => rmp_serde::to_vec(part),
+        };
+        let body = body.expect("plain data has a MessagePack form");
+        let length = u32::try_from(body.len()).expect("a part is short");
+        let out = self.writer();
+        let mut write = || {
+            out.write_all(&length.to_le_bytes())?;
+            out.write_all(&xxh3_64(&body).to_le_bytes())?;
+            out.write_all(&body)
+        };
+        write().map_err(unwritable)
+    }
+
+    /// Returns the position of the next part, or `None` for a stream.
+    fn position(&mut self) -> Result<Option<u64>, BackupError> {
+        match self {
+            Target::File(file) => file.stream_position().map(Some).map_err(unwritable),
+            Target::Stream(_) => Ok(None),
+        }
+    }
+
+    fn truncate(&mut self, position: u64) -> Result<(), BackupError> {
+        let Target::File(file) = self else { unreachable!("only a file has positions") };
+        let back = file.seek(SeekFrom::Start(position)).and_then(|_| file.get_ref().set_len(position));
+        back.map_err(unwritable)
+    }
+}
+
+fn unwritable(error: io::Error) -> BackupError {
+    BackupError::Io("write", error)
+}
+
+/// Saves all keys and users, and returns the number of keys. `progress` is called with the number of saved keys and an
+/// estimate of the total. Warnings are logged.
+///
+/// # Errors
+/// See [`BackupError`]. After an error, the written data is unusable.
+pub async fn save(
+    client: &Client,
+    out: &mut Target,
+    progress: &dyn Fn(u64, u64),
+) -> Result<u64, BackupError> {
+    save_with_summary(client, out, progress).await.map(Summary::logged)
+}
+
+/// Like [`save`], but returns the warnings.
+pub(crate) async fn save_with_summary(
+    client: &Client,
+    out: &mut Target,
+    progress: &dyn Fn(u64, u64),
+) -> Result<Summary, BackupError> {
+    let mut warnings = Vec::new();
+    let mut map = client.cluster().await?;
+    // The keys can be saved even if the system shard has no leader.
+    match client.cluster_at(u64::MAX).await {
+        Ok(newest) => map = newest,
+        Err(_) if map.users.is_empty() => {}
+        Err(error) => warnings.push(format!("the latest changes of users may be missing: {error}")),
+    }
+    let was_restoring = is_restoring(client).await;
+    let users = map.users.len() as u64;
+    out.writer().write_all(if users == 0 { FORMAT_1 } else { FORMAT_2 }).map_err(unwritable)?;
+    out.part(&Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() })?;
+    if users > 0 {
+        out.part(&Part::Users(map.users))?;
+    }
+    let (mut keys, mut down) = (0, BTreeSet::new());
+    for shard in (1..=map.shards).map(ShardId) {
+        keys += save_shard(&client.with_shard(shard), shard, &mut down, out, &|now, all| {
+            // Shards have about the same number of keys.
+            progress(keys + now, keys + all * u64::from(map.shards - shard.0 + 1));
+        })
+        .await?;
+    }
+    out.part(&Part::End { keys })?;
+    out.writer().flush().map_err(unwritable)?;
+    if let Target::File(file) = out {
+        file.get_ref().sync_all().map_err(unwritable)?;
+    }
+    if was_restoring || is_restoring(client).await {
+        let text = "a restore to this cluster has not finished, so the backup may lack keys and users; repeat \
+                    `quorate restore`, and keep the backup that it reads";
+        warnings.push(text.to_owned());
+    }
+    Ok(Summary { keys, users, warnings })
+}
+
+/// Returns whether the cluster is known to have the marker of a restore.
+async fn is_restoring(client: &Client) -> bool {
+    client.get(MARKER).await.is_ok_and(|found| found.is_some_and(|record| is_backup_id(&record.value)))
+}
+
+/// Tells the value of the marker from that of an ordinary key with the same name.
+fn is_backup_id(value: &[u8]) -> bool {
+    value.len() == 16 && value.iter().all(u8::is_ascii_hexdigit)
+}
+
+/// Saves a shard from one of its replicas, and retries with others if that fails.
+async fn save_shard(
+    client: &Client,
+    shard: ShardId,
+    down: &mut BTreeSet<NodeId>,
+    out: &mut Target,
+    progress: &dyn Fn(u64, u64),
+) -> Result<u64, BackupError> {
+    let begin = out.position()?;
+    // The backup must include all writes that were acknowledged before it began.
+    let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
+    let revision = client.read(Op::Range(any)).await?.revision;
+    let mut tried = BTreeSet::new();
+    for attempt in 1.. {
+        // The shard may have moved to nodes that joined after the backup began.
+        let map = client.cluster().await?;
+        let Some((node, keys)) = replica(client, &map, shard, down, &mut tried).await else {
+            let text = format!("no reachable node has a replica of {shard}");
+            return Err(ClerkError::Unavailable(text).into());
+        };
+        let mut written = false;
+        let saved = save_copy(client, node, revision, out, &mut written, &|now| progress(now, keys)).await;
+        match (saved, begin) {
+            (Err(BackupError::Cluster(_)), _) if !written && attempt < MAX_ATTEMPTS => {}
+            (Err(BackupError::Cluster(_)), Some(begin)) if attempt < MAX_ATTEMPTS => out.truncate(begin)?,
+            (saved, _) => return saved,
+        }
+    }
+    unreachable!("the last attempt returns")
+}
+
+/// Returns the best replica to read from, with its number of keys. Prefers followers, and replicas that were not
+/// tried yet. `down` has the nodes that did not answer before: waiting for them again would delay every shard.
+async fn replica(
+    client: &Client,
+    map: &ClusterMap,
+    shard: ShardId,
+    down: &mut BTreeSet<NodeId>,
+    tried: &mut BTreeSet<NodeId>,
+) -> Option<(NodeId, u64)> {
+    loop {
+        let nodes = map.members().filter(|(node, _)| !down.contains(node));
+        let nodes: Vec<_> = nodes.map(|(node, member)| (node, member.address.clone())).collect();
+        let status = |client: Client, node| async move { client.status(node).await };
+        let asked: Vec<cluster_status::NodeResponse<NodeStatus>> =
+            cluster_status::ask_all(client, &nodes, status).await;
+        let replicas = cluster_status::shards(&asked).into_iter().filter(|(_, status)| status.shard == shard);
+        let best = replicas.min_by_key(|(node, status)| {
+            (tried.contains(node), status.role != "follower", std::cmp::Reverse(status.applied))
+        });
+        if let Some((node, status)) = best {
+            down.extend(asked.iter().filter(|asked| asked.answer.is_err()).map(|asked| asked.node));
+            tried.insert(node);
+            return Some((node, status.keys));
+        }
+        if down.is_empty() {
+            return None;
+        }
+        // They may be up again.
+        down.clear();
+    }
+}
+
+async fn save_copy(
+    client: &Client,
+    node: NodeId,
+    revision: Revision,
+    out: &mut Target,
+    written: &mut bool,
+    progress: &dyn Fn(u64),
+) -> Result<u64, BackupError> {
+    let (mut copy, mut keys) = (0, 0);
+    let mut range = Range { max_bytes: PART_BYTES, ..Range::default() };
+    loop {
+        let (number, reply) = client.read_copy(node, copy, revision, range.clone()).await?;
+        let OpResult::Records { records, next } = reply.result else {
+            return Err(ClerkError::Invalid("unexpected response".to_owned()).into());
+        };
+        let saved = records.into_iter().filter_map(|record| {
+            let ttl_ms = match record.lifetime {
+                _ if record.key.starts_with(RESERVED_KEYS.as_bytes()) => None,
+                Lifetime::Forever => Some(0),
+                Lifetime::Ttl(left) => Some(left.max(1)),
+                Lifetime::Lease(_) => None,
+            };
+            Some(SavedKey(record.key, record.value, ttl_ms?))
+        });
+        let saved: Vec<SavedKey> = saved.collect();
+        keys += saved.len() as u64;
+        if !saved.is_empty() {
+            *written = true;
+            out.part(&Part::Records(saved))?;
+        }
+        progress(keys);
+        if next.is_empty() {
+            return Ok(keys);
+        }
+        (copy, range.start) = (number, next);
+    }
+}
+
+/// Reads a backup part by part.
+struct Reader<R> {
+    from: R,
+    /// The id of the backup.
+    id: u64,
+    users: Users,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads everything before the keys.
+    fn new(mut from: R) -> Result<Self, BackupError> {
+        let mut format = [0; FORMAT_1.len()];
+        from.read_exact(&mut format).map_err(unreadable)?;
+        if format != FORMAT_1 && format != FORMAT_2 {
+            let text = match format.starts_with(b"quorate backup ") {
+                true => "it was written by a newer version of Quorate; restore it with that version",
+                false => "it was not written by `quorate backup`; if it is compressed, decompress it first",
+            };
+            return Err(BackupError::Damaged(text.to_owned()));
+        }
+        let mut reader = Reader { from, id: 0, users: Users::new() };
+        let Part::Begin { id, .. } = reader.part()? else { return Err(misplaced_part()) };
+        reader.id = id;
+        if format == FORMAT_2 {
+            let Part::Users(users) = reader.part()? else { return Err(misplaced_part()) };
+            reader.users = users;
+        }
+        Ok(reader)
+    }
+
+    fn part(&mut self) -> Result<Part, BackupError> {
+        let (mut length, mut sum) = ([0; 4], [0; 8]);
+        self.from
+            .read_exact(&mut length)
+            .and_then(|()| self.from.read_exact(&mut sum))
+            .map_err(unreadable)?;
+        let length = u32::from_le_bytes(length);
+        if length > MAX_PART {
+            return Err(BackupError::Damaged(format!("a part has the invalid length {length}")));
+        }
+        let mut body = Vec::new();
+        (&mut self.from).take(length.into()).read_to_end(&mut body).map_err(unreadable)?;
+        if body.len() < length as usize {
+            return Err(unreadable(io::ErrorKind::UnexpectedEof.into()));
+        }
+        if xxh3_64(&body) != u64::from_le_bytes(sum) {
+            return Err(BackupError::Damaged("checksum mismatch".to_owned()));
+        }
+        rmp_serde::from_slice(&body).map_err(|error| BackupError::Damaged(error.to_string()))
+    }
+}
+
+fn unreadable(error: io::Error) -> BackupError {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => BackupError::Damaged("unexpected end of file".to_owned()),
+        _ => BackupError::Io("read", error),
+    }
+}
+
+/// Checks that a backup is complete and undamaged, without a cluster. Returns its number of keys.
+///
+/// # Errors
+/// See [`BackupError`].
+pub fn verify(from: impl Read) -> Result<u64, BackupError> {
+    let (mut reader, mut found) = (Reader::new(from)?, 0);
+    loop {
+        match reader.part()? {
+            Part::Begin { .. } | Part::Users(_) => return Err(misplaced_part()),
+            Part::Records(records) => found += records.len() as u64,
+            Part::End { keys } => return check_count(found, keys),
+        }
+    }
+}
+
+fn misplaced_part() -> BackupError {
+    BackupError::Damaged("its parts are incomplete or in the wrong order".to_owned())
+}
+
+fn check_count(found: u64, keys: u64) -> Result<u64, BackupError> {
+    match found == keys {
+        true => Ok(keys),
+        false => Err(BackupError::Damaged(format!("it has {found} keys, expected {keys}"))),
+    }
+}
+
+/// Writes all keys and users of a backup to a cluster without keys, and returns the number of keys. The cluster may
+/// have another number of shards, and keeps its own users. An interrupted restore may be repeated. `progress` is called
+/// with the number of written keys. Warnings are logged.
+///
+/// # Errors
+/// See [`BackupError`].
+pub async fn restore(client: &Client, from: impl Read, progress: &dyn Fn(u64)) -> Result<u64, BackupError> {
+    restore_with_summary(client, from, progress).await.map(Summary::logged)
+}
+
+/// Like [`restore`], but returns the warnings.
+pub(crate) async fn restore_with_summary(
+    client: &Client,
+    from: impl Read,
+    progress: &dyn Fn(u64),
+) -> Result<Summary, BackupError> {
+    let mut reader = Reader::new(from)?;
+    prepare(client, reader.id).await?;
+    let put = |SavedKey(key, value, ttl_ms)| {
+        client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
+    };
+    let (mut read, mut saved_marker) = (0, None);
+    let keys = loop {
+        match reader.part()? {
+            Part::Begin { .. } | Part::Users(_) => return Err(misplaced_part()),
+            Part::Records(mut records) => {
+                read += records.len() as u64;
+                // If it replaced the marker of this restore, the restore could not be repeated.
+                if let Some(position) = records.iter().position(|saved| saved.0 == MARKER) {
+                    saved_marker = Some(records.remove(position));
+                }
+                let puts = iter(records.into_iter().map(put)).buffer_unordered(MAX_PUTS_IN_FLIGHT);
+                puts.try_for_each(async |_| Ok(())).await?;
+                progress(read);
+            }
+            Part::End { keys } => break check_count(read, keys)?,
+        }
+    };
+    let mut summary = Summary { keys, ..Summary::default() };
+    // The users come last, so that their clients cannot connect to a cluster that has only some of the keys.
+    users::restore(client, &reader.users, &mut summary).await?;
+    client.delete(MARKER).await?;
+    match saved_marker {
+        Some(saved) if is_backup_id(&saved.1) => {
+            let text = "the backup was taken before a restore had finished, so it may lack keys and users";
+            summary.warnings.push(text.to_owned());
+            summary.keys -= 1;
+        }
+        Some(saved) => drop(put(saved).await?),
+        None => {}
+    }
+    Ok(summary)
+}
+
+/// Returns a revision that is higher than those of all lost entries: the time in microseconds since 1970.
+pub(super) fn unused_revision() -> Revision {
+    // The lost entries may follow an earlier restore or recovery, which raised the revisions in the same way. But a
+    // shard has far fewer than a million entries per second, so this clock is always ahead of them.
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as Revision
+}
+
+/// Checks that the cluster has no other data than that of this backup, and raises the revisions of all shards.
+async fn prepare(client: &Client, id: u64) -> Result<(), BackupError> {
+    let id = format!("{id:016x}");
+    match client.get(MARKER).await? {
+        Some(record) if record.value == id => return Ok(()),
+        Some(_) => {
+            let text = "the restore of another backup to this cluster is incomplete; repeat it, or use a new cluster";
+            return Err(BackupError::Refused(text.to_owned()));
+        }
+        None => {}
+    }
+    let map = client.cluster().await?;
+    // The internal keys of the cluster lie between the two ranges.
+    let behind = Range::prefix(RESERVED_KEYS).end;
+    for shard in (1..=map.shards).map(ShardId) {
+        for (start, end) in
+            [(Bytes::new(), Bytes::from_static(RESERVED_KEYS.as_bytes())), (behind.clone(), Bytes::new())]
+        {
+            let first = Range { start, end, max_keys: 1, keys_only: true, ..Range::default() };
+            if let Some(record) = client.with_shard(shard).range(first).await?.records.first() {
+                let text = format!(
+                    "cluster {:?} already has data, such as the key {}; restore to a new cluster",
+                    map.cluster,
+                    quoted(&record.key)
+                );
+                return Err(BackupError::Refused(text));
+            }
+        }
+    }
+    let to = unused_revision();
+    for shard in (1..=map.shards).map(ShardId) {
+        client.with_shard(shard).write(Command::RaiseRevision { to }).await?;
+    }
+    client.put_if(MARKER, id, 0).await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(format: &[u8], parts: &[Part]) -> Vec<u8> {
+        let file = tempfile::tempfile().expect("a file");
+        let mut target = Target::File(BufWriter::new(file));
+        parts.iter().for_each(|part| target.part(part).expect("written"));
+        let Target::File(file) = target else { unreachable!("it is one") };
+        let mut file = file.into_inner().expect("flushed");
+        let mut bytes = format.to_vec();
+        file.seek(SeekFrom::Start(0)).and_then(|_| file.read_to_end(&mut bytes)).expect("read");
+        bytes
+    }
+
+    #[test]
+    fn a_truncated_or_modified_backup_is_rejected() {
+        let records = vec![SavedKey("a".into(), "1".into(), 0), SavedKey("b".into(), vec![0; 50].into(), 7)];
+        let begin = || Part::Begin { id: 1, cluster: "c".to_owned() };
+        let users = Part::Users(Users::new());
+        let good = backup(FORMAT_2, &[begin(), users, Part::Records(records), Part::End { keys: 2 }]);
+        assert_eq!(verify(&good[..]).expect("whole"), 2);
+        for length in 0..good.len() {
+            assert!(matches!(verify(&good[..length]), Err(BackupError::Damaged(_))), "{length}");
+        }
+        for position in 0..good.len() {
+            let mut bad = good.clone();
+            bad[position] ^= 1;
+            assert!(verify(&bad[..]).is_err(), "{position}");
+        }
+        for (format, problem) in [
+            (FORMAT_1, "0 keys, expected 2"),
+            (FORMAT_2, "its parts are incomplete"),
+            (b"quorate backup 3\n", "a newer version"),
+        ] {
+            let bad = backup(format, &[begin(), Part::End { keys: 2 }]);
+            let error = verify(&bad[..]).expect_err(problem).to_string();
+            assert!(error.contains(problem), "{error}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Adds the users of a backup to a cluster, which may have users of its own.
+
+use super::Summary;
+use crate::actors::controller::FIRST_USER;
+use crate::client::Client;
+use crate::logic::access::{User, Users};
+use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::ClusterChange;
+
+/// Adds the saved users. No user of the cluster changes, because the token of this client may belong to it.
+pub(super) async fn restore(client: &Client, saved: &Users, summary: &mut Summary) -> Result<(), ClerkError> {
+    let mut existing = client.cluster_at(u64::MAX).await?.users;
+    if saved.is_empty() && !existing.is_empty() {
+        summary.warnings.push("the backup has no users; add them with `quorate user add`".to_owned());
+    }
+    // A cluster that has any user no longer creates an administrator, so those come first.
+    let mut users: Vec<_> = saved.iter().collect();
+    users.sort_by_key(|(_, user)| !user.access.admin);
+    for (name, user) in users {
+        let restored_as = loop {
+            let Some(new) = new_name(name, user, saved, &existing) else { break None };
+            if existing.contains_key(&new) {
+                break Some(new);
+            }
+            let change = ClusterChange::AddUser { name: new, user: user.clone() };
+            existing = match client.change_cluster(change).await {
+                Ok(map) => map.users,
+                // A new cluster may have created its first user in the meantime.
+                Err(error) => match client.cluster_at(u64::MAX).await?.users {
+                    newer if newer != existing => newer,
+                    _ => return Err(error),
+                },
+            };
+        };
+        summary.users += u64::from(restored_as.is_some());
+        summary.warnings.extend(match restored_as {
+            Some(new) if new == *name => None,
+            Some(new) => Some(format!("the user {name} of the backup is now called {new}; its token is the same")),
+            None => Some(format!(
+                "the user {name} was not restored, because the cluster has another user with this name; the old token \
+                 is not valid"
+            )),
+        });
+    }
+    Ok(())
+}
+
+/// Returns the name that a saved user has or gets in the cluster, or `None` if an operator has replaced the user.
+fn new_name(name: &str, user: &User, saved: &Users, existing: &Users) -> Option<String> {
+    if let Some((name, _)) = existing.iter().find(|(_, other)| other.token == user.token) {
+        return Some(name.clone());
+    }
+    if !existing.contains_key(name) {
+        return Some(name.to_owned());
+    }
+    // Every cluster creates this user by itself.
+    if name != FIRST_USER {
+        return None;
+    }
+    let mut names = (2..).map(|number| format!("{name}-{number}"));
+    names.find(|name| !saved.contains_key(name) && !existing.contains_key(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn users(users: &[(&str, &str)]) -> Users {
+        let user = |token: &str| User { token: token.to_owned(), access: Default::default() };
+        users.iter().map(|(name, token)| (name.to_string(), user(token))).collect()
+    }
+
+    #[test]
+    fn a_saved_user_never_replaces_another_and_is_added_once() {
+        let saved = users(&[("admin", "a"), ("admin-2", "b"), ("app", "c")]);
+        let names = |existing| {
+            let existing = users(existing);
+            let name =
+                |(name, user): (&String, _)| new_name(name, user, &saved, &existing).unwrap_or_default();
+            saved.iter().map(name).collect::<Vec<_>>()
+        };
+        assert_eq!(names(&[]), ["admin", "admin-2", "app"]);
+        assert_eq!(names(&[("admin", "x"), ("app", "y")]), ["admin-3", "admin-2", ""]);
+        assert_eq!(names(&[("admin", "x"), ("admin-3", "a"), ("app", "c")]), ["admin-3", "admin-2", "app"]);
+    }
+}

@@ -1,0 +1,142 @@
+//! Checks the data directory of a stopped node by reading its log and snapshots completely. A starting node applies
+//! the same rules.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use crate::actors::restore::restore;
+use crate::logic::cluster::ClusterMap;
+use crate::logic::features::{Level, NEWEST};
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::op::LogCommand;
+use crate::logic::raft::entry::Payload;
+use crate::logic::raft::membership::Membership;
+use crate::node::disk::storage_failure;
+use crate::node::environment::NodeFiles;
+use crate::node::exit::{DAMAGED, Failure};
+use crate::node::identity::{DataDir, check_unused};
+use crate::storage::{Log, LogOptions, RealDisk, Recovered, RecoveredShard, SnapshotStore};
+
+/// The result of a check.
+pub struct Checked {
+    /// The node that owns the directory.
+    pub node: NodeId,
+    /// Harmless findings, such as a truncated last write.
+    pub notes: Vec<String>,
+    /// The replicas.
+    pub replicas: Vec<CheckedReplica>,
+}
+
+/// A replica on disk.
+#[derive(Serialize)]
+pub struct CheckedReplica {
+    /// The shard.
+    pub shard: ShardId,
+    /// Keys in its snapshot.
+    pub keys: u64,
+    /// Log entries after the snapshot.
+    pub entries: usize,
+    /// What is damaged, and what to do about it.
+    pub problem: Option<String>,
+}
+
+/// The data of a stopped node. Its directory is locked until this value is dropped.
+pub(in crate::node) struct NodeData {
+    pub(in crate::node) node: NodeId,
+    /// `None` if the node has not joined its cluster yet. Then it has no replica.
+    pub(in crate::node) map: Option<ClusterMap>,
+    pub(in crate::node) recovered: Recovered,
+    pub(in crate::node) log: Log,
+    pub(in crate::node) dir: DataDir,
+}
+
+impl NodeData {
+    /// Opens the directory of a node without changing its data.
+    ///
+    /// # Errors
+    /// If the directory is in use, does not belong to a node, or the node would not start with it.
+    pub(in crate::node) fn open(path: &Path) -> Result<NodeData, Failure> {
+        let Some((cluster, node)) = DataDir::owner(path)? else {
+            return Err(match check_unused(path) {
+                Err(failure) if failure.code == DAMAGED => failure,
+                _ => Failure::usage(format!("{} is not the data directory of a node", path.display())),
+            });
+        };
+        let dir = DataDir::open(path, &cluster, node)?;
+        let (map, must_exist) = (dir.files().read_map()?, dir.files().has_log()?);
+        if let Some(map) = &map {
+            check_level(map, NEWEST, node)?;
+        }
+        let disk = RealDisk::open(path.join("log")).map_err(storage_failure)?;
+        let options = LogOptions::new(node);
+        // Shorter spare files would be deleted, and this node may have a small disk.
+        let segment_bytes = options.block.into();
+        let opened = Log::open(Arc::new(disk), LogOptions { segment_bytes, must_exist, ..options });
+        let (log, recovered) = opened.map_err(storage_failure)?;
+        check_replicas(map.as_ref(), &recovered)?;
+        Ok(NodeData { node, map, recovered, log, dir })
+    }
+}
+
+/// Checks that a program with feature level `supported` can run node `me` of the cluster.
+pub(in crate::node) fn check_level(map: &ClusterMap, supported: Level, me: NodeId) -> Result<(), Failure> {
+    let used = map.level;
+    if used <= supported {
+        return Ok(());
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    let text = format!(
+        "the cluster uses feature level {used}, but this program (version {version}) supports only level {supported}; \
+         start {me} with the version that the other nodes run"
+    );
+    Err(Failure::new(DAMAGED, text))
+}
+
+/// Checks that the replicas in the log belong to the cluster of the map.
+pub(in crate::node) fn check_replicas(
+    map: Option<&ClusterMap>,
+    recovered: &Recovered,
+) -> Result<(), Failure> {
+    let Some((last, _)) = recovered.shards.last_key_value() else { return Ok(()) };
+    let text = match map {
+        None => "the data directory has a log but no cluster map; restore the file cluster-map from a copy"
+            .to_owned(),
+        Some(map) if last.0 > map.shards => {
+            format!("the data directory holds {last}, but the cluster has only {} shards", map.shards)
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(Failure::new(DAMAGED, text))
+}
+
+/// Checks a data directory. This changes nothing: the node can be started afterwards.
+///
+/// # Errors
+/// If the directory is in use or does not belong to a node, or if the node would not start with it.
+pub fn check(path: &Path) -> Result<Checked, Failure> {
+    let data = NodeData::open(path)?;
+    let disk = RealDisk::open(path.join("snapshots")).map_err(storage_failure)?;
+    let store = SnapshotStore::open(Arc::new(disk), None).map_err(storage_failure)?;
+    let replicas = data.recovered.shards.into_iter().filter(|(_, shard)| !shard.incarnation.removed);
+    let replicas = replicas.map(|(shard, found)| check_replica(shard, &found, &store)).collect();
+    Ok(Checked { node: data.node, notes: data.recovered.notes, replicas })
+}
+
+fn check_replica(shard: ShardId, found: &RecoveredShard, store: &SnapshotStore) -> CheckedReplica {
+    let restored = restore(shard, store, found.snapshot.as_ref(), Membership::default());
+    let unreadable = found.entries.iter().find_map(|entry| match &entry.payload {
+        Payload::Command(bytes) => LogCommand::decode(bytes).err().map(|error| (entry.index, error)),
+        _ => None,
+    });
+    let keys = restored.as_ref().map_or(0, |state| state.machine.stats().keys);
+    let problem = match (restored, unreadable) {
+        (Err(error), _) => Some(error.to_string()),
+        (Ok(_), Some((index, error))) => Some(format!(
+            "the log entry {index} cannot be read by this version: {error}. Use the version that the other nodes run"
+        )),
+        (Ok(_), None) => None,
+    };
+    CheckedReplica { shard, keys, entries: found.entries.len(), problem }
+}

@@ -1,0 +1,5 @@
+//! The tools that keep the data of a cluster safe: backup and restore, the check of a data directory, and recovery.
+
+pub mod backup;
+pub mod check;
+pub mod recover;

@@ -1,0 +1,152 @@
+//! Recovers a cluster from one node when the majority is lost for good. The node must be stopped.
+//!
+//! Each of its replicas becomes the only voter of its shard, by an entry at the end of its log. A second entry raises
+//! the revision: new entries reuse the indices of lost ones, but fencing tokens and session IDs must not repeat.
+//!
+//! The other nodes are removed from the cluster. They do not know this yet, and may still have a majority. So the
+//! cluster map records the recovery, and nodes compare it in each handshake: those without it stop
+//! ([`crate::net::handshake::check_recovery`]).
+
+use std::collections::BTreeSet;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::Path;
+use std::time::Duration;
+
+use super::backup::unused_revision;
+use super::check::NodeData;
+use crate::logic::cluster::{ClusterMap, ReplicaGroup};
+use crate::logic::features::REVISIONS;
+use crate::logic::ids::{LogPosition, NodeId, ShardId};
+use crate::logic::kv::op::{Command, LogCommand};
+use crate::logic::raft::entry::{Entry, HardState, Payload};
+use crate::logic::raft::membership::Membership;
+use crate::node::environment::NodeFiles;
+use crate::node::exit::{Failure, REFUSED};
+use crate::storage::{Batch, RecoveredShard};
+
+/// A node that does not accept a connection within this time counts as lost.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The data directory of a stopped node. It is locked until this value is dropped.
+pub struct Recovery {
+    map: ClusterMap,
+    data: NodeData,
+}
+
+impl Recovery {
+    /// Opens a directory from which a cluster can be recovered. This changes nothing: the node can still be started
+    /// normally.
+    ///
+    /// # Errors
+    /// If it is in use, damaged, or has no replica.
+    pub fn open(path: &Path) -> Result<Recovery, Failure> {
+        let mut data = NodeData::open(path)?;
+        let has_entries = |shard: &RecoveredShard| shard.last() != LogPosition::default();
+        data.recovered.shards.retain(|_, shard| !shard.incarnation.removed && has_entries(shard));
+        match data.map.take() {
+            Some(map) if !data.recovered.shards.is_empty() && !map.is_removed(data.node) => {
+                Ok(Recovery { map, data })
+            }
+            _ => Err(Failure::new(REFUSED, format!("{} has no replica; choose another node", data.node))),
+        }
+    }
+
+    /// The node that owns the directory.
+    pub fn node(&self) -> NodeId {
+        self.data.node
+    }
+
+    /// The newest cluster map that the node knows.
+    pub fn map(&self) -> &ClusterMap {
+        &self.map
+    }
+
+    /// Returns for each shard the last entry of its log, and the index up to which entries are known to be committed.
+    pub fn shards(&self) -> impl Iterator<Item = (ShardId, LogPosition, u64)> {
+        let known = |shard: &RecoveredShard| {
+            shard.commit.max(shard.snapshot.as_ref().map_or(0, |mark| mark.meta.last.index))
+        };
+        self.data.recovered.shards.iter().map(move |(id, shard)| (*id, shard.last(), known(shard)))
+    }
+
+    /// Returns the other nodes with replicas whose addresses accept connections. Blocks until they have responded or
+    /// timed out.
+    fn answering(&self) -> BTreeSet<NodeId> {
+        let answers = |node: &NodeId| {
+            let addresses = self.map.nodes.get(node).and_then(|member| member.address.to_socket_addrs().ok());
+            addresses.into_iter().flatten().any(|to| TcpStream::connect_timeout(&to, CONNECT_TIMEOUT).is_ok())
+        };
+        let replicas: BTreeSet<NodeId> =
+            self.map.groups.values().flat_map(|group| group.nodes.iter().copied()).collect();
+        replicas.into_iter().filter(|node| *node != self.node() && answers(node)).collect()
+    }
+
+    /// Makes this node the only one of the cluster. May be repeated after a crash.
+    ///
+    /// # Errors
+    /// If a majority of a replica group is reachable, or the disk fails.
+    pub fn execute(mut self) -> Result<ClusterMap, Failure> {
+        let shards = &self.data.recovered.shards;
+        let missing = self.map.all_shards().filter(|shard| !shards.contains_key(shard)).collect::<Vec<_>>();
+        if !missing.is_empty() {
+            let names = missing.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
+            let text = format!(
+                "{} has no replica of {names}, so the cluster cannot be recovered from this node alone",
+                self.node()
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
+        let (answering, me) = (self.answering(), self.node());
+        let can_go_on = |group: &ReplicaGroup| {
+            let alive = group.nodes.iter().filter(|node| **node == me || answering.contains(node)).count();
+            group.nodes.len() > 1 && alive > group.nodes.len() / 2
+        };
+        if self.map.groups.values().any(can_go_on) {
+            let names = answering.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+            return Err(Failure::new(
+                REFUSED,
+                format!(
+                    "the addresses of {names} accept connections, and with {me} these nodes are a majority of a \
+                     replica group: start {me} instead, and this group loses no data. If these nodes have lost their \
+                     data, or another group is lost, shut them down first"
+                ),
+            ));
+        }
+        // Two recoveries differ in their time.
+        let map = self.map.recover(me, unused_revision());
+        let batches: Vec<Batch> =
+            shards.iter().map(|(id, shard)| self.batch(*id, shard, map.number)).collect();
+        // The map comes first: if a crash interrupts this, the node cannot commit anything. With only the log, it would
+        // serve clients, and the other nodes would not stop.
+        self.data.dir.files().write_map(&map)?;
+        let written = self.data.log.append(&batches);
+        written.map_err(|error| Failure::internal(format!("cannot write the log: {error}")))?;
+        self.data.dir.restore_owner()?;
+        Ok(map)
+    }
+
+    /// Returns the changes that make this node the only voter of a shard.
+    fn batch(&self, id: ShardId, shard: &RecoveredShard, placement: u64) -> Batch {
+        let birth = Some(shard.incarnation.birth).filter(|birth| *birth != LogPosition::default());
+        let membership = Membership {
+            voters: [self.node()].into(),
+            births: birth.map(|birth| (self.node(), birth)).into_iter().collect(),
+            placement,
+            ..Membership::default()
+        };
+        // A higher term than that of any leader whose entries are in this log.
+        let term = shard.hard_state.term.max(shard.last().term) + 1;
+        let mut payloads = vec![Payload::Membership(membership)];
+        if self.map.level >= REVISIONS {
+            let command = Command::RaiseRevision { to: unused_revision() };
+            let command = LogCommand::new(0, None, command);
+            payloads.push(Payload::Command(command.encode()));
+        }
+        let entries = (shard.last().index + 1..).zip(payloads);
+        Batch {
+            hard_state: Some(HardState { term, vote: Some(self.node()) }),
+            entries: entries.map(|(index, payload)| Entry { index, term, payload }).collect(),
+            ..Batch::new(id)
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Collects the output of a job from the workers into a local directory.
+//!
+//! If a worker has lost part of the output, or its length or checksum does not match, the cluster produces it again,
+//! and collecting continues. The directory is complete when it contains `_SUCCESS`, like that of a local job.
+
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::FETCH_TIMEOUT;
+use crate::actors::background::Background;
+use crate::actors::mapreduce::shuffle_client::{
+    FetchError, Fetcher, Outputs, ShuffleClient, ShuffleClientSpec, Wanted,
+};
+use crate::actors::supervision::{ActorSlot, ChildSpec, Registry, Strategy, Supervisor};
+use crate::client::Client;
+use crate::logic::clerk::ClerkError;
+use crate::logic::mapreduce::coordinator::{JobState, JobStatus};
+use crate::logic::mapreduce::failure::TaskFailure;
+use crate::logic::mapreduce::naming::Naming;
+use crate::logic::mapreduce::record::JobId;
+use crate::logic::mapreduce::report::{OutputPart, Work};
+use crate::mapreduce::checksum::ChecksumWriter;
+use crate::mapreduce::output::OutputDirectory;
+use crate::mapreduce::run_file::cannot_write;
+use crate::mapreduce::task::{CancelOnDrop, Control};
+use crate::messages::mapreduce::JobSummary;
+use crate::net::NetSettings;
+use crate::net::transport::Transport;
+
+/// The delay before asking for the locations of the output again.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The memory for output that was received, but not written to the disk, in bytes.
+const FETCH_MEMORY: usize = 8 << 20;
+/// The size of the buffer for reading output again, in bytes.
+const READ_BUFFER: usize = 256 << 10;
+/// How long to wait for a worker that responds, but does not serve any output.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The number of attempts to fetch a part. After each failure, it is produced again, on another worker if possible.
+const MAX_FAILURES: u32 = 3;
+
+/// Why the output could not be collected.
+#[derive(Debug, thiserror::Error)]
+pub enum CollectError {
+    /// A request to the cluster failed.
+    #[error(transparent)]
+    Cluster(#[from] ClerkError),
+    /// The job has no output.
+    #[error("{0}")]
+    NoOutput(String),
+    /// The output could not be written to the local directory, or part of it could not be fetched, although it was
+    /// produced again.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Collected output.
+#[derive(Debug)]
+pub struct Collected {
+    /// The output files.
+    pub files: Vec<PathBuf>,
+    /// The error of notifying the cluster, if that failed. The cluster may then keep its copy of the output until it
+    /// expires.
+    pub notify_error: Option<ClerkError>,
+}
+
+/// Waits for the end of a job, fetches its output into `output`, and notifies the cluster.
+///
+/// It runs on the current thread's `LocalSet`, and uses a separate thread for the disk.
+///
+/// # Errors
+/// See [`CollectError`]. `output` then has no `_SUCCESS`, and the cluster still has the complete output.
+///
+/// # Panics
+/// Outside of a `LocalSet`.
+pub async fn collect(
+    client: &Client,
+    transport: Arc<dyn Transport>,
+    job: JobId,
+    output: &OutputDirectory,
+) -> Result<Collected, CollectError> {
+    let slot = ActorSlot::<ShuffleClient>::new("shuffle-client");
+    let (net, token) = (NetSettings::default(), client.token.clone());
+    let spec = ShuffleClientSpec { cluster: String::new(), net, transport, token };
+    let child = ChildSpec::new("shuffle-client", move |_| ShuffleClient::new(spec.clone())).slot(&slot);
+    let root =
+        Supervisor::new("collect", Strategy::OneForOne).child(child).start(&Registry::new(fastrand::u64(..)));
+    let fetcher = Fetcher { port: slot.port(), retry_timeout: FETCH_TIMEOUT };
+    let cancel = CancelOnDrop(Arc::default());
+    let result = collect_with(&fetcher, client, job, output, &cancel.0).await;
+    root.shutdown().await;
+    result
+}
+
+/// Explains to the user why a job will never have output. `None`: it has some, or will have.
+pub fn no_output(job: JobId, status: &JobStatus) -> Option<String> {
+    match &status.state {
+        JobState::Running | JobState::Succeeded => None,
+        JobState::Collected => Some(format!("job {job} has no output: it was collected")),
+        JobState::Failed { attempt, why } => Some(format!("job {job} failed: {attempt}: {why}")),
+        JobState::Cancelled if status.was_cancelled_after_success() => Some(format!(
+            "job {job} has no output: it was cancelled after it had finished, or not collected in time \
+             (mapreduce.uncollected_ttl_s and max_uncollected); run it again"
+        )),
+        JobState::Cancelled => Some(format!("job {job} has no output: it was cancelled")),
+        JobState::Unreadable { why } => Some(format!(
+            "this version of the coordinator cannot read job {job}: {why}; its files are kept. Run the version that \
+             submitted it on all nodes, or delete the job with `quorate mr cancel {job}`"
+        )),
+    }
+}
+
+/// Tells the user where the output is if the workers write it there themselves. `None`: it must be collected.
+pub fn shared_output(job: &JobSummary) -> Option<String> {
+    let (number, directory) = (job.job, &job.output.directory);
+    job.output.shared?;
+    Some(match job.status.state {
+        JobState::Running => {
+            format!("job {number} is running, and its workers write the output to {directory}")
+        }
+        _ => no_output(number, &job.status)
+            .unwrap_or_else(|| format!("the output of job {number} is already in {directory}")),
+    })
+}
+
+async fn collect_with(
+    fetcher: &Fetcher,
+    client: &Client,
+    job: JobId,
+    output: &OutputDirectory,
+    control: &Arc<Control>,
+) -> Result<Collected, CollectError> {
+    // Not a thread of the runtime: an interrupted command would have to wait for it, however long the disk hangs.
+    let disk = Background::start("collect")
+        .map_err(|error| CollectError::Failed(format!("cannot start a thread: {error}")))?;
+    let mut files: Vec<PathBuf> = Vec::new();
+    let mut failures = 0;
+    loop {
+        let (parts, naming) = client.job_named_parts(job).await?;
+        if parts.is_empty() {
+            let summary = client.job(job).await?;
+            if let Some(text) = shared_output(&summary) {
+                return Err(CollectError::NoOutput(text));
+            }
+            let status = summary.status;
+            match status.state {
+                // A job without input and reducers has no output files.
+                JobState::Succeeded if status.map.tasks + status.reduce.tasks == 0 => {}
+                _ => match no_output(job, &status) {
+                    Some(text) => return Err(CollectError::NoOutput(text)),
+                    None => {
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                        continue;
+                    }
+                },
+            }
+        }
+        while let Some(part) = parts.get(files.len()) {
+            let (reply, fetched) = oneshot::channel();
+            {
+                let (fetcher, part, output, control) =
+                    (fetcher.clone(), part.clone(), output.clone(), control.clone());
+                disk.run(move || {
+                    drop(reply.send(fetch_part(&fetcher, job, &part, naming, &output, &control)))
+                });
+            }
+            let panicked = |_| Err(TaskFailure::machine("the thread that fetches has panicked").into());
+            match fetched.await.unwrap_or_else(panicked) {
+                Ok(file) => {
+                    files.push(file);
+                    failures = 0;
+                }
+                Err(FetchError::Task(failure)) => {
+                    return Err(CollectError::Failed(local_text(job, &failure)));
+                }
+                Err(error) => {
+                    failures += 1;
+                    if failures == MAX_FAILURES {
+                        return Err(CollectError::Failed(format!(
+                            "{error}; this happened {MAX_FAILURES} times, although the output was produced again. \
+                             Check that this machine can connect to the workers (mr worker --advertise), and that \
+                             their disks work. Then run `quorate mr collect {job}`: the output is kept"
+                        )));
+                    }
+                    let attempt = part.location.attempt;
+                    tracing::info!(target: "quorate::node::collect", error = error.to_string(), %attempt, "producing a part of the output again");
+                    let work = Work { job, attempt };
+                    client.job_part_missing(work, error.to_string()).await?;
+                    break;
+                }
+            }
+        }
+        if files.len() == parts.len() {
+            output.succeed().map_err(|failure| CollectError::Failed(local_text(job, &failure)))?;
+            // From here on the output must be kept: the cluster may have received the notification and deleted its
+            // copy.
+            let notify_error = client.job_collected(job).await.err();
+            return Ok(Collected { files, notify_error });
+        }
+    }
+}
+
+/// Explains a failure of this machine, such as a full disk.
+fn local_text(job: JobId, failure: &TaskFailure) -> String {
+    format!(
+        "{}. Job {job} has succeeded, and its output is kept: fetch it with `quorate mr collect {job}`",
+        failure.message
+    )
+}
+
+/// Fetches one part and moves it to its final path.
+fn fetch_part(
+    fetcher: &Fetcher,
+    job: JobId,
+    OutputPart { location, bytes, checksum }: &OutputPart,
+    naming: Naming,
+    output: &OutputDirectory,
+    control: &Control,
+) -> Result<PathBuf, FetchError> {
+    let path = output.attempts().join(location.attempt.to_string());
+    let wanted = Wanted {
+        job,
+        partition: None,
+        workers: vec![Outputs { address: &location.address, attempts: vec![location.attempt] }],
+        seed: 0,
+        memory_bytes: FETCH_MEMORY,
+        stall_timeout: STALL_TIMEOUT,
+    };
+    let mut length = 0;
+    fetcher.fetch(&wanted, &path, |_, extent| length = extent.length, control)?;
+    let file_error = |error: io::Error| cannot_write(&path, &error);
+    let file = File::open(&path).map_err(file_error)?;
+    if length != *bytes || file_checksum(&file).map_err(file_error)? != *checksum {
+        let why = format!(
+            "the output of {} on the worker at {} is damaged: its length or checksum does not match",
+            location.attempt, location.address
+        );
+        return Err(FetchError::Outputs { outputs: vec![location.attempt], gone: true, why });
+    }
+    file.sync_all().map_err(file_error)?;
+    Ok(output.commit(&path, &naming.file_name(location.attempt.task))?)
+}
+
+/// Returns the checksum of a file. It is not computed while the file is written, because its chunks may arrive in any
+/// order.
+fn file_checksum(file: &File) -> io::Result<u64> {
+    let mut checksum = ChecksumWriter::new(io::sink());
+    io::copy(&mut BufReader::with_capacity(READ_BUFFER, file), &mut checksum)?;
+    Ok(checksum.checksum())
+}
