@@ -11,7 +11,7 @@
 # names of the nodes contain the namespace. To renew the certificates, replace the secret; no restart is needed.
 #
 # Do not change `replicas`, and do not delete a volume: a node that has lost its data cannot return under its old ID.
-# docs/operations.md says how to add and replace nodes.
+# docs/membership.md says how to add and replace nodes.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A small client of Quorate, written from docs/wire.md alone.
+"""A small client of Quorate, written from docs/wire.md and the pages that it lists.
 
 Needs Python 3.9 and the package `msgpack`. Usage:
 
@@ -8,7 +8,7 @@ Needs Python 3.9 and the package `msgpack`. Usage:
     client.py [--nodes HOST:PORT,...] cas KEY VERSION VALUE      (version 0: only if the key is absent)
     client.py [--nodes HOST:PORT,...] list PREFIX
     client.py [--nodes HOST:PORT,...] watch PREFIX [--from SHARD:REVISION,...] [--count N]
-    client.py check docs/wire.md     (compares the frames of this client with those of the page)
+    client.py check docs/wire.md     (compares the frames of this client with those of these pages)
 
 Each request goes to the leader of the shard that has the key. Writes go through a session, so that a write that is
 sent again takes effect once.
@@ -31,6 +31,7 @@ import struct
 import sys
 import threading
 import time
+from pathlib import Path
 
 import msgpack
 
@@ -420,7 +421,7 @@ class Client:
 
 
 def check(page):
-    """Compares the frames of this client with the examples of the page."""
+    """Compares the frames of this client with the examples of the page, and of the `wire-*.md` beside it."""
     stamp = {"session": [1, 7], "seq": 1, "acked_below": 1}
     expected = {
         "hello": hello("demo"),
@@ -431,8 +432,9 @@ def check(page):
         "open-session": request(7, write(OPEN_SESSION)),
         "put-in-session": request(8, write({"do": put(b"greeting", b"hello")}, stamp)),
     }
-    with open(page, encoding="utf-8") as file:
-        blocks = dict(re.findall(r"```hex ([\w-]+)\n(.*?)```", file.read(), re.DOTALL))
+    pages = [Path(page), *Path(page).parent.glob("wire-*.md")]
+    text = "".join(path.read_text(encoding="utf-8") for path in pages)
+    blocks = dict(re.findall(r"```hex ([\w-]+)\n(.*?)```", text, re.DOTALL))
     wrong = 0
     for name, packet in expected.items():
         digits = "".join(line.split("#")[0] for line in blocks[name].splitlines())

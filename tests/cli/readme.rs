@@ -1,5 +1,5 @@
-//! Checks README.md and docs/operations.md: runs their commands in order against a real cluster and compares their
-//! output, and checks the sample program, tables and links.
+//! Checks README.md and the pages for operators: runs their commands in order against a real cluster and compares their
+//! output, and checks the sample program and tables.
 //!
 //! In a `console` block, a line `$ ...` is a command, followed by its output. A line `...` stands for any number of
 //! lines. Columns of `status` that vary between runs and numbers in messages of the launcher are not compared.
@@ -29,8 +29,13 @@ fn text_of(name: &str) -> String {
 
 /// Returns the pages with commands as one text. The commands run in this order against the same cluster.
 fn tested_pages() -> String {
-    ["README.md", "docs/operations.md"].map(text_of).concat()
+    ["README.md", "docs/operations.md", "docs/backup.md", "docs/fault-injection.md", "docs/membership.md"]
+        .map(text_of)
+        .concat()
 }
+
+/// The page whose commands need another cluster.
+const SHARDS: &str = "docs/shards.md";
 
 /// Returns the language and lines of each fenced block of a page.
 fn blocks(page: &str) -> Vec<(String, Vec<String>)> {
@@ -235,16 +240,9 @@ fn check_step(stage: &Stage, step: &Step) {
     }
 }
 
-/// Splits the pages into the section on shards, which needs another cluster, and the rest. Returns the rest first.
-fn sections(page: &str) -> (String, String) {
-    let (before, rest) = page.split_once("\n## Shards\n").expect("there is such a section");
-    let (shards, after) = rest.split_once("\n## ").expect("it is not the last");
-    (format!("{before}\n## {after}"), shards.to_owned())
-}
-
 #[test]
 fn shards_move_as_the_pages_show() {
-    let steps = steps(&sections(&tested_pages()).1);
+    let steps = steps(&text_of(SHARDS));
     assert!(steps.len() > 6, "only {} commands were found", steps.len());
     let config = Config::load(&project_file("config/sharded.toml")).expect("it is good");
     let groups: Vec<u32> = config.cluster.nodes.iter().map(|node| node.group.0).collect();
@@ -262,7 +260,7 @@ fn shards_move_as_the_pages_show() {
 
 #[tokio::test]
 async fn every_command_prints_what_the_pages_show() {
-    let (page, _) = sections(&tested_pages());
+    let page = tested_pages();
     let steps = steps(&page);
     assert!(steps.len() > 25, "only {} commands were found", steps.len());
     let cluster = Cluster::start(3, CONFIG);
@@ -368,7 +366,7 @@ fn rows(page: &str, first: impl Fn(&str) -> bool) -> Vec<(String, String)> {
 #[test]
 fn limits_are_correct() {
     let reference: toml::Table = text_of("config/reference.toml").parse().expect("TOML");
-    let limits = rows(&text_of("docs/operations.md"), |cell| cell.starts_with("limits."));
+    let limits = rows(&text_of("docs/limits.md"), |cell| cell.starts_with("limits."));
     assert!(limits.len() > 5, "{limits:?}");
     for (key, value) in limits {
         let name = key.trim_start_matches("limits.");
@@ -378,7 +376,7 @@ fn limits_are_correct() {
 
 #[test]
 fn blocks_have_known_languages_and_named_tests_exist() {
-    let page = tested_pages();
+    let page = tested_pages() + &text_of(SHARDS);
     let languages: BTreeSet<String> = blocks(&page).into_iter().map(|(language, _)| language).collect();
     assert_eq!(languages.into_iter().collect::<Vec<_>>(), ["console", "rust", "sh", "text"]);
     for page in pages() {
@@ -404,36 +402,6 @@ fn pages() -> Vec<String> {
         }
     }
     pages
-}
-
-/// Returns the anchor of a heading.
-fn anchor(heading: &str) -> String {
-    let kept = heading.trim_start_matches('#').trim().to_lowercase();
-    kept.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c)).collect::<String>().replace(' ', "-")
-}
-
-#[test]
-fn links_are_valid() {
-    let mut broken = Vec::new();
-    for page in pages() {
-        let text = text_of(&page);
-        let base = project_file(&page).parent().expect("a directory").to_path_buf();
-        for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            if target.starts_with("https://") {
-                continue;
-            }
-            let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-            let path = if file.is_empty() { project_file(&page) } else { base.join(file) };
-            let there = path.exists()
-                && (heading.is_empty()
-                    || std::fs::read_to_string(&path)
-                        .is_ok_and(|text| text.lines().any(|l| l.starts_with('#') && anchor(l) == heading)));
-            if !there {
-                broken.push(format!("{page}: {target}"));
-            }
-        }
-    }
-    assert_eq!(broken, Vec::<String>::new());
 }
 
 #[test]

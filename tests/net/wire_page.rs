@@ -1,4 +1,4 @@
-//! Compares the examples and limits in `docs/wire.md` with the program.
+//! Compares the examples and limits in `docs/wire.md` and the pages that it lists with the program.
 
 use bytes::BytesMut;
 use quorate::logic::access::Token;
@@ -216,9 +216,18 @@ fn hex(bytes: &[u8]) -> String {
 
 const PAGE: &str = include_str!("../../docs/wire.md");
 
+/// Returns all pages of the protocol as one text.
+fn all_pages() -> String {
+    let docs = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).expect("there are pages");
+    docs.map(|entry| entry.expect("readable"))
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with("wire"))
+        .map(|entry| std::fs::read_to_string(entry.path()).expect("readable"))
+        .collect()
+}
+
 #[test]
 fn the_examples_match_the_program() {
-    let blocks = blocks(PAGE);
+    let blocks = blocks(&all_pages());
     let codec = Codec::new(NetSettings::default().max_frame);
     let mut wrong = Vec::new();
     for (name, packet) in examples() {
@@ -235,7 +244,7 @@ fn the_examples_match_the_program() {
             wrong.push(format!("{name}: exists only in the page"));
         }
     }
-    assert!(wrong.is_empty(), "docs/wire.md and the program differ:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "docs/wire*.md and the program differ:\n{}", wrong.join("\n"));
 }
 
 #[test]

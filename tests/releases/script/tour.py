@@ -183,8 +183,9 @@ def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
 
 
 def record_wire(program: Program, directory: Path) -> None:
-    """Saves the examples of the release's docs/wire.md, and records the answers of a new node to those of clients."""
-    blocks = re.findall(r"```hex ([\w-]+)\n(.*?)```", (program.source / "docs/wire.md").read_text(), re.DOTALL)
+    """Saves the examples of the release's docs/wire*.md, and records a new node's answers to those of clients."""
+    pages = "".join(page.read_text() for page in sorted(program.source.glob("docs/wire*.md")))
+    blocks = re.findall(r"```hex ([\w-]+)\n(.*?)```", pages, re.DOTALL)
     frames = {name: bytes.fromhex(re.sub("#.*", "", digits)) for name, digits in blocks}
     write_json(directory / "frames.json", {name: frame.hex() for name, frame in frames.items()})
     with record(program, directory / "wire", 5, groups=[1], extra=CONFIG) as r:
