@@ -1,4 +1,4 @@
-//! Mutation tests: enables each bug of `src/mutants.rs`, one at a time, and runs the suites that should detect it. A
+//! Mutation tests: enables each bug of `crates/logic/src/mutants.rs`, one at a time, and runs the suites that should detect it. A
 //! mutant that survives reveals a gap in the tests.
 //!
 //! `cargo test --features mutants --test mutants -- --nocapture` prints the first test that kills each mutant.
