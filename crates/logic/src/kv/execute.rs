@@ -7,7 +7,6 @@ use super::key::{Key, is_reserved};
 use super::limits::{at_most, at_position, caps, check_depth};
 use super::machine::Machine;
 use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
-use super::read::rows_between;
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
 use super::select::Stop;
 
@@ -155,8 +154,7 @@ impl Machine {
             return Ok(matches_row(compare, self.rows.get(&compare.key)));
         }
         let mut checked = 0;
-        let mut rows =
-            rows_between(self.rows.map(), &compare.key, &compare.range_end).inspect(|_| checked += 1);
+        let mut rows = self.rows.map().between(&compare.key, &compare.range_end).inspect(|_| checked += 1);
         let holds = match compare.target {
             Target::Empty(_) => matches_row(compare, rows.find(|row| !is_reserved(row.key()))),
             _ => rows.all(|row| matches_row(compare, Some(row))),
@@ -221,7 +219,7 @@ impl Machine {
                 Ok(OpResult::Deleted(true))
             }
             Op::DeleteRange { start, end } => {
-                let rows = rows_between(self.rows.map(), start, end).filter(|row| !is_reserved(row.key()));
+                let rows = self.rows.map().between(start, end).filter(|row| !is_reserved(row.key()));
                 let keys: Vec<Key> = rows.map(|row| Key::new(row.key())).collect();
                 let count = keys.len() as u64;
                 keys.into_iter().for_each(|key| self.delete(key));
@@ -261,7 +259,7 @@ impl Machine {
         self.spend(value.len())?;
         let now = self.now();
         let (mut meta, mut new) = (Meta { version: 1, created: now, modified: now, expiry }, State::Absent);
-        let old = self.rows.put(Key::new(key), |old| {
+        let old = self.rows.put(key, |old| {
             if let Some(old) = old {
                 (meta.version, meta.created) = (old.version() + 1, old.created());
             }

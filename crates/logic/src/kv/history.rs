@@ -123,35 +123,38 @@ impl History {
         if below <= self.oldest {
             return Ok(false);
         }
-        while self.journal.changes.front().is_some_and(|change| change.revision < below) {
-            self.forget_revision();
-        }
+        self.forget_while(|revision, _| revision < below);
         (self.journal.floor, self.oldest) = (below - 1, below);
         Ok(true)
     }
 
     /// Forgets the oldest revisions until at most `bytes` are left.
     pub(super) fn limit(&mut self, bytes: u64) {
-        while self.bytes > bytes {
-            self.forget_revision();
-        }
+        self.forget_while(|_, left| left > bytes);
     }
 
-    /// Forgets the oldest revision that has changes.
-    fn forget_revision(&mut self) {
-        let revision = self.journal.changes.front().expect("the history is not empty").revision;
-        let mut position = 0;
-        while self.journal.changes.front().is_some_and(|change| change.revision == revision) {
-            let change = self.journal.changes.pop_front().expect("it was just seen");
-            self.digest = self.digest.wrapping_sub(change.digest(position));
-            self.bytes -= footprint(&change, position);
-            if let Some(row) = checkpoint(&change, position) {
-                self.checkpoints.remove(&(Key::new(row.key()), revision));
+    /// Forgets the oldest revisions as long as a condition holds for the next one and the size of the history.
+    fn forget_while(&mut self, is_unwanted: impl Fn(Revision, u64) -> bool) {
+        let (mut forgotten, mut position) = (0, 0);
+        // The records are no longer in the cache. Their loads overlap as long as no reference count is changed.
+        for change in &self.journal.changes {
+            if change.revision > self.journal.floor {
+                if !is_unwanted(change.revision, self.bytes) {
+                    break;
+                }
+                (self.journal.floor, position) = (change.revision, 0);
+                self.oldest = self.oldest.max(change.revision);
             }
-            position += 1;
+            self.digest = self.digest.wrapping_sub(change.digest(position));
+            self.bytes -= footprint(change, position);
+            if let Some(row) = checkpoint(change, position) {
+                self.checkpoints.remove(&(Key::new(row.key()), change.revision));
+            }
+            (forgotten, position) = (forgotten + 1, position + 1);
         }
-        self.journal.floor = revision;
-        self.oldest = self.oldest.max(revision);
+        for _ in 0..forgotten {
+            self.journal.changes.pop_front();
+        }
     }
 
     /// Whether [`limit`](Self::limit) would forget more than about `most` changes.

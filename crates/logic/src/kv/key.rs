@@ -1,4 +1,4 @@
-//! Keys of the record map.
+//! Keys in the indices of the store.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use crate::cluster::RESERVED_KEYS;
 
 /// Maximum length of an inline key, which makes [`Key`] three words long.
-pub(super) const INLINE: usize = 22;
+const INLINE: usize = 22;
 
-/// A key. Short keys are stored inline in the nodes of the map, so a lookup stays within the node, and copying a
-/// shared node changes no reference counts. With a million keys this was twice as fast as `Bytes`.
+/// A key. Short keys are stored inline in the nodes of an index, so a comparison stays within the node, and copying a
+/// shared node changes no reference counts.
 #[derive(Clone, Debug)]
 pub(super) enum Key {
     Inline { length: u8, bytes: [u8; INLINE] },

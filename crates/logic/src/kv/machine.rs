@@ -13,7 +13,6 @@ use super::limits::{at_most, caps};
 use super::op::{
     Command, KvError, LeaseId, Lifetime, LogCommand, Op, OpResult, Outcome, Record, Reply, Revision, Stamp,
 };
-use super::read::rows_between;
 use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
 use super::state_hash::StateHash;
@@ -166,7 +165,7 @@ impl Machine {
         match command {
             Command::Do(Op::DeleteRange { .. } | Op::Txn(_)) | Command::Txn(_) => {
                 let ranges = command.ops().filter(|op| !op.is_read()).filter_map(Op::bounds);
-                is_many(ranges.flat_map(|(start, end)| rows_between(self.rows.map(), start, end)))
+                is_many(ranges.flat_map(|(start, end)| self.rows.map().between(start, end)))
             }
             Command::Revoke { lease } => is_many(self.rows.keys_of_lease(*lease)),
             Command::Advance => {

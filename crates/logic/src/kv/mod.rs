@@ -10,7 +10,7 @@
 //!   the format of keys and values in them.
 //! * [`machine`]: applies commands; exactly-once semantics, expiry. `execute`: conditions, operations, transactions.
 //! * `lease`: leases, and sessions, which are leases that store replies.
-//! * `key`, `row`, `rows`: the records, in one persistent map, and their indices.
+//! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices.
 //! * `read`: reads, with a size limit and a cursor.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`.
@@ -63,6 +63,7 @@ mod select;
 pub mod slot;
 pub mod snapshot;
 pub mod state_hash;
+mod tree;
 
 pub use journal::Journal;
 pub use key::quoted;

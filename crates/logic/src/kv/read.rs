@@ -5,7 +5,6 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use imbl::OrdMap;
 
 use super::history::Past;
 use super::key::Key;
@@ -13,8 +12,8 @@ use super::lease::Lease;
 use super::limits::caps;
 use super::machine::Machine;
 use super::op::{KvError, LeaseId, LeaseStatus, Op, OpResult, Outcome, Range, Record, Reply};
-use super::row::Row;
 use super::select::{Source, Stop};
+use super::tree::Tree;
 
 /// The number of leases in a reply.
 const PAGE_OF_LEASES: usize = 8192;
@@ -101,17 +100,6 @@ impl Machine {
     }
 }
 
-/// Returns the records from `start` to before `end`; an empty `end` means no upper bound.
-pub(super) fn rows_between<'a>(
-    rows: &'a OrdMap<Key, Row>,
-    start: &[u8],
-    end: &[u8],
-) -> impl DoubleEndedIterator<Item = &'a Row> + use<'a> {
-    // The map panics if a range ends before it starts.
-    let to = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.max(start)) };
-    rows.range::<_, [u8]>((Bound::Included(start), to)).map(|(_, row)| row)
-}
-
 /// The records of a reply, up to the limits of a range, but at least one.
 pub(super) struct Page {
     pub(super) records: Vec<Record>,
@@ -144,9 +132,9 @@ impl Page {
 }
 
 /// Returns the records of a range up to its limits, but at least one.
-pub(super) fn read_range(rows: &OrdMap<Key, Row>, time_ms: u64, range: &Range) -> OpResult {
+pub(super) fn read_range(rows: &Tree, time_ms: u64, range: &Range) -> OpResult {
     let mut page = Page::new(range, time_ms);
-    let next = match rows_between(rows, &range.start, &range.end).find(|row| !page.add((*row).into())) {
+    let next = match rows.between(&range.start, &range.end).find(|row| !page.add((*row).into())) {
         Some(_) if mutant!(CursorIgnored) => range.start.clone(),
         Some(row) => Bytes::copy_from_slice(row.key()),
         None => Bytes::new(),

@@ -1,37 +1,52 @@
-//! A record as a single block of memory. The map, snapshots and the state hash use the same representation.
+//! A record as a single block of memory.
+//!
+//! Snapshots and the state hash use its *body*, whose fields have fixed sizes:
 //!
 //! ```text
-//! 0..16  digest of the rest    25..33 revision that created it        49..53 shard of the lease
-//! 16     kind of lifetime      33..41 revision that changed it last   53..57 length of the key
-//! 17..25 version               41..49 deadline, or revision of lease  57..   key, value
+//! 0      kind of lifetime            17..25 revision that changed it last    37..41 length of the key
+//! 1..9   version                     25..33 deadline, or revision of lease   41..   key, value
+//! 9..17  revision that created it    33..37 shard of the lease
 //! ```
 //!
-//! Numbers are little-endian. Fields that the kind of lifetime does not need are zero.
+//! Numbers are little-endian. Fields that the kind of lifetime does not need are zero. In memory, a record has its
+//! digest, and a header without those zeros:
+//!
+//! ```text
+//! offset of the key(1) flags(1) length of the key(1 | 4) version created modified [deadline | lease] key value
+//! ```
+//!
+//! The three numbers have as many bytes as the largest needs. A long value that was appended to is followed by spare
+//! capacity, the digests of its blocks, and the offset of its end (4 bytes).
 //!
 //! The digest of a record with a value longer than [`BLOCK`] contains only the digests of the value's blocks. So an
 //! append hashes and writes only the last block.
 
-use std::sync::Arc;
-
+use arrayvec::ArrayVec;
 use bytes::{Buf, Bytes};
+use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::op::{LeaseId, Lifetime, Record, Revision, Version};
 use crate::ids::ShardId;
 
-const DIGEST: usize = 16;
-const VERSION: usize = 17;
-const CREATED: usize = 25;
-const MODIFIED: usize = 33;
-const NUMBER: usize = 41;
-const SHARD: usize = 49;
-const KEY_LENGTH: usize = 53;
-const HEADER: usize = 57;
+/// The size of a body without its key and value. No header in memory is longer than that and two bytes.
+const FIELDS: usize = 41;
+const MAX_HEADER: usize = FIELDS + 2;
+
 const FOREVER: u8 = 0;
 const UNTIL: u8 = 1;
 const LEASED: u8 = 2;
 
-/// The approximate memory overhead of a record: header, reference counts, and its share of the map nodes.
+/// The flags: the kind of lifetime, two bits, and the size of the three numbers.
+const KIND: u8 = 0b11;
+const LONG_KEY: u8 = 1 << 2;
+const GROWING: u8 = 1 << 3;
+const WIDTH_SHIFT: u8 = 4;
+
+const DIGEST_BYTES: usize = 16;
+
+/// What a record counts for beside its key and value, in the size of the store and in the cost of an entry. It is more
+/// than its header and its share of the tree. Changing it changes which transactions are too costly.
 pub(super) const RECORD_OVERHEAD: u64 = 128;
 
 /// The block size for the digests of long values. Changing it changes every state hash.
@@ -56,126 +71,183 @@ pub(super) struct Meta {
     pub(super) expiry: Expiry,
 }
 
-/// A record. Clones share its memory.
+/// A record. It is one pointer, and clones share its memory.
 #[derive(Clone, Debug)]
-pub(super) struct Row(Memory);
-
-/// The memory of a record, which does not affect its content.
-#[derive(Clone, Debug)]
-enum Memory {
-    /// An allocation of the exact size.
-    Exact(Arc<[u8]>),
-    /// A record with a long value that was appended to, with spare capacity.
-    Growing(Arc<Growing>),
-}
-
-#[derive(Clone, Debug)]
-struct Growing {
-    record: Vec<u8>,
-    /// The digests of the blocks of the value.
-    blocks: Vec<u128>,
-}
+pub(super) struct Row(ThinArc<[u8; DIGEST_BYTES], u8>);
 
 impl Row {
     pub(super) fn new(key: &[u8], meta: Meta, value: &[u8]) -> Row {
-        let (kind, number, shard) = match meta.expiry {
-            Expiry::Never => (FOREVER, 0, 0),
-            Expiry::At(deadline_ms) => (UNTIL, deadline_ms, 0),
-            Expiry::Lease(lease) => (LEASED, lease.revision, lease.shard.0),
-        };
-        let mut record = Vec::with_capacity(HEADER + key.len() + value.len());
-        record.extend_from_slice(&[0; DIGEST]);
-        record.push(kind);
-        record.extend_from_slice(&meta.version.to_le_bytes());
-        record.extend_from_slice(&meta.created.to_le_bytes());
-        record.extend_from_slice(&meta.modified.to_le_bytes());
-        record.extend_from_slice(&number.to_le_bytes());
-        record.extend_from_slice(&shard.to_le_bytes());
-        record.extend_from_slice(&(key.len() as u32).to_le_bytes());
-        record.extend_from_slice(key);
-        record.extend_from_slice(value);
-        Row::seal(record)
+        Row::build(key, meta, value, None)
     }
 
-    /// Appends to the value and increments the version. A long value is copied only by the first append, and while
-    /// the record is shared, for example with a snapshot or a reply.
-    pub(super) fn append(&mut self, now: Revision, more: &[u8]) {
-        let start = value_start(self.bytes());
-        if self.value().len() + more.len() <= BLOCK {
-            let mut record = [self.bytes(), more].concat();
-            set_changed(&mut record, now);
-            *self = Row::seal(record);
-            return;
-        }
-        if let Memory::Exact(record) = &self.0 {
-            let blocks = block_digests(&record[start..]).collect();
-            self.0 = Memory::Growing(Arc::new(Growing { record: record.to_vec(), blocks }));
-        }
-        if let Memory::Growing(growing) = &mut self.0 {
-            Arc::make_mut(growing).append(start, now, more);
-        }
+    /// Creates a record, and computes its digest unless that is known.
+    fn build(key: &[u8], meta: Meta, value: &[u8], digest: Option<u128>) -> Row {
+        let (mut short, mut long);
+        let length = MAX_HEADER + key.len() + value.len();
+        let buffer = if length <= 512 {
+            short = [0; 512];
+            short[MAX_HEADER..][..key.len()].copy_from_slice(key);
+            short[MAX_HEADER + key.len()..length].copy_from_slice(value);
+            &mut short[..length]
+        } else {
+            long = [&[0; MAX_HEADER], key, value].concat();
+            &mut long[..]
+        };
+        // The body and the record differ only in what comes before the key.
+        let digest = digest.unwrap_or_else(|| {
+            let body = &mut buffer[MAX_HEADER - FIELDS..];
+            body[..FIELDS].copy_from_slice(&fields(meta, key.len()));
+            digest_of_body(body, value.len())
+        });
+        let header = header(meta, key.len(), false);
+        let record = &mut buffer[MAX_HEADER - header.len()..];
+        record[..header.len()].copy_from_slice(&header);
+        Row(ThinArc::from_header_and_slice(digest.to_le_bytes(), record))
     }
 
     /// Restores a record from its body in a snapshot. Returns `None` if the body is invalid.
     pub(super) fn from_body(body: &[u8]) -> Option<Row> {
-        let record = [&[0; DIGEST][..], body].concat();
-        if record.len() < HEADER {
-            return None;
-        }
-        let row = Row::seal(record);
-        let unused_is_zero = match row.bytes()[DIGEST] {
-            FOREVER => row.number() == 0 && row.lease_shard() == 0,
-            UNTIL => row.lease_shard() == 0,
-            LEASED => true,
-            _ => false,
+        let (mut fields, rest) = body.split_at_checked(FIELDS)?;
+        let kind = fields.get_u8();
+        let (version, created, modified) = (fields.get_u64_le(), fields.get_u64_le(), fields.get_u64_le());
+        let expiry = match (kind, fields.get_u64_le(), fields.get_u32_le()) {
+            (FOREVER, 0, 0) => Expiry::Never,
+            (UNTIL, deadline_ms, 0) => Expiry::At(deadline_ms),
+            (LEASED, revision, shard) => Expiry::Lease(LeaseId { shard: ShardId(shard), revision }),
+            _ => return None,
         };
-        let fits = value_start(row.bytes()) <= row.bytes().len();
-        (unused_is_zero && fits && row.version() > 0).then_some(row)
+        let (key, value) = rest.split_at_checked(fields.get_u32_le() as usize)?;
+        let meta = Meta { version, created, modified, expiry };
+        (version > 0).then(|| Row::build(key, meta, value, Some(digest_of_body(body, value.len()))))
     }
 
-    fn seal(mut record: Vec<u8>) -> Row {
-        // The key length from a snapshot may be invalid, which `from_body` checks afterwards.
-        let start = value_start(&record).min(record.len());
-        let digest = match record.len() - start {
-            0..=BLOCK => xxh3_128(&record[DIGEST..]),
-            _ => digest_of_blocks(&record[DIGEST..start], block_digests(&record[start..])),
-        };
-        record[..DIGEST].copy_from_slice(&digest.to_le_bytes());
-        Row(Memory::Exact(record.into()))
+    /// Writes the body of the record.
+    pub(super) fn write_body(&self, out: &mut Vec<u8>) {
+        let key = self.key_range();
+        out.extend_from_slice(&fields(self.meta(), key.len()));
+        out.extend_from_slice(&self.0.slice[key.start..self.value_end()]);
     }
 
-    fn bytes(&self) -> &[u8] {
-        match &self.0 {
-            Memory::Exact(record) => record,
-            Memory::Growing(growing) => &growing.record,
+    /// Appends to the value and increments the version. A long value is copied only by the first append, when it has
+    /// grown by an eighth, and while the record is shared, for example with a snapshot or a reply.
+    pub(super) fn append(&mut self, now: Revision, more: &[u8]) {
+        let meta = Meta { version: self.version().saturating_add(1), modified: now, ..self.meta() };
+        let before = self.value().len();
+        if before + more.len() <= BLOCK {
+            *self = Row::new(self.key(), meta, &[self.value(), more].concat());
+            return;
+        }
+        let is_growing = self.flags() & GROWING != 0;
+        let is_unique = self.0.with_arc_mut(|arc| Arc::get_mut(arc).is_some());
+        if !(is_growing && is_unique && self.value_end() + more.len() <= self.digests_start()) {
+            self.reserve(more.len());
+        }
+        let (key, end, digests) = (self.key_range(), self.value_end() + more.len(), self.digests_start());
+        let hashed = if is_growing { before / BLOCK } else { 0 };
+        self.0.with_arc_mut(|arc| {
+            let memory = Arc::get_mut(arc).expect("the record is not shared");
+            let (record, trailer) = memory.slice_mut().split_at_mut(digests);
+            record[..key.start].copy_from_slice(&header(meta, key.len(), true));
+            record[end - more.len()..end].copy_from_slice(more);
+            let (digests, offset) = trailer.as_chunks_mut::<DIGEST_BYTES>();
+            offset.copy_from_slice(&(end as u32).to_le_bytes());
+            let blocks = record[key.end..end].chunks(BLOCK);
+            let digests = &mut digests[..blocks.len()];
+            for (digest, block) in digests.iter_mut().zip(blocks).skip(hashed) {
+                *digest = xxh3_128(block).to_le_bytes();
+            }
+            let head = [&fields(meta, key.len()), &record[key]].concat();
+            *memory.header_mut() = digest_of_blocks(&head, digests.iter().copied()).to_le_bytes();
+        });
+    }
+
+    /// Copies the record to memory of its own, in which the value can grow by at least `more` bytes. The capacity for
+    /// the value follows from the size of that memory: see [`digests_start`](Self::digests_start).
+    fn reserve(&mut self, more: usize) {
+        let (key, value) = (self.key(), self.value());
+        let header = header(self.meta(), key.len(), true);
+        let end = header.len() + key.len() + value.len();
+        // An eighth of spare capacity makes reallocations rare, and wastes little memory.
+        let mut length = end + more + value.len() / 8;
+        length += trailer_bytes(2 * length);
+        let mut record = Vec::with_capacity(length);
+        [&header[..], key, value].into_iter().for_each(|part| record.extend_from_slice(part));
+        record.resize(length - trailer_bytes(length), 0);
+        if self.flags() & GROWING != 0 {
+            record.extend_from_slice(
+                &self.0.slice[self.digests_start()..][..value.len() / BLOCK * DIGEST_BYTES],
+            );
+        }
+        record.resize(length - size_of::<u32>(), 0);
+        record.extend_from_slice(&(end as u32).to_le_bytes());
+        self.0 = ThinArc::from_header_and_slice(self.digest().to_le_bytes(), &record);
+    }
+
+    /// Returns the end of the capacity of a growing record.
+    fn digests_start(&self) -> usize {
+        self.0.slice.len() - trailer_bytes(self.0.slice.len())
+    }
+
+    #[inline]
+    fn flags(&self) -> u8 {
+        self.0.slice[1]
+    }
+
+    #[inline]
+    fn key_range(&self) -> std::ops::Range<usize> {
+        let record = &self.0.slice;
+        let length = if self.flags() & LONG_KEY == 0 { record[2].into() } else { number(&record[2..6]) };
+        let start = usize::from(record[0]);
+        start..start + length as usize
+    }
+
+    #[inline]
+    fn value_end(&self) -> usize {
+        let length = self.0.slice.len();
+        if self.flags() & GROWING == 0 { length } else { number(&self.0.slice[length - 4..]) as usize }
+    }
+
+    /// Returns the size of each of the three numbers, and the header from the one with this index on.
+    #[inline]
+    fn numbers_from(&self, index: usize) -> (usize, &[u8]) {
+        let width = usize::from(self.flags() >> WIDTH_SHIFT);
+        let first = if self.flags() & LONG_KEY == 0 { 3 } else { 6 };
+        (width, &self.0.slice[first + index * width..])
+    }
+
+    #[inline]
+    fn number(&self, index: usize) -> u64 {
+        let (width, bytes) = self.numbers_from(index);
+        match bytes.first_chunk() {
+            Some(word) => u64::from_le_bytes(*word) & (u64::MAX >> (64 - 8 * width)),
+            None => number(&bytes[..width]),
         }
     }
 
-    /// Returns the record without its digest, as stored in snapshots.
-    pub(super) fn body(&self) -> &[u8] {
-        &self.bytes()[DIGEST..]
-    }
-
+    #[inline]
     pub(super) fn digest(&self) -> u128 {
-        u128::from_le_bytes(self.field(0))
+        u128::from_le_bytes(self.0.header.header)
     }
 
     pub(super) fn version(&self) -> Version {
-        u64::from_le_bytes(self.field(VERSION))
+        self.number(0)
     }
 
     pub(super) fn created(&self) -> Revision {
-        u64::from_le_bytes(self.field(CREATED))
+        self.number(1)
     }
 
     pub(super) fn modified(&self) -> Revision {
-        u64::from_le_bytes(self.field(MODIFIED))
+        self.number(2)
     }
 
     pub(super) fn expiry(&self) -> Expiry {
-        match self.bytes()[DIGEST] {
-            UNTIL => Expiry::At(self.number()),
-            LEASED => Expiry::Lease(LeaseId { shard: ShardId(self.lease_shard()), revision: self.number() }),
+        let (_, mut rest) = self.numbers_from(3);
+        match self.flags() & KIND {
+            UNTIL => Expiry::At(rest.get_u64_le()),
+            LEASED => {
+                Expiry::Lease(LeaseId { revision: rest.get_u64_le(), shard: ShardId(rest.get_u32_le()) })
+            }
             _ => Expiry::Never,
         }
     }
@@ -194,12 +266,14 @@ impl Row {
         self.value().len() > BLOCK
     }
 
+    #[inline]
     pub(super) fn key(&self) -> &[u8] {
-        &self.bytes()[HEADER..value_start(self.bytes())]
+        &self.0.slice[self.key_range()]
     }
 
+    #[inline]
     pub(super) fn value(&self) -> &[u8] {
-        &self.bytes()[value_start(self.bytes())..]
+        &self.0.slice[self.key_range().end..self.value_end()]
     }
 
     /// Returns the record for a reply, without copying the value. The remaining TTL is relative to `now_ms`.
@@ -207,14 +281,13 @@ impl Row {
         struct Shared(Row);
         impl AsRef<[u8]> for Shared {
             fn as_ref(&self) -> &[u8] {
-                self.0.bytes()
+                self.0.payload()
             }
         }
         let (key, value) = if keys_only {
             (Bytes::copy_from_slice(self.key()), Bytes::new())
         } else {
             let mut bytes = Bytes::from_owner(Shared(self.clone()));
-            bytes.advance(HEADER);
             (bytes.split_to(self.key().len()), bytes)
         };
         Record {
@@ -233,63 +306,83 @@ impl Row {
 
     /// Returns the approximate memory use of the record in bytes.
     pub(super) fn footprint(&self) -> u64 {
-        (self.bytes().len() - HEADER) as u64 + RECORD_OVERHEAD
+        self.payload().len() as u64 + RECORD_OVERHEAD
     }
 
-    fn number(&self) -> u64 {
-        u64::from_le_bytes(self.field(NUMBER))
-    }
-
-    fn lease_shard(&self) -> u32 {
-        u32::from_le_bytes(self.field(SHARD))
-    }
-
-    fn field<const N: usize>(&self, at: usize) -> [u8; N] {
-        self.bytes()[at..at + N].try_into().expect("a record is at least as long as its header")
+    /// Returns the key, followed by the value.
+    #[inline]
+    fn payload(&self) -> &[u8] {
+        &self.0.slice[usize::from(self.0.slice[0])..self.value_end()]
     }
 }
 
-impl Growing {
-    /// Appends to the value, which begins at `start`.
-    fn append(&mut self, start: usize, now: Revision, more: &[u8]) {
-        let Growing { record, blocks } = self;
-        let full = (record.len() - start) / BLOCK;
-        if record.capacity() - record.len() < more.len() {
-            // An eighth of spare capacity makes reallocations rare, and wastes little memory.
-            record.reserve_exact(more.len() + record.len() / 8);
-        }
-        record.extend_from_slice(more);
-        blocks.truncate(full);
-        blocks.extend(block_digests(&record[start + full * BLOCK..]));
-        set_changed(record, now);
-        let digest = digest_of_blocks(&record[DIGEST..start], blocks.iter().copied());
-        record[..DIGEST].copy_from_slice(&digest.to_le_bytes());
+/// Returns the kind of a lifetime, and its two fields.
+fn lifetime(expiry: Expiry) -> (u8, u64, u32) {
+    match expiry {
+        Expiry::Never => (FOREVER, 0, 0),
+        Expiry::At(deadline_ms) => (UNTIL, deadline_ms, 0),
+        Expiry::Lease(lease) => (LEASED, lease.revision, lease.shard.0),
     }
 }
 
-/// Increments the version and sets the revision of the last change.
-fn set_changed(record: &mut [u8], now: Revision) {
-    let version = record[VERSION..CREATED].try_into().expect("eight bytes");
-    let next = u64::from_le_bytes(version).saturating_add(1);
-    record[VERSION..CREATED].copy_from_slice(&next.to_le_bytes());
-    record[MODIFIED..NUMBER].copy_from_slice(&now.to_le_bytes());
+/// Returns what comes before the key in a body.
+fn fields(meta: Meta, key_length: usize) -> [u8; FIELDS] {
+    let (kind, number, shard) = lifetime(meta.expiry);
+    let mut fields = [kind; FIELDS];
+    fields[1..9].copy_from_slice(&meta.version.to_le_bytes());
+    fields[9..17].copy_from_slice(&meta.created.to_le_bytes());
+    fields[17..25].copy_from_slice(&meta.modified.to_le_bytes());
+    fields[25..33].copy_from_slice(&number.to_le_bytes());
+    fields[33..37].copy_from_slice(&shard.to_le_bytes());
+    fields[37..].copy_from_slice(&(key_length as u32).to_le_bytes());
+    fields
 }
 
-/// Returns the offset of the value in a record.
-fn value_start(record: &[u8]) -> usize {
-    let length = record[KEY_LENGTH..HEADER].try_into().expect("four bytes");
-    HEADER + u32::from_le_bytes(length) as usize
+/// Returns what comes before the key in memory. The header of a growing record has the same size after any append.
+fn header(meta: Meta, key_length: usize, is_growing: bool) -> ArrayVec<u8, { MAX_HEADER + 8 }> {
+    let (kind, number, shard) = lifetime(meta.expiry);
+    let largest = if is_growing { u64::MAX } else { meta.version | meta.created | meta.modified | 1 };
+    let width = largest.ilog2() as usize / 8 + 1;
+    let is_long_key = key_length > u8::MAX.into();
+    let flags = kind | (LONG_KEY * u8::from(is_long_key)) | (GROWING * u8::from(is_growing));
+    let mut header = ArrayVec::new();
+    // Whole words are faster to copy than their parts.
+    let mut put = |number: u64, bytes: usize| {
+        header.try_extend_from_slice(&number.to_le_bytes()).expect("there is room for a word");
+        header.truncate(header.len() - 8 + bytes);
+    };
+    put(u64::from(flags | (width as u8) << WIDTH_SHIFT) << 8, 2);
+    put(key_length as u64, if is_long_key { 4 } else { 1 });
+    [meta.version, meta.created, meta.modified].into_iter().for_each(|number| put(number, width));
+    put(number, if kind == FOREVER { 0 } else { 8 });
+    put(shard.into(), if kind == LEASED { 4 } else { 0 });
+    header[0] = header.len() as u8;
+    header
 }
 
-fn block_digests(value: &[u8]) -> impl Iterator<Item = u128> {
-    value.chunks(BLOCK).map(xxh3_128)
+/// Reads a little-endian number of at most eight bytes.
+fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Returns the digest of a record with a long value. `head` is everything between the digest and the value.
-fn digest_of_blocks(head: &[u8], blocks: impl Iterator<Item = u128>) -> u128 {
+/// Returns the size of the digests and the offset at the end of a growing record of `length` bytes.
+fn trailer_bytes(length: usize) -> usize {
+    length.div_ceil(BLOCK) * DIGEST_BYTES + size_of::<u32>()
+}
+
+fn digest_of_body(body: &[u8], value_length: usize) -> u128 {
+    if value_length <= BLOCK {
+        return xxh3_128(body);
+    }
+    let (head, value) = body.split_at(body.len() - value_length);
+    digest_of_blocks(head, value.chunks(BLOCK).map(|block| xxh3_128(block).to_le_bytes()))
+}
+
+/// Returns the digest of a record with a long value. `head` is its body without the value.
+fn digest_of_blocks(head: &[u8], blocks: impl Iterator<Item = [u8; DIGEST_BYTES]>) -> u128 {
     let mut hasher = Xxh3::new();
     hasher.update(head);
-    blocks.for_each(|block| hasher.update(&block.to_le_bytes()));
+    blocks.for_each(|block| hasher.update(&block));
     hasher.digest128()
 }
 
@@ -299,6 +392,44 @@ mod tests {
 
     fn meta(version: Version) -> Meta {
         Meta { version, created: 5, modified: 5 + version, expiry: Expiry::At(7) }
+    }
+
+    fn content(row: &Row) -> (u128, Vec<u8>) {
+        let mut body = Vec::new();
+        row.write_body(&mut body);
+        (row.digest(), body)
+    }
+
+    #[test]
+    fn numbers_keys_and_lifetimes_of_any_size_are_kept() {
+        let lease = LeaseId { shard: ShardId(u32::MAX), revision: u64::MAX - 1 };
+        for number in (0..64).flat_map(|bit| [1 << bit, u64::MAX >> bit]) {
+            for [version, created, modified] in [[number, 0, 1], [1, number, 2], [3, 0, number]] {
+                for expiry in [Expiry::Never, Expiry::At(number), Expiry::Lease(lease)] {
+                    for (key, value) in [(0, 0), (1, 3), (255, 1), (256, 0), (3, 466), (3, 467), (70_000, 9)]
+                    {
+                        let meta = Meta { version, created, modified, expiry };
+                        let (key, value) = (vec![0xff; key], vec![0xfe; value]);
+                        let row = Row::new(&key, meta, &value);
+                        assert_eq!((row.key(), row.meta(), row.value()), (&key[..], meta, &value[..]));
+                        let (digest, body) = content(&row);
+                        assert_eq!(digest, xxh3_128(&body));
+                        assert_eq!(Row::from_body(&body).as_ref().map(content), Some((digest, body)));
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_value_that_outgrows_its_capacity_keeps_its_digests() {
+        let (mut row, mut value) = (Row::new(b"key", meta(1), b""), Vec::new());
+        for version in 2..200 {
+            let more = vec![version as u8; 3001];
+            row.append(5 + version, &more);
+            value.extend(more);
+            assert!(content(&row) == content(&Row::new(b"key", meta(version), &value)), "version {version}");
+        }
     }
 
     #[test]
@@ -314,7 +445,7 @@ mod tests {
                     assert_eq!((before.value(), before.version()), (&value[..end], version - 1));
                     end += more.len();
                     let whole = Row::new(b"key", meta(version), &value[..end]);
-                    assert_eq!(grown.bytes(), whole.bytes(), "{first} + n * {step} = {end}");
+                    assert_eq!(content(&grown), content(&whole), "{first} + n * {step} = {end}");
                 }
                 assert_eq!(end, value.len());
             }

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use imbl::OrdMap;
-
-use super::key::{INLINE, Key, is_reserved};
+use super::key::{Key, is_reserved};
 use super::op::{LeaseId, Revision};
 use super::row::{Expiry, Row};
+use super::tree::Tree;
 
 /// The records. `map` is the replicated state; everything else is derived from it. The map is persistent, so cloning
 /// it is cheap.
 #[derive(Default)]
 pub(super) struct Rows {
-    map: OrdMap<Key, Row>,
+    map: Tree,
     /// The sum of the digests of the records. So it does not depend on the order in which they were written.
     digest: u128,
     bytes: u64,
@@ -24,11 +23,10 @@ pub(super) struct Rows {
 
 impl Rows {
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
-        // Inline keys are faster to compare than slices, but a longer key would have to be allocated.
-        if key.len() <= INLINE { self.map.get(&Key::new(key)) } else { self.map.get(key) }
+        self.map.get(key)
     }
 
-    pub(super) fn map(&self) -> &OrdMap<Key, Row> {
+    pub(super) fn map(&self) -> &Tree {
         &self.map
     }
 
@@ -60,41 +58,49 @@ impl Rows {
     /// the returned one undoes the change.
     pub(super) fn replace(&mut self, key: Key, row: Option<Row>) -> Option<Row> {
         match row {
-            Some(row) => self.put(key, |_| row),
+            Some(row) => self.put(key.as_slice(), |_| row),
             None => {
-                let old = self.map.remove(&key);
+                let old = self.map.remove(key.as_slice());
                 self.reserved -= u64::from(old.is_some() && is_reserved(key.as_slice()));
-                self.note_replaced(key, old.as_ref(), Expiry::Never);
+                self.note_replaced(key.as_slice(), old.as_ref(), Expiry::Never);
                 old
             }
         }
     }
 
-    /// Stores the record that `make` creates from the old one, and returns the old one. An existing key is looked up
-    /// only once.
-    pub(super) fn put(&mut self, key: Key, make: impl FnOnce(Option<&Row>) -> Row) -> Option<Row> {
-        let found = self.map.get_mut(&key);
-        let row = make(found.as_deref());
-        let expiry = row.expiry();
-        self.digest = self.digest.wrapping_add(row.digest());
-        self.bytes += row.footprint();
-        let old = match found {
-            Some(old) => Some(std::mem::replace(old, row)),
-            None => self.map.insert(key.clone(), row),
-        };
-        self.reserved += u64::from(old.is_none() && is_reserved(key.as_slice()));
+    /// Stores the record that `make` creates from the old one, and returns the old one.
+    pub(super) fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Row>) -> Row) -> Option<Row> {
+        let mut expiry = Expiry::Never;
+        let old = self.map.put(key, |old| {
+            let row = make(old);
+            expiry = row.expiry();
+            self.digest = self.digest.wrapping_add(row.digest());
+            self.bytes += row.footprint();
+            row
+        });
+        self.reserved += u64::from(old.is_none() && is_reserved(key));
         self.note_replaced(key, old.as_ref(), expiry);
         old
     }
 
+    /// Adds a record whose key is above all others.
+    pub(super) fn push(&mut self, row: Row) {
+        self.digest = self.digest.wrapping_add(row.digest());
+        self.bytes += row.footprint();
+        self.reserved += u64::from(is_reserved(row.key()));
+        self.note_replaced(row.key(), None, row.expiry());
+        self.map.push(row);
+    }
+
     /// Removes an old record from the derived data, and notes when its key expires now.
-    fn note_replaced(&mut self, key: Key, old: Option<&Row>, expiry: Expiry) {
+    fn note_replaced(&mut self, key: &[u8], old: Option<&Row>, expiry: Expiry) {
         if let Some(old) = old {
             self.digest = self.digest.wrapping_sub(old.digest());
             self.bytes -= old.footprint();
         }
         let old_expiry = old.map_or(Expiry::Never, Row::expiry);
         if old_expiry != expiry {
+            let key = Key::new(key);
             self.by_expiry.remove(&(old_expiry, key.clone()));
             if expiry != Expiry::Never {
                 self.by_expiry.insert((expiry, key));

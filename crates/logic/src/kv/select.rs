@@ -3,13 +3,12 @@
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-use imbl::OrdMap;
-
 use super::history::{History, Past};
-use super::key::{Key, is_reserved};
+use super::key::is_reserved;
 use super::op::{KvError, OpResult, Order, Range, Revision, Select};
-use super::read::{Page, rows_between};
+use super::read::Page;
 use super::row::Row;
+use super::tree::Tree;
 
 /// Why a selection has no result.
 pub(super) enum Stop {
@@ -21,7 +20,7 @@ pub(super) enum Stop {
 /// The keys that a selection reads from.
 #[derive(Clone, Copy)]
 pub(super) struct Source<'a> {
-    pub(super) rows: &'a OrdMap<Key, Row>,
+    pub(super) rows: &'a Tree,
     pub(super) history: &'a History,
     pub(super) time_ms: u64,
 }
@@ -93,9 +92,10 @@ struct Keys<'a> {
 
 impl<'a> Keys<'a> {
     fn new(source: Source<'a>, range: &'a Range, at: Revision, reverse: bool, most: u64) -> Self {
-        let rows = rows_between(source.rows, &range.start, &range.end);
-        let current: Box<dyn Iterator<Item = &'a Row>> =
-            if reverse { Box::new(rows.rev()) } else { Box::new(rows) };
+        let current: Box<dyn Iterator<Item = &'a Row>> = match reverse {
+            true => Box::new(source.rows.between_reversed(&range.start, &range.end)),
+            false => Box::new(source.rows.between(&range.start, &range.end)),
+        };
         let history = source.history;
         let mut keys = Keys {
             history,

@@ -13,7 +13,6 @@ use super::{
 use crate::ids::{Index, ShardId};
 use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
-use crate::kv::key::Key;
 use crate::kv::lease::Lease;
 use crate::kv::machine::Machine;
 use crate::kv::op::{LeaseId, Outcome, Range, Reply, Revision, Select};
@@ -21,6 +20,7 @@ use crate::kv::read::read_range;
 use crate::kv::row::Row;
 use crate::kv::select::{Source, Stop};
 use crate::kv::state_hash::StateHash;
+use crate::kv::tree::Tree;
 
 /// A copy of the replicated state at one applied index. It shares memory with the machine until the machine changes
 /// it. Dropping the last copy of a large state takes a while, so drop it on the thread that writes it.
@@ -30,7 +30,7 @@ pub struct Frozen {
     applied: Index,
     revision: Revision,
     time_ms: u64,
-    rows: OrdMap<Key, Row>,
+    rows: Tree,
     rows_digest: u128,
     leases: OrdMap<LeaseId, Arc<Lease>>,
     has_history: bool,
@@ -180,7 +180,7 @@ impl Item<'_> {
                 REPLY
             }
             Item::Record(row) => {
-                out.extend_from_slice(row.body());
+                row.write_body(out);
                 RECORD
             }
             Item::History(frozen) => {
@@ -228,12 +228,12 @@ fn put_change(out: &mut Vec<u8>, change: &Change) {
         }
         State::Whole(row) => {
             out.push(WHOLE);
-            out.extend_from_slice(row.body());
+            row.write_body(out);
         }
         State::Prefix(head, length) => {
             out.push(PREFIX);
             out.extend_from_slice(&length.to_le_bytes());
-            out.extend_from_slice(head.body());
+            head.write_body(out);
         }
     }
 }

@@ -1,7 +1,5 @@
 //! Restores a state machine from a snapshot.
 
-use std::collections::BTreeMap;
-
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -30,8 +28,10 @@ pub struct Restorer {
     /// The number of the next chunk.
     number: u32,
     previous: Previous,
-    /// The changes so far with their keys. Their new states are known only at the end.
-    changes: Vec<(Key, Change)>,
+    /// The changes so far. Their new states are known only at the end.
+    changes: Vec<Change>,
+    /// The key and the position of each of these changes.
+    changed: Vec<(Key, usize)>,
 }
 
 /// The previous item, which determines what may follow.
@@ -41,7 +41,7 @@ enum Previous {
     History,
     /// A lease, and the sequence number of its last reply so far.
     Lease(LeaseId, Option<u64>),
-    Record(Key),
+    Record(Row),
     Change,
     End(StateHash),
 }
@@ -49,7 +49,13 @@ enum Previous {
 impl Restorer {
     /// Starts to restore the store of `shard`.
     pub fn new(shard: ShardId) -> Restorer {
-        Restorer { machine: Machine::new(shard), number: 0, previous: Previous::Nothing, changes: Vec::new() }
+        Restorer {
+            machine: Machine::new(shard),
+            number: 0,
+            previous: Previous::Nothing,
+            changes: Vec::new(),
+            changed: Vec::new(),
+        }
     }
 
     /// Returns the machine after the last chunk.
@@ -69,20 +75,24 @@ impl Restorer {
     }
 
     fn restore_history(&mut self) -> Result<(), RestoreError> {
-        let mut later: BTreeMap<&Key, State> = BTreeMap::new();
-        for (key, change) in self.changes.iter_mut().rev() {
-            change.new = match later.insert(key, change.old.clone()) {
-                Some(State::Whole(row)) => State::of(&row),
-                Some(state) => state,
+        // In this order, the next change of a key follows, and the lookups stay in the cache.
+        let mut changed = std::mem::take(&mut self.changed);
+        changed.sort_unstable();
+        for (at, (key, position)) in changed.iter().enumerate() {
+            let next = changed.get(at + 1).filter(|(other, _)| other == key);
+            let new = match next.map(|(_, next)| &self.changes[*next].old) {
+                Some(State::Whole(row)) => State::of(row),
+                Some(state) => state.clone(),
                 None => self.machine.rows.get(key.as_slice()).map_or(State::Absent, State::of),
             };
-            if change.old.head().or(change.new.head()).is_none() {
+            let change = &mut self.changes[*position];
+            if change.old.head().or(new.head()).is_none() {
                 return Err(RestoreError("the history has a change of a key that never existed".to_owned()));
             }
+            change.new = new;
         }
-        drop(later);
         let (mut revision, mut position) = (0, 0);
-        for (_, change) in std::mem::take(&mut self.changes) {
+        for change in std::mem::take(&mut self.changes) {
             position = if change.revision == revision { position + 1 } else { 0 };
             revision = change.revision;
             self.machine.history.push(change, position);
@@ -153,12 +163,13 @@ impl Restorer {
             (CHANGE, _) if machine.has_history => {
                 let revision = body.u64()?;
                 let first = machine.history.journal().floor().saturating_add(1);
-                let lowest = self.changes.last().map_or(first, |(_, last)| last.revision);
+                let lowest = self.changes.last().map_or(first, |last| last.revision);
                 if revision < lowest || revision > machine.revision {
                     return Err("the changes are out of order".to_owned());
                 }
                 let (key, old) = body.state()?;
-                self.changes.push((key, Change { revision, old, new: State::Absent }));
+                self.changed.push((key, self.changes.len()));
+                self.changes.push(Change { revision, old, new: State::Absent });
                 Previous::Change
             }
             (RECORD, Previous::Change) => return Err("a record after the changes".to_owned()),
@@ -193,12 +204,11 @@ impl Restorer {
             (REPLY, _) => return Err("a reply without a lease".to_owned()),
             (RECORD, previous) => {
                 let row = Row::from_body(std::mem::take(&mut body.0)).ok_or("an invalid record")?;
-                let key = Key::new(row.key());
-                if matches!(previous, Previous::Record(before) if *before >= key) {
+                if matches!(previous, Previous::Record(before) if before.key() >= row.key()) {
                     return Err("the records are out of order".to_owned());
                 }
-                machine.rows.replace(key.clone(), Some(row));
-                Previous::Record(key)
+                machine.rows.push(row.clone());
+                Previous::Record(row)
             }
             (END, _) => Previous::End(StateHash::from_bytes(body.array()?)),
             _ => return Err("an unknown or misplaced item".to_owned()),
