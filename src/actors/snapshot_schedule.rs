@@ -37,6 +37,8 @@ pub(crate) struct Schedule {
     most: u64,
     /// The size of the state in bytes.
     state: u64,
+    /// The part of the latest snapshot that was not records, in bytes.
+    history: u64,
     /// When the snapshot in progress was started.
     started_at: Option<Duration>,
     /// How long the latest snapshot took.
@@ -63,6 +65,7 @@ impl Schedule {
             least,
             most,
             state,
+            history: 0,
             started_at,
             took,
             demanded,
@@ -75,7 +78,14 @@ impl Schedule {
 
     /// Returns the size of the shard's log in bytes that justifies a snapshot.
     pub(crate) fn worth(&self) -> u64 {
-        (self.state / 2).max(self.least).min(self.most)
+        // Every snapshot writes the history again, and a busy store has a full one however few its records are.
+        let for_history = self.history.saturating_mul(2).min(self.least.saturating_mul(ROUND));
+        (self.state / 2).max(for_history).max(self.least).min(self.most)
+    }
+
+    /// Notes how many bytes of the latest snapshot were history.
+    pub(crate) fn set_history(&mut self, bytes: u64) {
+        self.history = bytes;
     }
 
     /// Returns how much log to keep after a snapshot: a follower that lacks more is better served by the snapshot. All
@@ -166,6 +176,15 @@ mod tests {
         schedule.taken(NOW, 1 << 40);
         assert!(!schedule.is_due(NOW, 999, IDLE, None));
         assert!(schedule.is_due(NOW, 1000, IDLE, None), "however large the state");
+    }
+
+    #[test]
+    fn a_history_makes_snapshots_rarer_by_at_most_a_round() {
+        let mut schedule = Schedule::new(ShardId(1), 10, 1000, 40, 0);
+        for (history, worth) in [(0, 20), (30, 60), (1000, 80)] {
+            schedule.set_history(history);
+            assert_eq!(schedule.worth(), worth);
+        }
     }
 
     #[test]

@@ -122,6 +122,7 @@ impl RaftPeer {
         ctx: &mut Context<Self>,
     ) {
         self.schedule.taken(self.last_tick, bytes);
+        self.schedule.set_history(bytes.saturating_sub(self.replica.size.stored().shard));
         let position = mark.meta.last;
         if self.newest_snapshot.as_ref().is_some_and(|newest| newest.meta.last.index >= position.index) {
             // A newer snapshot has arrived from the leader in the meantime.
