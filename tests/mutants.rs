@@ -1,5 +1,5 @@
-//! Mutation tests: enables each bug of `crates/logic/src/mutants.rs`, one at a time, and runs the suites that should detect it. A
-//! mutant that survives reveals a gap in the tests.
+//! Mutation tests: enables each bug of `crates/logic/src/mutants.rs`, one at a time, and runs the suites that should
+//! detect it. A mutant that survives reveals a gap in the tests.
 //!
 //! `cargo test --features mutants --test mutants -- --nocapture` prints the first test that kills each mutant.
 //! `QUORATE_MUTANTS=VotesTwice,ForgetsTerm` selects mutants. Each suite runs in its own process, because an environment
@@ -34,22 +34,23 @@ const fn suite(name: &'static str, target: &'static str, filter: &'static str) -
 
 const GOLDEN: Suite = suite("golden scripts", "consensus", "golden::");
 const RANDOM: Suite = suite("random schedules", "consensus", "random::random_histories");
-const CORE: Suite = suite("core", "quorate", "logic::raft::");
+const CORE: Suite = suite("core", "quorate_logic", "raft::");
 const LAB: Suite = suite("Raft labs", "consensus", "labs::Test");
-const FOUNDING: Suite = suite("founding", "quorate", "logic::founding::");
-const STORE: Suite = suite("store", "quorate", "logic::kv::");
-const PENDING: Suite = suite("pending requests", "quorate", "logic::requests::");
+const FOUNDING: Suite = suite("founding", "quorate_logic", "founding::");
+const STORE: Suite = suite("store", "quorate_logic", "kv::");
+const PENDING: Suite = suite("pending requests", "quorate_logic", "requests::");
 const CLERK: Suite = suite("clerk", "quorate", "logic::clerk::");
 const EMBEDDED: Suite = suite("nodes in one process", "store", "embedded::");
 const SHARDS: Suite = suite("sharded store", "store", "labs::TestJoinLeave");
 const CONTROLLER: Suite = suite("shard controller", "store", "labs::TestMulti");
 const SERVER: Suite = suite("KV server", "quorate", "actors::kv_server");
-const PAGES: Suite = suite("pages", "quorate", "node::client::pages");
+const PAGES: Suite = suite("pages", "quorate", "client::pages");
 const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
 const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
-const MAP: Suite = suite("cluster map", "quorate", "logic::cluster::");
+const MAP: Suite = suite("cluster map", "quorate_logic", "cluster::");
 const MEMBERS: Suite = suite("changes of nodes", "store", "members::");
-const SCHEDULER: Suite = suite("histories of a job", "quorate", "coordinator::tests::liveness::a_job_ends");
+const SCHEDULER: Suite =
+    suite("histories of a job", "quorate_mapreduce", "coordinator::tests::liveness::a_job_ends");
 const JOBS: Suite = suite("simulated jobs", "store", "jobs::jobs_end");
 const LOG: Suite = suite("histories of the log", "storage", "histories::acknowledged");
 
@@ -78,7 +79,15 @@ fn suites(mutant: Mutant) -> &'static [Suite] {
 /// Builds the test programs with mutants enabled. Returns their paths by target name.
 fn build() -> BTreeMap<String, PathBuf> {
     let mut command = profile::cargo("test");
-    command.args(["--no-run", "--features", "mutants", "--message-format", "json", "--lib"]);
+    command.args([
+        "--no-run",
+        "--workspace",
+        "--features",
+        "quorate/mutants",
+        "--message-format",
+        "json",
+        "--lib",
+    ]);
     for target in ["consensus", "storage", "store"] {
         command.args(["--test", target]);
     }
@@ -86,7 +95,8 @@ fn build() -> BTreeMap<String, PathBuf> {
     assert!(built.status.success(), "cannot build the test programs");
     let lines = String::from_utf8(built.stdout).expect("cargo writes UTF-8");
     let messages = lines.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
-    let programs = messages.filter_map(|message| {
+    // The program `quorate` has the name of the library, and is no test.
+    let programs = messages.filter(|message| message["profile"]["test"] == true).filter_map(|message| {
         let executable = message["executable"].as_str()?;
         Some((message["target"]["name"].as_str()?.to_owned(), PathBuf::from(executable)))
     });

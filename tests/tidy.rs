@@ -5,19 +5,43 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The top-level modules from the lowest to the highest layer, each with the modules that it may import.
+/// The top-level modules from the lowest to the highest layer, each with the modules that it may import. Cargo keeps
+/// the order of the crates below `crates/`.
 const MODULES: &[(&str, &[&str])] = &[
     ("logic", &[]),
     ("messages", &["logic"]),
     ("net", &["messages", "logic"]),
-    ("storage", &["messages", "logic"]),
-    ("mapreduce", &["messages", "logic"]),
+    ("storage", &[]),
+    ("mapreduce", &[]),
     ("actors", &["mapreduce", "net", "storage", "messages", "logic"]),
     ("compat", &["net", "storage", "messages", "logic"]),
-    ("node", &["compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
-    ("sim", &["node", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
-    ("cli", &["sim", "node", "compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    ("client", &["actors", "net", "messages", "logic"]),
+    ("node", &["client", "compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    ("launcher", &["node", "logic"]),
+    ("sim", &["node", "client", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    (
+        "cli",
+        &[
+            "sim",
+            "launcher",
+            "node",
+            "client",
+            "compat",
+            "actors",
+            "mapreduce",
+            "net",
+            "storage",
+            "messages",
+            "logic",
+        ],
+    ),
 ];
+
+/// Where the pure cores are.
+const CORES: &[&str] = &["src/logic/", "crates/logic/src/", "crates/mapreduce/src/logic/"];
+
+/// Reads the environment, which the cores beside it must not. It is not part of normal builds.
+const MUTANTS: &str = "crates/logic/src/mutants.rs";
 
 /// Exceptions to the import rules: (importing path, imported modules).
 ///
@@ -45,10 +69,12 @@ const IMPURE: &[&str] = &[
     "HashMap",
     "HashSet",
     "dashmap",
+    "parking_lot",
     "fastrand::",
     "println!",
     "thread_local!",
     "libc",
+    "rustix",
 ];
 
 /// Exceptions from [`IMPURE`]: immutable shared data, a cursor over bytes in memory, seeded randomness.
@@ -111,6 +137,12 @@ fn rust_files(folder: &str) -> Vec<Source> {
     found
 }
 
+/// Returns the files of the libraries of all crates, and of the program.
+fn library_files() -> Vec<Source> {
+    let in_crates = rust_files("crates").into_iter().filter(|s| s.name.split('/').nth(2) == Some("src"));
+    rust_files("src").into_iter().chain(in_crates).collect()
+}
+
 fn read(path: PathBuf) -> Source {
     let text = fs::read_to_string(&path).expect("a source file is UTF-8");
     let name = path.strip_prefix(root()).expect("below the root").to_string_lossy().replace('\\', "/");
@@ -144,6 +176,9 @@ fn imports_run_one_way() {
         let Some((module, allowed)) =
             MODULES.iter().find(|(module, _)| source.name.starts_with(&format!("src/{module}/")))
         else {
+            if source.name.matches('/').count() > 1 {
+                problems.push(format!("{}: add its module to MODULES", source.name));
+            }
             continue;
         };
         for (number, line) in source.code.iter().enumerate() {
@@ -154,7 +189,11 @@ fn imports_run_one_way() {
                     .filter(|(path, _)| source.name.starts_with(path))
                     .any(|(_, parts)| parts.iter().any(|part| line.contains(&format!("crate::{part}::"))));
                 let imports =
-                    line.contains(&format!("crate::{other}::")) || line.contains(&format!("crate::{other};"));
+                    [format!("crate::{other}::"), format!("crate::{other};"), format!("quorate_{other}::")]
+                        .iter()
+                        .any(|import| line.contains(import));
+                // `logic` has the cores of MapReduce under their released path.
+                let is_exception = is_exception || line == "pub use quorate_mapreduce::logic as mapreduce;";
                 if imports && !is_exception {
                     problems.push(format!(
                         "{}:{}: {module} must not import {other}",
@@ -162,6 +201,19 @@ fn imports_run_one_way() {
                         number + 1
                     ));
                 }
+            }
+        }
+    }
+    report(problems);
+}
+
+#[test]
+fn the_cores_of_mapreduce_do_not_import_its_engine() {
+    let mut problems = Vec::new();
+    for source in rust_files("crates/mapreduce/src/logic") {
+        for (number, line) in source.code.iter().enumerate() {
+            if line.replace("crate::logic::", "").contains("crate::") {
+                problems.push(format!("{}:{}: imports the engine", source.name, number + 1));
             }
         }
     }
@@ -200,8 +252,14 @@ fn cores_are_pure() {
     let mut problems = Vec::new();
     let data = EXCEPTIONS.iter().flat_map(|(_, parts)| parts.iter());
     let data: Vec<String> = data.map(|part| format!("src/{}.rs", part.replace("::", "/"))).collect();
-    let is_pure = |name: &String| name.starts_with("src/logic/") || data.contains(name);
-    for source in rust_files("src").iter().filter(|s| is_pure(&s.name) && !is_test_file(s)) {
+    let is_pure = |name: &String| {
+        (CORES.iter().any(|core| name.starts_with(core)) && name != MUTANTS) || data.contains(name)
+    };
+    let files = library_files();
+    for core in CORES {
+        assert!(files.iter().any(|s| s.name.starts_with(core)), "{core} has moved");
+    }
+    for source in files.iter().filter(|s| is_pure(&s.name) && !is_test_file(s)) {
         for (number, line) in source.code.iter().enumerate() {
             let line = PURE.iter().fold(line.clone(), |line, pure| line.replace(pure, ""));
             for word in IMPURE.iter().filter(|word| line.contains(**word)) {
@@ -219,8 +277,7 @@ fn configuration_keys_in_messages_exist() {
     let reference: toml::Table = reference.parse().expect("TOML");
     let has_key = |section: &str, key: &str| reference[section].get(key).is_some();
     let mut problems = Vec::new();
-    for source in rust_files("src").iter().filter(|s| !is_test_file(s) && !s.name.starts_with("src/compat/"))
-    {
+    for source in library_files().iter().filter(|s| !is_test_file(s) && !s.name.starts_with("src/compat/")) {
         for (number, line) in source.code.iter().enumerate() {
             for literal in line.split('"').skip(1).step_by(2) {
                 let words = literal.split(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c));
@@ -248,7 +305,7 @@ fn configuration_keys_in_messages_exist() {
 #[test]
 fn no_forbidden_names_leftovers_or_long_lines() {
     let mut problems = Vec::new();
-    for folder in ["src", "tests", "benches", "examples", "fuzz/src"] {
+    for folder in ["src", "crates", "tests", "benches", "examples", "fuzz/src"] {
         for source in rust_files(folder).iter().filter(|s| s.name != "tests/tidy.rs") {
             for (number, line) in source.text.lines().enumerate() {
                 let is_comment = line.trim_start().starts_with("//");
@@ -257,7 +314,9 @@ fn no_forbidden_names_leftovers_or_long_lines() {
                     problems.push(format!("{}:{}: {word}", source.name, number + 1));
                 }
                 // Tests quote program output, which may be wider.
-                if folder != "tests" && line.chars().count() > MAX_WIDTH {
+                let is_test_program =
+                    folder == "tests" || source.name.split('/').nth(2) == Some("tests") && folder == "crates";
+                if !is_test_program && line.chars().count() > MAX_WIDTH {
                     problems.push(format!("{}:{}: wider than {MAX_WIDTH}", source.name, number + 1));
                 }
             }

@@ -16,7 +16,7 @@
 //! * [`kv`]: the replicated key/value store, which applies the entries of the log.
 //! * [`requests`]: pending requests at the leader, and the log clock.
 //! * `watch`: polls that wait for changes of the store.
-//! * `clerk_error`: the errors of the client, which recorded histories contain.
+//! * [`clerk_error`]: the errors of the client, which recorded histories contain.
 //! * [`capacity`]: how much data a node may store on its machine.
 //! * [`verify`]: the linearizability checker.
 //!
@@ -51,7 +51,6 @@ macro_rules! mutant {
 
 pub mod access;
 pub mod capacity;
-#[doc(hidden)]
 pub mod clerk_error;
 pub mod cluster;
 pub mod features;

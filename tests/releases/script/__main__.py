@@ -32,7 +32,7 @@ def record(commit: str, binary: Path | None) -> None:
         fixtures.record_all(program, directory)
         tour.record_tour(program, directory, with_json)
         tour.record_wire(program, directory)
-        paths.record(program.name, build.describe_library(program.source), directory / "paths.rs")
+        paths.record(program.name, build.describe_libraries(program.source), directory / "paths.rs")
         # The tests take a directory with this file for a release.
         write_json(directory / "release.json", {"commit": build.resolve(commit)})
         shutil.copytree(directory, RELEASES / program.name, dirs_exist_ok=True)

@@ -108,14 +108,19 @@ def build_with_cargo(source: Path) -> Path:
     return Path(shutil.copy(cache() / "target/debug/quorate", source.parent / "quorate.tmp"))
 
 
-def describe_library(source: Path) -> Path:
-    """Returns the file in which rustdoc describes the library as JSON."""
-    described = source.parent / "quorate.json"
+def describe_libraries(source: Path) -> list[Path]:
+    """Returns the files in which rustdoc describes the libraries of the workspace as JSON."""
+    described = source.parent / "doc"
     if not described.exists():
-        command = [CARGO, "rustdoc", "--locked", "--lib", "--", "-Zunstable-options", "--output-format=json"]
-        output(command, source, RUSTC_BOOTSTRAP="1", **cargo_variables())
-        (cache() / "target/doc/quorate.json").rename(described)
-    return described
+        written = cache() / "target/doc"
+        shutil.rmtree(written, ignore_errors=True)
+        command = [CARGO, "doc", "--locked", "--workspace", "--lib", "--no-deps"]
+        if "internal-docs" in tomllib.loads((source / "Cargo.toml").read_text()).get("features", {}):
+            command.append("--features=quorate/internal-docs")
+        flags = "-Zunstable-options --output-format=json"
+        output(command, source, RUSTC_BOOTSTRAP="1", RUSTDOCFLAGS=flags, **cargo_variables())
+        written.rename(described)
+    return sorted(described.glob("*.json"))
 
 
 def series(version: str) -> list[str]:

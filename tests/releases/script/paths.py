@@ -8,11 +8,9 @@ import re
 from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 from cluster import Failure
-
-Item = dict[str, Any]
+from workspace import Item, join
 
 # Enums that docs/wire.md declares open, or their modules: requests, commands, errors and replies may get new variants.
 OPEN = (
@@ -23,6 +21,9 @@ OPEN = (
     "quorate::messages::client::",
     "quorate::messages::mapreduce::",
     "quorate::messages::wire::",
+    "quorate_logic::cluster::ClusterChange",
+    "quorate_logic::kv::op::",
+    "quorate_logic::kv::reply::",
 )
 # Rustdoc names foreign items by their private modules. Most are public in the first module of that path.
 FLAT_CRATES = {"actix", "actix_rt", "bytes", "fastrand", "prometheus", "serde", "serde_json", "tracing"}
@@ -51,7 +52,7 @@ class Generator:
     def __init__(self, crate: Item) -> None:
         self.items: dict[str, Item] = crate["index"]
         self.definitions: dict[str, Item] = crate["paths"]
-        self.public = list(self.walk(self.item(crate["root"])))
+        self.public = list(self.walk(self.item(crate["roots"]["quorate"])))
         # The first path of an item is its shortest.
         self.names = {item["id"]: path for path, item in reversed(self.public)}
         self.self_type = ""
@@ -68,7 +69,7 @@ class Generator:
             for item in map(self.item, module["inner"]["module"]["items"]):
                 name, export = item["name"], item["inner"].get("use")
                 if export and str(export["id"]) not in self.items:
-                    raise Failure(f"{path} exports {export['source']} of another crate; teach {__file__} to follow it")
+                    raise Failure(f"{path} exports {export['source']} of a crate outside the workspace, or a hidden item")
                 target = self.item(export["id"]) if export else item
                 if export and export["is_glob"]:
                     modules.appendleft((path, target))
@@ -312,8 +313,8 @@ def binder(lifetimes: list[Item]) -> str:
     return f"for{angled([lifetime['name'] for lifetime in lifetimes])} " if lifetimes else ""
 
 
-def record(name: str, description: Path, file: Path) -> None:
-    generator = Generator(json.loads(description.read_text()))
+def record(name: str, descriptions: list[Path], file: Path) -> None:
+    generator = Generator(join([json.loads(description.read_text()) for description in descriptions]))
     file.write_text(HEADER.format(name=name) + "\n".join(generator.lines()) + "\n")
     print(f"recorded {len(generator.public)} public paths; held without their types: {generator.only_named}")
 
