@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use quorate::node::client::Election;
+use quorate::client::Election;
 use quorate::{Client, ClientOptions, Error};
 
 #[tokio::main(flavor = "current_thread")]

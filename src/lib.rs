@@ -2,7 +2,7 @@
 //!
 //! | to | see |
 //! |---|---|
-//! | read and write keys, or hold a lock | [`Client`] |
+//! | read and write keys, or hold a lock | [`client`], [`Client`] |
 //! | run nodes in a program, or a whole cluster in a test | [Embed a node](#embed-a-node) |
 //! | restart your own actors when they fail | [`actors::supervision`] |
 //! | write MapReduce functions in Rust | [`mapreduce::function`] |
@@ -24,6 +24,21 @@
 //! client.close().await
 //! # }
 //! ```
+//!
+//! [`client`] has examples of a transaction, a lease and a lock.
+//!
+//! # Features
+//!
+//! A program that only talks to a cluster should set `default-features = false`. It then builds no command line, web
+//! server, storage or simulator.
+//!
+//! | feature | adds | default |
+//! |---|---|---|
+//! | `server` | nodes and MapReduce workers: [`node`], [`mapreduce`] | yes |
+//! | `simulation` | [`sim`], and tokio's `test-util` | yes |
+//! | `cli` | the program `quorate` | yes |
+//! | `object-store` | inputs of MapReduce from S3, Google Cloud, Azure and HTTP | no |
+//! | `internal-docs` | the inner layers in this documentation | no |
 //!
 //! # Embed a node
 //!
@@ -97,39 +112,54 @@
 //! Imports go from left to right only:
 //!
 //! ```text
-//! cli, main -> sim -> node -> actors -> { net, storage, mapreduce } -> messages -> logic
+//! cli, main -> { sim, launcher } -> node -> client -> actors -> { net, storage, mapreduce } -> messages -> logic
 //! ```
 //!
 //! * [`logic`]: pure state machines. No actors, sockets, files, clocks or threads.
 //! * [`messages`]: the messages between actors and between processes, and how they are encoded.
 //! * [`net`]: connections between processes, and message routing to actors on other nodes.
-//! * [`storage`]: the write-ahead log and snapshots, on a real or a simulated disk.
+//! * `storage`: the write-ahead log and snapshots, on a real or a simulated disk.
 //! * [`mapreduce`]: reads, sorts, merges and writes the data of MapReduce jobs, and runs their functions.
-//! * [`actors`]: a thin actor around each state machine, and supervision.
+//! * `actors`: a thin actor around each state machine, and supervision.
 //! * `compat`: the formats of earlier releases. Only `node` and `cli` import it.
-//! * [`node`]: configuration, the assembly of a node, and the client library.
+//! * [`client`]: the client library.
+//! * [`node`]: configuration, and the assembly of a node.
+//! * `launcher`: runs several node processes and restarts them when they fail.
 //! * [`sim`]: deterministic simulation of whole clusters in virtual time.
-//! * [`cli`]: the commands of the `quorate` binary.
+//! * `cli`: the commands of the `quorate` binary.
+
+// The layers have private items that only the layers above them use.
+#![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports))]
 
 #[macro_use(mutant)]
 extern crate quorate_logic;
 
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod actors;
+#[cfg(feature = "cli")]
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod cli;
 pub mod client;
+#[cfg(feature = "server")]
 mod compat;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod launcher;
 pub mod logic;
 pub mod messages;
 pub mod net;
+#[cfg(feature = "server")]
 pub mod node;
+#[cfg(feature = "simulation")]
 pub mod sim;
 
 pub use client::{Client, ClientOptions};
 pub use logic::clerk::ClerkError as Error;
 #[cfg(feature = "mutants")]
 pub use quorate_logic::mutants;
+#[cfg(feature = "server")]
 #[doc(inline)]
 pub use quorate_mapreduce as mapreduce;
-#[doc(inline)]
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use quorate_storage as storage;

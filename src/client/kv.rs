@@ -111,7 +111,7 @@ impl Client {
     /// # Examples
     ///
     /// ```no_run
-    /// use quorate::logic::kv::op::{Compare, Op, Txn};
+    /// use quorate::client::{Compare, Op, Txn};
     ///
     /// # async fn transfer(client: quorate::Client) -> Result<(), quorate::Error> {
     /// let transfer = Txn {

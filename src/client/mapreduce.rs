@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
 
 use super::{Client, unexpected_response};
+#[cfg(feature = "server")]
 use crate::actors::mapreduce::worker::CallCoordinator;
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::mapreduce::job::{Form, Plan};
@@ -156,6 +157,7 @@ impl Client {
     }
 
     /// Returns a function that sends the requests of a worker to the coordinator.
+    #[cfg(feature = "server")]
     pub(crate) fn coordinator(&self) -> CallCoordinator {
         let client = self.clone();
         Arc::new(move |request| {

@@ -1,20 +1,86 @@
-//! The client library. A [`Client`] has a method for every operation of the store.
+//! The client library. A [`Client`] has a method for every operation of the store, and this module has the types that
+//! they take and return.
+//!
+//! # A transaction
+//!
+//! Moves 10 from one account to another, unless another client has changed one of them in between. In a cluster with
+//! several shards, the keys of a transaction must be in one shard, which the common part in braces ensures.
 //!
 //! ```no_run
-//! use quorate::{Client, ClientOptions, Error};
+//! use quorate::client::{Client, ClientOptions, Compare, Error, Op, Txn};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Error> {
 //! let client = Client::connect(ClientOptions::new(["127.0.0.1:7101"])).await?;
-//! let version = client.put("greeting", "hello").await?;
-//! match client.put_if("greeting", "good day", version).await {
-//!     Ok(version) => println!("now at version {version}"),
-//!     Err(Error::VersionMismatch { actual, .. }) => println!("another client was faster: version {actual}"),
-//!     Err(error) => return Err(error),
+//! let ann = client.put("{bank}/ann", "100").await?;
+//! let bob = client.put("{bank}/bob", "0").await?;
+//! let transfer = Txn {
+//!     compare: vec![Compare::version("{bank}/ann", ann), Compare::version("{bank}/bob", bob)],
+//!     then: vec![Op::put("{bank}/ann", "90"), Op::put("{bank}/bob", "10")],
+//!     or_else: vec![],
+//! };
+//! let (is_done, _results) = client.txn(transfer).await?;
+//! if !is_done {
+//!     println!("another client was faster; read the accounts and retry");
+//! }
+//! client.close().await
+//! # }
+//! ```
+//!
+//! # A lease
+//!
+//! Registers a service. The key disappears at most 10 s after the last renewal.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use quorate::client::{Client, Error, Lifetime};
+//!
+//! # async fn register(client: Client) -> Result<(), Error> {
+//! let key = "services/web/1";
+//! let lease = client.grant_lease_for(key.as_bytes(), Duration::from_secs(10)).await?;
+//! client.put_for(key, "10.0.0.7:8080", Lifetime::Lease(lease.id)).await?;
+//! loop {
+//!     tokio::time::sleep(lease.ttl / 3).await;
+//!     client.renew_lease(lease.id).await?;
+//! }
+//! # }
+//! ```
+//!
+//! # A lock
+//!
+//! Writes under a lock. If the lock is lost, the store rejects the write with [`Error::LockLost`].
+//!
+//! ```no_run
+//! use quorate::client::{Client, Error};
+//!
+//! # async fn report(client: Client) -> Result<(), Error> {
+//! let guard = client.lock("{report}").acquire().await?;
+//! client.fenced(guard.fence()).put("{report}/newest", "2026-03").await?;
+//! guard.release().await
+//! # }
+//! ```
+//!
+//! # A stale read and a watch
+//!
+//! ```no_run
+//! use quorate::client::{Client, Consistency, Error, Event, WatchOptions};
+//!
+//! # async fn follow(client: Client) -> Result<(), Error> {
+//! // Any replica answers, also one that cannot reach the others.
+//! let color = client.with_consistency(Consistency::Stale).get("config/color").await?;
+//! println!("{color:?}");
+//!
+//! let mut watch = client.watch(WatchOptions::prefix("config/")).await?;
+//! while let Some(batch) = watch.next().await {
+//!     let events: Vec<Event> = batch?.events;
+//!     println!("{events:?}");
 //! }
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Files
 //!
 //! | file | contents |
 //! |---|---|
@@ -48,6 +114,8 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[doc(no_inline)]
+pub use bytes::Bytes;
 use tokio::sync::oneshot;
 
 pub use self::errors::RequestError;
@@ -61,15 +129,24 @@ pub use self::select::Selection;
 pub(crate) use self::select::key_at;
 pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, WatchOptions};
 use crate::actors::clerk::{ClerkSettings, Invoke};
-use crate::logic::access::Token;
 use crate::logic::clerk::{Action, ClerkError, ClerkOptions};
-use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::Sharding;
-use crate::logic::kv::op::Reply;
 use crate::logic::notation::parse_endpoint;
-use crate::messages::client::{Answer, Consistency};
+use crate::messages::client::Answer;
 use crate::net::NetSettings;
 use crate::net::transport::{TcpTransport, Transport};
+
+#[doc(inline)]
+pub use crate::{
+    logic::access::Token,
+    logic::clerk::ClerkError as Error,
+    logic::ids::{NodeId, ShardId},
+    logic::kv::Sharding,
+    logic::kv::op::{
+        Changes, Command, Compare, Event, KvError, LeaseId, LeaseStatus, Lifetime, Op, OpResult, Order,
+        Range, Record, Relation, Reply, Revision, Revisions, Select, Target, Txn, Version,
+    },
+    messages::client::Consistency,
+};
 
 /// The options of a client.
 #[derive(Clone, Debug)]

@@ -115,7 +115,7 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> Result<(), quorate::Error> {
-    /// use quorate::node::client::WatchOptions;
+    /// use quorate::client::WatchOptions;
     ///
     /// let mut watch = client.watch(WatchOptions::prefix("config/")).await?;
     /// while let Some(batch) = watch.next().await {

@@ -9,9 +9,11 @@
 //! * [`restart`]: restart intensity and back-off.
 
 pub mod clerk;
+#[cfg(feature = "server")]
 pub(crate) mod etcd;
 pub mod restart;
 
+#[doc(no_inline)]
 pub use quorate_logic::*;
 #[doc(inline)]
 pub use quorate_mapreduce::logic as mapreduce;

@@ -24,7 +24,10 @@
 
 pub mod admin;
 pub mod client;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod encoding;
 pub mod mapreduce;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod shard;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod wire;

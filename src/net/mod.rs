@@ -30,20 +30,30 @@
 //!
 //! Out of scope: retries other than redialling, deduplication, request timeouts.
 
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod codec;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod connection;
+#[cfg(feature = "server")]
 pub(crate) mod etcd;
 pub mod faults;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod gate;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod handshake;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod link;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod listener;
 pub(crate) mod local;
 mod log_limiter;
 pub mod memory;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod opening;
 mod outbound;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod router;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod serve;
 mod settings;
 pub mod tls;

@@ -1,4 +1,4 @@
-//! The top layer of a node: configuration, startup, the launcher and the client library.
+//! The top layer of a node: configuration and startup.
 //!
 //! In reading order:
 //!
@@ -9,23 +9,22 @@
 //! * [`environment`]: the clock, network and disks of a node, as a trait, so that the simulation can replace them.
 //! * [`resources`]: the disk, memory and file descriptors of the machine. `sizing`: the limits that follow from them.
 //! * [`assembly`], `disk` and `shard`: build a node's supervision tree. `shared`: what its actors share.
-//! * [`join`]: adds a new node to a running cluster. [`run`]: runs one node as a process. [`launcher`]: runs several
-//!   node processes and restarts them when they fail.
+//! * [`join`]: adds a new node to a running cluster. [`run`]: runs one node as a process.
 //! * `handover`: transfers leadership before a node stops. `server`: the listener and its connections. `mapreduce`:
 //!   the coordinator and the worker of a node. [`worker`]: a worker in its own process.
 //! * `listen`: the address to listen on, if others reach the node at another one.
-//! * [`client`]: the client library. [`backup`]: backup and restore. [`collect`]: fetches the output of a MapReduce
-//!   job. [`cluster_status`]: the status of all nodes.
+//! * [`collect`]: fetches the output of a MapReduce job. [`cluster_status`]: the status of all nodes.
 //! * `http`: metrics and the web page. [`security`]: certificates and tokens.
 //! * `etcd`: the port for clients of etcd.
-//! * [`check`]: verifies a data directory. [`recover`]: recovers a cluster that has lost its majority.
+//! * `maintenance`: [`backup`] and restore. [`check`] verifies a data directory. [`recover`] recovers a cluster that
+//!   has lost its majority.
 //!
 //! Only this layer knows the configuration. It passes limits, timeouts, threads and policies down to the others.
 //!
-//! This layer contains no rules of consensus, storage or networking. All that the launcher knows about a node is how
-//! its process ended.
+//! This layer contains no rules of consensus, storage or networking.
 
 pub mod assembly;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod background_writer;
 pub mod cluster_status;
 pub mod config;
@@ -35,12 +34,14 @@ pub(crate) mod etcd;
 pub mod exit;
 mod handover;
 mod http;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod identity;
 pub mod join;
 mod listen;
 pub mod logging;
 mod maintenance;
 mod mapreduce;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod resources;
 pub mod run;
 pub mod security;
@@ -54,5 +55,5 @@ pub(crate) mod text_input;
 pub use self::maintenance::{backup, check, recover};
 pub use self::mapreduce::{collect, worker};
 // The paths under which these two were released.
-#[doc(hidden)]
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use crate::{client, launcher};

@@ -35,40 +35,74 @@
 //! Scheduling (which task runs where, how often, and whose output counts) is in [`logic::coordinator`].
 //! This crate uses neither actors nor the network: remote data is fetched into a file first.
 
+// Only the engine uses some parts of `logic`.
+#![cfg_attr(not(feature = "engine"), allow(dead_code))]
+
 #[macro_use(mutant)]
 extern crate quorate_logic;
 
+#[cfg(feature = "engine")]
 mod aggregator;
+#[cfg(feature = "engine")]
 mod block;
+#[cfg(feature = "engine")]
 pub mod builtin;
+#[cfg(feature = "engine")]
 pub mod cat;
+#[cfg(feature = "engine")]
 pub mod checksum;
+#[cfg(feature = "engine")]
 mod collector;
+#[cfg(feature = "engine")]
 mod combine;
+#[cfg(feature = "engine")]
 mod decompress;
+#[cfg(feature = "engine")]
 #[doc(hidden)]
 pub mod encoder;
+#[cfg(feature = "engine")]
 mod external_sort;
+#[cfg(feature = "engine")]
 pub mod function;
+#[cfg(feature = "engine")]
 pub mod generate;
+#[cfg(feature = "engine")]
 mod groups;
+#[cfg(feature = "engine")]
 #[doc(hidden)]
 pub mod hadoop_classes;
+#[cfg(feature = "engine")]
 pub mod input;
+#[cfg(feature = "engine")]
 pub mod job_files;
+#[cfg(feature = "engine")]
 mod line_reader;
+#[cfg(feature = "engine")]
 pub mod local;
 pub mod logic;
+#[cfg(feature = "engine")]
 pub mod map;
+#[cfg(feature = "engine")]
 mod merge;
+#[cfg(feature = "engine")]
 pub mod output;
+#[cfg(feature = "engine")]
 mod part_writer;
+#[cfg(feature = "engine")]
 pub mod plan;
+#[cfg(feature = "engine")]
 pub mod reduce;
+#[cfg(feature = "engine")]
 pub mod run_file;
+#[cfg(feature = "engine")]
 pub mod shared_output;
+#[cfg(feature = "engine")]
 mod sink;
+#[cfg(feature = "engine")]
 mod sorter;
+#[cfg(feature = "engine")]
 mod stream;
+#[cfg(feature = "engine")]
 pub mod task;
+#[cfg(feature = "engine")]
 mod task_pool;

@@ -54,7 +54,7 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> Result<(), quorate::Error> {
-    /// use quorate::node::client::WatchOptions;
+    /// use quorate::client::WatchOptions;
     ///
     /// let mut keys = std::collections::BTreeMap::new();
     /// let mut updates = client.list_and_watch(WatchOptions::prefix("config/")).await?;

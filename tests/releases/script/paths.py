@@ -52,6 +52,8 @@ class Generator:
     def __init__(self, crate: Item) -> None:
         self.items: dict[str, Item] = crate["index"]
         self.definitions: dict[str, Item] = crate["paths"]
+        # The paths under which items of libraries are exported.
+        self.foreign: list[str] = []
         self.public = list(self.walk(self.item(crate["roots"]["quorate"])))
         # The first path of an item is its shortest.
         self.names = {item["id"]: path for path, item in reversed(self.public)}
@@ -69,7 +71,10 @@ class Generator:
             for item in map(self.item, module["inner"]["module"]["items"]):
                 name, export = item["name"], item["inner"].get("use")
                 if export and str(export["id"]) not in self.items:
-                    raise Failure(f"{path} exports {export['source']} of a crate outside the workspace, or a hidden item")
+                    if export["is_glob"] or self.definitions[str(export["id"])]["crate_id"] == 0:
+                        raise Failure(f"{path} exports {export['source']}, which rustdoc does not describe")
+                    self.foreign.append(f"{path}::{export['name']}")
+                    continue
                 target = self.item(export["id"]) if export else item
                 if export and export["is_glob"]:
                     modules.appendleft((path, target))
@@ -280,6 +285,7 @@ class Generator:
         return "\n".join([f"const _: () = {{ struct S; impl {path} for S {{", *required, "}", *calls, "};"])
 
     def lines(self) -> Iterator[str]:
+        yield from (f"use {path} as _;" for path in sorted(self.foreign))
         for path, item in sorted(self.public, key=lambda entry: entry[0]):
             yield f"use {path} as _;"
             if path != self.names[item["id"]]:
