@@ -45,12 +45,12 @@ const MUTANTS: &str = "crates/logic/src/mutants.rs";
 
 /// Exceptions to the import rules: (importing path, imported modules).
 ///
-/// The core of the client uses the client protocol. That is plain data without side effects. It is in `messages`
-/// because actors exchange it.
-const EXCEPTIONS: &[(&str, &[&str])] = &[(
-    "src/logic/clerk/",
-    &["messages::admin", "messages::client", "messages::mapreduce", "messages::wire"],
-)];
+/// The core of the client and the admission of requests use the client protocol. That is plain data without side
+/// effects. It is in `messages` because actors exchange it.
+const EXCEPTIONS: &[(&str, &[&str])] = &[
+    ("src/logic/clerk/", &["messages::admin", "messages::client", "messages::mapreduce", "messages::wire"]),
+    ("src/logic/admission.rs", &["messages::admin", "messages::client"]),
+];
 
 /// What a pure core must not use: I/O, time, randomness, and collections without a fixed order.
 const IMPURE: &[&str] = &[

@@ -18,6 +18,7 @@ use super::replica::Replica;
 use super::supervision::Port;
 use super::timings::Timings;
 use super::watching::WatchMessage;
+use crate::logic::admission::{self, Refusal};
 use crate::logic::features::OWNERS;
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{Command, KvError, LogCommand, Outcome, Stamp};
@@ -173,8 +174,7 @@ impl KvServer {
             return self.redirect(caller);
         }
         if matches!(command, Command::Advance) {
-            return caller
-                .answer(Err(ServerError::Invalid("only the leader may advance the log time".into())));
+            return caller.answer(Err(Refusal::Advance.into()));
         }
         if let Err(error) = self.check_shard(|sharding| sharding.shard_of_command(&command)) {
             return caller.answer(Err(error));
@@ -200,12 +200,8 @@ impl KvServer {
         if here == ShardId::SYSTEM || mutant!(ServesForeignKeys) {
             return Ok(());
         }
-        match home(self.spec.sharding).map_err(ServerError::Refused)? {
-            Some(home) if home != here => {
-                Err(ServerError::Invalid(format!("this request belongs to shard {}, not {}", home.0, here.0)))
-            }
-            _ => Ok(()),
-        }
+        let home = home(self.spec.sharding).map_err(ServerError::Refused)?;
+        Ok(admission::check_shard(home, here)?)
     }
 
     fn propose(&mut self, caller: Caller, user: Option<String>, stamp: Option<Stamp>, command: Command) {

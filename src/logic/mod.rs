@@ -3,11 +3,13 @@
 //! Most of them are in the crate [`quorate_logic`], whose documentation gives the reading order and the rules for all.
 //! The others are:
 //!
+//! * `admission`: which requests a user may make, and why others are refused.
 //! * [`clerk`]: the client. It finds the leader, retries, and classifies failures.
 //! * `etcd`: translates etcd's API to the operations of the store.
 //! * [`mapreduce`]: the MapReduce coordinator: which worker runs which task.
 //! * [`restart`]: restart intensity and back-off.
 
+pub(crate) mod admission;
 pub mod clerk;
 #[cfg(feature = "server")]
 pub(crate) mod etcd;

@@ -9,11 +9,10 @@ use super::log_limiter::LogLimiter;
 use super::outbound::Outbound;
 use super::router::{Ask, Responder, Router};
 use crate::logic::access::{Access, User, Users};
-use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::admission::{Admitted, Principal, Refusal, admit};
+use crate::logic::ids::NodeId;
 use crate::logic::raft::message::Envelope;
-use crate::messages::admin::AdminRequest;
-use crate::messages::client::{Request, RequestBody, Response, ServerError};
+use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::Packet;
 
 /// Checks the packets of one accepted connection and passes them to the router.
@@ -110,39 +109,43 @@ impl<'a> Gate<'a> {
 
     /// Admits a request, or answers it with an error.
     fn admit(&mut self, request: Request) -> Option<Ask> {
+        let id = request.id;
         let checked = match Arc::strong_count(&self.in_flight) > self.max_in_flight {
             true => Err(ServerError::Busy { limit: "unanswered requests per connection".to_owned() }),
-            false => self.check_access(&request),
+            false => {
+                let user = self.login.as_ref().map(Login::principal);
+                admit(request, user).map_err(|refusal| self.report(refusal))
+            }
         };
-        if let Err(error) = checked {
-            // If the queue is full of unread responses, the connection closes itself.
-            let _ = self.outbound.try_send(Response { id: request.id, result: Err(error) });
-            return None;
+        match checked.map(Admitted::into_parts) {
+            Ok((request, user)) => {
+                let (outbound, open) = (self.outbound.clone(), self.in_flight.clone());
+                Some(Ask { request, reply: Responder::Remote { outbound, open, user } })
+            }
+            Err(error) => {
+                // If the queue is full of unread responses, the connection closes itself.
+                let _ = self.outbound.try_send(Response { id, result: Err(error) });
+                None
+            }
         }
-        let user =
-            self.login.as_ref().filter(|login| !login.user.access.admin).map(|login| login.name.clone());
-        let (outbound, open) = (self.outbound.clone(), self.in_flight.clone());
-        Some(Ask { request, reply: Responder::Remote { outbound, open, user } })
     }
 
-    /// Checks that the user has access to what the request needs.
-    fn check_access(&self, request: &Request) -> Result<(), ServerError> {
-        if changes_reserved(request) {
-            let text = format!("keys that start with {RESERVED_KEYS} are reserved for the cluster");
-            return Err(ServerError::Invalid(text));
+    /// Logs a refusal if a user lacks a permission, and returns the error for the client.
+    fn report(&self, refusal: Refusal) -> ServerError {
+        if let Refusal::Denied { user, .. } = &refusal
+            && let Some(repeats) = self.log.admit(&refusal.to_string())
+        {
+            tracing::warn!(%user, repeats, "rejected request: {refusal}");
         }
-        let Some(Login { name, user, .. }) = &self.login else { return Ok(()) };
-        check(&user.access, &request.body).map_err(|what| {
-            let text = format!("the user {name} may not {what}");
-            if let Some(repeats) = self.log.admit(&text) {
-                tracing::warn!(user = %name, repeats, "rejected request: {text}");
-            }
-            ServerError::PermissionDenied(format!("{text}; `quorate user list` shows which users may"))
-        })
+        refusal.into()
     }
 }
 
 impl Login {
+    fn principal(&self) -> Principal<'_> {
+        Principal { name: &self.name, access: &self.user.access }
+    }
+
     /// Applies changes to the user's access rights.
     fn refresh(&mut self) -> Result<(), String> {
         if self.users.has_changed().unwrap_or(false) {
@@ -152,29 +155,4 @@ impl Login {
         }
         Ok(())
     }
-}
-
-/// Checks that `access` permits the request. The error says what is not permitted.
-fn check(access: &Access, body: &RequestBody) -> Result<(), String> {
-    let allowed = |allowed: bool, what: &str| if allowed { Ok(()) } else { Err(what.to_owned()) };
-    match body {
-        RequestBody::Write { command, .. } => access.check_command(command),
-        RequestBody::Read { op, .. } => access.check_op(op),
-        RequestBody::Admin(
-            AdminRequest::Status
-            | AdminRequest::Tree
-            | AdminRequest::Latencies
-            | AdminRequest::Cluster
-            | AdminRequest::ClusterAt { .. },
-        ) => Ok(()),
-        RequestBody::Admin(_) => allowed(access.admin, "administer the cluster"),
-        RequestBody::MapReduce(_) => allowed(access.admin || access.jobs, "run jobs"),
-    }
-}
-
-/// Returns whether a request would write data that is reserved for the cluster.
-fn changes_reserved(request: &Request) -> bool {
-    let RequestBody::Write { command, .. } = &request.body else { return false };
-    request.shard == ShardId::SYSTEM
-        || command.ops().any(|op| !op.is_read() && op.key().starts_with(RESERVED_KEYS.as_bytes()))
 }

@@ -4,6 +4,7 @@ use actix::Context;
 
 use super::KvServer;
 use crate::actors::caller::Caller;
+use crate::logic::admission::{self, Refusal};
 use crate::logic::features::{HISTORY, Level};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Op};
@@ -27,13 +28,8 @@ impl KvServer {
     /// Checks that the cluster uses the feature level of a request.
     pub(super) fn check_level(&self, needed: Level) -> Result<Level, ServerError> {
         let used = self.replica.router.level();
-        if needed <= used {
-            return Ok(used);
-        }
-        Err(ServerError::Invalid(format!(
-            "this request needs feature level {needed}, and the cluster uses {used}: some node has an older version, \
-             or cannot be reached; `quorate status` names it"
-        )))
+        admission::check_level(needed, used)?;
+        Ok(used)
     }
 
     /// Checks that the store has a history, if the read needs one.
@@ -43,7 +39,7 @@ impl KvServer {
         }
         self.check_level(HISTORY)?;
         if self.replica.shard == ShardId::SYSTEM {
-            return Err(ServerError::Invalid("the system shard keeps no history".to_owned()));
+            return Err(Refusal::NoHistory.into());
         }
         Err(ServerError::Busy { limit: "requests before the history of the shard has started".to_owned() })
     }

@@ -1,0 +1,155 @@
+//! The rules that a request must pass before it is executed, whichever protocol it came in.
+//!
+//! [`admit`] decides what the user may do, where the request enters the node. The KV server then checks that the
+//! request belongs to its shard, and that the cluster can execute it.
+
+use std::sync::Arc;
+
+use super::access::Access;
+use super::cluster::RESERVED_KEYS;
+use super::features::Level;
+use super::ids::ShardId;
+use crate::messages::admin::AdminRequest;
+use crate::messages::client::{Request, RequestBody, ServerError};
+
+/// A user whose token has been verified.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Principal<'a> {
+    pub(crate) name: &'a Arc<str>,
+    pub(crate) access: &'a Access,
+}
+
+/// A request that its user may make. Only [`admit`] creates one.
+#[derive(Debug)]
+pub(crate) struct Admitted {
+    request: Request,
+    user: Option<Arc<str>>,
+}
+
+impl Admitted {
+    /// Returns the request, and the user to whose leases it is limited; `None` if it may use all of them.
+    pub(crate) fn into_parts(self) -> (Request, Option<Arc<str>>) {
+        (self.request, self.user)
+    }
+}
+
+/// Why a request is not executed. Repeating it does not help.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("keys that start with {RESERVED_KEYS} are reserved for the cluster")]
+    ReservedKeys,
+    /// `what` is the missing permission, as the end of a sentence.
+    #[error("the user {user} may not {what}")]
+    Denied { user: Arc<str>, what: String },
+    #[error("only the leader may advance the log time")]
+    Advance,
+    #[error("this request belongs to shard {}, not {}", .home.0, .here.0)]
+    WrongShard { home: ShardId, here: ShardId },
+    #[error("this request needs feature level {needed}, and the cluster uses {used}")]
+    Level { needed: Level, used: Level },
+    #[error("the system shard keeps no history")]
+    NoHistory,
+}
+
+/// The client protocol has only a sentence for these errors, so the remedy is added here.
+impl From<Refusal> for ServerError {
+    fn from(refusal: Refusal) -> ServerError {
+        match refusal {
+            Refusal::Denied { .. } => {
+                ServerError::PermissionDenied(format!("{refusal}; `quorate user list` shows which users may"))
+            }
+            Refusal::Level { .. } => ServerError::Invalid(format!(
+                "{refusal}: some node has an older version, or cannot be reached; `quorate status` names it"
+            )),
+            Refusal::ReservedKeys | Refusal::Advance | Refusal::WrongShard { .. } | Refusal::NoHistory => {
+                ServerError::Invalid(refusal.to_string())
+            }
+        }
+    }
+}
+
+/// Admits a request of a user. `None` is a client with unrestricted access.
+pub(crate) fn admit(request: Request, user: Option<Principal<'_>>) -> Result<Admitted, Refusal> {
+    if changes_reserved(&request) {
+        return Err(Refusal::ReservedKeys);
+    }
+    let Some(Principal { name, access }) = user else { return Ok(Admitted { request, user: None }) };
+    check(access, &request.body).map_err(|what| Refusal::Denied { user: name.clone(), what })?;
+    Ok(Admitted { request, user: (!access.admin).then(|| name.clone()) })
+}
+
+/// Checks that a request whose keys are in the shard `home` may run `here`. A request without keys may run anywhere.
+pub(crate) fn check_shard(home: Option<ShardId>, here: ShardId) -> Result<(), Refusal> {
+    match home {
+        Some(home) if home != here => Err(Refusal::WrongShard { home, here }),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the cluster uses the feature level of a request.
+pub(crate) fn check_level(needed: Level, used: Level) -> Result<(), Refusal> {
+    if needed <= used { Ok(()) } else { Err(Refusal::Level { needed, used }) }
+}
+
+/// Checks that `access` permits the request. The error says what is not permitted.
+fn check(access: &Access, body: &RequestBody) -> Result<(), String> {
+    let allowed = |allowed: bool, what: &str| if allowed { Ok(()) } else { Err(what.to_owned()) };
+    match body {
+        RequestBody::Write { command, .. } => access.check_command(command),
+        RequestBody::Read { op, .. } => access.check_op(op),
+        RequestBody::Admin(
+            AdminRequest::Status
+            | AdminRequest::Tree
+            | AdminRequest::Latencies
+            | AdminRequest::Cluster
+            | AdminRequest::ClusterAt { .. },
+        ) => Ok(()),
+        RequestBody::Admin(_) => allowed(access.admin, "administer the cluster"),
+        RequestBody::MapReduce(_) => allowed(access.admin || access.jobs, "run jobs"),
+    }
+}
+
+/// Returns whether a request would write data that is reserved for the cluster.
+fn changes_reserved(request: &Request) -> bool {
+    let RequestBody::Write { command, .. } = &request.body else { return false };
+    request.shard == ShardId::SYSTEM
+        || command.ops().any(|op| !op.is_read() && op.key().starts_with(RESERVED_KEYS.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::kv::op::{Command, Op};
+
+    fn put(shard: ShardId, key: &str) -> Request {
+        Request {
+            id: 1,
+            shard,
+            body: RequestBody::Write { stamp: None, command: Command::Do(Op::put(key, "")) },
+        }
+    }
+
+    /// Returns the user to whose leases the request of `ann` is limited.
+    fn admit_ann(request: Request, access: &Access) -> Result<Option<Arc<str>>, Refusal> {
+        admit(request, Some(Principal { name: &"ann".into(), access }))
+            .map(|admitted| admitted.into_parts().1)
+    }
+
+    #[test]
+    fn a_user_is_admitted_only_to_the_own_keys() {
+        let access = Access { write: vec!["a/".to_owned()], ..Access::default() };
+        assert_eq!(admit_ann(put(ShardId(1), "a/1"), &access), Ok(Some("ann".into())));
+        let denied = Refusal::Denied { user: "ann".into(), what: "write \"b/1\"".to_owned() };
+        assert_eq!(admit_ann(put(ShardId(1), "b/1"), &access), Err(denied));
+    }
+
+    #[test]
+    fn not_even_an_administrator_writes_the_data_of_the_cluster() {
+        let admin = Access { admin: true, ..Access::default() };
+        assert_eq!(admit_ann(put(ShardId(1), "b/1"), &admin), Ok(None));
+        for request in [put(ShardId(1), &format!("{RESERVED_KEYS}map")), put(ShardId::SYSTEM, "b/1")] {
+            assert_eq!(admit_ann(request.clone(), &admin), Err(Refusal::ReservedKeys));
+            assert_eq!(admit(request, None).err(), Some(Refusal::ReservedKeys));
+        }
+    }
+}
