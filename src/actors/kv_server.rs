@@ -23,8 +23,10 @@ use crate::logic::features::OWNERS;
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{Command, KvError, LogCommand, Outcome, Stamp};
 use crate::logic::kv::{Limits, Sharding, Stats};
-use crate::logic::requests::batching::{Throttle, should_send_batch};
+use crate::logic::requests::batching::should_send_batch;
 use crate::logic::requests::clock::LogClock;
+use crate::logic::requests::expiry::Expiry;
+use crate::logic::requests::pacing::{Pace, Pacer, Room};
 use crate::logic::requests::pending::{Fate, Pending};
 use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
@@ -40,13 +42,6 @@ use redirect::Redirects;
 
 /// How often the leader checks for expired data in the store.
 const EXPIRY_TICK: Duration = Duration::from_millis(50);
-
-/// The longest time without a log entry while keys or leases can expire. The next leader continues from the time of
-/// the last entry, so this limits by how much a change of the leader extends their lives.
-const MAX_IDLE_MS: u64 = 60_000;
-
-/// When no command could be proposed for this time, waiting commands are refused, so that clients learn the reason.
-const MAX_HOLD_TIME: Duration = Duration::from_secs(1);
 
 /// The settings of a KV server.
 #[derive(Clone)]
@@ -72,10 +67,7 @@ pub struct KvServer {
     leadership: Leadership,
     log_clock: LogClock,
     store_time_ms: u64,
-    /// The log time at which to propose `Advance`.
-    next_deadline: Option<u64>,
-    /// Whether an `Advance` command is proposed whose outcome is not known yet.
-    advancing: bool,
+    expiry: Expiry,
     stats: Stats,
     quota: Quota,
     retention: Retention,
@@ -84,9 +76,7 @@ pub struct KvServer {
     proposals: Vec<Proposal>,
     /// Their total size in bytes.
     waiting_bytes: usize,
-    throttle: Throttle,
-    /// The time since which none of them could be proposed.
-    held_since: Option<Duration>,
+    pacer: Pacer,
     linearizable: ReadBatch,
     leased: ReadBatch,
     stale: ReadBatch,
@@ -118,16 +108,14 @@ impl KvServer {
             leadership: Leadership::default(),
             log_clock: LogClock::default(),
             store_time_ms: 0,
-            next_deadline: None,
-            advancing: false,
+            expiry: Expiry::default(),
             stats: Stats::default(),
             quota: Quota::default(),
             retention: Retention::default(),
             pending,
             proposals: Vec::new(),
             waiting_bytes: 0,
-            throttle: Throttle::default(),
-            held_since: None,
+            pacer: Pacer::default(),
             linearizable: ReadBatch::default(),
             leased: ReadBatch::default(),
             stale: ReadBatch::default(),
@@ -220,22 +208,21 @@ impl KvServer {
     /// Answers a caller whose command was not accepted.
     fn refuse_caller(&mut self, caller: Caller, refusal: ProposalError) {
         // The server's own `Advance` is still due, so allow it to be proposed again.
-        self.advancing &= !caller.is_none();
+        if caller.is_none() {
+            self.expiry.abandon_advance();
+        }
         match refusal {
             ProposalError::NotLeader => self.redirect(caller),
             ProposalError::Busy(limit) => caller.answer(Err(ServerError::Busy { limit: limit.into() })),
         }
     }
 
-    /// Proposes `Advance` if something in the store has expired, or after [`MAX_IDLE_MS`].
+    /// Proposes `Advance` if something in the store has expired, or if the store has long been idle.
     fn advance(&mut self) {
         let now = self.log_clock.read(self.replica.clock.now());
-        let due = self.next_deadline.is_some_and(|due| due <= now);
-        if !self.leadership.leads || !due || self.advancing {
-            return;
+        if self.leadership.leads && self.expiry.start_advance(now) {
+            self.propose(Caller::none(), None, None, Command::Advance);
         }
-        self.advancing = true;
-        self.propose(Caller::none(), None, None, Command::Advance);
     }
 
     fn flush_later(&mut self, ctx: &mut Context<Self>) {
@@ -272,26 +259,18 @@ impl KvServer {
         }
         let in_flight = self.pending.bytes() - self.waiting_bytes;
         let (now, log_space) = (self.replica.clock.now(), &self.replica.log_space);
-        let allowance = self.throttle.allowance(now, log_space.free(), log_space.snapshot());
-        let most = allowance.min(self.spec.max_uncommitted_bytes.saturating_sub(in_flight));
-        let (mut count, mut bytes) = (0, 0);
-        while bytes < most && count < self.proposals.len() {
-            bytes += self.proposals[count].command.len();
-            count += 1;
-        }
-        self.throttle.spend(bytes);
+        let uncommitted_bytes = self.spec.max_uncommitted_bytes.saturating_sub(in_flight);
+        let room = Room { log_bytes: log_space.free(), snapshot: log_space.snapshot(), uncommitted_bytes };
+        let sizes = self.proposals.iter().map(|proposal| proposal.command.len());
+        let Pace { count, is_slowed, refusal } = self.pacer.pace(now, room, sizes);
         let rest = self.proposals.split_off(count);
-        let is_slowed = !rest.is_empty() && most == allowance;
         if is_slowed && self.replica.log_space.slow_writers(now) {
             tracing::info!(shard = %self.replica.shard, free_bytes = self.replica.log_space.free(),
                 "slowing down writes: the log approaches raft.max_log_bytes");
         }
-        if count > 0 {
-            self.held_since = None;
-        } else if now.saturating_sub(*self.held_since.get_or_insert(now)) >= MAX_HOLD_TIME {
+        if let Some(limit) = refusal {
             let (first, count) = (rest[0].id, rest.len() as u64);
             self.waiting_bytes = 0;
-            let limit = if is_slowed { "raft.max_log_bytes" } else { "uncommitted bytes" };
             return self.refuse((first..first + count).map(|id| (id, ProposalError::Busy(limit))));
         }
         self.propose_all();
@@ -371,7 +350,7 @@ impl KvServer {
     fn change_role(&mut self, now: Leadership) {
         let led = self.leadership.leads;
         self.leadership = now;
-        self.advancing = false;
+        self.expiry.abandon_advance();
         self.propose_all();
         self.request_barrier_for_all();
         if now.leads && !led {
@@ -401,14 +380,12 @@ impl KvServer {
         self.store_time_ms = applied.stats.time_ms;
         self.log_clock.observe(self.store_time_ms, self.replica.clock.now());
         self.flush_writes();
-        let latest = self.store_time_ms.saturating_add(MAX_IDLE_MS);
-        self.next_deadline = applied.next_deadline.map(|due| due.min(latest));
-        self.advancing = false;
+        self.expiry.observe(self.store_time_ms, applied.next_deadline);
         self.stats = applied.stats;
         self.retention.observe(self.stats, self.replica.clock.now());
         self.note_deleted(&applied.deleted, self.stats.revision);
         // One entry does not remove everything that has expired.
-        if self.next_deadline.is_some_and(|due| due <= self.store_time_ms) {
+        if self.expiry.is_due(self.store_time_ms) {
             self.advance();
             self.flush_later(ctx);
         }
@@ -452,8 +429,10 @@ impl KvServer {
         let waits = !(self.pending.is_empty() && self.waits.is_empty() && self.redirects.is_empty());
         let pause = if waits || self.reading > 0 {
             EXPIRY_TICK
-        } else if let Some(due) = self.next_deadline.filter(|_| self.leadership.leads) {
-            Duration::from_millis(due.saturating_sub(self.log_clock.read(now))).max(EXPIRY_TICK)
+        } else if self.leadership.leads
+            && let Some(left) = self.expiry.time_left(self.log_clock.read(now))
+        {
+            left.max(EXPIRY_TICK)
         } else {
             return;
         };

@@ -1,8 +1,8 @@
 //! The state of requests at the KV server, and the log clock.
 //!
 //! * [`pending`]: the bounded table of commands in flight, from proposal to result.
-//! * [`batching`]: when waiting requests are sent on, and the throttling of writes.
-//! * [`clock`]: the log clock.
+//! * [`batching`]: when waiting requests are sent on, and the throttling of writes. `pacing`: how many of them.
+//! * [`clock`]: the log clock. `expiry`: when the leader writes its time into the log.
 //! * [`retention`]: when the history of the store is started and shortened.
 //! * [`waits`]: clients that wait until a key is deleted.
 //!
@@ -16,6 +16,10 @@
 
 pub mod batching;
 pub mod clock;
+#[doc(hidden)]
+pub mod expiry;
+#[doc(hidden)]
+pub mod pacing;
 pub mod pending;
 pub mod retention;
 pub mod waits;
