@@ -1,0 +1,137 @@
+//! The newest cluster map of a node, with its users and its feature level, and how connections learn of a new one.
+
+use std::sync::Arc;
+
+use tokio::sync::{Notify, watch};
+
+use super::Router;
+use crate::logic::access::Users;
+use crate::logic::cluster::ClusterMap;
+use crate::logic::features::{FIRST, Level};
+use crate::messages::wire::Packet;
+use crate::net::handshake::Peer;
+
+/// The cluster state that a node sends to all connected peers whenever it changes.
+#[derive(Clone, Debug, Default)]
+pub enum Announcement {
+    /// The node is not a member of a cluster, because it is a worker.
+    #[default]
+    None,
+    /// The cluster does not exist yet. Holds a hash of all founders, their data directories, and the settings that they
+    /// must share; 0 while a founder is not connected. The cluster is created when all founders send the same hash.
+    Founding(u64),
+    /// The cluster exists. Holds the newest cluster map that this node has.
+    Founded(Arc<ClusterMap>),
+}
+
+/// What a node knows of its cluster.
+#[derive(Default)]
+pub(super) struct ClusterState {
+    announcements: watch::Sender<Announcement>,
+    /// Notified when `announcements` changes. It wakes waiting connections in order; the channel would wake them in
+    /// random order, and simulations could not be reproduced.
+    announced: Notify,
+    users: watch::Sender<Arc<Users>>,
+}
+
+/// The cluster map.
+impl Router {
+    /// Adopts a newer cluster map, with its nodes, their data directories and its users. Returns `false` if this node
+    /// already has this map or a newer one, or if the number of shards differs.
+    pub fn adopt(&self, map: ClusterMap) -> bool {
+        // The lock serializes concurrent calls.
+        let mut peers = self.peers.write();
+        if map.shards != self.me.shards || self.map().is_some_and(|known| known.number >= map.number) {
+            return false;
+        }
+        for (node, member) in &map.nodes {
+            peers.entry(*node).or_default().adopt(member.store, &member.address);
+        }
+        self.set_users(&map.users);
+        self.announce(|latest| {
+            *latest = Announcement::Founded(Arc::new(map));
+            true
+        });
+        true
+    }
+
+    /// Sets the users. [`adopt`](Self::adopt) does so too; call this in a process without a cluster map.
+    pub fn set_users(&self, users: &Users) {
+        self.cluster.users.send_if_modified(|known| {
+            let is_new = **known != *users;
+            if is_new {
+                *known = Arc::new(users.clone());
+            }
+            is_new
+        });
+    }
+
+    /// Returns the users of the cluster, whose tokens authenticate clients.
+    pub fn users(&self) -> watch::Receiver<Arc<Users>> {
+        self.cluster.users.subscribe()
+    }
+
+    /// Returns the newest cluster map; `None` before the cluster is created.
+    pub fn map(&self) -> Option<Arc<ClusterMap>> {
+        match &*self.cluster.announcements.borrow() {
+            Announcement::Founded(map) => Some(map.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns the feature level that the cluster uses.
+    pub fn level(&self) -> Level {
+        if let Announcement::Founded(map) = &*self.cluster.announcements.borrow() { map.level } else { FIRST }
+    }
+
+    /// Sends the other founders the digest of this node; see [`Announcement::Founding`].
+    pub fn announce_founders(&self, digest: u64) {
+        self.announce(|latest| match latest {
+            Announcement::Founded(_) => false,
+            Announcement::Founding(sent) if *sent == digest => false,
+            _ => {
+                *latest = Announcement::Founding(digest);
+                true
+            }
+        });
+    }
+
+    /// Sends the latest announcement to all connections if `change` returns `true`.
+    pub(super) fn announce(&self, change: impl FnOnce(&mut Announcement) -> bool) {
+        if self.cluster.announcements.send_if_modified(change) {
+            self.cluster.announced.notify_waiters();
+        }
+    }
+
+    /// Returns the announcements for connected nodes and clients. Wait for them with [`announced`](Self::announced).
+    pub(in crate::net) fn announcements(&self) -> watch::Receiver<Announcement> {
+        self.cluster.announcements.subscribe()
+    }
+
+    /// Waits until there is an announcement that the receiver has not seen.
+    pub(in crate::net) async fn announced(&self, receiver: &watch::Receiver<Announcement>) {
+        loop {
+            let announced = self.cluster.announced.notified();
+            if receiver.has_changed().expect("the router holds the sender") {
+                return;
+            }
+            announced.await;
+        }
+    }
+
+    /// Returns the packet that carries an announcement to `peer`; `None` if it is not meant for that peer.
+    pub(in crate::net) fn packet_for(&self, announcement: &Announcement, peer: Peer) -> Option<Packet> {
+        match (announcement, peer) {
+            (Announcement::Founded(_), Peer::Client) => Some(Packet::Nodes(self.nodes())),
+            (Announcement::Founded(map), Peer::Node { .. }) => {
+                Some(Packet::Map(Box::new(ClusterMap::clone(map))))
+            }
+            (Announcement::Founding(digest), Peer::Node { .. }) => Some(Packet::Founding(*digest)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_founding(&self) -> bool {
+        matches!(*self.cluster.announcements.borrow(), Announcement::Founding(_))
+    }
+}

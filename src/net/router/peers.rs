@@ -1,0 +1,228 @@
+//! The other nodes: their addresses, data directories, feature levels and links, and which of them may connect.
+
+use super::Router;
+use crate::logic::features::Level;
+use crate::logic::ids::NodeId;
+use crate::messages::wire::Hello;
+use crate::net::handshake::{HandshakeError, Identity, Peer};
+use crate::net::outbound::Outbound;
+
+/// The maximum length of an address that a peer advertises, in bytes.
+const MAX_ADDRESS: usize = 300;
+
+/// The maximum number of other addresses to remember for a node.
+const MAX_OTHER_ADDRESSES: usize = 4;
+
+/// The maximum number of accepted nodes that the cluster map of this node does not list yet.
+const MAX_UNLISTED: usize = 64;
+
+/// What this node knows of another one, or of itself.
+#[derive(Default)]
+pub(super) struct PeerEntry {
+    address: String,
+    /// Where the node may also be, according to the cluster map and to other nodes. Cleared when the node itself
+    /// announces its address.
+    other_addresses: Vec<String>,
+    /// The number of attempts to connect to it.
+    attempts: usize,
+    /// The ID of its data directory, if known.
+    store: Option<u64>,
+    /// The feature level of its program when it last connected.
+    level: Option<Level>,
+    /// The send queue of this node's connection to it.
+    pub(super) link: Option<Outbound>,
+}
+
+impl PeerEntry {
+    pub(super) fn at(address: String) -> Self {
+        PeerEntry { address, ..PeerEntry::default() }
+    }
+
+    /// Records what a cluster map says about the node.
+    pub(super) fn adopt(&mut self, store: u64, address: &str) {
+        self.store = Some(store);
+        match self.address.is_empty() {
+            true => address.clone_into(&mut self.address),
+            false => self.suggest_address(address),
+        }
+    }
+
+    fn suggest_address(&mut self, address: &str) {
+        let is_known = self.address == address || self.other_addresses.iter().any(|other| other == address);
+        if !is_known && !address.is_empty() && address.len() <= MAX_ADDRESS {
+            self.other_addresses.truncate(MAX_OTHER_ADDRESSES - 1);
+            self.other_addresses.push(address.to_owned());
+        }
+    }
+}
+
+/// The other nodes.
+impl Router {
+    /// Returns the addresses of all nodes of the cluster.
+    pub fn nodes(&self) -> Vec<(NodeId, String)> {
+        let map = self.map();
+        let is_member = |node: &NodeId| map.as_ref().is_none_or(|map| map.is_member(*node));
+        let peers = self.peers.read();
+        let members = peers.iter().filter(|(node, _)| is_member(node));
+        members.map(|(node, entry)| (*node, entry.address.clone())).collect()
+    }
+
+    /// Returns all other nodes that this one knows, including removed ones and those that its map does not list yet.
+    pub(crate) fn peers(&self) -> Vec<NodeId> {
+        self.peers.read().keys().copied().filter(|node| *node != self.me.node).collect()
+    }
+
+    /// Returns the address of a node; empty if unknown.
+    pub fn address(&self, node: NodeId) -> String {
+        self.peers.read().get(&node).map(|entry| entry.address.clone()).unwrap_or_default()
+    }
+
+    /// Returns the address for the next attempt to connect to a node. If it may have moved, its possible addresses are
+    /// tried in turn.
+    pub fn next_address(&self, node: NodeId) -> String {
+        let mut peers = self.peers.write();
+        let Some(entry) = peers.get_mut(&node) else { return String::new() };
+        let turn = entry.attempts % (entry.other_addresses.len() + 1);
+        entry.attempts += 1;
+        entry.other_addresses.get(turn).unwrap_or(&entry.address).clone()
+    }
+
+    /// Remembers the addresses that another node has for the nodes. They may be older than those known here.
+    pub fn suggest_addresses(&self, nodes: &[(NodeId, String)]) {
+        let mut peers = self.peers.write();
+        for (node, address) in nodes {
+            if let Some(entry) = peers.get_mut(node) {
+                entry.suggest_address(address);
+            }
+        }
+    }
+
+    /// Sets the address that a known node has announced. An empty address changes nothing.
+    pub fn set_address(&self, node: NodeId, address: &str) {
+        let mut peers = self.peers.write();
+        let Some(entry) = peers.get_mut(&node) else { return };
+        if address.is_empty() || address.len() > MAX_ADDRESS {
+            return;
+        }
+        entry.other_addresses.clear();
+        if entry.address == address {
+            return;
+        }
+        entry.address = address.to_owned();
+        drop(peers);
+        // Clients and other nodes receive the new address.
+        self.announce(|_| true);
+    }
+
+    /// Returns the highest feature level that all nodes of the cluster support; `None` unless all are connected.
+    pub fn common_level(&self) -> Option<Level> {
+        let map = self.map()?;
+        let peers = self.peers.read();
+        let level_of = |(node, _)| {
+            let entry = peers.get(&node)?;
+            entry.level.filter(|_| entry.link.as_ref().is_some_and(Outbound::is_connected))
+        };
+        let others = map.members().filter(|(node, _)| *node != self.me.node).map(level_of);
+        others.chain([Some(self.me.level)]).min().flatten()
+    }
+
+    /// Returns the send queue of the link to `node`; `None` if there is no link.
+    pub fn outbound(&self, node: NodeId) -> Option<Outbound> {
+        self.peers.read().get(&node).and_then(|entry| entry.link.clone())
+    }
+
+    /// Sets the send queue of the link to `node`. Unknown nodes are ignored.
+    pub fn set_link(&self, node: NodeId, link: Outbound) {
+        if let Some(entry) = self.peers.write().get_mut(&node) {
+            entry.link = Some(link);
+        }
+    }
+
+    /// Returns the nodes to which this node has a connected link.
+    pub fn connected(&self) -> Vec<NodeId> {
+        let peers = self.peers.read();
+        let is_up = |entry: &PeerEntry| entry.link.as_ref().is_some_and(Outbound::is_connected);
+        peers.iter().filter(|(_, entry)| is_up(entry)).map(|(node, _)| *node).collect()
+    }
+
+    /// Checks whether this node has lost its data: it waits to create a cluster, but the connecting node has a map of
+    /// that cluster, with the data directory `known` for this node. 0 means that it has no map.
+    ///
+    /// # Errors
+    /// When this node has another data directory.
+    pub(in crate::net) fn check_self(&self, known: u64) -> Result<(), HandshakeError> {
+        let Identity { node, store: actual, .. } = self.me;
+        if known == 0 || known == actual || !self.is_founding() {
+            return Ok(());
+        }
+        Err(HandshakeError::Store { node, known, actual })
+    }
+
+    /// Accepts a node that has joined after this one received its map, if it knows the data directory of this node.
+    ///
+    /// All nodes that this one knows may have been replaced while it was down. Then only a new node can send it the
+    /// current map, which lists that node.
+    pub(in crate::net) fn introduce(&self, hello: &Hello) {
+        let (Some(node), Some(map)) = (hello.node, self.map()) else { return };
+        let is_newer = map.nodes.keys().all(|known| *known < node);
+        let has_address = (1..=MAX_ADDRESS).contains(&hello.address.len());
+        if !is_newer || !has_address || hello.peer_store != self.me.store || mutant!(RejectsNewerNodes) {
+            return;
+        }
+        let mut peers = self.peers.write();
+        if peers.len() < map.nodes.len() + MAX_UNLISTED {
+            let entry = PeerEntry::at(hello.address.clone());
+            peers.entry(node).or_insert(entry);
+        }
+    }
+
+    /// Checks the data directory and the feature level of a node that connects, and records both. The data directory
+    /// must be the same as before, except that founders may change it until the cluster is created. Clients need no
+    /// check.
+    ///
+    /// # Errors
+    /// When the node is unknown, has another data directory than before, or lacks features that the cluster uses.
+    pub fn check_peer(&self, peer: Peer) -> Result<(), HandshakeError> {
+        let Peer::Node { node, store, level } = peer else { return Ok(()) };
+        let used = self.level();
+        let mut peers = self.peers.write();
+        let is_founding = self.is_founding();
+        let entry = peers.get_mut(&node).ok_or(HandshakeError::UnknownNode { node })?;
+        match entry.store {
+            Some(known) if known != store && !is_founding => {
+                Err(HandshakeError::Store { node, known, actual: store })
+            }
+            _ if level < used => Err(HandshakeError::Level { node, theirs: level, used }),
+            _ => {
+                entry.store = Some(store);
+                entry.level = Some(level);
+                Ok(())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::features::FIRST;
+
+    #[test]
+    fn a_node_that_may_have_moved_is_tried_at_each_address_until_it_announces_one() {
+        let me = Identity { cluster: "test".to_owned(), node: NodeId(1), store: 1, shards: 1, level: FIRST };
+        let (peer, old, new) = (NodeId(2), "old:1".to_owned(), "new:1".to_owned());
+        let router = Router::new(me, [(peer, old.clone())]);
+        let next_two = || {
+            let mut addresses = [router.next_address(peer), router.next_address(peer)];
+            addresses.sort();
+            addresses
+        };
+        assert_eq!(next_two(), [&*old, &*old]);
+        router.suggest_addresses(&[(peer, new.clone())]);
+        assert_eq!(next_two(), [&*new, &*old]);
+        assert_eq!(router.address(peer), old, "other nodes may have outdated addresses");
+        router.set_address(peer, &new);
+        assert_eq!(next_two(), [&*new, &*new]);
+        assert_eq!(router.address(peer), new);
+    }
+}
