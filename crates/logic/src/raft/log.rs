@@ -255,6 +255,20 @@ impl Log {
         entries
     }
 
+    /// Asserts how the indexes of the log relate. It takes constant time.
+    pub fn check_invariants(&self) {
+        let (base, last) = (self.base.index, self.last().index);
+        let Log { commit, applied, durable, unwritten, .. } = *self;
+        assert!(
+            (base..=last).contains(&commit),
+            "commit index {commit} is outside the log, {base} to {last}"
+        );
+        assert!(applied >= base, "the log is compacted to {base}, but applied only to {applied}");
+        assert!(durable < unwritten, "{durable} counts as durable, but {unwritten} was never written");
+        assert!(unwritten <= last + 1, "the next write, at {unwritten}, would leave a gap after {last}");
+        assert_eq!(self.sizes.len(), self.entries.len(), "every entry in memory has a size");
+    }
+
     /// Whether there are entries to write.
     pub fn has_unwritten(&self) -> bool {
         self.unwritten <= self.last().index

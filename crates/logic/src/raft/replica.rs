@@ -120,6 +120,7 @@ impl Raft {
         self.leader_ready();
         let persist = self.take_persist();
         self.send_held_messages();
+        self.log.check_invariants();
         let mut output = std::mem::take(&mut self.output);
         output.persist = persist;
         output.committed = self.log.take_committed();
@@ -257,6 +258,10 @@ impl Raft {
     }
 
     pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
+        let old = self.hard_state;
+        assert!(hard_state.term >= old.term, "the term must not decrease");
+        let changes_vote = hard_state.term == old.term && old.vote.is_some() && hard_state.vote != old.vote;
+        assert!(!changes_vote || mutant!(VotesTwice), "the vote of term {} must not change", old.term);
         if self.hard_state != hard_state {
             self.hard_state = hard_state;
             self.disk.hard_state_changed = true;
