@@ -1,8 +1,9 @@
 //! The time source of actors.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// Returns the Unix time in milliseconds. For display only; no decision depends on it.
@@ -68,6 +69,6 @@ impl Skew {
     }
 
     fn course(&self) -> MutexGuard<'_, Course> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

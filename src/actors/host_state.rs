@@ -1,7 +1,9 @@
 //! The replicas of a node, and what it has heard about its cluster.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::watching::WatchCounts;
 use crate::logic::cluster::ClusterMap;
@@ -130,5 +132,5 @@ impl HostState {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Every change is a single step, so a panic elsewhere cannot leave the value inconsistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

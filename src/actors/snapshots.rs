@@ -1,6 +1,8 @@
 //! Reading and writing snapshot chunks for a shard, on a thread that may block.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::background::Background;
 use super::restore::restore;
@@ -88,7 +90,7 @@ impl SnapshotIo {
         mark: &SnapshotMark,
         number: u32,
     ) -> Result<Option<(bytes::Bytes, bool)>, StorageError> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         if open.outgoing.as_ref().is_none_or(|(opened, _)| opened != mark) {
             open.outgoing = Some((mark.clone(), self.store.read(mark)?));
         }
@@ -113,7 +115,7 @@ impl SnapshotIo {
                 Ok(complete) => (Input::ChunkStored { transfer, number }, complete),
                 Err(error) => {
                     tracing::warn!(%snapshot, number, error, "cannot install a snapshot from the leader");
-                    io.open.lock().unwrap_or_else(PoisonError::into_inner).incoming = None;
+                    io.open.lock().incoming = None;
                     (Input::SnapshotFailed { transfer }, None)
                 }
             };
@@ -127,7 +129,7 @@ impl SnapshotIo {
         generation: u64,
         StoreChunk { transfer, chunk }: StoreChunk,
     ) -> Result<Option<SnapshotMark>, StorageError> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         let key = (generation, transfer);
         if chunk.number == 0 {
             // Delete the old file first, because the new one may have the same name.
@@ -164,7 +166,7 @@ impl SnapshotIo {
     fn sweep(&self, change: impl FnOnce(&mut Open) + Send + 'static) {
         let io = self.clone();
         self.thread.run(move || {
-            let mut open = io.open.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut open = io.open.lock();
             change(&mut open);
             let Some(newest) = open.newest.clone() else { return };
             let in_use = open.in_use;
@@ -237,7 +239,7 @@ mod tests {
             },
         };
         assert!(matches!(io.store_now(1, chunk(0, false)), Err(StorageError::Refused(_))));
-        io.open.lock().expect("not poisoned").incoming = None;
+        io.open.lock().incoming = None;
         assert!(matches!(io.store_now(1, chunk(1, true)), Err(StorageError::Refused(_))));
     }
 

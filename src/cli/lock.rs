@@ -327,11 +327,7 @@ async fn until_ended(processes: &mut ProcessTree, signal: Option<i32>) {
 
 /// Returns the host name and process ID, to identify the holder of a lock.
 fn this_process() -> String {
-    let mut name = [0u8; 256];
-    // SAFETY: the buffer is valid for this length. If the call fails, the name is empty.
-    unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) };
-    let host = name.split(|byte| *byte == 0).next().unwrap_or_default();
-    format!("{}:{}", String::from_utf8_lossy(host), std::process::id())
+    format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id())
 }
 
 fn status_text(status: &LockStatus) -> String {

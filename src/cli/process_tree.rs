@@ -10,6 +10,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 
 use libc::pid_t;
+use rustix::process::{WaitOptions, wait};
 
 use super::relay::Received;
 
@@ -28,10 +29,7 @@ pub(super) struct ProcessTree {
 impl ProcessTree {
     pub(super) fn spawn(command: &mut Command) -> io::Result<ProcessTree> {
         #[cfg(target_os = "linux")]
-        // SAFETY: the call takes plain numbers.
-        if unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1 as libc::c_ulong) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let inherited = children_by_parent().remove(&own_id()).into_iter().flatten().collect();
         let child = command.spawn()?.id().cast_signed();
         Ok(ProcessTree { child, status: None, inherited })
@@ -53,16 +51,14 @@ impl ProcessTree {
     /// Reaps the children that have ended. Returns whether there are others.
     fn reap(&mut self) -> bool {
         loop {
-            let mut status = 0;
-            // SAFETY: the pointer is valid during the call.
-            match unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) } {
-                0 => return true,
+            match wait(WaitOptions::NOHANG) {
+                Ok(None) => return true,
                 // A call that does not block fails only if there is no child.
-                -1 => return false,
-                child if child == self.child && self.status.is_none() => {
-                    self.status = Some(ExitStatus::from_raw(status));
+                Err(_) => return false,
+                Ok(Some((child, status))) if child.as_raw_pid() == self.child && self.status.is_none() => {
+                    self.status = Some(ExitStatus::from_raw(status.as_raw()));
                 }
-                other => drop(self.inherited.remove(&other)),
+                Ok(Some((other, _))) => drop(self.inherited.remove(&other.as_raw_pid())),
             }
         }
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::output;
@@ -198,7 +198,7 @@ impl Args {
                         let plan = self.plan(seed, false);
                         let outcome = run(&plan);
                         let failure = self.failure(&plan, &outcome);
-                        let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut totals = totals.lock();
                         if failure.is_some() && totals.failed.len() < MAX_LISTED && !self.json {
                             // Long simulations can take hours, so failures are reported immediately.
                             progress.print(&format!("seed {seed} failed: {} --timeline", plan.command()));
@@ -210,7 +210,7 @@ impl Args {
                 });
             }
         });
-        totals.into_inner().unwrap_or_else(PoisonError::into_inner)
+        totals.into_inner()
     }
 
     fn text(&self, totals: &Totals, summary: String, wall_s: f64) -> String {

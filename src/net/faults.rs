@@ -1,7 +1,8 @@
 //! Fault injection for the packets sent over a link.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The faults injected into the packets sent over a link. Changes take effect immediately and persist across
 /// reconnections. Keep-alives are exempt, so that a lossy link stays connected.
@@ -88,7 +89,7 @@ impl LinkFaults {
     }
 
     fn lock(&self) -> MutexGuard<'_, Faults> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

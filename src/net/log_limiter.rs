@@ -1,9 +1,9 @@
 //! Limits repeated log messages, so that a peer that is refused over and over does not flood the log.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Admits each distinct message once per interval, and a limited number of distinct messages of each kind, because
@@ -43,7 +43,7 @@ impl LogLimiter {
     pub fn admit(&self, line: &str) -> Option<u64> {
         let now = Instant::now();
         let fresh = |known: &Line| now.duration_since(known.logged) < self.every;
-        let mut kinds = self.kinds.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut kinds = self.kinds.lock();
         let word = line.split(' ').next().unwrap_or_default();
         if !kinds.contains_key(word) && kinds.len() >= Self::KINDS {
             kinds.retain(|_, kind| kind.lines.values().any(fresh));

@@ -1,8 +1,9 @@
 //! The send queue of a connection: bounded by packets and by bytes, and usable from any thread.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
 use tokio::sync::Notify;
 
@@ -276,7 +277,7 @@ impl Outbound {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // After a panic under this lock, the counters are off by at most one packet, and the queue stays usable.
-        self.shared.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.shared.state.lock()
     }
 }
 

@@ -14,10 +14,11 @@ mod port;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::RwLock;
 use ring::rand::{SystemRandom, generate};
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring as provider};
@@ -231,7 +232,7 @@ impl Certificates {
     }
 
     fn current(&self) -> Arc<Loaded> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     /// Returns the certificates for a new connection. First reloads them if a check is due and the files have changed.
@@ -281,7 +282,7 @@ impl Certificates {
             }
         }
         tracing::info!("certificates reloaded; new connections use them");
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+        *self.current.write() = Arc::new(loaded);
         Ok(())
     }
 

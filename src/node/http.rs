@@ -12,7 +12,7 @@ mod traffic;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
@@ -30,6 +30,7 @@ use axum::{Extension, Json};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::stream::unfold;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
@@ -82,9 +83,7 @@ pub(super) fn supervisor(shared: &Arc<Shared>, address: String) -> Supervisor {
     let sampled = current.clone();
     let sampler = ChildSpec::new("sampler", move |_| {
         let current = sampled.clone();
-        FutureActor::new(traffic::sample(move || {
-            current.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
-        }))
+        FutureActor::new(traffic::sample(move || current.lock().upgrade()))
     });
     let server = server("http", policy, move || {
         let (shared, address, current) = (shared.clone(), address.clone(), current.clone());
@@ -129,7 +128,7 @@ async fn open(
         listings: Semaphore::new(keys::MAX_LISTINGS),
         log: LogLimiter::default(),
     });
-    *current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&state);
+    *current.lock() = Arc::downgrade(&state);
     let routes = routes(state.clone());
     // Otherwise open pages could make a supervisor restart a healthy node.
     let busy =

@@ -98,9 +98,7 @@ fn device(dir: &Path) -> io::Result<u64> {
 fn memory_used() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").ok();
     let pages = pages.and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok());
-    // SAFETY: sysconf takes a plain number.
-    let page = u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096);
-    pages.unwrap_or(0) * page
+    pages.unwrap_or(0) * rustix::param::page_size() as u64
 }
 
 /// Returns the memory of the machine, also on systems without `/proc`.

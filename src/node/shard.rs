@@ -1,9 +1,10 @@
 //! Assembles the actors of one shard: applier, Raft peer, KV server and watch server under one supervisor.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::exit::DAMAGED;
@@ -84,7 +85,7 @@ impl ShardDisk {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<RecoveredShard>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,8 +1,10 @@
 //! Adapts a node to its machine: lowers configured sizes to what disk, memory and file descriptors allow, and tracks
 //! how large the stores may become. [`capacity`](crate::logic::capacity) does the calculations.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::config::Config;
 use super::exit::{Failure, INTERNAL};
@@ -95,7 +97,7 @@ struct DiskState {
 }
 
 fn lock(state: &Mutex<DiskState>) -> MutexGuard<'_, DiskState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 /// Returns the part of the disk that one node may use. `free` is an upper bound for the free space, for fault

@@ -5,10 +5,11 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -61,12 +62,12 @@ pub struct SimFiles {
 impl SimFiles {
     /// Returns the newest cluster map.
     pub fn map(&self) -> Option<Arc<ClusterMap>> {
-        self.map.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.map.lock().clone()
     }
 
     /// Replaces or deletes the cluster map.
     pub fn set_map(&self, map: Option<ClusterMap>) {
-        *self.map.lock().unwrap_or_else(PoisonError::into_inner) = map.map(Arc::new);
+        *self.map.lock() = map.map(Arc::new);
     }
 }
 

@@ -539,6 +539,8 @@ impl Moto {
     }
 
     fn store(&self) -> Arc<dyn ObjectStore> {
+        // It fails if another test has installed the provider.
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = AmazonS3Builder::new().with_bucket_name("test-bucket").with_endpoint(&self.endpoint);
         let builder =
             builder.with_access_key_id("name").with_secret_access_key("secret").with_allow_http(true);

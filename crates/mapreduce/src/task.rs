@@ -4,7 +4,12 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, getrlimit, kill_process, kill_process_group, setrlimit,
+};
 
 use super::function::Functions;
 use super::run_file::Index;
@@ -69,24 +74,13 @@ pub fn return_freed_memory() {
 /// A merge opens the output of many map tasks at once, and a node has a connection for each client. If the limit cannot
 /// be raised, it stays as it is, and merges need more passes.
 pub fn raise_open_file_limit() {
-    // SAFETY: the pointers are valid during the calls.
-    unsafe {
-        let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 {
-            limit.rlim_cur = limit.rlim_max;
-            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
-        }
-    }
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
 /// Returns how many files this process may have open at once.
 pub fn open_file_limit() -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the pointer is to a value that lives through the call.
-    match unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } {
-        0 => limit.rlim_cur,
-        _ => u64::MAX,
-    }
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 /// The output of a successful attempt.
@@ -257,16 +251,13 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // A panic cannot leave this data half changed.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Kills all processes of a group, if any are left.
 pub(super) fn kill_group(group: i32) {
-    // SAFETY: kill(2) accesses no memory. This process created the group and has not reaped its leader, so the id is
-    // valid.
-    unsafe {
-        libc::kill(-group, libc::SIGKILL);
-    }
+    // This process created the group and has not reaped its leader, so the id is still its own.
+    let _ = kill_process_group(Pid::from_raw(group).expect("a process id is positive"), Signal::KILL);
 }
 
 /// The environment variable that identifies the processes of a task's commands. Process groups are not enough, because
@@ -282,17 +273,15 @@ pub(super) fn kill_marked(mark: &str) {
     for _ in 0..MAX_SEARCHES {
         let mut found = false;
         for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let Some(process) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
+            let Some(process) = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?))
+            else {
                 continue;
             };
             // Empty if the process has ended.
             let environment = std::fs::read(entry.path().join("environ")).unwrap_or_default();
             if environment.split(|byte| *byte == 0).any(|other| other == variable.as_bytes()) {
                 found = true;
-                // SAFETY: kill(2) accesses no memory.
-                unsafe {
-                    libc::kill(process, libc::SIGKILL);
-                }
+                let _ = kill_process(process, Signal::KILL);
             }
         }
         if !found {

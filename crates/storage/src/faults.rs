@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Controls the faults of a disk, which has none at first. Clones control the same disk, from any thread, while it is
 /// in use.
@@ -22,7 +24,7 @@ struct Planned {
 
 impl DiskFaults {
     fn planned(&self) -> MutexGuard<'_, Planned> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Delays every write by `by`; zero restores the disk.

@@ -4,12 +4,12 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::directory::create_durably;
 use super::disk::Disk;
@@ -102,7 +102,7 @@ impl RealDisk {
 
     fn files(&self) -> MutexGuard<'_, HashMap<String, Arc<Open>>> {
         // The map is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     fn file(&self, name: &str) -> io::Result<Arc<Open>> {
@@ -161,26 +161,14 @@ fn aligned(memory: &mut Vec<u8>, length: usize) -> usize {
 /// Returns the free space in the file system of an existing directory, in bytes.
 #[doc(hidden)]
 pub fn free_bytes(directory: &Path) -> io::Result<u64> {
-    let path = std::ffi::CString::new(directory.as_os_str().as_bytes())?;
-    let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: `path` is NUL-terminated and `stat` is writable memory of the right size.
-    if unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call succeeded, so it has filled the structure.
-    let stat = unsafe { stat.assume_init() };
-    #[allow(clippy::useless_conversion, reason = "the fields have 32 bits on some systems")]
-    Ok(u64::from(stat.f_bavail).saturating_mul(stat.f_frsize.into()))
+    let stat = rustix::fs::statvfs(directory)?;
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 /// Drops the clean cached pages of a file.
 #[cfg(target_os = "linux")]
 fn drop_cached_pages(file: &File) -> io::Result<()> {
-    // SAFETY: the descriptor is open for as long as `file` lives; the call touches no memory of ours.
-    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
-        0 => Ok(()),
-        code => Err(io::Error::from_raw_os_error(code)),
-    }
+    Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -189,6 +177,8 @@ use invalidate_mapping as drop_cached_pages;
 /// Drops the cached pages of a file in the way that POSIX offers.
 #[cfg(any(test, not(target_os = "linux")))]
 fn invalidate_mapping(file: &File) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
     let length = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
     if length == 0 {
         return Ok(());

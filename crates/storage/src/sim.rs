@@ -10,7 +10,8 @@ mod image;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::device::{DirectoryOp, File};
 use self::image::SECTOR;
@@ -54,7 +55,7 @@ impl SimDisk {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // A panic in the code under test is part of the simulation. It cannot leave the state half-changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Deletes all files.

@@ -7,9 +7,9 @@
 mod stepped;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::thread::JoinHandle;
 
@@ -19,6 +19,7 @@ use super::disk::Disk;
 use super::error::StorageError;
 use super::log::{Log, LogOptions};
 use super::segment::FileTask;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_logic::ids::{Index, ShardId};
 use quorate_logic::raft::entry::Entry;
 
@@ -64,7 +65,7 @@ struct Shared {
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         // No code that can panic runs while the lock is held.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Queues an item. If the log has stopped, refuses it and returns false.
@@ -190,7 +191,7 @@ impl WalHandle {
     pub fn waits_for_snapshot(&self, shard: ShardId, too_much: u64) -> bool {
         let is_too_long =
             !self.shared.is_mostly_live.load(Ordering::Relaxed) || self.disk_bytes() >= too_much;
-        is_too_long && self.shared.pinning.lock().unwrap_or_else(PoisonError::into_inner).contains(&shard)
+        is_too_long && self.shared.pinning.lock().contains(&shard)
     }
 }
 
@@ -271,7 +272,7 @@ impl Writer {
     fn next(&self) -> Vec<Item> {
         let mut queue = self.shared.queue();
         while queue.items.is_empty() && !queue.closing {
-            queue = self.shared.filled.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            self.shared.filled.wait(&mut queue);
         }
         std::mem::take(&mut queue.items)
     }
@@ -385,7 +386,7 @@ impl Writer {
         self.shared.disk_bytes.store(self.log.disk_bytes(), Ordering::Relaxed);
         self.shared.room_in_files.store(self.log.room_in_files(), Ordering::Relaxed);
         self.shared.is_mostly_live.store(self.log.is_mostly_live(), Ordering::Relaxed);
-        let mut pinning = self.shared.pinning.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pinning = self.shared.pinning.lock();
         *pinning = self.log.shards_pinning_segments().to_vec();
         Ok(())
     }

@@ -1,9 +1,10 @@
 //! Point-in-time copies of stores, from which backups are read.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -105,6 +106,6 @@ impl Copies {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Copy>> {
         // The map is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -41,7 +41,7 @@ impl DiskUse {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::actors::background::Job;
@@ -50,9 +50,9 @@ mod tests {
     async fn a_disk_that_hangs_blocks_one_job_and_no_caller() {
         let hanging: Arc<Mutex<Vec<Job>>> = Arc::default();
         let jobs = hanging.clone();
-        let thread = Background::queue(move |job| jobs.lock().expect("no panic").push(job));
+        let thread = Background::queue(move |job| jobs.lock().push(job));
         let end_next = || {
-            let mut jobs = std::mem::take(&mut *hanging.lock().expect("no panic"));
+            let mut jobs = std::mem::take(&mut *hanging.lock());
             assert_eq!(jobs.len(), 1, "there is one job for all callers");
             jobs.remove(0)();
         };

@@ -5,11 +5,12 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 
 use super::worker::CallCoordinator;
@@ -64,14 +65,11 @@ impl FileCache {
         if shipped.is_empty() {
             return Ok(Arc::default());
         }
-        let fetched =
-            self.jobs.lock().unwrap_or_else(PoisonError::into_inner).entry(job).or_default().clone();
+        let fetched = self.jobs.lock().entry(job).or_default().clone();
         let mut seen = 0;
         let mut files = loop {
-            match fetched.files.try_lock() {
-                Ok(files) => break files,
-                Err(TryLockError::Poisoned(error)) => break error.into_inner(),
-                Err(TryLockError::WouldBlock) => {}
+            if let Some(files) = fetched.files.try_lock() {
+                break files;
             }
             let chunks = fetched.chunks.load(Ordering::Relaxed);
             if chunks != seen {
@@ -92,7 +90,7 @@ impl FileCache {
 
     /// Forgets a job. The caller deletes its files.
     pub fn forget(&self, job: JobId) {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
+        self.jobs.lock().remove(&job);
     }
 
     fn fetch(

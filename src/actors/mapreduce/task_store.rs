@@ -14,7 +14,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::logic::mapreduce::job::Phase;
 use crate::logic::mapreduce::record::{JobId, WorkerId};
@@ -106,7 +108,7 @@ impl TaskStore {
     /// # Errors
     /// If the file system fails.
     pub fn remove_job(&self, job: JobId) -> io::Result<()> {
-        self.indices.lock().unwrap_or_else(PoisonError::into_inner).retain(|work, _| work.job != job);
+        self.indices.lock().retain(|work, _| work.job != job);
         match fs::remove_dir_all(self.job_dir(job)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -130,7 +132,7 @@ impl TaskStore {
             let length = fs::metadata(self.output_path(work)).ok()?.len();
             return Some(Extent { length, ..Extent::default() });
         };
-        let cached = self.indices.lock().unwrap_or_else(PoisonError::into_inner).get(&work).cloned();
+        let cached = self.indices.lock().get(&work).cloned();
         let index = match cached {
             // Checks that the file still exists, so that all lost outputs are reported now and not one by one when they
             // are read.
@@ -146,7 +148,7 @@ impl TaskStore {
             .inspect_err(|error| tracing::warn!(attempt = %work.attempt, %error, "cannot read a map output"))
             .ok();
         let index = Arc::new(index?);
-        let mut indices = self.indices.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut indices = self.indices.lock();
         if indices.len() >= MAX_INDICES {
             indices.pop_first();
         }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -216,5 +217,5 @@ async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -
 
 fn lock(served: &Mutex<Served>) -> MutexGuard<'_, Served> {
     // Every change is a single step, so a panic elsewhere cannot leave the value inconsistent.
-    served.lock().unwrap_or_else(PoisonError::into_inner)
+    served.lock()
 }

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -45,7 +46,7 @@ impl PortTls {
     /// Performs the handshake. Also returns the common name of the client's certificate, if it has a certificate.
     pub(crate) async fn accept(self: &Arc<Self>, plain: Stream) -> io::Result<(Stream, Option<String>)> {
         let _ = timeout(MAX_RELOAD_TIME, self.clone().reload()).await;
-        let config = self.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let config = self.current.lock().clone();
         let Stream { reader, writer, remote, .. } = plain;
         let tls = TlsAcceptor::from(config).accept(join(reader, writer)).await?;
         let name = tls.get_ref().1.peer_certificates().and_then(<[_]>::first).map(|der| common_name(der));
@@ -59,7 +60,7 @@ impl PortTls {
         }
         let reload = move || {
             match load(&self.files) {
-                Ok(config) => *self.current.lock().unwrap_or_else(PoisonError::into_inner) = config,
+                Ok(config) => *self.current.lock() = config,
                 Err(error) => {
                     if let Some(repeats) = self.log.admit(&error.to_string()) {
                         tracing::warn!(%error, repeats, "cannot reload certificates; keeping the old ones");

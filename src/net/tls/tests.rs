@@ -170,7 +170,7 @@ fn unchecked(inner: Arc<dyn Transport>, root: &Made, own: &Made) -> TlsTransport
     let key = rustls::sign::CertifiedKey::from_der(chain, key, &crypto()).expect("they match");
     let key = Arc::new(rustls::sign::SingleCertAndKey::from(key));
     {
-        let mut current = certificates.current.write().expect("not poisoned");
+        let mut current = certificates.current.write();
         let loaded = Arc::get_mut(&mut current).expect("it has no other user");
         Arc::make_mut(&mut loaded.client).client_auth_cert_resolver = key.clone();
         Arc::make_mut(loaded.server.as_mut().expect("it is a node")).cert_resolver = key;

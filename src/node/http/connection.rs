@@ -1,6 +1,6 @@
 //! Serves one HTTP connection, and closes it when it is idle.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -31,12 +32,12 @@ pub(super) struct Activity(Arc<Mutex<Instant>>);
 impl Activity {
     /// Keeps the connection open for another [`IDLE_TIMEOUT`].
     pub(super) fn record(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.0.lock() = Instant::now();
     }
 
     async fn wait_until_idle(&self) {
         loop {
-            let deadline = *self.0.lock().unwrap_or_else(PoisonError::into_inner) + IDLE_TIMEOUT;
+            let deadline = *self.0.lock() + IDLE_TIMEOUT;
             if deadline <= Instant::now() {
                 return;
             }

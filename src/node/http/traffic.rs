@@ -2,7 +2,7 @@
 //! requests, so the samples add up all nodes.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -44,7 +44,7 @@ pub(super) async fn sample(current: impl Fn() -> Option<Arc<AppState>>) {
     loop {
         if let Some(state) = current() {
             let counters = ask(&state).await;
-            state.traffic.lock().unwrap_or_else(PoisonError::into_inner).add(Instant::now(), counters);
+            state.traffic.lock().add(Instant::now(), counters);
         }
         sleep(INTERVAL).await;
     }
@@ -62,7 +62,7 @@ async fn ask(state: &AppState) -> BTreeMap<NodeId, Latencies> {
 
 /// Answers `/traffic`.
 pub(super) async fn samples(State(state): State<Arc<AppState>>) -> Json<Value> {
-    let traffic = state.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+    let traffic = state.traffic.lock();
     let samples = traffic.samples.iter().map(|(end, reads, writes)| {
         json!({"age_ms": end.elapsed().as_millis() as u64, "reads": reads, "writes": writes})
     });

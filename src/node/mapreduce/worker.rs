@@ -45,10 +45,11 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::System;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
@@ -169,8 +170,7 @@ impl Worker {
         let server = Server {
             address: options.listen.clone(),
             listening: Arc::new(move |local| {
-                *announced.lock().unwrap_or_else(PoisonError::into_inner) =
-                    announced_address(local, advertise.as_deref());
+                *announced.lock() = announced_address(local, advertise.as_deref());
             }),
             transport: options.transport.clone(),
             net: NetSettings::default(),
@@ -181,7 +181,7 @@ impl Worker {
         let store = TaskStore::open(&options.directory);
         let store = store.map_err(|error| Failure::new(UNAVAILABLE, error.to_string()))?;
         let hang_timeout = options.hang_timeout;
-        let address = Arc::new(move || address.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        let address = Arc::new(move || address.lock().clone());
         let (net, policy) = (NetSettings::default(), RestartPolicy::default());
         let worker = mapreduce::worker(options, store, net, router, address, policy).await?;
         let root = Supervisor::new("process", Strategy::OneForOne)

@@ -7,7 +7,8 @@
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::programs::SHELL;
 use crate::task::PROCESS_MARK;
@@ -80,7 +81,7 @@ impl Drop for Guarded {
 
 fn state() -> MutexGuard<'static, State> {
     // A panic cannot leave this data half changed.
-    STATE.lock().unwrap_or_else(PoisonError::into_inner)
+    STATE.lock()
 }
 
 impl State {

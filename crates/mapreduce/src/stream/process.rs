@@ -186,17 +186,11 @@ fn read_lines(
 
 /// Waits until a process has exited, but does not reap it. So its id cannot be reused yet.
 fn wait_for_exit(process: i32) {
-    let id = libc::id_t::try_from(process).expect("a process id is positive");
-    loop {
-        // SAFETY: the pointer is valid during the call, and all zeros is a valid value.
-        let result = unsafe {
-            let mut info: libc::siginfo_t = std::mem::zeroed();
-            libc::waitid(libc::P_PID, id, &mut info, libc::WEXITED | libc::WNOWAIT)
-        };
-        if result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
-            return;
-        }
-    }
+    use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
+    let id = Pid::from_raw(process).expect("a process id is positive");
+    let _ =
+        rustix::io::retry_on_intr(|| waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT));
 }
 
 fn exit_text(status: ExitStatus, line: &str) -> String {

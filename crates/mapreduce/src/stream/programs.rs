@@ -9,7 +9,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path};
 use std::process::Child;
-use std::sync::{PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 /// The shell, with a path, because a shipped file may have its name.
 pub(super) const SHELL: &str = "/bin/sh";
@@ -32,7 +33,7 @@ static STARTING: RwLock<()> = RwLock::new(());
 
 /// Starts a process; see [`wait_for_starts`].
 pub(super) fn spawn(command: &mut std::process::Command) -> io::Result<Child> {
-    let _starting = STARTING.read().unwrap_or_else(PoisonError::into_inner);
+    let _starting = STARTING.read();
     command.spawn()
 }
 

@@ -14,11 +14,12 @@ mod space;
 mod write;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use super::disk::Disk;
 use super::error::StorageError;
 use super::segment::discard;
+use parking_lot::Mutex;
 use quorate_logic::ids::{LogPosition, ShardId};
 use quorate_logic::raft::entry::SnapshotMark;
 use quorate_logic::raft::entry::SnapshotMeta;

@@ -2,10 +2,10 @@
 //! can be taken later. Next come the newest snapshots, then older ones, which followers may still be receiving.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 
 use super::SnapshotStore;
 use crate::error::StorageError;
+use parking_lot::MutexGuard;
 use quorate_logic::ids::{LogPosition, ShardId};
 use quorate_logic::raft::entry::SnapshotMark;
 
@@ -61,6 +61,6 @@ impl SnapshotStore {
 
     pub(super) fn newest(&self) -> MutexGuard<'_, BTreeMap<ShardId, LogPosition>> {
         // The map is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newest.lock()
     }
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::Write;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::Mutex;
 
 use crate::cli::mr::show;
 use crate::logic::mapreduce::coordinator::JobStatus;
@@ -46,7 +47,7 @@ fn write(level: &str, message: &str) {
 /// Logs the progress of the job every few seconds.
 pub(super) fn progress(text: &str) {
     static LAST: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.lock();
     if last.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL {
         *last = Some(Instant::now());
         info(format_args!(" {text}"));

@@ -70,8 +70,7 @@ impl FileSystem {
             ));
         }
         let variable = |name: &str| std::env::var(name).ok().filter(|user| !user.is_empty());
-        // SAFETY: the call has no arguments and cannot fail.
-        let own_name = || user_name(unsafe { libc::geteuid() });
+        let own_name = || user_name(rustix::process::geteuid().as_raw());
         let user =
             ["HADOOP_USER_NAME", "LOGNAME", "USER"].into_iter().find_map(variable).unwrap_or_else(own_name);
         Ok(Self { is_local: root.is_none(), root, user })

@@ -3,9 +3,9 @@
 use std::future::Future;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::AbortHandle;
 
@@ -70,7 +70,7 @@ pub(super) async fn with_timeout<T>(
 /// Returns the runtime of the background thread, which is started by the first call.
 fn runtime_handle() -> io::Result<Handle> {
     static RUNNING: Mutex<Option<Handle>> = Mutex::new(None);
-    let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut running = RUNNING.lock();
     if let Some(handle) = &*running {
         return Ok(handle.clone());
     }

@@ -1,7 +1,7 @@
 //! The clients of object stores.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::AmazonS3Builder;
@@ -10,6 +10,7 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::http::HttpBuilder;
 use object_store::memory::InMemory;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
+use parking_lot::Mutex;
 
 use super::error::summary;
 use super::listing::Connector;
@@ -46,14 +47,14 @@ pub fn register(url: &str, store: Arc<dyn ObjectStore>) -> Result<(), String> {
     if !store_url.key.is_empty() {
         return Err(format!("{url} is not the URL of a store, because it contains a key"));
     }
-    let mut stores = STORES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut stores = STORES.lock();
     stores.insert(store_url.root(), store);
     Ok(())
 }
 
 /// Returns the store of a URL.
 pub(super) fn find(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, String> {
-    let mut stores = STORES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut stores = STORES.lock();
     let root = url.root();
     if let Some(store) = stores.get(&root) {
         return Ok(store.clone());
@@ -84,6 +85,9 @@ macro_rules! client {
 }
 
 fn build(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, object_store::Error> {
+    // The HTTP client takes its cryptography only from the default of the process. This fails if the program has
+    // chosen one, which is then used.
+    let _ = rustls::crypto::ring::default_provider().install_default();
     Ok(match url.scheme.as_str() {
         "s3" | "s3a" => client!(AmazonS3Builder::new(), url, "AWS_"),
         "gs" => client!(GoogleCloudStorageBuilder::new(), url, "GOOGLE_"),
