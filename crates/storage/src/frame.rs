@@ -159,7 +159,8 @@ mod tests {
         bytes.extend_from_slice(b"payload");
         seal(&mut bytes, 512, HEADER.salt, 41, 512);
         assert_eq!(bytes.len(), 1024);
-        let documented = include_str!("../../../docs/storage.md");
+        // A link to `docs/storage.md`, so that the package of this crate contains the page.
+        let documented = include_str!("documented.txt");
         assert!(documented.contains(&hex(&bytes[..HEADER_BYTES])), "header {}", hex(&bytes[..HEADER_BYTES]));
         assert!(documented.contains(&hex(&bytes[512..543])), "frame {}", hex(&bytes[512..543]));
         assert_eq!(SegmentHeader::decode("f", &bytes), Ok(HEADER));

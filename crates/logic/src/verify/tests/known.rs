@@ -204,7 +204,8 @@ fn one_stale_read_among_many_keys_is_found() {
 /// The example in the documentation is a valid history file.
 #[test]
 fn the_documented_lines_are_a_linearizable_history() {
-    let page = include_str!("../../../../../docs/history.md");
+    // A link to `docs/history.md`, so that the package of this crate contains the page.
+    let page = include_str!("documented.txt");
     let (_, block) = page.split_once("```json\n").expect("there is an example");
     let (lines, _) = block.split_once("```").expect("it ends");
     let mut operations = Vec::new();
