@@ -84,7 +84,7 @@ impl ShardDisk {
         self.lock().take()
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<RecoveredShard>> {
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<RecoveredShard>> {
         self.state.lock()
     }
 }
