@@ -1,0 +1,279 @@
+//! The specification of a child: how to build it, where to run it, and when to restart it.
+
+use std::fmt::{self, Display};
+use std::future::{Future, ready};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use actix::{Actor, ArbiterHandle, Context};
+use futures_util::future::LocalBoxFuture;
+
+use super::address::Address;
+use super::current::ActorId;
+use super::delivery::Delivery;
+use super::future::FutureActor;
+use super::incarnation::{Incarnation, SupervisorLink};
+use super::mailbox::{AnyMailbox, Mailbox};
+use super::port::ActorSlot;
+
+/// When a child is restarted after it ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Restart {
+    /// Always, even if it stopped itself.
+    #[default]
+    Permanent,
+    /// Only after a failure ([`Exit::is_failure`](super::Exit::is_failure)).
+    Transient,
+    /// Never, not even when its siblings restart as a group.
+    Temporary,
+}
+
+/// The thread on which a supervisor and its actors run.
+#[derive(Clone, Debug, Default)]
+pub enum Place {
+    /// The thread and task set of the parent supervisor. This needs no actix `System`, so simulations use it.
+    #[default]
+    Here,
+    /// An existing arbiter.
+    On(ArbiterHandle),
+}
+
+/// The options that actors and supervisors share as children.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChildOptions {
+    pub restart: Restart,
+    pub place: Place,
+    /// How long stopping may take before the child is killed; `None`: no limit.
+    pub shutdown: Option<Duration>,
+    /// The supervisor restarts it without a limit.
+    pub unlimited_restarts: bool,
+    /// `None`: that of its supervisor.
+    pub start_timeout: Option<Duration>,
+    /// `None`: that of its supervisor.
+    pub hang_timeout: Option<Duration>,
+}
+
+/// A child of a supervisor: an actor or another supervisor, type-erased.
+#[derive(Clone)]
+pub struct AnyChild {
+    pub(crate) name: Arc<str>,
+    pub(crate) options: ChildOptions,
+    /// The mailbox of an actor that has an [`Address`].
+    pub(crate) mailbox: Option<Arc<dyn AnyMailbox>>,
+    /// The static children of a supervisor.
+    pub(crate) below: Arc<[AnyChild]>,
+    /// Returns the future that runs an incarnation.
+    pub(crate) run: Arc<dyn Fn(SupervisorLink) -> LocalBoxFuture<'static, ()> + Send + Sync>,
+}
+
+impl AnyChild {
+    pub(crate) fn new<F: Future<Output = ()> + 'static>(
+        name: Arc<str>,
+        options: ChildOptions,
+        run: impl Fn(SupervisorLink) -> F + Send + Sync + 'static,
+    ) -> Self {
+        Self { name, options, mailbox: None, below: Arc::new([]), run: Arc::new(move |link| Box::pin(run(link))) }
+    }
+
+    /// Lets the mailboxes of this child and of all below it accept messages.
+    pub(crate) fn open_mailboxes(&self) {
+        self.mailbox.iter().for_each(|mailbox| mailbox.open());
+        self.below.iter().for_each(Self::open_mailboxes);
+    }
+
+    /// Closes and empties the mailboxes of this child and of all below it.
+    pub(crate) fn close_mailboxes(&self) {
+        self.mailbox.iter().for_each(|mailbox| mailbox.close());
+        self.below.iter().for_each(Self::close_mailboxes);
+    }
+
+    /// Whether the name can be a part of a path.
+    pub(crate) fn has_valid_name(&self) -> bool {
+        !self.name.is_empty() && !self.name.contains('/')
+    }
+}
+
+impl fmt::Debug for AnyChild {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "AnyChild({})", self.name)
+    }
+}
+
+/// Closes the mailbox of a child that is dropped, and so can never start again.
+struct MailboxOwner<A: Actor>(Arc<Mailbox<A>>);
+
+impl<A: Actor> Drop for MailboxOwner<A> {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// The future that builds an actor.
+pub(crate) type Building<A> = LocalBoxFuture<'static, Result<A, String>>;
+
+/// How to build an actor and how to supervise it. Every incarnation starts with a new actor from the factory.
+#[must_use = "a child runs only as part of a tree"]
+pub struct Child<A: Actor> {
+    name: Arc<str>,
+    build: Box<dyn Fn(Arc<ActorId>) -> Building<A> + Send + Sync>,
+    options: ChildOptions,
+    slot: Option<ActorSlot<A>>,
+    mailbox: MailboxOwner<A>,
+    drain: bool,
+}
+
+impl<A: Actor<Context = Context<A>>> Child<A> {
+    /// A child with an infallible factory. A panic in the factory is caught and counts as a failure.
+    pub fn new<F>(name: impl Into<Arc<str>>, factory: F) -> Self
+    where
+        F: Fn(&ActorId) -> A + Send + Sync + 'static,
+    {
+        Self::fallible(name, move |actor| Ok::<_, String>(factory(actor)))
+    }
+
+    /// A child with a fallible factory. An error counts as a failure.
+    pub fn fallible<F, E>(name: impl Into<Arc<str>>, factory: F) -> Self
+    where
+        F: Fn(&ActorId) -> Result<A, E> + Send + Sync + 'static,
+        E: Display + 'static,
+    {
+        Self::prepared(name, move |actor| ready(factory(&actor)))
+    }
+
+    /// A child with an asynchronous factory, which may for example read its state from disk first. The future runs on
+    /// the child's thread. It is dropped if the child is stopped or exceeds its [start timeout](Self::start_timeout).
+    pub fn prepared<F, R, E>(name: impl Into<Arc<str>>, factory: F) -> Self
+    where
+        F: Fn(Arc<ActorId>) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<A, E>> + 'static,
+        E: Display,
+    {
+        let factory = Arc::new(factory);
+        let build = move |actor| {
+            let factory = factory.clone();
+            // The factory is called when this is polled, because panics are caught there.
+            Box::pin(async move { factory(actor).await.map_err(|error| error.to_string()) }) as Building<A>
+        };
+        let options = ChildOptions { shutdown: Some(Duration::from_secs(5)), ..ChildOptions::default() };
+        let mailbox = MailboxOwner(Arc::default());
+        Self { name: name.into(), build: Box::new(build), options, slot: None, mailbox, drain: true }
+    }
+
+    /// A child that can be built only once, because its factory consumes something, such as an accepted connection.
+    /// It is [`Temporary`](Restart::Temporary).
+    pub fn once<F>(name: impl Into<Arc<str>>, factory: F) -> Self
+    where
+        F: FnOnce(&ActorId) -> A + Send + 'static,
+    {
+        let factory = Mutex::new(Some(factory));
+        let build = move |actor: &ActorId| {
+            let factory = factory.lock().unwrap_or_else(PoisonError::into_inner).take();
+            factory.map(|build| build(actor)).ok_or("this child can be started only once")
+        };
+        Self::fallible(name, build).restart(Restart::Temporary)
+    }
+
+    /// Returns the address of this child. It can be used at once: messages wait in the mailbox until the actor is up,
+    /// and while it restarts.
+    pub fn address(&self) -> Address<A> {
+        Address::new(self.name.clone(), self.mailbox.0.clone())
+    }
+
+    /// Sets how many messages may wait behind its [`address`](Self::address). The default is 1024.
+    ///
+    /// # Panics
+    /// If `messages` is zero.
+    pub fn capacity(self, messages: usize) -> Self {
+        assert!(messages > 0, "the mailbox of {} needs a capacity of at least 1", self.name);
+        self.mailbox.0.set_capacity(messages);
+        self
+    }
+
+    /// Sets whether the actor handles the messages behind its [`address`](Self::address) before it is stopped for good.
+    /// The default is true. The [shutdown timeout](Self::shutdown_timeout) includes this time.
+    pub fn drain(mut self, drain: bool) -> Self {
+        self.drain = drain;
+        self
+    }
+
+    /// Sets how long an asynchronous factory may take without calling [`progress`](super::progress). After that the
+    /// start has failed. The default is that of the [tree](super::Tree::start_timeout). `Duration::MAX`: no limit.
+    pub fn start_timeout(mut self, timeout: Duration) -> Self {
+        self.options.start_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets how long the actor may stay in one `ctx.wait` or `AtomicResponse` without calling
+    /// [`progress`](super::progress). After that, and at most a quarter of `timeout` later, it is dropped and ends with
+    /// [`Exit::Hung`](super::Exit::Hung). An idle actor never hangs. The default is that of the
+    /// [tree](super::Tree::hang_timeout). `Duration::MAX`: no limit.
+    pub fn hang_timeout(mut self, timeout: Duration) -> Self {
+        self.options.hang_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets when the child is restarted. The default is [`Restart::Permanent`].
+    pub fn restart(mut self, restart: Restart) -> Self {
+        self.options.restart = restart;
+        self
+    }
+
+    /// Sets how long stopping may take before the actor is killed. The default is five seconds. An actor whose
+    /// `stopping` hook returns `Continue` runs until then.
+    pub fn shutdown_timeout(mut self, timeout: Duration) -> Self {
+        self.options.shutdown = Some(timeout);
+        self
+    }
+
+    /// Restarts the child without a limit. However often it fails, its supervisor does not give up, but retries with
+    /// delays that grow up to the policy's maximum.
+    pub fn unlimited_restarts(mut self) -> Self {
+        self.options.unlimited_restarts = true;
+        self
+    }
+
+    /// Sets the slot that holds the address of the current incarnation.
+    pub fn slot(mut self, slot: &ActorSlot<A>) -> Self {
+        slot.bind();
+        self.slot = Some(slot.clone());
+        self
+    }
+}
+
+impl Child<FutureActor> {
+    /// A child that is a future. An error or a panic is a failure. The child is [`Transient`](Restart::Transient), so
+    /// it has ended for good when it returns `Ok`. A stop drops the future.
+    ///
+    /// A future may wait for any time, so it does not inherit a hang timeout. With a
+    /// [`hang_timeout`](Self::hang_timeout) of its own, it must call [`progress`](super::progress) that often.
+    pub fn future<F, R, E>(name: impl Into<Arc<str>>, factory: F) -> Self
+    where
+        F: Fn(&ActorId) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<(), E>> + 'static,
+        E: Display,
+    {
+        Self::new(name, move |actor| FutureActor::fallible(factory(actor)))
+            .restart(Restart::Transient)
+            .hang_timeout(Duration::MAX)
+    }
+}
+
+impl<A: Actor> fmt::Debug for Child<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Child({})", self.name)
+    }
+}
+
+impl<A: Actor<Context = Context<A>>> From<Child<A>> for AnyChild {
+    fn from(child: Child<A>) -> Self {
+        let Child { name, build, options, slot, mailbox, drain } = child;
+        // No address can be taken from here on, so an actor without one need not look at its mailbox.
+        let owner = (Arc::strong_count(&mailbox.0) > 1).then_some(mailbox);
+        let mailbox = owner.as_ref().map(|owner| owner.0.clone() as Arc<dyn AnyMailbox>);
+        let run = move |link: SupervisorLink| {
+            let delivery = owner.as_ref().map(|owner| Delivery::new(owner.0.clone(), drain, link.signals.clone()));
+            Incarnation::new(build(link.actor.clone()), slot.clone(), delivery, link)
+        };
+        AnyChild { mailbox, ..AnyChild::new(name, options, run) }
+    }
+}

@@ -1,0 +1,66 @@
+//! The core's state of one child.
+
+use std::time::Duration;
+
+use crate::child::ChildOptions;
+use crate::restart::Streak;
+
+/// The phase of a child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Not running, but started again if it should run.
+    Down,
+    Starting,
+    Up,
+    Stopping,
+    Killing,
+    /// Ended for good.
+    Done,
+}
+
+/// A child, with its current and its desired state.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub options: ChildOptions,
+    /// Added at run time. Dynamic members stop together, and are removed when they end for good.
+    pub dynamic: bool,
+    pub phase: Phase,
+    pub generation: u64,
+    pub should_run: bool,
+    /// To be stopped and started again, on request or with its group.
+    pub restarting: bool,
+    /// It has not yet started, failed or exceeded the time for a start. Later siblings wait for it.
+    pub first_start: bool,
+    pub up_since: Duration,
+    pub not_before: Duration,
+    /// When a stop becomes a kill, or a slow start is reported.
+    pub deadline: Option<Duration>,
+    pub streak: Streak,
+}
+
+impl Member {
+    pub fn new(options: ChildOptions, dynamic: bool, generation: u64, streak: Streak) -> Self {
+        Self {
+            options,
+            dynamic,
+            phase: Phase::Down,
+            generation,
+            should_run: true,
+            restarting: false,
+            first_start: true,
+            up_since: Duration::ZERO,
+            not_before: Duration::ZERO,
+            deadline: None,
+            streak,
+        }
+    }
+
+    pub fn alive(&self) -> bool {
+        matches!(self.phase, Phase::Starting | Phase::Up | Phase::Stopping | Phase::Killing)
+    }
+
+    /// Whether it is in its desired state.
+    pub fn settled(&self) -> bool {
+        self.phase == Phase::Done || (self.phase == Phase::Up && self.should_run && !self.restarting)
+    }
+}

@@ -1,0 +1,80 @@
+//! Supervision trees for actix, modelled on Erlang/OTP: supervisors restart actors that panic, fail or hang.
+//!
+//! actix's own `Supervisor` does not restart an actor that panics. The actor silently dies, and every `Addr` to it
+//! becomes useless. Here an actor is a [`Child`] of a [`Tree`]: a factory that can build it repeatedly, and options
+//! that say when to restart it. Its [`Address`] stays valid across restarts.
+//!
+//! ```no_run
+#![doc = include_str!("../examples/hello.rs")]
+//! ```
+//!
+//! The [`guide`] explains the rest, with the guarantees and limitations.
+//!
+//! # Source
+//!
+//! The public API, in reading order:
+//!
+//! * `child.rs`, `tree.rs`, `app.rs`: what to run, how to supervise it, and the running program.
+//! * `address.rs`, `port.rs`: stable references to an actor.
+//! * `handle.rs`: [`TreeRef`], to add and stop children of a running supervisor.
+//! * `exit.rs`, `status.rs`, `event.rs`, `registry.rs`: what a tree reports.
+//! * `restart.rs`: limits and delays of restarts.
+//! * `current.rs`: the actor that runs on this thread, what it reports, and [`install_panic_hook`].
+//! * `watchdog.rs`, `fair.rs`, `future.rs`, `testing.rs`: [`Watchdog`], [`Fair`], [`FutureActor`] and the test kit.
+//!
+//! The implementation:
+//!
+//! * `incarnation.rs`: the future that runs one incarnation of an actor and catches its panics.
+//! * `mailbox.rs`, `delivery.rs`: the queue behind an address, and how it reaches the handlers.
+//! * `hang.rs`: the start timeout and the hang timeout.
+//! * `signals.rs`: control signals from a supervisor to a child, which bypass the mailbox.
+//! * `core.rs`: all decisions of a supervisor, as a state machine without tasks or clocks.
+//! * `runner.rs`: the task that feeds events to the core and carries out its actions.
+
+pub use address::{Address, Closed, NoAnswer, TellError};
+pub use app::{App, EXIT_CODE};
+pub use child::{AnyChild, Child, Place, Restart};
+pub use current::{ActorId, Fail, current_actor, install_panic_hook, progress};
+pub use event::{Event, EventKind, Events};
+pub use exit::{Exit, panic_text};
+pub use fair::Fair;
+pub use future::FutureActor;
+pub use handle::{ChildError, Pending, TreeRef};
+pub use mailbox::MailboxMetrics;
+pub use port::{ActorSlot, AskError, Gone, Port};
+pub use registry::{NoSuchActor, Registry};
+pub use restart::RestartPolicy;
+pub use status::{State, Status};
+#[cfg(feature = "testing")]
+pub use testing::TestKit;
+pub use tree::{Strategy, Tree};
+pub use watchdog::Watchdog;
+
+#[doc = include_str!("../docs/guide.md")]
+pub mod guide {}
+
+pub mod restart;
+
+mod address;
+mod app;
+mod child;
+mod core;
+mod current;
+mod delivery;
+mod event;
+mod exit;
+mod fair;
+mod future;
+mod handle;
+mod hang;
+mod incarnation;
+mod mailbox;
+mod port;
+mod registry;
+mod runner;
+mod signals;
+mod status;
+#[cfg(feature = "testing")]
+mod testing;
+mod tree;
+mod watchdog;

@@ -1,0 +1,198 @@
+//! The specification of a supervisor: its strategy, restart policy and children.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::app::{App, end_process};
+use super::restart::RestartPolicy;
+use super::watchdog::Watchdog;
+use super::child::{AnyChild, ChildOptions, Place};
+use super::exit::Exit;
+use super::handle::TreeRef;
+use super::registry::Registry;
+use super::runner;
+
+/// Which children restart when one of them fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Strategy {
+    /// Only the failed child. For children that do not depend on each other.
+    OneForOne,
+    /// All children. For children that all depend on each other.
+    OneForAll,
+    /// The failed child and those started after it. For children that depend on earlier ones.
+    RestForOne,
+}
+
+/// A supervisor and its children. [Start](Self::start) it as the root, or add it to another tree as a
+/// [`child`](Self::child).
+#[must_use = "a tree runs only when it is started, or added to one that is"]
+pub struct Tree {
+    pub(crate) spec: TreeSpec,
+    options: ChildOptions,
+}
+
+/// What every incarnation of a supervisor starts from.
+pub(crate) struct TreeSpec {
+    pub name: Arc<str>,
+    pub strategy: Strategy,
+    pub policy: RestartPolicy,
+    pub children: Vec<AnyChild>,
+    pub handle: TreeRef,
+    pub on_give_up: Option<GiveUpCallback>,
+    /// The watchdog of a root, which ends with it.
+    pub watchdog: Option<Watchdog>,
+}
+
+/// Called when a supervisor fails.
+pub(crate) type GiveUpCallback = Box<dyn Fn(&Exit) + Send + Sync>;
+
+/// How long a thread of a tree may be blocked, unless [`Tree::start_with_watchdog`] says otherwise.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Tree {
+    /// Creates a tree without children, with [`Strategy::OneForOne`] and the default [`RestartPolicy`].
+    pub fn new(name: impl Into<Arc<str>>) -> Self {
+        let name = name.into();
+        let spec = TreeSpec {
+            handle: TreeRef::new(name.clone()),
+            name,
+            strategy: Strategy::OneForOne,
+            policy: RestartPolicy::default(),
+            children: Vec::new(),
+            on_give_up: None,
+            watchdog: None,
+        };
+        Self { spec, options: ChildOptions::default() }
+    }
+
+    /// Sets which children restart when one of them fails.
+    pub fn strategy(mut self, strategy: Strategy) -> Self {
+        self.spec.strategy = strategy;
+        self
+    }
+
+    /// Sets how often, and after which delays, children are restarted. The limit per window applies to all children
+    /// together, and a group restart counts once. Consecutive failures and delays are counted per child, or per group
+    /// if children restart as a group.
+    ///
+    /// Child supervisors that gave up have a limit of their own: three restarts per day. A child that stopped itself
+    /// ([`Exit::Normal`]) is restarted after the same delays, but without a limit.
+    pub fn policy(mut self, policy: RestartPolicy) -> Self {
+        self.spec.policy = policy;
+        self
+    }
+
+    /// Adds a child. Children start in the order in which they were added, each after the previous one is up, and
+    /// stop in reverse order. With [`Strategy::OneForOne`], a child that takes longer than 30 s to start no longer
+    /// delays the next ones.
+    ///
+    /// # Panics
+    /// If a child of this name exists, or if the name is empty or contains a `/`.
+    pub fn child(mut self, child: impl Into<AnyChild>) -> Self {
+        let child = child.into();
+        assert!(child.has_valid_name(), "{:?} is not a valid name for a child", child.name);
+        let duplicate = self.spec.children.iter().any(|other| other.name == child.name);
+        assert!(!duplicate, "{} has two children named {}", self.spec.name, child.name);
+        self.spec.children.push(child);
+        self
+    }
+
+    /// Sets the thread on which this supervisor and its children run.
+    pub fn place(mut self, place: Place) -> Self {
+        self.options.place = place;
+        self
+    }
+
+    /// Sets the [start timeout](super::Child::start_timeout) of all actors below that have none of their own. The
+    /// default is that of the tree above, and 60 s at the root.
+    pub fn start_timeout(mut self, timeout: Duration) -> Self {
+        self.options.start_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets the [hang timeout](super::Child::hang_timeout) of all actors below that have none of their own. The default
+    /// is that of the tree above, and 60 s at the root.
+    pub fn hang_timeout(mut self, timeout: Duration) -> Self {
+        self.options.hang_timeout = Some(timeout);
+        self
+    }
+
+    /// Like [`Child::unlimited_restarts`](super::Child::unlimited_restarts), for the whole subtree. Nothing restarts a
+    /// root, so there this logs a warning.
+    pub fn unlimited_restarts(mut self) -> Self {
+        self.options.unlimited_restarts = true;
+        self
+    }
+
+    /// Sets a callback for each time that this supervisor fails, for example because its children failed too often.
+    /// The callback of a root decides what becomes of the process, which then does not end by itself.
+    pub fn on_give_up(mut self, callback: impl Fn(&Exit) + Send + Sync + 'static) -> Self {
+        self.spec.on_give_up = Some(Box::new(callback));
+        self
+    }
+
+    /// Returns a reference to this supervisor that stays valid across restarts. It can be taken before the start.
+    pub fn handle(&self) -> TreeRef {
+        self.spec.handle.clone()
+    }
+
+    /// Starts this tree as the root, and waits until all of its children are up.
+    ///
+    /// Two faults cannot be repaired by a restart. They end the process with [`EXIT_CODE`](super::EXIT_CODE):
+    /// * A thread of the tree is blocked for 60 s.
+    /// * The root fails while it has no [`on_give_up`](Self::on_give_up) and no task waits for it, for example in
+    ///   [`App::run_until`].
+    ///
+    /// # Errors
+    /// The exit of the tree, if it gave up before it was up.
+    ///
+    /// # Panics
+    /// If there is no tokio runtime with a `LocalSet`. An actix `System` or arbiter has one.
+    pub async fn start(self) -> Result<App, Exit> {
+        self.start_with_watchdog(BLOCKED_TIMEOUT).await
+    }
+
+    /// Like [`start`](Self::start), but ends the process when a thread is blocked for `limit`.
+    ///
+    /// # Errors
+    /// The exit of the tree, if it gave up before it was up.
+    pub async fn start_with_watchdog(mut self, limit: Duration) -> Result<App, Exit> {
+        let registry = Registry::new(fastrand::u64(..));
+        let on_hang = move |path: &str| end_process(format!("{path}: a thread is blocked for {limit:?}"));
+        let watchdog = Watchdog::start(&registry, limit, on_hang);
+        let watchdog = watchdog.map_err(|error| Exit::StartFailed(format!("no thread for the watchdog: {error}")))?;
+        self.spec.watchdog = Some(watchdog);
+        App::start(self, registry).await
+    }
+
+    /// Starts this tree as a root in a registry, without waiting and without a [`Watchdog`]. This is for libraries and
+    /// simulations. A failure of the root ends the process as with [`start`](Self::start), so a library sets
+    /// [`on_give_up`](Self::on_give_up).
+    ///
+    /// # Panics
+    /// If there is no tokio runtime with a `LocalSet`, or if the registry has a running root of this name.
+    pub fn start_in(self, registry: &Arc<Registry>) -> TreeRef {
+        if self.options.unlimited_restarts {
+            tracing::warn!(actor = &*self.spec.name, "nothing restarts a root; set unlimited_restarts on its children");
+        }
+        let handle = self.handle();
+        runner::start_root(Arc::new(self.spec), &self.options, registry);
+        handle
+    }
+}
+
+impl fmt::Debug for Tree {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Tree({}, {:?})", self.spec.name, self.spec.children)
+    }
+}
+
+impl From<Tree> for AnyChild {
+    fn from(tree: Tree) -> Self {
+        let below = tree.spec.children.as_slice().into();
+        let spec = Arc::new(tree.spec);
+        let name = spec.name.clone();
+        AnyChild { below, ..AnyChild::new(name, tree.options, move |link| runner::run(spec.clone(), link)) }
+    }
+}
