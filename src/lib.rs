@@ -4,7 +4,7 @@
 //! |---|---|
 //! | read and write keys, or hold a lock | [`Client`] |
 //! | run nodes in a program, or a whole cluster in a test | [Embed a node](#embed-a-node) |
-//! | restart your own actors when they fail | [`actors::supervision`] |
+//! | restart your own actors when they fail | the crate [`actix_supervision`] |
 //! | write MapReduce functions in Rust | [`mapreduce::function`] |
 //! | find bugs with simulated clusters | [`sim`] |
 //! | check whether a recorded history is linearizable | [`logic::verify`] |

@@ -51,8 +51,9 @@ const IMPURE: &[&str] = &[
     "libc",
 ];
 
-/// Exceptions from [`IMPURE`]: immutable shared data, a cursor over bytes in memory, seeded randomness.
-const PURE: &[&str] = &["std::sync::Arc", "std::io::Cursor", "fastrand::Rng"];
+/// Exceptions from [`IMPURE`]: immutable shared data, a cursor over bytes in memory, seeded randomness, and
+/// the pure restart policy.
+const PURE: &[&str] = &["std::sync::Arc", "std::io::Cursor", "fastrand::Rng", "actix_supervision::restart"];
 
 /// actix's own supervision and registries do not survive a panic; `actors::supervision` replaces them. tokio's
 /// `watch::Receiver::changed` wakes tasks in random order, so simulations could not be repeated.

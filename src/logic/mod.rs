@@ -10,8 +10,9 @@
 
 pub mod clerk;
 pub(crate) mod etcd;
-pub mod restart;
 
+#[doc(inline)]
+pub use actix_supervision::restart;
 pub use quorate_logic::*;
 #[doc(inline)]
 pub use quorate_mapreduce::logic as mapreduce;

@@ -239,7 +239,9 @@ async fn assemble(
     let system = ports.iter().find(|ports| ports.shard == system).expect("every node knows all shards");
 
     let replica = Arc::new(move |shard: ShardId, state| Child::from(shards[&shard].replica(state)));
-    let mut root = Supervisor::new(ROOT, Strategy::OneForOne).policy(policy.clone());
+    let mut root = Supervisor::new(ROOT, Strategy::OneForOne)
+        .policy(policy.clone())
+        .progress_timeout(settings::progress_timeout(settings::hang_timeout(config)));
     for shard in all_shards(config.cluster.shards) {
         if shared.host_state.presence(shard) == Presence::Here {
             root = root.child(replica(shard, recovered.shards.remove(&shard).unwrap_or_default()));

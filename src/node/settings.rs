@@ -36,6 +36,18 @@ pub(super) fn hang_timeout(config: &Config) -> Duration {
     ms(config.supervision.hang_timeout_ms)
 }
 
+/// How long an actor may start or wait without progress before it is restarted. A wait depends on other threads, which
+/// a loaded machine delays, so this is well above the limit for a blocked thread.
+pub(super) fn progress_timeout(hang_timeout: Duration) -> Duration {
+    hang_timeout.saturating_mul(6).max(Duration::from_secs(60))
+}
+
+/// Like [`progress_timeout`], for an applier. It waits for whole snapshots and large entries, behind those of other
+/// shards, and a restart would begin the same work again.
+pub(super) fn applier_timeout(config: &Config) -> Duration {
+    progress_timeout(hang_timeout(config)) * 60
+}
+
 pub(super) fn raft(config: &Config, shard: ShardId, node: NodeId, seed: u64) -> raft::Config {
     let RaftConfig { election_timeout_ms, max_log_bytes, lease_reads } = config.raft;
     let InternalConfig {

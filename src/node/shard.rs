@@ -107,10 +107,10 @@ impl Shard {
             shared: shared.clone(),
             config: settings::raft(&shared.config, shard, shared.node, seed),
             place,
-            applier: ActorSlot::new(format!("{shard}/applier")),
-            peer: ActorSlot::new(format!("{shard}/raft")),
-            server: ActorSlot::new(format!("{shard}/kv")),
-            watches: ActorSlot::new(format!("{shard}/watch/server")),
+            applier: ActorSlot::vacant(format!("{shard}/applier")),
+            peer: ActorSlot::vacant(format!("{shard}/raft")),
+            server: ActorSlot::vacant(format!("{shard}/kv")),
+            watches: ActorSlot::vacant(format!("{shard}/watch/server")),
             log_space: Arc::default(),
         };
         shard.register();
@@ -218,6 +218,7 @@ impl Shard {
 
     fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> ChildSpec<Applier> {
         let watches = self.watches.port();
+        let timeout = settings::applier_timeout(&self.shared.config);
         ChildSpec::prepared("applier", move |_| {
             let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
             async move {
@@ -228,6 +229,8 @@ impl Shard {
                 Ok::<_, String>(Applier::new(replica, restored).with_watches(watches))
             }
         })
+        .start_timeout(timeout)
+        .hang_timeout(timeout)
         .slot(&self.applier)
     }
 

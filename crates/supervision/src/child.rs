@@ -72,7 +72,13 @@ impl AnyChild {
         options: ChildOptions,
         run: impl Fn(SupervisorLink) -> F + Send + Sync + 'static,
     ) -> Self {
-        Self { name, options, mailbox: None, below: Arc::new([]), run: Arc::new(move |link| Box::pin(run(link))) }
+        Self {
+            name,
+            options,
+            mailbox: None,
+            below: Arc::new([]),
+            run: Arc::new(move |link| Box::pin(run(link))),
+        }
     }
 
     /// Lets the mailboxes of this child and of all below it accept messages.
@@ -271,7 +277,8 @@ impl<A: Actor<Context = Context<A>>> From<Child<A>> for AnyChild {
         let owner = (Arc::strong_count(&mailbox.0) > 1).then_some(mailbox);
         let mailbox = owner.as_ref().map(|owner| owner.0.clone() as Arc<dyn AnyMailbox>);
         let run = move |link: SupervisorLink| {
-            let delivery = owner.as_ref().map(|owner| Delivery::new(owner.0.clone(), drain, link.signals.clone()));
+            let delivery =
+                owner.as_ref().map(|owner| Delivery::new(owner.0.clone(), drain, link.signals.clone()));
             Incarnation::new(build(link.actor.clone()), slot.clone(), delivery, link)
         };
         AnyChild { mailbox, ..AnyChild::new(name, options, run) }

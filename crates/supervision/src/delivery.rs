@@ -33,7 +33,13 @@ struct Shared<A: Actor> {
 
 impl<A: Actor> Delivery<A> {
     pub fn new(mailbox: Arc<Mailbox<A>>, may_drain: bool, signals: Arc<Signals>) -> Self {
-        Self(Rc::new(Shared { mailbox, signals, may_drain, draining: Cell::new(false), budget: Cell::new(0) }))
+        Self(Rc::new(Shared {
+            mailbox,
+            signals,
+            may_drain,
+            draining: Cell::new(false),
+            budget: Cell::new(0),
+        }))
     }
 
     pub fn pump(&self) -> Pump<A> {
@@ -60,7 +66,12 @@ impl<A: Actor> Delivery<A> {
 impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
     type Output = ();
 
-    fn poll(self: Pin<&mut Self>, actor: &mut A, context: &mut Context<A>, cx: &mut TaskContext<'_>) -> Poll<()> {
+    fn poll(
+        self: Pin<&mut Self>,
+        actor: &mut A,
+        context: &mut Context<A>,
+        cx: &mut TaskContext<'_>,
+    ) -> Poll<()> {
         let Shared { mailbox, signals, draining, budget, .. } = &*self.0;
         // actix polls this again when the wait is over.
         while !context.waiting() {

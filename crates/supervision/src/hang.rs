@@ -20,7 +20,10 @@ impl Timeouts {
     pub const DEFAULT: Self = Self { start: Duration::from_secs(60), hang: Duration::from_secs(60) };
 
     pub fn overridden_by(self, options: &ChildOptions) -> Self {
-        Self { start: options.start_timeout.unwrap_or(self.start), hang: options.hang_timeout.unwrap_or(self.hang) }
+        Self {
+            start: options.start_timeout.unwrap_or(self.start),
+            hang: options.hang_timeout.unwrap_or(self.hang),
+        }
     }
 }
 

@@ -40,7 +40,13 @@ pub(crate) struct SupervisorLink {
 
 impl SupervisorLink {
     /// Registers the next incarnation of the actor with this record.
-    pub fn new(registry: &Arc<Registry>, record: &Arc<Record>, generation: u64, report: Report, timeouts: Timeouts) -> Self {
+    pub fn new(
+        registry: &Arc<Registry>,
+        record: &Arc<Record>,
+        generation: u64,
+        report: Report,
+        timeouts: Timeouts,
+    ) -> Self {
         let (signals, registry, record) = (Arc::<Signals>::default(), registry.clone(), record.clone());
         {
             let mut inner = record.inner();
@@ -131,7 +137,12 @@ pub(crate) struct Incarnation<A: Actor<Context = Context<A>>> {
 }
 
 impl<A: Actor<Context = Context<A>>> Incarnation<A> {
-    pub fn new(building: Building<A>, slot: Option<ActorSlot<A>>, delivery: Option<Delivery<A>>, link: SupervisorLink) -> Self {
+    pub fn new(
+        building: Building<A>,
+        slot: Option<ActorSlot<A>>,
+        delivery: Option<Delivery<A>>,
+        link: SupervisorLink,
+    ) -> Self {
         Self {
             state: ActorState::Building(building),
             slot,
@@ -163,7 +174,8 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
                 Signal::Stop | Signal::Drain => match &mut self.state {
                     ActorState::Running { future, .. } => {
                         self.stop_requested = true;
-                        let drains = signal == Signal::Drain && self.delivery.as_ref().is_some_and(Delivery::drain);
+                        let drains =
+                            signal == Signal::Drain && self.delivery.as_ref().is_some_and(Delivery::drain);
                         if !drains {
                             future.ctx().stop();
                         }

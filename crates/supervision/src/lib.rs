@@ -5,7 +5,27 @@
 //! that say when to restart it. Its [`Address`] stays valid across restarts.
 //!
 //! ```no_run
-#![doc = include_str!("../examples/hello.rs")]
+//! # use actix::prelude::*;
+//! # use tokio::signal::ctrl_c;
+//! use actix_supervision::{Child, Tree};
+//! # struct Counter(u64);
+//! # impl Actor for Counter { type Context = Context<Self>; }
+//! # #[derive(Message)]
+//! # #[rtype(result = "u64")]
+//! # struct Count;
+//! # impl Handler<Count> for Counter {
+//! #     type Result = u64;
+//! #     fn handle(&mut self, _: Count, _: &mut Context<Self>) -> u64 { self.0 += 1; self.0 }
+//! # }
+//!
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! let child = Child::new("counter", |_| Counter(0));
+//! let counter = child.address(); // survives restarts
+//! let app = Tree::new("app").child(child).start().await?;
+//! counter.ask(Count).await?;
+//! app.run_until(ctrl_c()).await?; // an error if the tree gives up
+//! # Ok(())
+//! # }
 //! ```
 //!
 //! The [`guide`] explains the rest, with the guarantees and limitations.
@@ -78,3 +98,8 @@ mod status;
 mod testing;
 mod tree;
 mod watchdog;
+
+/// Runs the code of the README as tests.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+mod readme {}

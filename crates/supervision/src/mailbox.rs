@@ -72,7 +72,8 @@ struct Inner<A: Actor> {
 impl<A: Actor> Default for Mailbox<A> {
     fn default() -> Self {
         let metrics = MailboxMetrics { capacity: DEFAULT_CAPACITY, ..MailboxMetrics::default() };
-        let inner = Inner { queue: VecDeque::new(), metrics, closed: false, up: false, receiver: None, sender: None };
+        let inner =
+            Inner { queue: VecDeque::new(), metrics, closed: false, up: false, receiver: None, sender: None };
         Self { inner: Mutex::new(inner), line: tokio::sync::Mutex::new(()), changes: Notify::new() }
     }
 }

@@ -103,7 +103,10 @@ impl<A: Actor> SlotState<A> {
     #[cold]
     fn report_if_forgotten(&self) {
         if self.forgotten.swap(false, Ordering::Relaxed) {
-            tracing::error!(slot = &*self.name, "no child has this slot; pass it to the child with `.slot(&slot)`");
+            tracing::error!(
+                slot = &*self.name,
+                "no child has this slot; pass it to the child with `.slot(&slot)`"
+            );
         }
     }
 }
@@ -130,7 +133,8 @@ where
     }
 
     fn ask(&self, message: M) -> Result<Answer<M::Result>, Gone> {
-        self.with(|address| Box::pin(address.send(message)) as Answer<M::Result>).inspect_err(|Gone| self.report_if_forgotten())
+        self.with(|address| Box::pin(address.send(message)) as Answer<M::Result>)
+            .inspect_err(|Gone| self.report_if_forgotten())
     }
 
     fn is_up(&self) -> bool {

@@ -14,12 +14,12 @@ use super::core::{Action, ChildId, Core};
 use super::current::{self, ActorId};
 use super::event::EventKind;
 use super::exit::Exit;
-use super::hang::Timeouts;
 use super::handle::Reply;
+use super::hang::Timeouts;
 use super::incarnation::{Report, SupervisorLink};
 use super::registry::{Record, Registry};
-use super::status::State;
 use super::signals::{Signal, Signals};
+use super::status::State;
 use super::tree::TreeSpec;
 
 pub(crate) use task::run;

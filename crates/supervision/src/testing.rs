@@ -38,7 +38,8 @@ impl TestKit {
     /// [`random_actor`](Self::random_actor).
     pub fn run<T>(seed: u64, test: impl AsyncFnOnce(&TestKit) -> T) -> T {
         let system = System::with_tokio_rt(|| {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
             runtime.expect("a runtime can be built")
         });
         system.block_on(async {
@@ -67,7 +68,9 @@ impl TestKit {
     /// Makes an actor hang until its hang timeout ends it. At the path of a supervisor, all actors below it hang.
     #[track_caller]
     pub fn hang(&self, path: &str) {
-        let is_below = |actor: &&String| actor.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        let is_below = |actor: &&String| {
+            actor.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
         let actors = self.registry.actors();
         assert!(actors.iter().any(|actor| is_below(&actor)), "there is no running actor at or below {path}");
         actors.iter().filter(is_below).for_each(|actor| self.stall(actor, Duration::MAX));
@@ -106,7 +109,9 @@ impl TestKit {
         let recovery = async {
             loop {
                 match self.registry.status(path) {
-                    Some(Status { state: State::Running, generation, .. }) if generation >= first => return generation,
+                    Some(Status { state: State::Running, generation, .. }) if generation >= first => {
+                        return generation;
+                    }
                     _ => events.recv().await,
                 };
             }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::app::{App, end_process};
-use super::restart::RestartPolicy;
-use super::watchdog::Watchdog;
 use super::child::{AnyChild, ChildOptions, Place};
 use super::exit::Exit;
 use super::handle::TreeRef;
 use super::registry::Registry;
+use super::restart::RestartPolicy;
 use super::runner;
+use super::watchdog::Watchdog;
 
 /// Which children restart when one of them fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +161,8 @@ impl Tree {
         let registry = Registry::new(fastrand::u64(..));
         let on_hang = move |path: &str| end_process(format!("{path}: a thread is blocked for {limit:?}"));
         let watchdog = Watchdog::start(&registry, limit, on_hang);
-        let watchdog = watchdog.map_err(|error| Exit::StartFailed(format!("no thread for the watchdog: {error}")))?;
+        let watchdog =
+            watchdog.map_err(|error| Exit::StartFailed(format!("no thread for the watchdog: {error}")))?;
         self.spec.watchdog = Some(watchdog);
         App::start(self, registry).await
     }
@@ -174,7 +175,10 @@ impl Tree {
     /// If there is no tokio runtime with a `LocalSet`, or if the registry has a running root of this name.
     pub fn start_in(self, registry: &Arc<Registry>) -> TreeRef {
         if self.options.unlimited_restarts {
-            tracing::warn!(actor = &*self.spec.name, "nothing restarts a root; set unlimited_restarts on its children");
+            tracing::warn!(
+                actor = &*self.spec.name,
+                "nothing restarts a root; set unlimited_restarts on its children"
+            );
         }
         let handle = self.handle();
         runner::start_root(Arc::new(self.spec), &self.options, registry);

@@ -83,7 +83,7 @@ impl Clerks for UserClerks {
         let Some(login) = login else { return self.own.port() };
         // A call may have begun before its user was removed. It must not start a clerk that nothing would stop.
         if !login.is_current(&self.router.users().borrow()) {
-            return ActorSlot::<ClerkActor>::new("clerk").port();
+            return ActorSlot::<ClerkActor>::vacant("clerk").port();
         }
         if login.user.access.admin {
             return self.own.port();

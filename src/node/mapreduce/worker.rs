@@ -71,6 +71,7 @@ use crate::node::exit::{Failure, UNAVAILABLE, no_thread};
 use crate::node::mapreduce;
 use crate::node::run::{STOP_TIMEOUT, stop_signal};
 use crate::node::server::{Server, probe};
+use crate::node::settings::progress_timeout;
 
 /// The delay before the cluster is asked again for its name.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -185,6 +186,7 @@ impl Worker {
         let (net, policy) = (NetSettings::default(), RestartPolicy::default());
         let worker = mapreduce::worker(options, store, net, router, address, policy).await?;
         let root = Supervisor::new("process", Strategy::OneForOne)
+            .progress_timeout(progress_timeout(hang_timeout))
             .child(server.supervisor())
             .child(worker)
             .on_give_up(move |exit| {

@@ -1,4 +1,4 @@
-//! Tests the panic hook. The hook and the loggers are global, so the test runs in its own process.
+//! Tests the panic hook and other logs. The hook and the loggers are global, so the test runs in its own process.
 
 use std::io::Write;
 use std::process::Command;
@@ -30,6 +30,7 @@ fn only_panics_of_actors_are_logged() {
         let run = Command::new(program)
             .args(["--exact", NAME])
             .env(CHILD_PROCESS, "1")
+            .env_remove("RUST_BACKTRACE")
             .output()
             .expect("the program starts");
         let text = String::from_utf8_lossy(&run.stdout);
@@ -50,12 +51,20 @@ fn only_panics_of_actors_are_logged() {
     tracing::subscriber::with_default(subscriber, || {
         paused(async {
             let (journal, slot) = (Journal::new(), ActorSlot::new("a"));
+            let registry = Registry::new(1);
             let spec = Tree::new("top").policy(fixed_delays());
-            let top = spec.child(probe("a", &journal).slot(&slot)).start_in(&Registry::new(1));
+            let top = spec.child(probe("a", &journal).slot(&slot)).start_in(&registry);
             top.ready().await.expect("it starts");
             slot.port::<Boom>().tell(Boom("inside")).expect("up");
             settle().await;
             assert_eq!(journal.text(), "+a1 +a2");
+            registry.crash("top/a", "injected").expect("it runs");
+            top.shutdown().await;
+            for slot in [slot, ActorSlot::new("forgotten"), ActorSlot::vacant("vacant")] {
+                for _ in 0..2 {
+                    slot.port::<Boom>().tell(Boom("lost")).expect_err("nothing runs");
+                }
+            }
         });
         std::panic::catch_unwind(|| panic!("outside")).expect_err("it panics");
     });
@@ -65,5 +74,11 @@ fn only_panics_of_actors_are_logged() {
     for part in ["ERROR", "actor=\"top/a\"", "generation=1", "supervision/support.rs"] {
         assert!(line.contains(part), "{part} is missing in {line}");
     }
+    assert!(line.contains("backtrace=") && line.contains("Boom"), "the backtrace names the handler: {line}");
+    let injected =
+        log.lines().find(|line| line.contains("actor panicked: injected")).expect("the panic is logged");
+    assert!(!injected.contains("backtrace="), "{injected}");
+    let slots: Vec<_> = log.lines().filter(|line| line.contains("no child has this slot")).collect();
+    assert!(matches!(slots[..], [line] if line.contains("slot=\"forgotten\"")), "{slots:?}");
     assert_eq!(*previous.lock().unwrap(), ["outside"]);
 }

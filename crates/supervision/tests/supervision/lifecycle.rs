@@ -9,11 +9,11 @@ use crate::support::{
     state,
 };
 use actix::prelude::*;
-use actix_supervision::{
-    ActorSlot, AskError, ChildError, Child, Exit, Fair, Gone, Place, Port, Registry, Restart, Strategy,
-    Tree, Watchdog,
-};
 use actix_supervision::RestartPolicy;
+use actix_supervision::{
+    ActorSlot, AskError, Child, ChildError, Exit, Fair, Gone, Place, Port, Registry, Restart, Strategy, Tree,
+    Watchdog,
+};
 
 #[test]
 fn a_port_survives_restarts_and_rejects_messages_in_between() {
@@ -54,7 +54,8 @@ fn a_slot_can_be_reused_with_another_registry() {
         let (journal, slot) = (Journal::new(), ActorSlot::new("a"));
         for _ in 0..2 {
             let top = Tree::new("top").policy(fixed_delays());
-            let top = top.child(failing("a", &journal, At::Started, 3).slot(&slot)).start_in(&Registry::new(1));
+            let top =
+                top.child(failing("a", &journal, At::Started, 3).slot(&slot)).start_in(&Registry::new(1));
             top.ready().await.expect("it starts");
             assert_eq!(slot.port::<GetGeneration>().ask(GetGeneration, ms(5)).await, Ok(4));
             top.shutdown().await;
@@ -66,8 +67,7 @@ fn a_slot_can_be_reused_with_another_registry() {
 fn ports_do_not_affect_the_lifetime_of_an_actor() {
     paused(async {
         let journal = Journal::new();
-        let top =
-            Tree::new("top").policy(fixed_delays()).child(probe("a", &journal));
+        let top = Tree::new("top").policy(fixed_delays()).child(probe("a", &journal));
         let registry = Registry::new(1);
         let top = top.start_in(&registry);
         tokio::time::sleep(ms(1000)).await;
@@ -100,8 +100,7 @@ fn dynamic_children_can_be_started_and_stopped() {
         let registry = Registry::new(1);
         let pool = Tree::new("pool");
         let pool_ref = pool.handle();
-        let top =
-            Tree::new("top").policy(fixed_delays()).child(pool).start_in(&registry);
+        let top = Tree::new("top").policy(fixed_delays()).child(pool).start_in(&registry);
         top.ready().await.expect("it starts");
         for n in 0..3 {
             let name = format!("c{n}");
@@ -157,7 +156,8 @@ fn a_start_request_fails_if_the_child_is_stopped_instead() {
     paused(async {
         let (journal, registry) = (Journal::new(), Registry::new(1));
         let policy = fixed_delays().delays(ms(500), ms(500), ms(500));
-        let top = Tree::new("top").strategy(Strategy::OneForAll)
+        let top = Tree::new("top")
+            .strategy(Strategy::OneForAll)
             .policy(policy)
             .child(failing("a", &journal, At::Started, 1))
             .start_in(&registry);
@@ -194,8 +194,7 @@ fn a_dynamic_child_is_not_restarted_with_its_supervisor() {
         let registry = Registry::new(1);
         let pool = Tree::new("pool").policy(fixed_delays());
         let pool_ref = pool.handle();
-        let top =
-            Tree::new("top").policy(fixed_delays()).child(pool).start_in(&registry);
+        let top = Tree::new("top").policy(fixed_delays()).child(pool).start_in(&registry);
         top.ready().await.expect("it starts");
         pool_ref.start_child(probe("d", &journal)).await.expect("it starts");
         registry.crash("top/pool/d", "chaos").expect("it runs");
@@ -421,7 +420,8 @@ fn supervision_needs_no_actix_system() {
     host.block_on(&runtime, async {
         let journal = Journal::new();
         let registry = Registry::new(1);
-        let top = Tree::new("top").strategy(Strategy::OneForAll)
+        let top = Tree::new("top")
+            .strategy(Strategy::OneForAll)
             .policy(fixed_delays())
             .child(probe("a", &journal))
             .child(probe("b", &journal))
@@ -497,8 +497,7 @@ fn turns_during_a_flood(fair: bool) -> u64 {
             fair: fair.then(|| Fair::every(64.try_into().expect("not zero"))),
             ticks: counter.clone(),
         });
-        let top =
-            Tree::new("top").child(child.slot(&slot)).start_in(&Registry::new(1));
+        let top = Tree::new("top").child(child.slot(&slot)).start_in(&Registry::new(1));
         top.ready().await.expect("it starts");
         for _ in 0..640 {
             slot.port::<Work>().tell(Work).expect("up");

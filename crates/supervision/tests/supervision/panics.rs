@@ -4,13 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::support::{
-    At, Boom, GetGeneration, Journal, Probe, StopSelf, failing, fixed_delays, last_cause, ms, no_restarts, paused, probe,
-    settle,
+    At, Boom, GetGeneration, Journal, Probe, StopSelf, failing, fixed_delays, last_cause, ms, no_restarts,
+    paused, probe, settle,
 };
 use actix::prelude::*;
-use actix_supervision::{
-    ActorSlot, AskError, Child, Exit, Registry, Restart, Tree, current_actor,
-};
+use actix_supervision::{ActorSlot, AskError, Child, Exit, Registry, Restart, Tree, current_actor};
 
 /// Starts a child next to a second one, `z`, and checks that `z` is not affected.
 async fn start_with_bystander(child: Child<Probe>, journal: &Journal) -> std::sync::Arc<Registry> {
@@ -201,13 +199,9 @@ fn panic_in_timers_futures_and_responses() {
     for kind in [RunLater, RunInterval, Spawn, Wait, ActFuture, StaysOnWhenStopped, BadPayload] {
         paused(async {
             let registry = Registry::new(1);
-            let faulty =
-                Child::new("faulty", move |context| Faulty { kind, generation: context.generation })
-                    .shutdown_timeout(ms(50));
-            let top = Tree::new("top")
-                .policy(fixed_delays())
-                .child(faulty)
-                .start_in(&registry);
+            let faulty = Child::new("faulty", move |context| Faulty { kind, generation: context.generation })
+                .shutdown_timeout(ms(50));
+            let top = Tree::new("top").policy(fixed_delays()).child(faulty).start_in(&registry);
             tokio::time::sleep(ms(100)).await;
             let status = registry.status("top/faulty").expect("the path exists");
             assert_eq!((status.generation, status.restarts), (2, 1), "{kind:?}");
@@ -317,8 +311,7 @@ fn the_current_actor_is_known_only_while_it_runs() {
     paused(async {
         let registry = Registry::new(1);
         let slot = ActorSlot::new("mirror");
-        let spec = Tree::new("top")
-            .child(Child::new("m", |_| CurrentActorProbe).slot(&slot));
+        let spec = Tree::new("top").child(Child::new("m", |_| CurrentActorProbe).slot(&slot));
         spec.start_in(&registry).ready().await.expect("it starts");
         assert_eq!(slot.port::<WhoAmI>().ask(WhoAmI, ms(10)).await.as_deref(), Ok("top/m#1"));
         assert_eq!(current_actor(), None);

@@ -3,13 +3,11 @@
 use std::sync::{Arc, Mutex};
 
 use crate::support::{
-    At, Boom, GetGeneration, Journal, Probe, StopSelf, Trio, failing, fixed_delays, last_cause, ms, no_restarts, paused,
-    probe, settle, state,
-};
-use actix_supervision::{
-    ActorSlot, ChildError, Child, Exit, Port, Registry, Restart, State, Strategy, Tree,
+    At, Boom, GetGeneration, Journal, Probe, StopSelf, Trio, failing, fixed_delays, last_cause, ms,
+    no_restarts, paused, probe, settle, state,
 };
 use actix_supervision::RestartPolicy;
+use actix_supervision::{ActorSlot, Child, ChildError, Exit, Port, Registry, Restart, State, Strategy, Tree};
 
 #[test]
 fn one_for_one_restarts_only_the_one_that_failed() {
@@ -203,20 +201,15 @@ fn failures_separated_by_stable_periods_do_not_reach_the_limit() {
 }
 
 /// Starts `top` (one-for-one) over `mid` (one-for-all, gives up at the second failure) over `a` and `b`.
-async fn nested(
-    journal: &Journal,
-    slot: &ActorSlot<Probe>,
-) -> (Arc<Registry>, actix_supervision::TreeRef) {
+async fn nested(journal: &Journal, slot: &ActorSlot<Probe>) -> (Arc<Registry>, actix_supervision::TreeRef) {
     let registry = Registry::new(1);
-    let mid = Tree::new("mid").strategy(Strategy::OneForAll)
+    let mid = Tree::new("mid")
+        .strategy(Strategy::OneForAll)
         .policy(RestartPolicy::intensity(1, ms(1000)).delays(ms(0), ms(0), ms(0)))
         .child(probe("a", journal).slot(slot))
         .child(probe("b", journal));
-    let top = Tree::new("top")
-        .policy(fixed_delays())
-        .child(mid)
-        .child(probe("c", journal))
-        .start_in(&registry);
+    let top =
+        Tree::new("top").policy(fixed_delays()).child(mid).child(probe("c", journal)).start_in(&registry);
     top.ready().await.expect("it starts");
     (registry, top)
 }
@@ -291,7 +284,8 @@ fn a_crash_during_a_group_restart_restarts_the_group_again() {
                 Probe { name: "b".into(), generation, journal, panics, log_drop: false }
             })
         };
-        let top = Tree::new("top").strategy(Strategy::OneForAll)
+        let top = Tree::new("top")
+            .strategy(Strategy::OneForAll)
             .policy(fixed_delays())
             .child(probe("a", &journal).slot(&slot))
             .child(flaky)
@@ -311,7 +305,8 @@ fn a_panic_during_a_group_restart_does_not_count_as_a_failure() {
         let journal = Journal::new();
         let registry = Registry::new(1);
         let slot = ActorSlot::<Probe>::new("a");
-        let top = Tree::new("top").strategy(Strategy::OneForAll)
+        let top = Tree::new("top")
+            .strategy(Strategy::OneForAll)
             .policy(RestartPolicy::intensity(1, ms(1000)).delays(ms(0), ms(0), ms(0)))
             .child(probe("a", &journal).slot(&slot))
             .child(failing("b", &journal, At::Stopping, 1))

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::prelude::*;
-use actix_supervision::{ActorSlot, Child, Registry, Status, Strategy, Tree, TreeRef};
 use actix_supervision::RestartPolicy;
+use actix_supervision::{ActorSlot, Child, Registry, Status, Strategy, Tree, TreeRef};
 use tokio::time::Instant;
 
 /// Runs a test with a paused clock, which jumps to the next timer whenever no task can run.
@@ -190,7 +190,7 @@ impl Trio {
         let journal = Journal::new();
         let registry = Registry::new(1);
         let slots = ["a", "b", "c"].map(ActorSlot::new);
-        let mut spec = Tree::new("top").strategy(strategy).policy(policy);
+        let mut spec = Tree::new("top").strategy(strategy).policy(policy).on_give_up(|_| {});
         for (name, slot) in ["a", "b", "c"].into_iter().zip(&slots) {
             spec = spec.child(probe(name, &journal).slot(slot));
         }
