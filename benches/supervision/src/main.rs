@@ -1,6 +1,6 @@
 //! Measures tell, ask and a restart of a counter in five ways, in one run.
 //!
-//! `cargo run --release --manifest-path benches/supervision/Cargo.toml [-- ROUNDS]`
+//! `cargo run --release --manifest-path benches/supervision/Cargo.toml --target-dir target/supervision [-- ROUNDS]`
 //!
 //! All run on single-threaded tokio runtimes. They take turns in each round, and the table shows medians.
 

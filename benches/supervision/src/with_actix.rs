@@ -15,6 +15,7 @@ impl Actor for Count {
     type Context = Context<Self>;
 }
 
+/// The one use of actix's own supervision in the project, as the baseline.
 impl actix::Supervised for Count {
     fn restarting(&mut self, _: &mut Context<Self>) {
         self.0 = 0;

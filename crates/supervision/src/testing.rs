@@ -1,6 +1,6 @@
 //! The test kit: whole trees on one thread and on virtual time, with injected faults.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,9 @@ use super::tree::Tree;
 /// How long [`TestKit::recovered`] waits, in virtual time.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// How much virtual time a test may spend outside of [`TestKit::advance`].
+const WAIT_LIMIT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
 /// Runs trees in a test. It needs the feature `testing`.
 ///
 /// The clock is virtual: it jumps to the next timer whenever no task can run, so an hour of back-off takes no time. All
@@ -31,11 +34,17 @@ pub struct TestKit {
     events: RefCell<Events>,
     rng: RefCell<fastrand::Rng>,
     epoch: Instant,
+    /// The time after which the test counts as stuck.
+    limit: Cell<Duration>,
 }
 
 impl TestKit {
     /// Runs a test in an actix `System` of its own. `seed` determines the jitter of restart delays, and
     /// [`random_actor`](Self::random_actor).
+    ///
+    /// # Panics
+    /// If the test waits for a virtual week in all, not counting [`advance`](Self::advance). Timers keep a virtual
+    /// clock running, so a test that is stuck would otherwise never end.
     pub fn run<T>(seed: u64, test: impl AsyncFnOnce(&TestKit) -> T) -> T {
         let system = System::with_tokio_rt(|| {
             let runtime =
@@ -46,8 +55,19 @@ impl TestKit {
             let registry = Registry::with_threads(seed, true);
             let events = RefCell::new(registry.subscribe(Semaphore::MAX_PERMITS));
             let rng = RefCell::new(fastrand::Rng::with_seed(seed));
-            test(&TestKit { registry, events, rng, epoch: Instant::now() }).await
+            let kit = TestKit { registry, events, rng, epoch: Instant::now(), limit: Cell::new(WAIT_LIMIT) };
+            tokio::select! {
+                biased;
+                result = test(&kit) => result,
+                () = kit.stuck() => panic!("the test is stuck: it has waited for a virtual week"),
+            }
         })
+    }
+
+    async fn stuck(&self) {
+        while self.elapsed() < self.limit.get() {
+            sleep(self.limit.get().saturating_sub(self.elapsed())).await;
+        }
     }
 
     /// Like [`Tree::start`], but the tree never ends the process. A test may start many trees with different names.
@@ -89,6 +109,7 @@ impl TestKit {
 
     /// Lets virtual time pass, with all that happens in it.
     pub async fn advance(&self, time: Duration) {
+        self.limit.set(self.limit.get().saturating_add(time));
         sleep(time).await;
     }
 

@@ -68,8 +68,8 @@ fn waiting_senders_take_turns() {
     TestKit::run(1, async |kit| {
         let journal = Journal::new();
         let (child, a) = noting_worker("a", &journal);
-        a.tell(Do::Nothing).expect("there is room");
-        let child = child.capacity(1);
+        (0..3).for_each(|_| a.tell(Do::Nothing).expect("there is room"));
+        let child = child.capacity(3);
         for sender in 1..=3 {
             let a = a.clone();
             spawn_local(async move {

@@ -62,3 +62,20 @@ fn waiting_for_a_recovery_that_never_comes_fails_the_test() {
         kit.recovered("top/a").await;
     });
 }
+
+#[test]
+#[should_panic(expected = "the test is stuck")]
+fn a_test_that_is_stuck_fails() {
+    TestKit::run(1, async |_| std::future::pending::<()>().await);
+}
+
+#[test]
+fn a_test_may_advance_by_any_time() {
+    let year = 365 * 24 * 3600 * SECOND;
+    let elapsed = TestKit::run(1, async |kit| {
+        kit.advance(year).await;
+        kit.settle().await;
+        kit.elapsed()
+    });
+    assert!(elapsed > year);
+}
