@@ -119,7 +119,7 @@ async fn serving_node() -> (Cluster, quorate::Client, Arc<Registry>) {
 
 fn path_of(registry: &Registry, actor: &str) -> String {
     let mut paths = registry.actors().into_iter();
-    paths.find(|path| path.ends_with(&format!("/shard-0/{actor}"))).expect("the node has a replica")
+    paths.find(|path| path.ends_with(&format!("/{actor}"))).expect("the node has a replica")
 }
 
 #[test]

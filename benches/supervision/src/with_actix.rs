@@ -107,7 +107,7 @@ pub struct Plain(Addr<Count>);
 
 impl Counter for Plain {
     async fn start() -> Self {
-        Self(Supervisor::start(|ctx| {
+        Self(Supervisor::start(|ctx: &mut Context<Count>| {
             ctx.set_mailbox_capacity(0);
             Count(0)
         }))
