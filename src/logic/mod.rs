@@ -13,8 +13,9 @@ pub(crate) mod admission;
 pub mod clerk;
 #[cfg(feature = "server")]
 pub(crate) mod etcd;
-pub mod restart;
 
+#[doc(inline)]
+pub use actix_supervision::restart;
 #[doc(no_inline)]
 pub use quorate_logic::*;
 #[doc(inline)]
