@@ -38,7 +38,13 @@ const MODULES: &[(&str, &[&str])] = &[
 ];
 
 /// Where the pure cores are.
-const CORES: &[&str] = &["src/logic/", "crates/logic/src/", "crates/mapreduce/src/logic/"];
+const CORES: &[&str] = &[
+    "src/logic/",
+    "crates/logic/src/",
+    "crates/mapreduce/src/logic/",
+    "crates/supervision/src/core",
+    "crates/supervision/src/restart.rs",
+];
 
 /// Reads the environment, which the cores beside it must not. It is not part of normal builds.
 const MUTANTS: &str = "crates/logic/src/mutants.rs";

@@ -12,6 +12,8 @@ from pathlib import Path
 from cluster import Failure
 from workspace import Item, join
 
+# The crates that programs depend on. They reach the others of the workspace through these.
+LIBRARIES = ("quorate", "actix_supervision")
 # Enums that docs/wire.md declares open, or their modules: requests, commands, errors and replies may get new variants.
 OPEN = (
     "quorate::logic::cluster::ClusterChange",
@@ -52,9 +54,10 @@ class Generator:
     def __init__(self, crate: Item) -> None:
         self.items: dict[str, Item] = crate["index"]
         self.definitions: dict[str, Item] = crate["paths"]
+        roots = [crate["roots"][name] for name in LIBRARIES if name in crate["roots"]]
         # The paths under which items of libraries are exported.
         self.foreign: list[str] = []
-        self.public = list(self.walk(self.item(crate["roots"]["quorate"])))
+        self.public = [entry for root in roots for entry in self.walk(self.item(root))]
         # The first path of an item is its shortest.
         self.names = {item["id"]: path for path, item in reversed(self.public)}
         self.self_type = ""
