@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_user_is_admitted_only_to_the_own_keys() {
-        let access = Access { write: vec!["a/".to_owned()], ..Access::default() };
+        let access = Access { write: ["a/".to_owned()].into(), ..Access::default() };
         assert_eq!(admit_ann(put(ShardId(1), "a/1"), &access), Ok(Some("ann".into())));
         let denied = Refusal::Denied { user: "ann".into(), what: "write \"b/1\"".to_owned() };
         assert_eq!(admit_ann(put(ShardId(1), "b/1"), &access), Err(denied));
