@@ -189,7 +189,12 @@ async fn collect_with(
                         )));
                     }
                     let attempt = part.location.attempt;
-                    tracing::info!(target: "quorate::node::collect", error = error.to_string(), %attempt, "producing a part of the output again");
+                    tracing::info!(
+                        target: "quorate::node::collect",
+                        error = error.to_string(),
+                        %attempt,
+                        "producing a part of the output again"
+                    );
                     let work = Work { job, attempt };
                     client.job_part_missing(work, error.to_string()).await?;
                     break;
