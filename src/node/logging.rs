@@ -35,8 +35,8 @@ pub fn init(config: &LogConfig) -> Result<(), Failure> {
         }
         _ => config.level.clone(),
     };
-    let filter =
-        EnvFilter::try_new(&level).map_err(|why| Failure::usage(format!("log level {level:?}: {why}")))?;
+    let filter = EnvFilter::try_new(with_supervision(&level))
+        .map_err(|why| Failure::usage(format!("log level {level:?}: {why}")))?;
     let format = config.format;
     let writer = BackgroundWriter::start("log", io::stderr(), move |dropped| dropped_lines(format, dropped))
         .map_err(no_thread)?;
@@ -60,6 +60,20 @@ pub fn init(config: &LogConfig) -> Result<(), Failure> {
         flush();
     }));
     Ok(())
+}
+
+/// Extends directives such as `quorate=info` to the supervision crate, whose lines were released under another target.
+fn with_supervision(level: &str) -> String {
+    const RELEASED: &str = "quorate::actors::supervision";
+    let mut directives: Vec<_> =
+        level.split(',').filter_map(|directive| directive.trim().split_once('=')).collect();
+    // Of two directives for one target the later applies, so the more specific goes last, and the user's own after all.
+    directives.sort_by_key(|(target, _)| target.len());
+    let added = directives.into_iter().filter_map(|(target, level)| {
+        let module = target.strip_prefix(RELEASED).or(RELEASED.starts_with(target).then_some(""))?;
+        Some(format!("actix_supervision{module}={level},"))
+    });
+    added.collect::<String>() + level
 }
 
 /// Waits until the log is written, at most for [`FLUSH_TIMEOUT`].
@@ -96,4 +110,21 @@ impl Write for Lines {
 pub fn colours(stream: &impl IsTerminal) -> bool {
     let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     stream.is_terminal() && !disabled
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directives_for_the_released_target_cover_the_supervision_crate() {
+        for (level, added) in [
+            ("info,quorate::net=debug", ""),
+            ("warn, quorate=trace", "actix_supervision=trace,"),
+            ("quorate::actors=off,quorate=info", "actix_supervision=info,actix_supervision=off,"),
+            ("quorate::actors::supervision::runner=debug", "actix_supervision::runner=debug,"),
+        ] {
+            assert_eq!(with_supervision(level), format!("{added}{level}"));
+        }
+    }
 }
