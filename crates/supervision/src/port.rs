@@ -70,7 +70,9 @@ impl<A: Actor<Context = Context<A>>> ActorSlot<A> {
         Port { target: self.state.clone() }
     }
 
-    pub(crate) fn set(&self, address: Addr<A>) {
+    /// Points the slot at an actor. Supervisors do this, and so do tests that run an actor without one.
+    #[doc(hidden)]
+    pub fn set(&self, address: Addr<A>) {
         *self.state.current.write().unwrap_or_else(PoisonError::into_inner) = Some(address);
     }
 
