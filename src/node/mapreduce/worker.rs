@@ -349,7 +349,9 @@ mod tests {
     fn a_worker_with_a_blocked_thread_exits() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut worker = std::process::Command::new(std::env::current_exe().expect("this program"));
-        worker.args(["--exact", "node::worker::tests::hanging_worker"]).env(HANGING, directory.path());
+        worker
+            .args(["--exact", "node::mapreduce::worker::tests::hanging_worker"])
+            .env(HANGING, directory.path());
         let ended = worker.output().expect("it starts");
         assert_eq!(ended.status.code(), Some(INTERNAL.into()), "{ended:?}");
     }
