@@ -79,15 +79,7 @@ fn suites(mutant: Mutant) -> &'static [Suite] {
 /// Builds the test programs with mutants enabled. Returns their paths by target name.
 fn build() -> BTreeMap<String, PathBuf> {
     let mut command = profile::cargo("test");
-    command.args([
-        "--no-run",
-        "--workspace",
-        "--features",
-        "quorate/mutants",
-        "--message-format",
-        "json",
-        "--lib",
-    ]);
+    command.args(["--no-run", "--workspace", "--features", "mutants", "--message-format", "json", "--lib"]);
     for target in ["consensus", "storage", "store"] {
         command.args(["--test", target]);
     }

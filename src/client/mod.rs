@@ -156,7 +156,7 @@ pub struct ClientOptions {
     /// Name of the cluster. Nodes of other clusters are rejected. If empty, the default, any cluster is accepted.
     pub cluster: String,
     /// Work without a session. The server then stores nothing for this client, and a change whose response was lost
-    /// may end in [`Error::Maybe`](ClerkError::Maybe). Off by default: each change takes effect exactly once.
+    /// may end in [`Error::Maybe`]. Off by default: each change takes effect exactly once.
     pub stateless: bool,
     /// Timeout of a call; `None` for no timeout. Default: 10 s. See [`Client::with_deadline`].
     pub deadline: Option<Duration>,

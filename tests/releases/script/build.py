@@ -116,7 +116,7 @@ def describe_libraries(source: Path) -> list[Path]:
         shutil.rmtree(written, ignore_errors=True)
         command = [CARGO, "doc", "--locked", "--workspace", "--lib", "--no-deps"]
         if "internal-docs" in tomllib.loads((source / "Cargo.toml").read_text()).get("features", {}):
-            command.append("--features=quorate/internal-docs")
+            command.append("--features=internal-docs")
         flags = "-Zunstable-options --output-format=json"
         output(command, source, RUSTC_BOOTSTRAP="1", RUSTDOCFLAGS=flags, **cargo_variables())
         written.rename(described)

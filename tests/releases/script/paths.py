@@ -74,6 +74,9 @@ class Generator:
             for item in map(self.item, module["inner"]["module"]["items"]):
                 name, export = item["name"], item["inner"].get("use")
                 if export and str(export["id"]) not in self.items:
+                    # A `use` also imports a private function that has the name of a public module.
+                    if str(export["id"]) not in self.definitions:
+                        continue
                     if export["is_glob"] or self.definitions[str(export["id"])]["crate_id"] == 0:
                         raise Failure(f"{path} exports {export['source']}, which rustdoc does not describe")
                     self.foreign.append(f"{path}::{export['name']}")
@@ -109,9 +112,15 @@ class Generator:
                 return f"({', '.join(map(self.type, inputs))})" + (f" -> {self.type(output)}" if output else "")
             case {"angle_bracketed": {"args": args, "constraints": constraints}}:
                 words = [self.type(a["type"]) if "type" in a else a.get("lifetime") or a["const"]["expr"] for a in args]
-                words += [f"{c['name']} = {self.type(c['binding']['equality']['type'])}" for c in constraints]
+                words += map(self.constraint, constraints)
                 return f"<{', '.join(words)}>" if words else ""
         return ""
+
+    def constraint(self, constraint: Item) -> str:
+        name, binding = constraint["name"], constraint["binding"]
+        if "equality" in binding:
+            return f"{name} = {self.type(binding['equality']['type'])}"
+        return f"{name}: {self.bounds(binding['constraint'])}"
 
     def bounds(self, bounds: list[Item]) -> str:
         words = []
