@@ -1,9 +1,10 @@
 //! Assembles the actors of one shard: applier, Raft peer, KV server and watch server under one supervisor.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::exit::DAMAGED;
@@ -83,8 +84,8 @@ impl ShardDisk {
         self.lock().take()
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<RecoveredShard>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<RecoveredShard>> {
+        self.state.lock()
     }
 }
 
@@ -107,10 +108,10 @@ impl Shard {
             shared: shared.clone(),
             config: settings::raft(&shared.config, shard, shared.node, seed),
             place,
-            applier: ActorSlot::new(format!("{shard}/applier")),
-            peer: ActorSlot::new(format!("{shard}/raft")),
-            server: ActorSlot::new(format!("{shard}/kv")),
-            watches: ActorSlot::new(format!("{shard}/watch/server")),
+            applier: ActorSlot::vacant(format!("{shard}/applier")),
+            peer: ActorSlot::vacant(format!("{shard}/raft")),
+            server: ActorSlot::vacant(format!("{shard}/kv")),
+            watches: ActorSlot::vacant(format!("{shard}/watch/server")),
             log_space: Arc::default(),
         };
         shard.register();
@@ -218,6 +219,7 @@ impl Shard {
 
     fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> ChildSpec<Applier> {
         let watches = self.watches.port();
+        let timeout = settings::applier_timeout(&self.shared.config);
         ChildSpec::prepared("applier", move |_| {
             let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
             async move {
@@ -228,6 +230,8 @@ impl Shard {
                 Ok::<_, String>(Applier::new(replica, restored).with_watches(watches))
             }
         })
+        .start_timeout(timeout)
+        .hang_timeout(timeout)
         .slot(&self.applier)
     }
 

@@ -45,10 +45,11 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::System;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
@@ -71,6 +72,7 @@ use crate::node::exit::{Failure, UNAVAILABLE, no_thread};
 use crate::node::mapreduce;
 use crate::node::run::{STOP_TIMEOUT, stop_signal};
 use crate::node::server::{Server, probe};
+use crate::node::settings::progress_timeout;
 
 /// The delay before the cluster is asked again for its name.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -169,8 +171,7 @@ impl Worker {
         let server = Server {
             address: options.listen.clone(),
             listening: Arc::new(move |local| {
-                *announced.lock().unwrap_or_else(PoisonError::into_inner) =
-                    announced_address(local, advertise.as_deref());
+                *announced.lock() = announced_address(local, advertise.as_deref());
             }),
             transport: options.transport.clone(),
             net: NetSettings::default(),
@@ -181,10 +182,11 @@ impl Worker {
         let store = TaskStore::open(&options.directory);
         let store = store.map_err(|error| Failure::new(UNAVAILABLE, error.to_string()))?;
         let hang_timeout = options.hang_timeout;
-        let address = Arc::new(move || address.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        let address = Arc::new(move || address.lock().clone());
         let (net, policy) = (NetSettings::default(), RestartPolicy::default());
         let worker = mapreduce::worker(options, store, net, router, address, policy).await?;
         let root = Supervisor::new("process", Strategy::OneForOne)
+            .progress_timeout(progress_timeout(hang_timeout))
             .child(server.supervisor())
             .child(worker)
             .on_give_up(move |exit| {
@@ -347,7 +349,9 @@ mod tests {
     fn a_worker_with_a_blocked_thread_exits() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut worker = std::process::Command::new(std::env::current_exe().expect("this program"));
-        worker.args(["--exact", "node::worker::tests::hanging_worker"]).env(HANGING, directory.path());
+        worker
+            .args(["--exact", "node::mapreduce::worker::tests::hanging_worker"])
+            .env(HANGING, directory.path());
         let ended = worker.output().expect("it starts");
         assert_eq!(ended.status.code(), Some(INTERNAL.into()), "{ended:?}");
     }

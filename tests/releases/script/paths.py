@@ -8,12 +8,12 @@ import re
 from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 from cluster import Failure
+from workspace import Item, join
 
-Item = dict[str, Any]
-
+# The crates that programs depend on. They reach the others of the workspace through these.
+LIBRARIES = ("quorate", "actix_supervision")
 # Enums that docs/wire.md declares open, or their modules: requests, commands, errors and replies may get new variants.
 OPEN = (
     "quorate::logic::cluster::ClusterChange",
@@ -23,6 +23,9 @@ OPEN = (
     "quorate::messages::client::",
     "quorate::messages::mapreduce::",
     "quorate::messages::wire::",
+    "quorate_logic::cluster::ClusterChange",
+    "quorate_logic::kv::op::",
+    "quorate_logic::kv::reply::",
 )
 # Rustdoc names foreign items by their private modules. Most are public in the first module of that path.
 FLAT_CRATES = {"actix", "actix_rt", "bytes", "fastrand", "prometheus", "serde", "serde_json", "tracing"}
@@ -51,7 +54,10 @@ class Generator:
     def __init__(self, crate: Item) -> None:
         self.items: dict[str, Item] = crate["index"]
         self.definitions: dict[str, Item] = crate["paths"]
-        self.public = list(self.walk(self.item(crate["root"])))
+        roots = [crate["roots"][name] for name in LIBRARIES if name in crate["roots"]]
+        # The paths under which items of libraries are exported.
+        self.foreign: list[str] = []
+        self.public = [entry for root in roots for entry in self.walk(self.item(root))]
         # The first path of an item is its shortest.
         self.names = {item["id"]: path for path, item in reversed(self.public)}
         self.self_type = ""
@@ -68,7 +74,13 @@ class Generator:
             for item in map(self.item, module["inner"]["module"]["items"]):
                 name, export = item["name"], item["inner"].get("use")
                 if export and str(export["id"]) not in self.items:
-                    raise Failure(f"{path} exports {export['source']} of another crate; teach {__file__} to follow it")
+                    # A `use` also imports a private function that has the name of a public module.
+                    if str(export["id"]) not in self.definitions:
+                        continue
+                    if export["is_glob"] or self.definitions[str(export["id"])]["crate_id"] == 0:
+                        raise Failure(f"{path} exports {export['source']}, which rustdoc does not describe")
+                    self.foreign.append(f"{path}::{export['name']}")
+                    continue
                 target = self.item(export["id"]) if export else item
                 if export and export["is_glob"]:
                     modules.appendleft((path, target))
@@ -100,9 +112,15 @@ class Generator:
                 return f"({', '.join(map(self.type, inputs))})" + (f" -> {self.type(output)}" if output else "")
             case {"angle_bracketed": {"args": args, "constraints": constraints}}:
                 words = [self.type(a["type"]) if "type" in a else a.get("lifetime") or a["const"]["expr"] for a in args]
-                words += [f"{c['name']} = {self.type(c['binding']['equality']['type'])}" for c in constraints]
+                words += map(self.constraint, constraints)
                 return f"<{', '.join(words)}>" if words else ""
         return ""
+
+    def constraint(self, constraint: Item) -> str:
+        name, binding = constraint["name"], constraint["binding"]
+        if "equality" in binding:
+            return f"{name} = {self.type(binding['equality']['type'])}"
+        return f"{name}: {self.bounds(binding['constraint'])}"
 
     def bounds(self, bounds: list[Item]) -> str:
         words = []
@@ -279,6 +297,7 @@ class Generator:
         return "\n".join([f"const _: () = {{ struct S; impl {path} for S {{", *required, "}", *calls, "};"])
 
     def lines(self) -> Iterator[str]:
+        yield from (f"use {path} as _;" for path in sorted(self.foreign))
         for path, item in sorted(self.public, key=lambda entry: entry[0]):
             yield f"use {path} as _;"
             if path != self.names[item["id"]]:
@@ -312,8 +331,8 @@ def binder(lifetimes: list[Item]) -> str:
     return f"for{angled([lifetime['name'] for lifetime in lifetimes])} " if lifetimes else ""
 
 
-def record(name: str, description: Path, file: Path) -> None:
-    generator = Generator(json.loads(description.read_text()))
+def record(name: str, descriptions: list[Path], file: Path) -> None:
+    generator = Generator(join([json.loads(description.read_text()) for description in descriptions]))
     file.write_text(HEADER.format(name=name) + "\n".join(generator.lines()) + "\n")
     print(f"recorded {len(generator.public)} public paths; held without their types: {generator.only_named}")
 

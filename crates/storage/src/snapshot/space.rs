@@ -2,10 +2,10 @@
 //! can be taken later. Next come the newest snapshots, then older ones, which followers may still be receiving.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 
 use super::SnapshotStore;
 use crate::error::StorageError;
+use parking_lot::MutexGuard;
 use quorate_logic::ids::{LogPosition, ShardId};
 use quorate_logic::raft::entry::SnapshotMark;
 
@@ -44,7 +44,8 @@ impl SnapshotStore {
         self.delete(|snapshot, shard, last| {
             let is_older = newest.get(&shard).is_some_and(|newest| last < *newest);
             if is_older {
-                tracing::info!(target: "quorate::storage::snapshot::space", snapshot, "deleting an older snapshot early, because the disk is nearly full");
+                tracing::info!(target: "quorate::storage::snapshot::space", snapshot,
+                    "deleting an older snapshot early, because the disk is nearly full");
             }
             is_older
         })?;
@@ -61,6 +62,6 @@ impl SnapshotStore {
 
     pub(super) fn newest(&self) -> MutexGuard<'_, BTreeMap<ShardId, LogPosition>> {
         // The map is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newest.lock()
     }
 }
