@@ -1,5 +1,5 @@
-//! Checks README.md and the pages for operators: runs their commands in order against a real cluster and compares their
-//! output, and checks the sample program and tables.
+//! Checks README.md, the tutorial and the pages for operators: runs their commands in order against a real cluster and
+//! compares their output, and checks the sample program and tables.
 //!
 //! In a `console` block, a line `$ ...` is a command, followed by its output. A line `...` stands for any number of
 //! lines. Columns of `status` that vary between runs and numbers in messages of the launcher are not compared.
@@ -20,7 +20,7 @@ use quorate::node::exit;
 /// way.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Long election timeouts, so that the leader stays the same as in the README on a busy machine.
+/// Long election timeouts, so that the leader stays the same as in the tutorial on a busy machine.
 const CONFIG: &str = "[chaos]\nenabled = true\n[raft]\nelection_timeout_ms = 1000\n";
 
 fn text_of(name: &str) -> String {
@@ -29,10 +29,12 @@ fn text_of(name: &str) -> String {
 
 /// Returns the pages with commands as one text. The commands run in this order against the same cluster.
 fn tested_pages() -> String {
-    ["README.md", "docs/operations.md", "docs/backup.md", "docs/fault-injection.md", "docs/membership.md"]
+    ["README.md", TUTORIAL, "docs/operations.md", "docs/backup.md", "docs/fault-injection.md", "docs/membership.md"]
         .map(text_of)
         .concat()
 }
+
+const TUTORIAL: &str = "docs/tutorial.md";
 
 /// The page whose commands need another cluster.
 const SHARDS: &str = "docs/shards.md";
@@ -200,7 +202,7 @@ fn shell(stage: &Stage, line: &str) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Makes n1 the leader, as at the start of the README.
+/// Makes n1 the leader, as at the start of the tutorial.
 async fn make_node_1_leader(cluster: &Cluster) {
     let client = cluster.client().await;
     while cluster.leader(&client).await != NodeId(1) {
@@ -269,7 +271,7 @@ async fn every_command_prints_what_the_pages_show() {
     let python = has_msgpack();
     for step in &steps {
         if step.command.starts_with("cargo run --release -- up") {
-            // `up_prints_what_the_readme_shows` checks this command.
+            // `up_prints_what_the_tutorial_shows` checks this command.
         } else if step.command.starts_with("quorate node --join") {
             stage.join(&step.command);
         } else if step.command.starts_with("python3") && !python {
@@ -288,8 +290,8 @@ async fn every_command_prints_what_the_pages_show() {
 }
 
 #[test]
-fn up_prints_what_the_readme_shows() {
-    let shown = steps(&text_of("README.md")).swap_remove(0);
+fn up_prints_what_the_tutorial_shows() {
+    let shown = steps(&text_of(TUTORIAL)).swap_remove(0);
     assert_eq!(shown.command, "cargo run --release -- up");
     let dir = tempfile::tempdir().expect("a directory");
     // The built-in configuration, with free ports.
@@ -349,7 +351,7 @@ fn the_other_local_configurations_only_enable_fault_injection_or_jobs() {
 
 #[test]
 fn the_sample_function_is_from_the_example() {
-    let shown = blocks_in(&text_of("README.md"), "rust");
+    let shown = blocks_in(&text_of(TUTORIAL), "rust");
     assert_eq!(shown.len(), 1);
     assert!(text_of("examples/embed.rs").contains(&shown[0].join("\n")));
 }
