@@ -1,8 +1,10 @@
-//! Checks that the documentation points at things that exist: links, headings, pages and source files.
+//! Checks that the documentation points at things that exist: links, headings, pages and source files. Also checks that
+//! its lists of pages, commands, exit codes and metrics are complete.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// The directories of the project. Anything else below the root, such as the data of a cluster, is not checked.
 const DIRECTORIES: &[&str] =
@@ -175,6 +177,73 @@ fn the_index_lists_every_page() {
         }
     }
     report(&problems);
+}
+
+/// Returns the first word of each entry below this heading in the help of a command.
+fn help_entries(command: &str, heading: &str) -> Vec<String> {
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        .arg("help")
+        .args(command.split_whitespace())
+        .output()
+        .expect("the binary starts");
+    assert!(output.status.success(), "`quorate help {command}` failed");
+    let help = String::from_utf8(output.stdout).expect("the help is UTF-8");
+    let section =
+        help.lines().skip_while(|line| *line != heading).skip(1).take_while(|line| !line.is_empty());
+    // A line that is indented further continues the entry before it.
+    let words = section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    words.filter(|word| !["", "help"].contains(word)).map(str::to_owned).collect()
+}
+
+/// Returns the first cell of each table row of a page.
+fn first_cells(page: &str) -> impl Iterator<Item = &str> {
+    page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next())
+}
+
+#[test]
+fn the_commands_and_exit_codes_are_those_of_the_help() {
+    let page = read(&root().join("docs/commands.md"));
+    let (commands, rest) = page.split_once("\n## Options").expect("the options follow the commands");
+    let listed: BTreeSet<&str> =
+        first_cells(commands).flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+    let (mut problems, mut known) = (Vec::new(), BTreeSet::new());
+    let mut pending = help_entries("", "Commands:");
+    while let Some(command) = pending.pop() {
+        // The commands that the help of `hadoop` lists are Hadoop's.
+        let below = if command == "hadoop" { Vec::new() } else { help_entries(&command, "Commands:") };
+        if below.is_empty() && !listed.contains(command.as_str()) {
+            problems.push(format!("docs/commands.md does not list `{command}`"));
+        }
+        pending.extend(below.iter().map(|word| format!("{command} {word}")));
+        known.insert(command);
+    }
+    let unknown = listed.iter().filter(|command| !known.contains(**command));
+    problems
+        .extend(unknown.map(|command| format!("docs/commands.md lists `{command}`, which does not exist")));
+    report(&problems);
+    let codes: Vec<&str> = first_cells(rest).filter(|cell| cell.parse::<u8>().is_ok()).collect();
+    assert_eq!(codes, help_entries("", "Exit codes:"));
+}
+
+#[test]
+fn every_metric_is_on_a_page() {
+    let pages: String = files(&["md"]).iter().map(|page| read(page)).collect();
+    let (mut problems, mut checked) = (Vec::new(), 0);
+    for file in files(&["rs"]).iter().filter(|file| name(file).starts_with("src/")) {
+        let text = read(file);
+        if !text.contains("use prometheus") {
+            continue;
+        }
+        let is_name = |word: &&str| word.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        for metric in text.split('"').filter(|word| word.starts_with("quorate_")).filter(is_name) {
+            if !pages.contains(&format!("`{metric}`")) {
+                problems.push(format!("{}: add {metric} to docs/metrics.md", name(file)));
+            }
+            checked += 1;
+        }
+    }
+    report(&problems);
+    assert!(checked > 30, "only {checked} metrics were found");
 }
 
 #[test]

@@ -29,9 +29,16 @@ fn text_of(name: &str) -> String {
 
 /// Returns the pages with commands as one text. The commands run in this order against the same cluster.
 fn tested_pages() -> String {
-    ["README.md", TUTORIAL, "docs/operations.md", "docs/backup.md", "docs/fault-injection.md", "docs/membership.md"]
-        .map(text_of)
-        .concat()
+    [
+        "README.md",
+        TUTORIAL,
+        "docs/operations.md",
+        "docs/backup.md",
+        "docs/fault-injection.md",
+        "docs/membership.md",
+    ]
+    .map(text_of)
+    .concat()
 }
 
 const TUTORIAL: &str = "docs/tutorial.md";
