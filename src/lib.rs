@@ -94,7 +94,7 @@
 //!
 //! # Layers
 //!
-//! Imports go from left to right only:
+//! Imports go from left to right, except that some cores in `logic` use the client protocol in `messages`:
 //!
 //! ```text
 //! cli, main -> sim -> node -> actors -> { net, storage, mapreduce } -> messages -> logic

@@ -5,7 +5,7 @@
 //!
 //! In reading order:
 //!
-//! * [`supervision`]: supervisors and restart strategies. It does not depend on the rest of the crate.
+//! * [`supervision`]: supervisors and restart strategies.
 //! * [`caller`]: incoming requests, and the obligation to answer them.
 //! * [`kv_server`], [`raft_peer`], [`applier`]: the three actors of a replica, which restart together.
 //!   [`replica`]: what they share.

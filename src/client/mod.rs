@@ -288,3 +288,8 @@ fn reply(answer: Answer) -> Result<Reply, ClerkError> {
 fn unexpected_response() -> ClerkError {
     ClerkError::Invalid("the server sent an unexpected response".to_owned())
 }
+
+/// Compiles the examples of the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/rust-client.md")]
+struct Manual;

@@ -1,4 +1,4 @@
-//! Pure state machines: every decision that Quorate makes, without I/O.
+//! Pure state machines: they make decisions without I/O.
 //!
 //! Most of them are in the crate [`quorate_logic`], whose documentation gives the reading order and the rules for all.
 //! The others are:

@@ -260,7 +260,7 @@ impl NodeStatus {
 pub struct ActorStatus {
     /// Its name under its supervisor.
     pub name: String,
-    /// `running`, `starting`, `backing-off`, `stopping`, `stopped` or `hung`.
+    /// `running`, `starting`, `backing-off`, `stopping` or `stopped`.
     pub state: String,
     /// How often it was started.
     pub generation: u64,
