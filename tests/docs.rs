@@ -13,7 +13,7 @@ const DIRECTORIES: &[&str] =
 /// Files with these endings may name pages and source files in their text.
 const TEXT: &[&str] = &["md", "rs", "py", "sh", "toml", "yml", "service"];
 
-/// In code, only a path with one of these endings names a file of the project. Others may be inputs that a test creates.
+/// In code, only a path with one of these endings names a file of the project. Others may be the inputs of a test.
 const SOURCES: &[&str] = &["md", "rs"];
 
 fn root() -> &'static Path {
