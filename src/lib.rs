@@ -109,7 +109,7 @@
 //!
 //! # Layers
 //!
-//! Imports go from left to right only:
+//! Imports go from left to right, except that some cores in `logic` use the client protocol in `messages`:
 //!
 //! ```text
 //! cli, main -> { sim, launcher } -> node -> client -> actors -> { net, storage, mapreduce } -> messages -> logic
