@@ -4,25 +4,39 @@
 #   quorate   Three node processes (`quorate up`). A put is acknowledged when a majority has synced it to disk, and is
 #             applied exactly once, because each client has a session. Gets are linearizable. Load generator:
 #             `quorate bench --direct`, with all connections to the leader.
+#   quorate-etcd
+#             The same with `etcd.address`, measured through etcd's API with the load generator of etcd.
 #   etcd      Three members. A put is acknowledged when a majority has synced it to disk. Gets are linearizable. Default
 #             settings, except that the history is compacted every minute and the space quota is 32 GiB, because etcd
 #             rejects writes at the quota. Load generator: `peers etcd` (gRPC), with all connections to the leader.
 #   redis     One server without replication: `--appendonly yes --appendfsync always`, no RDB snapshots. Load generator:
 #             `peers redis`, with one connection per client. A baseline for disk and sockets, not an equivalent system.
 #
-# Each case is put or get at a number of clients, once with one connection per client (at most 64) and once with few
+# Each case is an operation at a number of clients, once with one connection per client (at most 64) and once with few
 # connections. The load is a closed loop: each client has one request in flight, for a random existing key. Values are
 # random bytes. The load generator uses one thread and competes with the measured system for processors; the report
 # shows how much it uses. Only one system runs at a time, in an empty directory. The systems take turns in every
 # round, so that other activity on the machine affects all of them. The report shows median, minimum and maximum of
 # the rounds.
 #
-# Requires cargo, and etcd and redis-server to compare with (Debian: etcd-server, redis-server). Systems that are not
-# installed are skipped. All servers listen on 127.0.0.1. All data is in one directory, which is removed at the end,
-# even after Ctrl-C. It must be on a disk, because syncs to a tmpfs cost nothing.
+# The rows, in the order in which they are measured:
+#
+#   memory    The resident memory of a server process after all keys were written, as the mean of the processes.
+#   restart   The servers are stopped and started together. The time until a read is answered.
+#   list      One request for 100,000 keys with their values. Only through etcd's API.
+#   watch     The time from sending a put until one watcher has its event, and until the last of 1000 watchers on 100
+#             connections has it. Only through etcd's API.
+#   rates     The cases above. Through etcd's API also txn: an update as Kubernetes makes it, which puts a key if it has
+#             the known revision, and reads it otherwise.
+#   failover  The longest pause of one writing client when the leader is killed with SIGKILL. A client of etcd's API is
+#             connected to a follower, and repeats a put that takes 100 ms. Not for Redis.
+#
+# Requires cargo, and etcd and redis-server or valkey-server to compare with (Debian: etcd-server, redis-server). Systems
+# that are not installed are skipped. All servers listen on loopback. All data is in one directory, which is removed at
+# the end, even after Ctrl-C. It must be on a disk, because syncs to a tmpfs cost nothing.
 #
 # A long run with large values: benches/compare.sh --rounds 1 --ops put --clients 64 --few-conns 64 --seconds 600 \
-#     --value-size 16384 --only quorate,etcd
+#     --value-size 16384 --only quorate,etcd --rows rates
 #
 # The report goes to standard output, progress to standard error.
 set -euo pipefail
@@ -32,15 +46,19 @@ usage() {
     cat <<'END'
 Usage: benches/compare.sh [OPTIONS]
 
+  --etcd-api         only etcd's API, briefly: --only quorate-etcd,etcd --rounds 1 --seconds 2 --kills 3
+  --rows "ROW ..."   what to measure ["memory restart list watch rates failover"]
   --seconds S        measure each case for S seconds [5]
   --warmup S         run each case for S seconds first, without measuring [1]
   --rounds N         repeat all measurements N times [3]
   --clients "N ..."  numbers of clients ["1 64 512"]
   --few-conns N      number of connections in the cases with few connections [4]
   --keys N           number of keys [100000]
+  --large            ten times as many keys
+  --kills N          kill the leader N times in each round [5]
   --value-size N     size of a value in bytes, at most 1048576 [256]
-  --ops "OP ..."     operations to measure: put, get ["put get"]
-  --only LIST        systems to measure, separated by commas ["quorate,etcd,redis"]
+  --ops "OP ..."     operations to measure: put, get, txn ["put get txn"]
+  --only LIST        systems to measure, separated by commas ["quorate,quorate-etcd,etcd,redis"]
   --dir DIR          create the data directory in DIR, which must be on a disk [$TMPDIR or /tmp]
   --quorate FILE     measure this binary instead of building one
   --raw FILE         append each measurement to FILE, one JSON object per line
@@ -50,9 +68,10 @@ Usage: benches/compare.sh [OPTIONS]
 END
 }
 
-seconds=5 warmup=1 rounds=3 clients="1 64 512" few_conns=4 keys=100000 only=quorate,etcd,redis
+seconds=5 warmup=1 rounds=3 clients="1 64 512" few_conns=4 keys=100000 only=quorate,quorate-etcd,etcd,redis
 dir=${TMPDIR:-/tmp} quorate='' raw='' format=text
-value_size=256 ops="put get"
+all_rows="memory restart list watch rates failover"
+value_size=256 ops="put get txn" rows=$all_rows kills=5 scale=1
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "compare.sh: $*"; exit 1; }
@@ -65,6 +84,8 @@ number() { # option value
 while (($#)); do
     case $1 in
         --markdown) format=markdown; shift; continue ;;
+        --etcd-api) only=quorate-etcd,etcd rounds=1 seconds=2 kills=3; shift; continue ;;
+        --large) scale=10; shift; continue ;;
         --json) format=json; shift; continue ;;
         --help | -h) usage; exit 0 ;;
     esac
@@ -78,6 +99,8 @@ while (($#)); do
         --keys) number "$1" "$2"; keys=$2 ;;
         --value-size) number "$1" "$2"; value_size=$2 ;;
         --ops) ops=$2 ;;
+        --rows) rows=$2 ;;
+        --kills) number "$1" "$2"; kills=$2 ;;
         --only) only=$2 ;;
         --dir) dir=$(realpath -- "$2") ;;
         --quorate) quorate=$(realpath -- "$2") ;;
@@ -90,8 +113,13 @@ read -ra clients <<<"$clients"
 ((${#clients[@]})) || wrong "--clients requires at least one number"
 for n in "${clients[@]}"; do number --clients "$n"; done
 read -ra ops <<<"$ops"
-((${#ops[@]})) || wrong "--ops requires put, get or both"
-for op in "${ops[@]}"; do [[ $op == put || $op == get ]] || wrong "--ops requires put or get, not '$op'"; done
+((${#ops[@]})) || wrong "--ops requires put, get or txn"
+for op in "${ops[@]}"; do [[ $op =~ ^(put|get|txn)$ ]] || wrong "--ops requires put, get or txn, not '$op'"; done
+read -ra rows <<<"$rows"
+((${#rows[@]})) || wrong "--rows requires some of: $all_rows"
+for row in "${rows[@]}"; do [[ " $all_rows " == *" $row "* ]] || wrong "--rows requires some of: $all_rows; not '$row'"; done
+keys=$((keys * scale))
+((keys <= 10000000)) || wrong "the number of keys is limited to 10000000"
 ((value_size <= 1048576)) || wrong "--value-size is limited to 1048576"
 # The time limit in seconds for writing all keys; allows for 2 MB/s.
 fill_within=$((120 + keys * (value_size + 256) / 2000000))
@@ -108,6 +136,7 @@ alive() { kill -0 "$1" 2>/dev/null; }
 stop_servers() {
     ((${#servers[@]})) || return 0
     kill -TERM "${servers[@]}" 2>/dev/null || true
+    kill -CONT "${servers[@]}" 2>/dev/null || true
     local pid tries=0
     for pid in "${servers[@]}"; do
         while alive "$pid" && ((tries < 200)); do
@@ -127,6 +156,7 @@ cleanup() {
     trap '' INT TERM HUP
     if [[ -n $load ]]; then kill -TERM "$load" 2>/dev/null || true; fi
     stop_servers
+    wait
     if [[ -n $work ]]; then rm -rf -- "$work"; fi
 }
 trap cleanup EXIT
@@ -160,29 +190,34 @@ run_load() { # seconds command...
     return "$status"
 }
 
-# --- Systems: each has start_X, fill_X and load_X ---------------------------------------------------------------------
+# --- Systems: each has start_X, ready_X, fill_X and load_X ------------------------------------------------------------
 
-take_ports() { # count; sets ports
+take_ports() { # count; sets ports, unless the system has run before
+    ((${#ports[@]} == 0)) || return 0
     mapfile -t ports < <("$peers" ports "$1")
     ((${#ports[@]} == $1)) || die "no free ports"
 }
 
-start_quorate() {
-    take_ports 3
+start_quorate() { # [more configuration]
+    take_ports 4
     local id
     {
         printf '[cluster]\nid = "compare"\n'
         for id in 1 2 3; do
             printf '\n[[cluster.nodes]]\nid = %d\naddress = "127.0.0.1:%d"\n' "$id" "${ports[id - 1]}"
         done
+        printf '\n[launcher]\nready_timeout_s = 300\nmax_restarts = 1000\nbackoff_max_ms = 100\n%s\n' "${1:-}"
     } >"$work/quorate.toml"
+    : >"$work/quorate.ready"
     "$quorate" up --config "$work/quorate.toml" --data "$work/data" --json \
         >"$work/quorate.ready" 2>"$work/quorate.log" &
     servers=($!)
-    local tries=0
+}
+
+ready_quorate() {
     until [[ -s $work/quorate.ready ]]; do
-        alive "${servers[0]}" && ((tries++ < 400)) || return 1
-        sleep 0.1
+        alive "${servers[0]}" || return 1
+        sleep 0.02
     done
 }
 
@@ -197,33 +232,36 @@ load_quorate() { # op clients conns
         --clients "$2" --conns "$3" --seconds "$seconds" --warmup "$warmup" --keys "$keys" --value-size "$value_size"
 }
 
-start_etcd() {
-    take_ports 6
-    local id cluster='' client peer
-    etcd_endpoints=''
-    for id in 1 2 3; do
-        cluster+="${cluster:+,}m$id=http://127.0.0.1:${ports[id + 2]}"
-        etcd_endpoints+="${etcd_endpoints:+,}127.0.0.1:${ports[id - 1]}"
-    done
-    mkdir -p "$work/data"
-    servers=()
-    for id in 1 2 3; do
-        client=http://127.0.0.1:${ports[id - 1]} peer=http://127.0.0.1:${ports[id + 2]}
-        etcd --name "m$id" --data-dir "$work/data/m$id" \
-            --listen-client-urls "$client" --advertise-client-urls "$client" \
-            --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
-            --initial-cluster "$cluster" --initial-cluster-token compare --initial-cluster-state new \
-            --quota-backend-bytes $((32 << 30)) --auto-compaction-mode periodic --auto-compaction-retention 1m \
-            >"$work/etcd-$id.log" 2>&1 &
-        servers+=($!)
-    done
-    # The load generator waits for a leader.
-    local port
-    for port in "${ports[@]}"; do wait_for_port "$port" || return 1; done
+start_quorate-etcd() {
+    take_ports 4
+    etcd_endpoints=127.0.0.1:${ports[3]},127.0.0.2:${ports[3]},127.0.0.3:${ports[3]}
+    start_quorate "$(printf '[etcd]\naddress = "127.0.0.{id}:%d"' "${ports[3]}")"
 }
 
+start_etcd() {
+    take_ports 6
+    etcd_endpoints=127.0.0.1:${ports[0]},127.0.0.1:${ports[1]},127.0.0.1:${ports[2]}
+    mkdir -p "$work/data"
+    local id
+    for id in 1 2 3; do start_member "$id"; done
+}
+
+start_member() { # id
+    local id cluster='' client=http://127.0.0.1:${ports[$1 - 1]} peer=http://127.0.0.1:${ports[$1 + 2]}
+    for id in 1 2 3; do cluster+="${cluster:+,}m$id=http://127.0.0.1:${ports[id + 2]}"; done
+    etcd --name "m$1" --data-dir "$work/data/m$1" \
+        --listen-client-urls "$client" --advertise-client-urls "$client" \
+        --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
+        --initial-cluster "$cluster" --initial-cluster-token compare --initial-cluster-state new \
+        --quota-backend-bytes $((32 << 30)) --auto-compaction-mode periodic --auto-compaction-retention 1m \
+        >"$work/etcd-$1.log" 2>&1 &
+    servers[$1 - 1]=$!
+}
+
+ready_etcd() { run_load 300 "$peers" leader --endpoints "$etcd_endpoints"; }
+
 load_etcd() { # op clients conns
-    run_load $((warmup + seconds + 30)) "$peers" etcd --endpoints "$etcd_endpoints" --json --op "$1" \
+    run_load $((warmup + seconds + 60)) "$peers" etcd --endpoints "$etcd_endpoints" --json --op "$1" \
         --clients "$2" --conns "$3" --seconds "$seconds" --warmup "$warmup" --keys "$keys" --value-size "$value_size"
 }
 
@@ -238,10 +276,17 @@ start_redis() {
     take_ports 1
     redis_endpoint=127.0.0.1:${ports[0]}
     mkdir -p "$work/data"
-    redis-server --bind 127.0.0.1 --port "${ports[0]}" --dir "$work/data" --save '' \
+    "$redis" --bind 127.0.0.1 --port "${ports[0]}" --dir "$work/data" --save '' \
         --appendonly yes --appendfsync always >"$work/redis.log" 2>&1 &
     servers=($!)
-    wait_for_port "${ports[0]}"
+}
+
+ready_redis() {
+    # While it loads its data, it answers with an error.
+    until [[ $({ printf 'PING\r\n' >&3 && head -c 5 <&3; } 2>/dev/null 3<>"/dev/tcp/127.0.0.1/${ports[0]}") == +PONG ]]; do
+        alive "${servers[0]}" || return 1
+        sleep 0.02
+    done
 }
 
 load_redis() { # op clients
@@ -254,16 +299,38 @@ fill_redis() {
         --value-size "$value_size"
 }
 
-wait_for_port() { # port; fails when a server exits, or after 20 s
-    local tries=0 pid
-    until (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; do
-        for pid in "${servers[@]}"; do alive "$pid" || return 1; done
-        ((tries++ < 200)) || return 1
-        sleep 0.1
-    done
+pid_of() { # system id
+    if [[ $1 == quorate* ]]; then
+        pgrep --parent "${servers[0]}" --full -- " --id $2 "
+    else
+        echo "${servers[$2 - 1]}"
+    fi
+}
+
+leader_of() { # system; prints the id
+    if [[ $1 == *etcd ]]; then
+        "$peers" leader --endpoints "$etcd_endpoints"
+    else
+        "$quorate" status --config "$work/quorate.toml" --json | grep -o '"leader": *[0-9]' | tail -n 1 | tr -dc 0-9
+    fi
 }
 
 # --- Measurements -----------------------------------------------------------------------------------------------------
+
+wants() { [[ " ${rows[*]} " == *" $1 "* ]]; }
+
+record() { # format arguments...
+    # shellcheck disable=SC2059
+    printf "$1\n" "${@:2}" >>"$work/measurements"
+    if [[ -n $raw ]]; then tail -n 1 "$work/measurements" >>"$raw"; fi
+}
+
+ops_for() { # system
+    local op
+    for op in "${ops[@]}"; do
+        if [[ $op != txn || $1 == *etcd ]]; then echo "$op"; fi
+    done
+}
 
 conns_for() { # system clients; prints the numbers of connections to measure
     local many=$(($2 < 64 ? $2 : 64))
@@ -278,7 +345,7 @@ conns_for() { # system clients; prints the numbers of connections to measure
 
 measure_case() { # system round op clients conns
     local system=$1 round=$2 op=$3 status=0 result
-    "load_$system" "$op" "$4" "$5" || status=$?
+    "load_${system#quorate-}" "$op" "$4" "$5" || status=$?
     # The exit code is also nonzero if some operations failed; the report shows their number.
     result=$(head -n 1 "$work/out")
     if [[ $result != *'"operations_per_s":'* ]]; then
@@ -287,25 +354,111 @@ measure_case() { # system round op clients conns
         return 0
     fi
     if [[ -s $work/err ]]; then tail_of "$work/err"; fi
-    printf '{"system":"%s","round":%d,"op":"%s","warmup_s":%d,"generator_cpu_s":%s,"result":%s}\n' \
-        "$system" "$round" "$op" "$warmup" "$cpu_s" "$result" >>"$work/measurements"
-    if [[ -n $raw ]]; then tail -n 1 "$work/measurements" >>"$raw"; fi
+    record '{"system":"%s","round":%d,"op":"%s","warmup_s":%d,"generator_cpu_s":%s,"result":%s}' \
+        "$system" "$round" "$op" "$warmup" "$cpu_s" "$result"
     local rate=${result#*'"operations_per_s":'}
     say "  $op, $4 clients, $5 connections: ${rate%%[.,\}]*} /s"
 }
 
-measure_system() { # system round
-    local system=$1 round=$2 op n conns
-    say "round $round of $rounds: $system"
-    "start_$system" || { tail_of "$work/$system"*.log; die "$system did not start"; }
-    "fill_$system" || { tail_of "$work/err" "$work/$system"*.log; die "$system: cannot write the keys"; }
-    for op in "${ops[@]}"; do
+# The following functions see the variables `system` and `round` of measure_system.
+
+figure() { # name value
+    record '{"system":"%s","round":%d,"figure":"%s","value":%s}' "$system" "$round" "$1" "$2"
+    say "  $1: $2"
+}
+
+figure_of() { # name arguments of `peers`...
+    run_load $((seconds + 120)) "$peers" "${@:2}" --endpoints "$etcd_endpoints" || { tail_of "$work/err"; die "$1: failed"; }
+    figure "$1" "$(<"$work/out")"
+}
+
+start() {
+    { "start_$system" && "ready_${system#quorate-}"; } || { tail_of "$work"/*.log; die "$system did not start"; }
+}
+
+measure_memory() {
+    local id files=()
+    for id in 1 2 3; do
+        if [[ $system != redis || $id == 1 ]]; then files+=("/proc/$(pid_of "$system" "$id")/status"); fi
+    done
+    figure "memory of a process with $keys keys, MiB" \
+        "$(awk '/^VmRSS/ { sum += $2; n++ } END { printf "%.1f", sum / n / 1024 }' "${files[@]}")"
+}
+
+measure_restart() {
+    stop_servers
+    local began=${EPOCHREALTIME/./}
+    start
+    figure "restart with $keys keys, ms" $(((${EPOCHREALTIME/./} - began) / 1000))
+    # The first answer needs only a majority.
+    sleep 1
+}
+
+measure_list() {
+    local count=$((keys < 100000 ? keys : 100000))
+    # A message of gRPC has at most 2 GiB in Go.
+    [[ $system == *etcd ]] && ((count * value_size < 1 << 30)) || return 0
+    figure_of "list of $count keys, ms" list --keys "$count"
+}
+
+measure_watch() {
+    [[ $system == *etcd ]] || return 0
+    figure_of "put to the event of 1 watcher, ms" watch --watchers 1 --seconds "$seconds" --value-size "$value_size"
+    figure_of "put to the events of 1000 watchers, ms" watch --watchers 1000 --seconds "$seconds" --value-size "$value_size"
+}
+
+measure_rates() {
+    local op n conns
+    for op in $(ops_for "$system"); do
         for n in "${clients[@]}"; do
             for conns in $(conns_for "$system" "$n"); do measure_case "$system" "$round" "$op" "$n" "$conns"; done
         done
     done
+}
+
+measure_failover() {
+    [[ $system != redis ]] || return 0
+    local kill leader pid killer writer=("$peers" etcd --endpoints "$etcd_endpoints" --op put --at-follower)
+    if [[ $system == quorate ]]; then writer=("$quorate" bench put --config "$work/quorate.toml" --no-fill); fi
+    for ((kill = 0; kill < kills; kill++)); do
+        leader=$(leader_of "$system")
+        pid=$(pid_of "$system" "$leader")
+        # The launcher must not restart the node during the measurement.
+        if [[ $system == quorate* ]]; then kill -STOP "${servers[0]}"; else disown "$pid"; fi
+        { sleep 1 && kill -KILL "$pid"; } &
+        killer=$!
+        # An election of etcd takes one or two seconds, and twice that after a split vote.
+        run_load 60 "${writer[@]}" --json --clients 1 --seconds 5 --warmup 0 --keys "$keys" --value-size "$value_size" ||
+            { tail_of "$work/err"; die "$system: the writer failed"; }
+        wait "$killer"
+        figure "pause after kill -9 of the leader, ms" \
+            "$(grep -o '"longest_pause_us":[0-9]*' "$work/out" | awk -F : 'NR == 1 { print $2 / 1000 }')"
+        if [[ $system == quorate* ]]; then kill -CONT "${servers[0]}"; else start_member "$leader"; fi
+        wait_for_member "$leader"
+    done
+}
+
+# Waits until a restarted member has caught up, so that the next kill leaves a working majority.
+wait_for_member() { # id
+    local tries=0 check=("$quorate" status --config "$work/quorate.toml")
+    if [[ $system == etcd ]]; then check=("$peers" read "127.0.0.1:${ports[$1 - 1]}"); fi
+    until "${check[@]}" >/dev/null 2>&1; do
+        ((tries++ < 600)) || die "$system: member $1 has not returned"
+        sleep 0.2
+    done
+    sleep 1
+}
+
+measure_system() { # system round
+    local system=$1 round=$2 row ports=() etcd_endpoints=''
+    say "round $round of $rounds: $system"
+    start
+    "fill_${system#quorate-}" || { tail_of "$work/err" "$work"/*.log; die "$system: cannot write the keys"; }
+    for row in $all_rows; do
+        if wants "$row"; then "measure_$row"; fi
+    done
     stop_servers
-    rm -rf -- "$work/data"
+    rm -rf -- "$work/data" "$work"/*.log
 }
 
 # --- Environment ------------------------------------------------------------------------------------------------------
@@ -323,16 +476,16 @@ choose_systems() { # sets systems
     systems=()
     for system in ${only//,/ }; do
         case $system in
-            quorate) systems+=(quorate) ;;
+            quorate | quorate-etcd) systems+=("$system") ;;
             etcd) if command -v etcd >/dev/null; then systems+=(etcd); else say "etcd is not installed: skipped"; fi ;;
             redis)
-                if command -v redis-server >/dev/null; then
+                if redis=$(command -v redis-server || command -v valkey-server); then
                     systems+=(redis)
                 else
                     say "redis-server is not installed: skipped"
                 fi
                 ;;
-            *) wrong "unknown system '$system' in --only; use quorate, etcd or redis" ;;
+            *) wrong "unknown system '$system' in --only; use quorate, quorate-etcd, etcd or redis" ;;
         esac
     done
     ((${#systems[@]})) || die "no system to measure"
@@ -342,7 +495,7 @@ build() { # sets quorate, built_from and peers
     local built=(cargo build --release --locked --quiet)
     "${built[@]}" --manifest-path benches/peers/Cargo.toml --target-dir benches/peers/target
     peers=$PWD/benches/peers/target/release/peers
-    [[ " ${systems[*]} " == *' quorate '* ]] || return 0
+    [[ " ${systems[*]} " == *quorate* ]] || return 0
     built_from="prebuilt binary"
     if [[ -z $quorate ]]; then
         built_from="built from $(git describe --always --dirty 2>/dev/null || echo "an unknown commit")"
@@ -363,9 +516,9 @@ facts() {
     echo "load average before: $(cut -d ' ' -f 1-3 /proc/loadavg)"
     for system in "${systems[@]}"; do
         case $system in
-            quorate) echo "quorate: $("$quorate" --version | cut -d ' ' -f 2), $built_from" ;;
+            quorate*) echo "$system: $("$quorate" --version | cut -d ' ' -f 2), $built_from" ;;
             etcd) echo "etcd: $(etcd --version | head -n 1)" ;;
-            redis) echo "redis: $(redis-server --version | cut -d ' ' -f 1-3)" ;;
+            redis) echo "redis: $("$redis" --version | cut -d ' ' -f 1-3)" ;;
         esac
     done
     echo "measured: $rounds rounds of $seconds s after $warmup s of warm-up; $keys keys, values of $value_size bytes"
@@ -382,9 +535,10 @@ synced_writes() {
 expected() {
     local system n conns cases=0
     for system in "${systems[@]}"; do
+        wants rates || break
         for n in "${clients[@]}"; do
             read -ra conns <<<"$(conns_for "$system" "$n")"
-            cases=$((cases + ${#ops[@]} * ${#conns[@]}))
+            cases=$((cases + $(ops_for "$system" | wc -w) * ${#conns[@]}))
         done
     done
     echo $((cases * rounds * (seconds + warmup)))
@@ -397,7 +551,7 @@ work=$(mktemp -d -- "${dir%/}/quorate-compare.XXXXXX")
 : >"$work/measurements"
 facts >"$work/facts"
 cat "$work/facts" >&2
-say "this takes $(($(expected) / 60)) min $(($(expected) % 60)) s, plus the time to start and fill the systems"
+say "this takes $(($(expected) / 60)) min $(($(expected) % 60)) s, for the rates, and more for the other rows and to fill the systems"
 
 for ((round = 1; round <= rounds; round++)); do
     for system in "${systems[@]}"; do measure_system "$system" "$round"; done

@@ -1,58 +1,91 @@
-//! The etcd client: gRPC, which is HTTP/2 with a five-byte prefix per message.
+//! The client of etcd's API, for etcd and for the etcd port of Quorate.
 //!
-//! All connections go to the leader, so that etcd does not forward requests. Each request uses its own HTTP/2 stream.
+//! All connections go to the leader, so that no request is forwarded, unless the leader is about to be killed.
 
-use std::future::poll_fn;
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use bytes::{BufMut, Bytes, BytesMut};
-use h2::client::SendRequest;
-use http::{HeaderMap, Request, Uri};
-use tokio::time::{Instant, sleep};
+use http::Uri;
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::load::{self, Args, Client};
-use crate::protobuf::{self, Status};
+use crate::grpc::{Connection, uri};
+use crate::load::{self, Args, Client, Op};
+use crate::protobuf::{self, Status, Update};
 
-/// The time limit for the cluster to elect a leader. Its election timeout is one second.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Large enough that flow control never delays a response.
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 64 << 20;
-/// The maximum size of a response message, in bytes.
-const MAX_MESSAGE: usize = 4 << 20;
-/// The size of the prefix of a message: a compression flag and the length.
-const PREFIX: usize = 5;
+/// The time limit for the cluster to load its data and elect a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(300);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// How long the client of a follower waits before it repeats a put. etcd takes seven seconds to give up a request that
+/// it has forwarded to a dead leader.
+const PATIENCE: Duration = Duration::from_millis(100);
+/// The range of all keys of the load generator.
+const KEYS: (&[u8], &[u8]) = (b"bench:", b"bench;");
+const LISTS: usize = 5;
 
 /// Measures the cluster and prints the result.
-pub async fn run(endpoints: Vec<String>, conns: Option<u64>, args: Args) -> anyhow::Result<()> {
+pub async fn run(
+    endpoints: Vec<String>,
+    conns: Option<u64>,
+    at_follower: bool,
+    args: Args,
+) -> anyhow::Result<()> {
     let leader = leader(&endpoints).await?;
+    let endpoint = &endpoints[(leader + usize::from(at_follower)) % endpoints.len()];
     let conns = conns.unwrap_or(args.clients.min(64)).min(args.clients);
+    let revisions = Rc::new(RefCell::new(HashMap::new()));
+    if args.op == Op::Txn {
+        let mut client = Etcd::connect(endpoint).await?;
+        for pair in protobuf::pairs(client.list(0, true).await?)? {
+            revisions.borrow_mut().insert(pair.key.to_vec(), pair.revision);
+        }
+    }
     let mut connections = Vec::new();
     for _ in 0..conns {
-        connections.push(dial(&leader).await?);
+        let client = Etcd::connect(endpoint).await?;
+        connections.push(Etcd { revisions: revisions.clone(), repeats: at_follower, ..client });
     }
     let clients = (0..args.clients).map(|n| connections[(n % conns) as usize].clone()).collect();
     load::measure(clients, conns, args).await?;
-    // After a leader change, etcd forwards the requests, which makes it slower.
-    if self::leader(&endpoints).await? != leader {
+    // After a leader change, requests are forwarded, which makes them slower.
+    if !at_follower && self::leader(&endpoints).await? != leader {
         eprintln!("note: the leader changed during the measurement");
     }
     Ok(())
 }
 
-/// Returns the endpoint of the leader. Waits until there is one.
-async fn leader(endpoints: &[String]) -> anyhow::Result<String> {
+/// Prints the median time in milliseconds of a request for this many keys with their values.
+pub async fn list(endpoints: Vec<String>, keys: u64) -> anyhow::Result<()> {
+    let mut client = Etcd::connect(&endpoints[leader(&endpoints).await?]).await?;
+    let mut times = Vec::new();
+    for _ in 0..LISTS {
+        let sent = Instant::now();
+        let response = client.list(keys, false).await?;
+        times.push(sent.elapsed());
+        let found = protobuf::pairs(response)?.len() as u64;
+        anyhow::ensure!(found == keys, "the list has {found} keys, expected {keys}");
+    }
+    print_median(times)
+}
+
+/// Prints the median in milliseconds.
+pub fn print_median(mut times: Vec<Duration>) -> anyhow::Result<()> {
+    times.sort_unstable();
+    println!("{:.3}", times.get(times.len() / 2).context("nothing was measured")?.as_secs_f64() * 1e3);
+    Ok(())
+}
+
+/// Returns the position of the leader. Waits until there is one that answers a read.
+pub async fn leader(endpoints: &[String]) -> anyhow::Result<usize> {
     let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
         let mut last = None;
-        for endpoint in endpoints {
-            match status(endpoint).await {
-                Ok(status) if status.leader != 0 && status.leader == status.member => {
-                    return Ok(endpoint.clone());
-                }
-                Ok(_) => {}
+        for (position, endpoint) in endpoints.iter().enumerate() {
+            match leads(endpoint).await {
+                Ok(true) => return Ok(position),
+                Ok(false) => {}
                 Err(error) => last = Some(error),
             }
         }
@@ -64,130 +97,73 @@ async fn leader(endpoints: &[String]) -> anyhow::Result<String> {
     }
 }
 
-async fn status(endpoint: &str) -> anyhow::Result<Status> {
-    let mut connection = dial(endpoint).await?;
-    connection.start_message();
-    let uri = uri(endpoint, "/etcdserverpb.Maintenance/Status")?;
-    protobuf::status(connection.call(uri).await?)
-}
-
-async fn dial(endpoint: &str) -> anyhow::Result<Connection> {
-    let stream = load::connect(endpoint).await?;
-    let (send, connection) = h2::client::Builder::new()
-        .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .initial_max_send_streams(10_000)
-        .enable_push(false)
-        .handshake(stream)
-        .await?;
-    // Requests fail when the connection ends.
-    tokio::task::spawn_local(connection);
-    let (put, range) = (uri(endpoint, "/etcdserverpb.KV/Put")?, uri(endpoint, "/etcdserverpb.KV/Range")?);
-    Ok(Connection { send, put, range, out: BytesMut::new(), input: BytesMut::new() })
-}
-
-fn uri(endpoint: &str, path: &str) -> anyhow::Result<Uri> {
-    Ok(Uri::builder().scheme("http").authority(endpoint).path_and_query(path).build()?)
+async fn leads(endpoint: &str) -> anyhow::Result<bool> {
+    let (mut client, uri) =
+        (Etcd::connect(endpoint).await?, uri(endpoint, "/etcdserverpb.Maintenance/Status")?);
+    let Status { member, leader } = protobuf::status(client.connection.push(|_| {}).call(&uri).await?)?;
+    Ok(leader != 0 && leader == member && client.get(KEYS.0).await.is_ok())
 }
 
 #[derive(Clone)]
-struct Connection {
-    send: SendRequest<Bytes>,
+pub struct Etcd {
+    connection: Connection,
     put: Uri,
     range: Uri,
-    /// The next request message, with its prefix.
-    out: BytesMut,
-    /// The last response message, with its prefix.
-    input: BytesMut,
+    txn: Uri,
+    /// The revision of the last change of each key, as the cache of a Kubernetes API server has it.
+    revisions: Rc<RefCell<HashMap<Vec<u8>, u64>>>,
+    /// Whether a put is repeated until it succeeds.
+    repeats: bool,
 }
 
-impl Client for Connection {
+impl Etcd {
+    pub async fn connect(endpoint: &str) -> anyhow::Result<Etcd> {
+        let of = |method| uri(endpoint, &format!("/etcdserverpb.KV/{method}"));
+        let (put, range, txn) = (of("Put")?, of("Range")?, of("Txn")?);
+        let connection = Connection::open(endpoint).await?;
+        Ok(Etcd { connection, put, range, txn, revisions: Rc::default(), repeats: false })
+    }
+
+    async fn list(&mut self, limit: u64, keys_only: bool) -> anyhow::Result<&[u8]> {
+        self.connection
+            .push(|out| protobuf::list_request(out, KEYS, limit, keys_only))
+            .call(&self.range)
+            .await
+    }
+}
+
+impl Client for Etcd {
     async fn put(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
-        self.start_message();
-        protobuf::put_request(&mut self.out, key, value);
-        self.call(self.put.clone()).await.map(drop)
+        loop {
+            let call = self.connection.push(|out| protobuf::put_request(out, key, value)).call(&self.put);
+            if !self.repeats {
+                return call.await.map(drop);
+            }
+            match timeout(PATIENCE, call).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(_)) => sleep(RETRY_PAUSE).await,
+                Err(_) => {}
+            }
+        }
     }
 
     async fn get(&mut self, key: &[u8]) -> anyhow::Result<Option<usize>> {
-        self.start_message();
-        protobuf::range_request(&mut self.out, key);
-        let response = self.call(self.range.clone()).await?;
+        let response =
+            self.connection.push(|out| protobuf::range_request(out, key)).call(&self.range).await?;
         Ok(protobuf::range_value(response)?.map(<[u8]>::len))
     }
-}
 
-impl Connection {
-    fn start_message(&mut self) {
-        self.out.clear();
-        self.out.put_bytes(0, PREFIX);
-    }
-
-    /// Sends the message in `out`, and returns the response message.
-    async fn call(&mut self, uri: Uri) -> anyhow::Result<&[u8]> {
-        let length = u32::try_from(self.out.len() - PREFIX)?;
-        self.out[1..PREFIX].copy_from_slice(&length.to_be_bytes());
-        let request =
-            Request::post(uri).header("content-type", "application/grpc").header("te", "trailers").body(())?;
-        poll_fn(|cx| self.send.poll_ready(cx)).await?;
-        let (response, mut body) = self.send.send_request(request, false)?;
-        body.send_data(self.out.split().freeze(), true)?;
-
-        let (head, mut body) = response.await?.into_parts();
-        anyhow::ensure!(head.status == 200, "HTTP status {}", head.status);
-        self.input.clear();
-        while let Some(chunk) = body.data().await {
-            let chunk = chunk?;
-            body.flow_control().release_capacity(chunk.len())?;
-            anyhow::ensure!(self.input.len() + chunk.len() <= MAX_MESSAGE, "the response is too long");
-            self.input.extend_from_slice(&chunk);
+    async fn update(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
+        loop {
+            let known = *self.revisions.borrow().get(key).context("an existing key was not found")?;
+            let request = self.connection.push(|out| protobuf::update_request(out, key, known, value));
+            let Update { succeeded, revision } = protobuf::update(request.call(&self.txn).await?)?;
+            if let Some(known) = self.revisions.borrow_mut().get_mut(key) {
+                *known = revision.max(*known);
+            }
+            if succeeded {
+                return Ok(());
+            }
         }
-        // A response without a body has its gRPC status in the headers.
-        check(&body.trailers().await?.unwrap_or(head.headers))?;
-        message(&self.input)
-    }
-}
-
-/// Checks the gRPC status.
-fn check(trailers: &HeaderMap) -> anyhow::Result<()> {
-    let text = |name| trailers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
-    let status = text("grpc-status").context("the response has no gRPC status")?;
-    anyhow::ensure!(status == "0", "gRPC status {status}: {}", text("grpc-message").unwrap_or_default());
-    Ok(())
-}
-
-/// Returns the single message of a response.
-fn message(input: &[u8]) -> anyhow::Result<&[u8]> {
-    let (prefix, message) = input.split_first_chunk::<PREFIX>().context("the response has no message")?;
-    let [compressed, length @ ..] = prefix;
-    anyhow::ensure!(*compressed == 0, "the response is compressed");
-    anyhow::ensure!(
-        u32::from_be_bytes(*length) as usize == message.len(),
-        "the response is not a single complete message"
-    );
-    Ok(message)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_response_is_a_single_complete_message() {
-        assert_eq!(message(b"\0\0\0\0\x02ab").expect("complete"), b"ab");
-        assert!(message(b"\0\0\0\0\x03ab").is_err());
-        assert!(message(b"\x01\0\0\0\x02ab").is_err());
-        assert!(message(b"\0\0\0").is_err());
-    }
-
-    #[test]
-    fn only_status_zero_is_success() {
-        let trailers = |status: &'static str| {
-            let mut map = HeaderMap::new();
-            map.insert("grpc-status", http::HeaderValue::from_static(status));
-            map
-        };
-        assert!(check(&trailers("0")).is_ok());
-        assert!(check(&trailers("14")).is_err());
-        assert!(check(&HeaderMap::new()).is_err());
     }
 }

@@ -26,7 +26,7 @@ const PARTS: usize = 10;
 pub struct Args {
     /// Operation to measure
     #[arg(long, value_enum)]
-    op: Op,
+    pub op: Op,
     /// Number of clients; each has one request in flight
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub clients: u64,
@@ -58,11 +58,13 @@ pub struct Args {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Op {
+pub enum Op {
     /// Overwrite keys
     Put,
     /// Read keys
     Get,
+    /// Overwrite keys as Kubernetes does: if the revision is the known one, else read and repeat
+    Txn,
     /// Write every key once
     Fill,
 }
@@ -72,6 +74,7 @@ impl Op {
         match self {
             Op::Put => "put",
             Op::Get => "get",
+            Op::Txn => "txn",
             Op::Fill => "fill",
         }
     }
@@ -83,6 +86,10 @@ pub trait Client {
     fn put(&mut self, key: &[u8], value: &[u8]) -> impl Future<Output = anyhow::Result<()>>;
     /// Reads a key. Returns the length of its value, or `None` if the key does not exist.
     fn get(&mut self, key: &[u8]) -> impl Future<Output = anyhow::Result<Option<usize>>>;
+    /// Overwrites a key with a conditional transaction.
+    fn update(&mut self, _key: &[u8], _value: &[u8]) -> impl Future<Output = anyhow::Result<()>> {
+        async { anyhow::bail!("--op txn needs etcd's API") }
+    }
 }
 
 /// Runs `work` on the current thread.
@@ -178,8 +185,10 @@ impl Load {
     }
 
     async fn one<C: Client>(&self, client: &mut C, key: &[u8]) -> anyhow::Result<()> {
-        if self.op != Op::Get {
-            return client.put(key, &self.value).await;
+        match self.op {
+            Op::Put | Op::Fill => return client.put(key, &self.value).await,
+            Op::Txn => return client.update(key, &self.value).await,
+            Op::Get => {}
         }
         // A system that does not return the value would seem faster than it is.
         let length = client.get(key).await?.context("an existing key was not found")?;

@@ -3,39 +3,75 @@
 //! `benches/compare.sh` starts the systems and runs this program. In reading order:
 //!
 //! - `load.rs`: the load generator, for any client that can put and get.
-//! - `etcd.rs`, `protobuf.rs`: the etcd client.
+//! - `etcd.rs`, `grpc.rs`, `protobuf.rs`: the client of etcd's API. `watch.rs`: the latency of its watches.
 //! - `redis.rs`: the Redis client.
-//! - `report.rs`, `table.rs`: summarize the measurements in tables.
+//! - `report.rs`, `figures.rs`, `table.rs`: summarize the measurements in tables.
 //! - `ports.rs`: finds free ports for the systems.
 //!
 //! Like `quorate bench` by default, it uses one thread and measures latencies in the same way.
 
 mod etcd;
+mod figures;
+mod grpc;
 mod load;
 mod ports;
 mod protobuf;
 mod redis;
 mod report;
 mod table;
+mod watch;
 
 use std::path::PathBuf;
 
 use clap::Parser;
 
+use crate::load::Client as _;
+
 /// Measure etcd and Redis, and report the comparison with Quorate
 #[derive(Debug, Parser)]
 #[command(version)]
 enum Command {
-    /// Measure an etcd cluster, with all connections to the leader
+    /// Measure a cluster through etcd's API, with all connections to the leader
     Etcd {
-        /// Client addresses of all members
-        #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true)]
-        endpoints: Vec<String>,
+        #[command(flatten)]
+        cluster: Cluster,
+        /// Connect to a follower instead, and repeat puts that fail or take long
+        #[arg(long)]
+        at_follower: bool,
         /// Number of connections, shared evenly by the clients [default: one per client, at most 64]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
         conns: Option<u64>,
         #[command(flatten)]
         load: load::Args,
+    },
+    /// Print the median time from a put until all watchers have its event, in ms
+    Watch {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// Number of watchers, ten on each connection
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
+        watchers: u64,
+        /// Duration of the measurement in seconds
+        #[arg(long, value_name = "S")]
+        seconds: u64,
+        /// Size of a value in bytes
+        #[arg(long, value_name = "BYTES")]
+        value_size: usize,
+    },
+    /// Print the median time of a request for many keys with their values, in ms
+    List {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// Number of keys
+        #[arg(long, value_name = "N")]
+        keys: u64,
+    },
+    /// Wait for a leader that answers reads, and print its position among the endpoints, counted from 1
+    Leader(Cluster),
+    /// Make a linearizable read at one member, which it answers only when it has caught up
+    Read {
+        /// Client address of the member
+        endpoint: String,
     },
     /// Measure a Redis server, with one connection per client
     Redis {
@@ -63,9 +99,29 @@ enum Command {
     },
 }
 
+#[derive(Debug, clap::Args)]
+struct Cluster {
+    /// Client addresses of all members
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true)]
+    endpoints: Vec<String>,
+}
+
 fn main() -> anyhow::Result<()> {
     match Command::parse() {
-        Command::Etcd { endpoints, conns, load } => load::block_on(etcd::run(endpoints, conns, load)),
+        Command::Etcd { cluster, at_follower, conns, load } => {
+            load::block_on(etcd::run(cluster.endpoints, conns, at_follower, load))
+        }
+        Command::Watch { cluster, watchers, seconds, value_size } => {
+            load::block_on(watch::run(cluster.endpoints, watchers, seconds, value_size))
+        }
+        Command::List { cluster, keys } => load::block_on(etcd::list(cluster.endpoints, keys)),
+        Command::Leader(cluster) => load::block_on(async {
+            println!("{}", etcd::leader(&cluster.endpoints).await? + 1);
+            Ok(())
+        }),
+        Command::Read { endpoint } => {
+            load::block_on(async { etcd::Etcd::connect(&endpoint).await?.get(b"none").await.map(drop) })
+        }
         Command::Redis { endpoint, load } => load::block_on(redis::run(endpoint, load)),
         Command::Ports { count } => {
             ports::free(count)?.iter().for_each(|port| println!("{port}"));

@@ -23,6 +23,17 @@ fn put_bytes(out: &mut BytesMut, field: u64, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
+fn put_number(out: &mut BytesMut, field: u64, number: u64) {
+    put_varint(out, field << 3 | VARINT);
+    put_varint(out, number);
+}
+
+fn put_message(out: &mut BytesMut, field: u64, encode: impl FnOnce(&mut BytesMut)) {
+    let mut message = BytesMut::with_capacity(512);
+    encode(&mut message);
+    put_bytes(out, field, &message);
+}
+
 /// Appends a `PutRequest { key = 1, value = 2 }`.
 pub fn put_request(out: &mut BytesMut, key: &[u8], value: &[u8]) {
     put_bytes(out, 1, key);
@@ -32,6 +43,32 @@ pub fn put_request(out: &mut BytesMut, key: &[u8], value: &[u8]) {
 /// Appends a `RangeRequest { key = 1 }`: a linearizable read of one key.
 pub fn range_request(out: &mut BytesMut, key: &[u8]) {
     put_bytes(out, 1, key);
+}
+
+/// Appends a `RangeRequest { key = 1, range_end = 2, limit = 3, keys_only = 8 }`.
+pub fn list_request(out: &mut BytesMut, (start, end): (&[u8], &[u8]), limit: u64, keys_only: bool) {
+    put_bytes(out, 1, start);
+    put_bytes(out, 2, end);
+    put_number(out, 3, limit);
+    put_number(out, 8, keys_only.into());
+}
+
+/// Appends a `TxnRequest { compare = 1, success = 2, failure = 3 }` that puts a key if its last change has this
+/// revision, and reads it otherwise.
+pub fn update_request(out: &mut BytesMut, key: &[u8], revision: u64, value: &[u8]) {
+    // Compare { target = 2: MOD, key = 3, mod_revision = 6 }
+    put_message(out, 1, |compare| {
+        put_number(compare, 2, 2);
+        put_bytes(compare, 3, key);
+        put_number(compare, 6, revision);
+    });
+    put_message(out, 2, |op| put_message(op, 2, |put| put_request(put, key, value)));
+    put_message(out, 3, |op| put_message(op, 1, |range| range_request(range, key)));
+}
+
+/// Appends a `WatchRequest { create_request = 1: WatchCreateRequest { key = 1 } }`.
+pub fn watch_request(out: &mut BytesMut, key: &[u8]) {
+    put_message(out, 1, |create| put_bytes(create, 1, key));
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -107,6 +144,49 @@ pub fn range_value(response: &[u8]) -> anyhow::Result<Option<&[u8]>> {
         Some(Value::Bytes(pair)) => bytes(pair, 5).map(Some),
         Some(Value::Number(_)) => anyhow::bail!("invalid range response"),
     }
+}
+
+/// A key, and the revision of its last change.
+pub struct Pair<'a> {
+    pub key: &'a [u8],
+    pub revision: u64,
+}
+
+/// Decodes a `RangeResponse { kvs = 2: KeyValue { key = 1, mod_revision = 3 } }`.
+pub fn pairs(mut response: &[u8]) -> anyhow::Result<Vec<Pair<'_>>> {
+    let mut pairs = Vec::new();
+    while let Some(found) = field(&mut response)? {
+        if let (2, Value::Bytes(pair)) = found {
+            pairs.push(Pair { key: bytes(pair, 1)?, revision: number(pair, 3)? });
+        }
+    }
+    Ok(pairs)
+}
+
+/// The outcome of an [`update_request`].
+pub struct Update {
+    pub succeeded: bool,
+    /// The revision of the last change of the key.
+    pub revision: u64,
+}
+
+/// Decodes a `TxnResponse { header = 1: ResponseHeader { revision = 3 }, succeeded = 2, responses = 3 }`.
+pub fn update(response: &[u8]) -> anyhow::Result<Update> {
+    if number(response, 2)? == 1 {
+        return Ok(Update { succeeded: true, revision: number(bytes(response, 1)?, 3)? });
+    }
+    let found = pairs(bytes(bytes(response, 3)?, 1)?)?.pop().context("an existing key was not found")?;
+    Ok(Update { succeeded: false, revision: found.revision })
+}
+
+/// Decodes a `WatchResponse { created = 3, canceled = 4 }`.
+pub fn is_created(response: &[u8]) -> anyhow::Result<bool> {
+    Ok(number(response, 3)? == 1 && number(response, 4)? == 0)
+}
+
+/// Decodes a `WatchResponse { events = 11 }`.
+pub fn has_event(response: &[u8]) -> anyhow::Result<bool> {
+    Ok(find(response, 11)?.is_some())
 }
 
 /// The status of a member.

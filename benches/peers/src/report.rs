@@ -8,6 +8,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::figures::Figures;
 use crate::table::Table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -21,19 +22,29 @@ pub enum Format {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum System {
+#[serde(rename_all = "kebab-case")]
+pub enum System {
     Quorate,
+    /// Quorate through its etcd port.
+    QuorateEtcd,
     Etcd,
     Redis,
 }
 
-const SYSTEMS: [System; 3] = [System::Quorate, System::Etcd, System::Redis];
+pub const SYSTEMS: [System; 4] = [System::Quorate, System::QuorateEtcd, System::Etcd, System::Redis];
+
+/// The rates that are compared, with the names of the ratios in JSON.
+const RATIOS: [(&str, System, System); 3] = [
+    ("quorate_to_etcd", System::Quorate, System::Etcd),
+    ("quorate_etcd_to_etcd", System::QuorateEtcd, System::Etcd),
+    ("quorate_to_redis", System::Quorate, System::Redis),
+];
 
 impl System {
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             System::Quorate => "quorate",
+            System::QuorateEtcd => "quorate-etcd",
             System::Etcd => "etcd",
             System::Redis => "redis",
         }
@@ -45,6 +56,7 @@ impl System {
 enum Op {
     Put,
     Get,
+    Txn,
 }
 
 /// The measurement of one case in one round.
@@ -69,6 +81,7 @@ struct Outcome {
     errors: u64,
     put: Option<Kind>,
     get: Option<Kind>,
+    txn: Option<Kind>,
     /// The results for ten equal parts of the measured time.
     tenths: Vec<Part>,
 }
@@ -118,6 +131,7 @@ struct Tenth {
 struct Report {
     facts: Vec<(String, String)>,
     rounds: BTreeMap<(System, Case), Rounds>,
+    figures: Figures,
 }
 
 /// Renders the report. `facts` is the file that describes the machine, `measurements` the file with the results.
@@ -139,9 +153,13 @@ impl Report {
         let pairs = facts.lines().filter_map(|line| line.split_once(':'));
         report.facts = pairs.map(|(key, value)| (key.trim().into(), value.trim().into())).collect();
         for (number, line) in measurements.lines().enumerate() {
-            let measurement: Measurement =
-                serde_json::from_str(line).with_context(|| format!("measurement {}", number + 1))?;
-            report.add(&measurement)?;
+            let context = || format!("measurement {}", number + 1);
+            let line: Value = serde_json::from_str(line).with_context(context)?;
+            if line.get("figure").is_some() {
+                report.figures.add(serde_json::from_value(line).with_context(context)?);
+            } else {
+                report.add(&serde_json::from_value(line).with_context(context)?)?;
+            }
         }
         Ok(report)
     }
@@ -153,7 +171,11 @@ impl Report {
         rounds.errors += result.errors;
         rounds.rates.push(result.operations_per_s);
         rounds.generator_cores.push(measurement.generator_cpu_s / (measurement.warmup_s + result.seconds));
-        let kind = if *op == Op::Put { &result.put } else { &result.get };
+        let kind = match op {
+            Op::Put => &result.put,
+            Op::Get => &result.get,
+            Op::Txn => &result.txn,
+        };
         // `None` if every operation failed.
         if let Some(kind) = kind {
             rounds.p50_us.push(point(&kind.latency_us, "p50")?);
@@ -189,15 +211,22 @@ impl Report {
         self.rounds.get(&(system, Case { connections, ..case }))
     }
 
-    /// Returns the ratio of Quorate's median rate to that of another system.
-    fn ratio(&self, to: System, case: Case) -> Option<f64> {
+    /// Returns the ratio of the median rates of two systems.
+    fn ratio(&self, of: System, to: System, case: Case) -> Option<f64> {
         let rate = |system| Some(median(&self.find(system, case)?.rates)).filter(|&rate| rate > 0.0);
-        Some(rate(System::Quorate)? / rate(to)?)
+        Some(rate(of)? / rate(to)?)
     }
 
     fn text(&self, table: impl Fn(&Table) -> String, bullet: &str) -> String {
         let mut text: String =
             self.facts.iter().map(|(key, value)| format!("{bullet}{key}: {value}\n")).collect();
+        if !self.figures.is_empty() {
+            text += "\nTimes and memory: median (minimum–maximum). Less is better, so a ratio above 1 favours Quorate.\n\n";
+            text += &table(&self.figures.table());
+        }
+        if self.rounds.is_empty() {
+            return text;
+        }
         text += "\nOperations per second: median of the rounds (minimum–maximum). Ratios compare medians. \
                  Redis always has one connection per client.\n\n";
         text += &table(&self.rates());
@@ -223,19 +252,20 @@ impl Report {
             "clients",
             "conns",
             "quorate /s",
+            "quorate-etcd /s",
             "etcd /s",
             "redis /s",
             "quorate : etcd",
+            "quorate-etcd : etcd",
             "quorate : redis",
         ]);
         for case in self.cases() {
             let mut cells = head(case);
             cells.extend(SYSTEMS.map(|system| self.find(system, case).map_or("-".into(), Rounds::rate)));
-            let ratio = |to| self.ratio(to, case).map_or("-".into(), |ratio| format!("{ratio:.2}"));
-            cells.extend([System::Etcd, System::Redis].map(ratio));
+            cells.extend(RATIOS.map(|(_, of, to)| ratio_cell(self.ratio(of, to, case))));
             table.row(cells);
         }
-        table
+        table.without_empty_columns()
     }
 
     fn latencies(&self) -> Table {
@@ -273,7 +303,7 @@ impl Report {
         let facts: serde_json::Map<String, Value> =
             self.facts.iter().map(|(key, value)| (key.clone(), value.clone().into())).collect();
         let cases: Vec<Value> = self.cases().into_iter().map(|case| self.case_json(case)).collect();
-        json!({ "facts": facts, "cases": cases })
+        json!({ "facts": facts, "cases": cases, "figures": self.figures.json() })
     }
 
     fn case_json(&self, case: Case) -> Value {
@@ -281,8 +311,9 @@ impl Report {
         for (system, rounds) in SYSTEMS.map(|system| (system, self.find(system, case))) {
             json[system.name()] = rounds.map_or(Value::Null, Rounds::json);
         }
-        json["quorate_to_etcd"] = self.ratio(System::Etcd, case).into();
-        json["quorate_to_redis"] = self.ratio(System::Redis, case).into();
+        for (name, of, to) in RATIOS {
+            json[name] = self.ratio(of, to, case).into();
+        }
         json
     }
 }
@@ -291,8 +322,16 @@ fn point(latency_us: &BTreeMap<String, u64>, name: &str) -> anyhow::Result<f64> 
     latency_us.get(name).map(|&us| us as f64).with_context(|| format!("no {name}"))
 }
 
+pub fn ratio_cell(ratio: Option<f64>) -> String {
+    ratio.map_or("-".into(), |ratio| format!("{ratio:.2}"))
+}
+
 fn head(case: Case) -> Vec<String> {
-    let op = if case.op == Op::Put { "put" } else { "get" };
+    let op = match case.op {
+        Op::Put => "put",
+        Op::Get => "get",
+        Op::Txn => "txn",
+    };
     vec![op.into(), case.clients.to_string(), case.connections.to_string()]
 }
 
@@ -323,7 +362,7 @@ impl Tenth {
 }
 
 /// Returns the median; NaN for an empty slice.
-fn median(numbers: &[f64]) -> f64 {
+pub fn median(numbers: &[f64]) -> f64 {
     let mut sorted = numbers.to_vec();
     sorted.sort_by(f64::total_cmp);
     match sorted.len() {
@@ -333,7 +372,7 @@ fn median(numbers: &[f64]) -> f64 {
     }
 }
 
-fn extremes(numbers: &[f64]) -> (f64, f64) {
+pub fn extremes(numbers: &[f64]) -> (f64, f64) {
     numbers.iter().fold((f64::INFINITY, 0.0), |(min, max), &n| (min.min(n), f64::max(max, n)))
 }
 
@@ -375,7 +414,7 @@ mod tests {
         assert_eq!(case["quorate_to_etcd"], 4.0);
         assert_eq!(case["quorate_to_redis"], Value::Null);
         let text = report.text(Table::text, "");
-        assert!(text.contains("200 (100–300)  50 (50–50)         -            4.00"), "{text}");
+        assert!(text.contains("200 (100–300)  50 (50–50)            4.00"), "{text}");
         assert!(text.starts_with("cpu: some\nkernel: 6.1: x\n"), "{text}");
     }
 
@@ -387,8 +426,11 @@ mod tests {
             line("redis", "get", 64, 64, 10.0),
             line("redis", "get", 512, 512, 10.0),
         ]);
-        let ratios: Vec<_> =
-            report.cases().into_iter().map(|case| report.ratio(System::Redis, case)).collect();
+        let ratios: Vec<_> = report
+            .cases()
+            .into_iter()
+            .map(|case| report.ratio(System::Quorate, System::Redis, case))
+            .collect();
         assert_eq!(ratios, [Some(3.0), Some(6.0), None]);
     }
 
@@ -397,7 +439,7 @@ mod tests {
         let failed = line("quorate", "put", 1, 1, 0.0).replace("\"put\":{", "\"none\":{");
         let report = report(&[failed, line("etcd", "put", 1, 1, 5.0)]);
         let case = report.cases().pop_first().expect("a case");
-        assert_eq!(report.ratio(System::Etcd, case), None);
+        assert_eq!(report.ratio(System::Quorate, System::Etcd, case), None);
         assert_eq!(report.json()["cases"][0]["quorate"]["latency_us"]["p50"], Value::Null);
     }
 

@@ -16,6 +16,17 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Removes the columns that have only dashes, such as those of systems that were not measured.
+    pub fn without_empty_columns(mut self) -> Self {
+        for column in (0..self.head.len()).rev() {
+            if self.rows.iter().all(|row| row[column] == "-") {
+                self.head.remove(column);
+                self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
+            }
+        }
+        self
+    }
+
     /// Formats the table with right-aligned columns.
     pub fn text(&self) -> String {
         let widths = self.widths();
