@@ -31,9 +31,9 @@
 #   failover  The longest pause of one writing client when the leader is killed with SIGKILL. A client of etcd's API is
 #             connected to a follower, and repeats a put that takes 100 ms. Not for Redis.
 #
-# Requires cargo, and etcd and redis-server or valkey-server to compare with (Debian: etcd-server, redis-server). Systems
-# that are not installed are skipped. All servers listen on loopback. All data is in one directory, which is removed at
-# the end, even after Ctrl-C. It must be on a disk, because syncs to a tmpfs cost nothing.
+# Requires cargo, and etcd and redis-server or valkey-server to compare with (Debian: etcd-server, redis-server).
+# Systems that are not installed are skipped. All servers listen on loopback. All data is in one directory, which is
+# removed at the end, even after Ctrl-C. It must be on a disk, because syncs to a tmpfs cost nothing.
 #
 # A long run with large values: benches/compare.sh --rounds 1 --ops put --clients 64 --few-conns 64 --seconds 600 \
 #     --value-size 16384 --only quorate,etcd --rows rates
@@ -117,7 +117,9 @@ read -ra ops <<<"$ops"
 for op in "${ops[@]}"; do [[ $op =~ ^(put|get|txn)$ ]] || wrong "--ops requires put, get or txn, not '$op'"; done
 read -ra rows <<<"$rows"
 ((${#rows[@]})) || wrong "--rows requires some of: $all_rows"
-for row in "${rows[@]}"; do [[ " $all_rows " == *" $row "* ]] || wrong "--rows requires some of: $all_rows; not '$row'"; done
+for row in "${rows[@]}"; do
+    [[ " $all_rows " == *" $row "* ]] || wrong "--rows requires some of: $all_rows; not '$row'"
+done
 keys=$((keys * scale))
 ((keys <= 10000000)) || wrong "the number of keys is limited to 10000000"
 ((value_size <= 1048576)) || wrong "--value-size is limited to 1048576"
@@ -283,7 +285,8 @@ start_redis() {
 
 ready_redis() {
     # While it loads its data, it answers with an error.
-    until [[ $({ printf 'PING\r\n' >&3 && head -c 5 <&3; } 2>/dev/null 3<>"/dev/tcp/127.0.0.1/${ports[0]}") == +PONG ]]; do
+    local socket=/dev/tcp/127.0.0.1/${ports[0]}
+    until [[ $({ printf 'PING\r\n' >&3 && head -c 5 <&3; } 2>/dev/null 3<>"$socket") == +PONG ]]; do
         alive "${servers[0]}" || return 1
         sleep 0.02
     done
@@ -368,7 +371,8 @@ figure() { # name value
 }
 
 figure_of() { # name arguments of `peers`...
-    run_load $((seconds + 120)) "$peers" "${@:2}" --endpoints "$etcd_endpoints" || { tail_of "$work/err"; die "$1: failed"; }
+    run_load $((seconds + 120)) "$peers" "${@:2}" --endpoints "$etcd_endpoints" ||
+        { tail_of "$work/err"; die "$1: failed"; }
     figure "$1" "$(<"$work/out")"
 }
 
@@ -403,8 +407,9 @@ measure_list() {
 
 measure_watch() {
     [[ $system == *etcd ]] || return 0
-    figure_of "put to the event of 1 watcher, ms" watch --watchers 1 --seconds "$seconds" --value-size "$value_size"
-    figure_of "put to the events of 1000 watchers, ms" watch --watchers 1000 --seconds "$seconds" --value-size "$value_size"
+    local options=(--seconds "$seconds" --value-size "$value_size")
+    figure_of "put to the event of 1 watcher, ms" watch --watchers 1 "${options[@]}"
+    figure_of "put to the events of 1000 watchers, ms" watch --watchers 1000 "${options[@]}"
 }
 
 measure_rates() {
@@ -428,8 +433,8 @@ measure_failover() {
         { sleep 1 && kill -KILL "$pid"; } &
         killer=$!
         # An election of etcd takes one or two seconds, and twice that after a split vote.
-        run_load 60 "${writer[@]}" --json --clients 1 --seconds 5 --warmup 0 --keys "$keys" --value-size "$value_size" ||
-            { tail_of "$work/err"; die "$system: the writer failed"; }
+        run_load 60 "${writer[@]}" --json --clients 1 --seconds 5 --warmup 0 --keys "$keys" \
+            --value-size "$value_size" || { tail_of "$work/err"; die "$system: the writer failed"; }
         wait "$killer"
         figure "pause after kill -9 of the leader, ms" \
             "$(grep -o '"longest_pause_us":[0-9]*' "$work/out" | awk -F : 'NR == 1 { print $2 / 1000 }')"
@@ -492,7 +497,7 @@ choose_systems() { # sets systems
 }
 
 build() { # sets quorate, built_from and peers
-    local built=(cargo build --release --locked --quiet)
+    local built=("${CARGO:-cargo}" build --release --locked --quiet)
     "${built[@]}" --manifest-path benches/peers/Cargo.toml --target-dir benches/peers/target
     peers=$PWD/benches/peers/target/release/peers
     [[ " ${systems[*]} " == *quorate* ]] || return 0
@@ -551,7 +556,7 @@ work=$(mktemp -d -- "${dir%/}/quorate-compare.XXXXXX")
 : >"$work/measurements"
 facts >"$work/facts"
 cat "$work/facts" >&2
-say "this takes $(($(expected) / 60)) min $(($(expected) % 60)) s, for the rates, and more for the other rows and to fill the systems"
+say "the rates take $(($(expected) / 60)) min $(($(expected) % 60)) s; the other rows and the filling take more"
 
 for ((round = 1; round <= rounds; round++)); do
     for system in "${systems[@]}"; do measure_system "$system" "$round"; done
