@@ -296,6 +296,15 @@ impl Up {
         if !etcd.is_empty() {
             text += &format!("For clients of etcd: {etcd}\n");
         }
+        let mut further = json!({});
+        for port in &self.config.etcd.ports {
+            let of_nodes = cluster.nodes.iter().flat_map(|node| self.config.etcd_ports(node.id));
+            let urls =
+                of_nodes.filter(|own| own.name == port.name).map(|own| format!("{scheme}://{}", own.address));
+            let urls = urls.collect::<Vec<_>>().join(",");
+            text += &format!("For clients of etcd, port {}: {urls}\n", port.name);
+            further[&port.name] = urls.into();
+        }
         text += "From another terminal:\n";
         // Commands use the addresses of the built-in configuration by default.
         if !target.endpoints.starts_with(&Target::of(&Config::local()).endpoints) {
@@ -311,6 +320,9 @@ impl Up {
         });
         if !etcd.is_empty() {
             value["etcd"] = etcd.into();
+        }
+        if !self.config.etcd.ports.is_empty() {
+            value["etcd_ports"] = further;
         }
         (text, value)
     }

@@ -10,6 +10,8 @@
 
 pub mod clerk;
 pub(crate) mod etcd;
+#[doc(hidden)]
+pub use etcd::fuzz as etcd_fuzz;
 pub mod restart;
 
 pub use quorate_logic::*;

@@ -119,7 +119,7 @@ impl Node {
             return Err(Failure::usage(format!("the cluster {:?} has no node {}", config.cluster.id, id.0)));
         };
         etcd::check(&config, id)?;
-        for address in config.addresses(id).chain(config.etcd_address(id)) {
+        for address in config.addresses(id).chain(config.etcd_ports(id).map(|port| port.address)) {
             probe(&*environment.transport(), &address).await?;
         }
         let resources = environment.resources(&config, id);
@@ -163,6 +163,7 @@ impl Node {
             clock,
             observer: environment.observer(),
             timings,
+            etcd_metrics: Default::default(),
         });
 
         let (root, shards) = assemble(environment, &shared, files, recovered).await?;
@@ -297,9 +298,9 @@ async fn assemble(
         // A failure of the HTTP server must not stop the store.
         root = root.child(http::supervisor(shared, address).unlimited_restarts());
     }
-    if let Some(address) = config.etcd_address(shared.node) {
+    for port in config.etcd_ports(shared.node) {
         let etcd =
-            etcd::supervisor(shared, environment.plain_transport(), address, &ports, environment.random())?;
+            etcd::supervisor(shared, environment.plain_transport(), port, &ports, environment.random())?;
         root = root.child(etcd.unlimited_restarts());
     }
     Ok((root, ports))

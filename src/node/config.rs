@@ -138,6 +138,7 @@ pub struct HttpConfig {
 pub struct EtcdConfig {
     pub address: String,
     pub name: String,
+    pub ports: Vec<EtcdPortConfig>,
     pub certificate: PathBuf,
     pub key: PathBuf,
     pub client_authority: PathBuf,
@@ -148,6 +149,14 @@ pub struct EtcdConfig {
     /// Whether node 1 has etcd's own port, whatever `address` says.
     #[serde(skip)]
     has_usual_ports: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct EtcdPortConfig {
+    pub address: String,
+    pub name: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -350,6 +359,16 @@ impl Config {
         let id = if self.etcd.has_usual_ports && id == NodeId(1) { String::new() } else { id.0.to_string() };
         let address = &self.etcd.address;
         (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id))
+    }
+
+    /// Returns all ports at which a node serves etcd's API, beginning with that of `etcd.address`.
+    pub(crate) fn etcd_ports(&self, id: NodeId) -> impl Iterator<Item = EtcdPortConfig> {
+        let first =
+            self.etcd_address(id).map(|address| EtcdPortConfig { address, name: self.etcd.name.clone() });
+        first.into_iter().chain(self.etcd.ports.iter().map(move |port| EtcdPortConfig {
+            address: port.address.replace(ID_PLACEHOLDER, &id.0.to_string()),
+            name: port.name.clone(),
+        }))
     }
 
     /// Unless `etcd.address` is set, serves etcd's API on the ports of its local clusters: 2379, 22379, 32379.

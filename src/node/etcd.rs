@@ -1,4 +1,4 @@
-//! Assembles the port for clients of etcd.
+//! Assembles the ports for clients of etcd.
 
 mod clerks;
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::clerks::UserClerks;
-use super::config::{Config, EtcdConfig};
+use super::config::{Config, EtcdConfig, EtcdPortConfig};
 use super::exit::Failure;
 use super::security::is_loopback;
 use super::settings;
@@ -18,7 +18,7 @@ use crate::actors::listener::{Serve, bind, server};
 use crate::actors::supervision::{ChildSpec, FutureActor, Strategy, Supervisor};
 use crate::logic::etcd::auth::Policy;
 use crate::logic::etcd::keyspace::Keyspace;
-use crate::logic::ids::NodeId;
+use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::net::etcd::EtcdPort;
 use crate::net::tls::{PortFiles, PortTls};
@@ -28,18 +28,56 @@ fn is_set(path: &Path) -> bool {
     !path.as_os_str().is_empty()
 }
 
-/// Returns the keys that the port serves.
-pub(super) fn keyspace(config: &Config) -> Keyspace {
-    Keyspace::new(&config.etcd.name, Sharding::new(config.cluster.shards))
+/// Returns the keys that a port serves.
+fn keyspace(config: &Config, port: &EtcdPortConfig) -> Keyspace {
+    Keyspace::new(&port.name, Sharding::new(config.cluster.shards))
 }
 
-/// Checks that a node can serve the port as configured, if it has one.
+/// Whether a shard has the keys of a port.
+pub(super) fn has_port(config: &Config, shard: ShardId) -> bool {
+    config.etcd_ports(NodeId(1)).any(|port| keyspace(config, &port).shard == shard)
+}
+
+/// Checks that a node can serve its ports as configured.
 ///
 /// # Errors
 /// A message that says how to fix the configuration.
 pub(crate) fn check(config: &Config, id: NodeId) -> Result<(), Failure> {
-    let (Some(address), etcd) = (config.etcd_address(id), &config.etcd) else { return Ok(()) };
-    if config.cluster.shards > 1 && etcd.name.is_empty() {
+    let ports: Vec<EtcdPortConfig> = config.etcd_ports(id).collect();
+    ports.iter().try_for_each(|port| check_port(config, port))?;
+    check_shards(config, &ports)
+}
+
+/// Ports in one shard would share its revision and its leases, and compact each other's history.
+fn check_shards(config: &Config, ports: &[EtcdPortConfig]) -> Result<(), Failure> {
+    let (count, shards) = (ports.len(), config.cluster.shards);
+    if count > shards as usize {
+        return Err(Failure::usage(format!(
+            "each of the {count} etcd ports needs a shard of its own, but cluster.shards is {shards}"
+        )));
+    }
+    let taken: Vec<ShardId> = ports.iter().map(|port| keyspace(config, port).shard).collect();
+    for (position, port) in ports.iter().enumerate() {
+        let Some(other) = taken[..position].iter().position(|shard| *shard == taken[position]) else {
+            continue;
+        };
+        let mut names = (1..).map(|number| format!("{}-{number}", &port.name[..port.name.len().min(56)]));
+        let free = names.find(|name| !taken.contains(&Keyspace::new(name, Sharding::new(shards)).shard));
+        return Err(Failure::usage(format!(
+            "the names of the etcd ports {:?} and {:?} both hash to shard {}, but each port needs its own; name the \
+             second one {:?}",
+            ports[other].name,
+            port.name,
+            taken[position].0,
+            free.expect("the ports leave a shard free")
+        )));
+    }
+    Ok(())
+}
+
+fn check_port(config: &Config, EtcdPortConfig { address, name }: &EtcdPortConfig) -> Result<(), Failure> {
+    let etcd = &config.etcd;
+    if config.cluster.shards > 1 && name.is_empty() {
         return Err(Failure::usage(format!(
             "the cluster has {} shards, but clients of etcd need one revision for all their keys; set etcd.name, which \
              keeps the keys of the port in one shard",
@@ -47,7 +85,7 @@ pub(crate) fn check(config: &Config, id: NodeId) -> Result<(), Failure> {
         )));
     }
     let knows_clients = is_set(&etcd.client_authority) || is_set(&config.security.certificates);
-    if (is_set(&etcd.certificate) && knows_clients) || config.security.insecure || is_loopback(&address) {
+    if (is_set(&etcd.certificate) && knows_clients) || config.security.insecure || is_loopback(address) {
         return Ok(());
     }
     Err(Failure::usage(format!(
@@ -57,15 +95,18 @@ pub(crate) fn check(config: &Config, id: NodeId) -> Result<(), Failure> {
     )))
 }
 
-/// Returns the supervisor of the gateway. `transport` has no TLS.
+/// Returns the supervisor of the gateway of a port. `transport` has no TLS.
 pub(super) fn supervisor(
     shared: &Arc<Shared>,
     transport: Arc<dyn Transport>,
-    address: String,
+    port: EtcdPortConfig,
     shards: &[ShardPorts],
     seed: u64,
 ) -> Result<Supervisor, Failure> {
-    let (config, keys) = (&shared.config, keyspace(&shared.config));
+    let (config, keys) = (&shared.config, keyspace(&shared.config, &port));
+    let EtcdPortConfig { address, name } = port;
+    let is_further = config.etcd.ports.iter().any(|port| port.name == name);
+    let label = if is_further { format!("etcd-{name}") } else { "etcd".to_owned() };
     let EtcdConfig { certificate, key, client_authority, trust_certificates, .. } = config.etcd.clone();
     let client_authority = is_set(&client_authority).then_some(client_authority);
     let has_users =
@@ -90,9 +131,11 @@ pub(super) fn supervisor(
         progress_interval: Duration::from_millis(config.etcd.progress_interval_ms),
         router: shared.router.clone(),
         clerks,
-        client_url: Box::new(move |node, address| client_url(&of_urls, node, node == me, address)),
+        client_url: Box::new(move |node, address| client_url(&of_urls, &name, node, node == me, address)),
+        watchers: shared.etcd_metrics.watchers(&label),
     });
-    let port = EtcdPort::new(gateway.clone(), tls, net.handshake_timeout, max_request_bytes);
+    let metrics = shared.etcd_metrics.of_port(&label);
+    let port = EtcdPort::new(gateway.clone(), tls, net.handshake_timeout, max_request_bytes, metrics);
     let serve: Serve = Arc::new(move |accepted| Box::pin(port.clone().serve(accepted)));
     let server = server("server", policy.clone(), move || {
         let (transport, address, net, serve) =
@@ -100,7 +143,7 @@ pub(super) fn supervisor(
         async move { Ok((bind(&*transport, &address, &net).await?, serve)) }
     });
     let monitored = gateway.clone();
-    Ok(Supervisor::new("etcd", Strategy::OneForOne)
+    Ok(Supervisor::new(label, Strategy::OneForOne)
         .policy(policy)
         .child(clerks_supervisor)
         .child(ChildSpec::new("monitor", move |_| FutureActor::new(monitored.clone().run_monitor())))
@@ -108,15 +151,16 @@ pub(super) fn supervisor(
         .child(server))
 }
 
-/// Returns the URL of the port of a node, assuming that it is configured like this one. `address` is the one at which
+/// Returns the URL of a port of a node, assuming that it is configured like this one. `address` is the one at which
 /// other nodes reach it.
-fn client_url(config: &Config, node: NodeId, is_me: bool, address: &str) -> String {
+fn client_url(config: &Config, name: &str, node: NodeId, is_me: bool, address: &str) -> String {
     fn split(address: &str) -> (&str, &str) {
         address.rsplit_once(':').unwrap_or((address, ""))
     }
-    let configured = config.etcd_address(node).unwrap_or_default();
+    let configured = config.etcd_ports(node).find(|port| port.name == name).unwrap_or_default().address;
+    let further = config.etcd.ports.iter().find(|port| port.name == name);
     let (host, port) = split(&configured);
-    let is_per_node = !config.etcd.address.starts_with(host);
+    let is_per_node = !further.map_or(&config.etcd.address, |port| &port.address).starts_with(host);
     let is_right = !matches!(host, "0.0.0.0" | "[::]") && (is_me || is_per_node || is_loopback(&configured));
     let scheme = if is_set(&config.etcd.certificate) { "https" } else { "http" };
     format!("{scheme}://{}:{port}", if is_right { host } else { split(address).0 })

@@ -102,11 +102,11 @@ pub(super) fn limits(config: &Config) -> Limits {
     }
 }
 
-/// Returns the limits of one shard. In that of the etcd port, those with their default value are raised to what clients
+/// Returns the limits of one shard. In that of an etcd port, those with their default value are raised to what clients
 /// of etcd expect.
 pub(super) fn limits_of_shard(config: &Config, shard: ShardId) -> Limits {
     let mut limits = limits(config);
-    if config.etcd.address.is_empty() || shard != super::etcd::keyspace(config).shard {
+    if !super::etcd::has_port(config, shard) {
         return limits;
     }
     let (defaults, request) = (Config::default(), config.etcd.max_request_bytes);

@@ -19,6 +19,7 @@ use crate::actors::supervision::{ActorSlot, Place, Registry};
 use crate::actors::timings::Timings;
 use crate::logic::capacity::{Allowance, Stored};
 use crate::logic::ids::NodeId;
+use crate::net::etcd::EtcdMetrics;
 use crate::net::router::Router;
 use crate::net::transport::Transport;
 
@@ -55,6 +56,7 @@ pub(super) struct Shared {
     pub clock: NodeClock,
     pub observer: ObserverHandle,
     pub timings: Timings,
+    pub etcd_metrics: EtcdMetrics,
 }
 
 impl Shared {

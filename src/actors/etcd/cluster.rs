@@ -1,19 +1,26 @@
 //! The members of the cluster, and the state of this node.
 
-use prost::Message;
+use std::time::Duration;
 
-use super::Client;
+use prost::Message;
+use tokio::time::{sleep, timeout};
+
 use super::kv::Pages;
+use super::{Client, REQUEST_TIMEOUT};
 use crate::logic::clerk::Action;
 use crate::logic::etcd::VERSION;
 use crate::logic::etcd::proto::{
-    AlarmRequest, Done, HashKvResponse, Member, MemberListResponse, RevisionRequest, StatusResponse,
+    AlarmRequest, Done, HashKvResponse, Member, MemberListResponse, MoveLeaderRequest, RevisionRequest,
+    StatusResponse,
 };
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Revision, Select};
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
 use crate::messages::client::Answer;
+
+/// How often `MoveLeader` looks whether the new leader has taken over.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Client<'_> {
     pub(super) async fn members(self) -> Result<MemberListResponse, Status> {
@@ -58,6 +65,27 @@ impl Client<'_> {
         let Answer::Admin(reply) = self.call(request).await? else { return Err(Status::UNEXPECTED) };
         let AdminReply::Status(status) = *reply else { return Err(Status::UNEXPECTED) };
         Ok(status.shards.into_iter().find(|status| status.shard == self.keys.shard))
+    }
+
+    /// Returns when the node leads the shard of the port. Unlike in etcd, any node accepts this call.
+    pub(super) async fn move_leader(self, request: MoveLeaderRequest) -> Result<Done, Status> {
+        if self.login.is_some_and(|login| !login.user.access.admin) {
+            return Err(Status::PERMISSION_DENIED);
+        }
+        let (target, map) = (NodeId(request.target_id), self.gateway.spec.router.map());
+        if !map.is_some_and(|map| map.replicas(self.keys.shard).into_iter().any(|node| node == target)) {
+            return Err(Status::BAD_TRANSFEREE);
+        }
+        let request = AdminRequest::TransferLeader { to: Some(target) };
+        self.call(Action::Admin { request, node: None }).await?;
+        let takeover = async {
+            while !matches!(self.shard_status(target).await, Ok(Some(shard)) if shard.leader == Some(target))
+            {
+                sleep(TRANSFER_INTERVAL).await;
+            }
+        };
+        timeout(REQUEST_TIMEOUT, takeover).await.map_err(|_| Status::TIMED_OUT)?;
+        Ok(Done { header: self.gateway.last_header() })
     }
 
     /// There are no alarms to list or to clear: a full store accepts writes again as soon as it has space.

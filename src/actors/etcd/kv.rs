@@ -1,5 +1,8 @@
 //! Reads and changes of keys.
 
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
 use prost::Message;
 
 use super::Client;
@@ -10,11 +13,8 @@ use crate::logic::etcd::proto::{
 use crate::logic::etcd::range::{self, Page};
 use crate::logic::etcd::status::Status;
 use crate::logic::etcd::txn::{self, Incomplete};
-use crate::logic::kv::op::{Command, Op, OpResult, Reply, Revision};
+use crate::logic::kv::op::{Command, Op, OpResult, Record, Reply, Revision};
 use crate::net::etcd::{Requests, Responses};
-
-/// How much of a range is kept in memory. A message begins with its length, so the rest is read twice.
-const KEPT_BYTES: usize = 4 << 20;
 
 /// The most that the ranges of a transaction may have beyond their first pages.
 const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
@@ -24,23 +24,38 @@ const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
 pub(super) struct Pages<'a> {
     client: Client<'a>,
     next: Option<Op>,
-    is_local: bool,
+    /// The revision that the replica of this node must have to answer; `None`: the leader answers.
+    local_from: Option<Revision>,
+    /// Whether the replica of this node has failed to answer.
+    is_remote: bool,
 }
 
 impl<'a> Pages<'a> {
+    /// A local read sees at least the changes that the gateway has already shown to a client.
     pub(super) fn new(client: Client<'a>, first: Op, is_local: bool) -> Self {
-        Pages { client, next: Some(first), is_local }
+        let local_from = is_local.then(|| client.gateway.revision.load(Ordering::Relaxed));
+        Pages { client, next: Some(first), local_from, is_remote: false }
     }
 
     /// Returns the next page, with the current revision.
     pub(super) async fn next(&mut self) -> Result<Option<(Page, Revision)>, Status> {
         let Some(op) = self.next.take() else { return Ok(None) };
-        let Reply { revision, result } = match self.is_local {
-            true => self.client.read_locally(op.clone()).await?,
-            false => self.client.read(op.clone()).await?,
+        let local = match self.local_from {
+            Some(least) => Box::pin(self.client.read_locally(op.clone(), least)).await,
+            None => None,
+        };
+        self.is_remote |= self.local_from.is_some() && local.is_none();
+        let Reply { revision, result } = match local {
+            Some(reply) => reply,
+            None => self.client.read(op.clone()).await?,
         };
         let page = Page::try_from(result)?;
         self.next = range::next_page(&op, &page.records, page.more, revision);
+        // Any replica with the revision of the first page has the others, and needs no round of heartbeats for them.
+        self.local_from = match &self.next {
+            Some(Op::Select(next)) if !self.is_remote => Some(next.at),
+            _ => None,
+        };
         Ok(Some((page, revision)))
     }
 }
@@ -51,31 +66,53 @@ impl Client<'_> {
         let mut pages = Pages::new(self, range::translate(self.keys, &request)?, request.serializable);
         let (Page { records, more, count }, revision) = pages.next().await?.expect("there is a first page");
         let (header, kvs) = (self.header(revision), self.keys.key_values(records));
-        let mut response = RangeResponse { header, kvs, more, count: count as i64 };
+        let response = RangeResponse { header, kvs, more, count: count as i64 };
         if pages.next.is_none() {
             return responses.send(&response).await;
         }
+        Box::pin(self.long_range(response, pages, &responses)).await
+    }
+
+    /// Sends a range that has more pages than the one in `response`. A message begins with its length, so the pages for
+    /// which the port has no spare memory are read twice.
+    async fn long_range(
+        self,
+        mut response: RangeResponse,
+        mut pages: Pages<'_>,
+        responses: &Responses,
+    ) -> Result<(), Status> {
         // Encoded messages can be joined: their repeated fields are appended.
-        let encode = |kvs| RangeResponse { kvs, ..Default::default() }.encode_to_vec();
-        let (mut kept, mut share) = (encode(std::mem::take(&mut response.kvs)), responses.share());
+        let part =
+            |records: Vec<Record>| RangeResponse { kvs: self.keys.key_values(records), ..Default::default() };
+        let first =
+            RangeResponse { kvs: std::mem::take(&mut response.kvs), ..Default::default() }.encode_to_vec();
+        let (mut first_share, mut share) = (responses.share(), responses.spare_share());
+        first_share.resize(first.len())?;
+        let (mut kept, mut kept_bytes) = (Vec::<Bytes>::new(), 0);
         let (mut rest, mut rest_bytes) = (pages.clone(), 0);
         while let Some((page, _)) = pages.next().await? {
             response.more = page.more;
-            let kvs = self.keys.key_values(page.records);
-            if kept.len() < KEPT_BYTES {
-                kept.extend(encode(kvs));
-                share.resize(kept.len())?;
-                rest = pages.clone();
+            let part = part(page.records);
+            let length = part.encoded_len();
+            if rest_bytes == 0 && share.resize(kept_bytes + length).is_ok() {
+                kept.push(part.encode_to_vec().into());
+                (kept_bytes, rest) = (kept_bytes + length, pages.clone());
             } else {
-                rest_bytes += RangeResponse { kvs, ..Default::default() }.encoded_len();
+                rest_bytes += length;
             }
         }
         let head = response.encode_to_vec();
-        responses.begin(head.len() + kept.len() + rest_bytes, &head).await?;
-        drop(share);
-        responses.send_part(kept.into()).await?;
+        responses.begin(head.len() + first.len() + kept_bytes + rest_bytes, &head).await?;
+        drop(first_share);
+        responses.send_part(first.into()).await?;
+        for part in kept {
+            kept_bytes -= part.len();
+            responses.send_part(part).await?;
+            share.resize(kept_bytes)?;
+        }
         while let Some((page, _)) = rest.next().await? {
-            responses.send_part(encode(self.keys.key_values(page.records)).into()).await?;
+            let encoded = part(page.records).encode_to_vec();
+            responses.send_part(encoded.into()).await?;
         }
         Ok(())
     }
@@ -90,7 +127,7 @@ impl Client<'_> {
             result = OpResult::Txn { succeeded: true, results: vec![result] };
         }
         if txn::has_more(&result) {
-            self.complete(txn::incomplete(&translate()?, &mut result, revision)?).await?;
+            Box::pin(self.complete(txn::incomplete(&translate()?, &mut result, revision)?)).await?;
         }
         txn::respond(self.keys, &request, result, self.gateway.header(revision))
     }
@@ -121,7 +158,12 @@ impl Client<'_> {
     }
 
     pub(super) async fn put(self, request: PutRequest) -> Result<PutResponse, Status> {
-        let (op, txn) = self.single(RequestOp { request_put: Some(request), ..Default::default() }).await?;
+        if let Some(op) = txn::plain_put(self.keys, &request) {
+            let Reply { revision, .. } = self.write(Command::Do(op)).await?;
+            return Ok(PutResponse { header: self.header(revision), prev_kv: None });
+        }
+        let (op, txn) =
+            Box::pin(self.single(RequestOp { request_put: Some(request), ..Default::default() })).await?;
         Ok(PutResponse { header: txn.header, ..op.response_put.ok_or(Status::UNEXPECTED)? })
     }
 

@@ -22,6 +22,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use prometheus::IntGauge;
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -73,6 +74,8 @@ pub(crate) struct GatewaySpec {
     pub(crate) peer: Port<ObservePeer>,
     /// Returns the URL of the port of a node, given the address at which other nodes reach it.
     pub(crate) client_url: Box<UrlOf>,
+    /// The number of watchers, for monitoring.
+    pub(crate) watchers: IntGauge,
 }
 
 type UrlOf = dyn Fn(NodeId, &str) -> String + Send + Sync;
@@ -151,7 +154,10 @@ impl Gateway {
 
     async fn serve(&self, call: Call) -> Result<(), Status> {
         let Call { method, credentials, needs_leader, mut requests, responses } = call;
-        self.wait_for_cluster().await?;
+        // Rare steps are boxed here and below, because the future of every call is allocated and copied.
+        if self.spec.router.level() < HISTORY {
+            Box::pin(self.wait_for_cluster()).await?;
+        }
         if method == Method::Authenticate {
             let token = self.spec.policy.authenticate(&requests.only().await?, &self.users())?;
             let response =
@@ -166,7 +172,7 @@ impl Gateway {
         };
         check()?;
         let client = Client { login: login.as_ref(), ..self.own() };
-        if !method.is_stream() && !matches!(method, Method::Lock | Method::Campaign) {
+        if method.has_time_limit() {
             return client.serve(method, requests, responses).await;
         }
         // A call without a time limit is checked again before each of its steps.
@@ -231,6 +237,7 @@ impl<'a> Client<'a> {
             Method::Status => unary(input, output, move |Empty {}| self.status()),
             Method::Alarm => unary(input, output, move |request| self.alarm(request)),
             Method::HashKv => unary(input, output, move |request| self.hash(request)),
+            Method::MoveLeader => unary(input, output, move |request| self.move_leader(request)),
             Method::Defragment => {
                 unary(input, output, async move |Empty {}| Ok(Done { header: self.gateway.last_header() }))
             }
@@ -275,7 +282,7 @@ impl<'a> Client<'a> {
                     clerk = self.clerk();
                 }
             };
-            timeout(REQUEST_TIMEOUT, start).await.map_err(|_| Status::TIMED_OUT)?;
+            Box::pin(timeout(REQUEST_TIMEOUT, start)).await.map_err(|_| Status::TIMED_OUT)?;
         }
         Ok(self.invoke(&clerk, action).await.map_err(|_| Status::TIMED_OUT)??)
     }
@@ -300,17 +307,11 @@ impl<'a> Client<'a> {
             .await
     }
 
-    /// Reads from the replica of this node. If that lacks a change that the gateway has already shown to a client, or
-    /// cannot answer, it reads from the leader.
-    async fn read_locally(self, op: Op) -> Result<Reply, Status> {
-        let (shown, node) =
-            (self.gateway.revision.load(Ordering::Relaxed), self.gateway.spec.router.me().node);
-        let local =
-            Action::Read { op: op.clone(), consistency: Consistency::Stale, wait_ms: 0, node: Some(node) };
-        match self.execute(local).await {
-            Ok(reply) if reply.revision >= shown => Ok(reply),
-            _ => self.read(op).await,
-        }
+    /// Reads from the replica of this node. Returns `None` if that lacks the revision `least`, or cannot answer.
+    async fn read_locally(self, op: Op, least: Revision) -> Option<Reply> {
+        let node = Some(self.gateway.spec.router.me().node);
+        let local = Action::Read { op, consistency: Consistency::Stale, wait_ms: 0, node };
+        self.execute(local).await.ok().filter(|reply| reply.revision >= least)
     }
 
     /// Returns the current revision, which every client may know.

@@ -1,7 +1,9 @@
 //! A stream of watches.
 
+use std::pin::pin;
+
 use futures_util::FutureExt;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::Client;
 use super::feed::{Polled, Subscription};
@@ -26,12 +28,12 @@ impl Client<'_> {
     pub(super) async fn watch(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let (feed, interval) = (self.gateway.feed.subscribe(), self.gateway.spec.progress_interval);
         let mut stream = Stream { client: self, feed: &feed, watchers: Watchers::default(), responses };
-        let (mut share, mut is_open, mut report_at) = (requests.share(), true, Instant::now() + interval);
+        let (mut share, mut is_open, mut report) = (requests.share(), true, pin!(sleep(interval)));
         loop {
             let advanced = feed.advanced();
             let is_busy = stream.deliver().await?;
-            if report_at <= Instant::now() {
-                report_at = Instant::now() + interval;
+            if report.deadline() <= Instant::now() {
+                report.as_mut().reset(Instant::now() + interval);
                 let due = feed.look(|recent| Some(stream.watchers.periodic_progress(recent)));
                 for (id, revision) in due.unwrap_or_default() {
                     stream.send(id, revision, WatchResponse::default()).await?;
@@ -42,7 +44,7 @@ impl Client<'_> {
                 request = requests.next::<WatchRequest>(), if is_open => Some(request),
                 () = tokio::task::yield_now(), if is_busy => None,
                 () = advanced => None,
-                () = sleep_until(report_at) => None,
+                () = &mut report => None,
             };
             let mut handled = 0;
             while let Some(request) = next.take() {
@@ -61,7 +63,20 @@ impl Client<'_> {
     }
 }
 
+impl Drop for Stream<'_> {
+    fn drop(&mut self) {
+        self.client.gateway.spec.watchers.sub(self.watchers.count() as i64);
+    }
+}
+
 impl Stream<'_> {
+    /// Removes a watcher. Returns whether it existed.
+    fn cancel(&mut self, id: i64) -> bool {
+        let existed = self.watchers.cancel(id);
+        self.client.gateway.spec.watchers.sub(existed.into());
+        existed
+    }
+
     async fn send(&self, watch_id: i64, revision: Revision, response: WatchResponse) -> Result<(), Status> {
         self.responses
             .send(&WatchResponse { header: self.client.header(revision), watch_id, ..response })
@@ -79,7 +94,7 @@ impl Stream<'_> {
             };
             self.send(id, current, WatchResponse { created: true, ..response }).await?;
         } else if let Some(cancel) = request.cancel_request {
-            if self.watchers.cancel(cancel.watch_id) {
+            if self.cancel(cancel.watch_id) {
                 let (header, watch_id) = (self.client.gateway.last_header(), cancel.watch_id);
                 self.responses
                     .send(&WatchResponse { header, watch_id, canceled: true, ..Default::default() })
@@ -99,21 +114,22 @@ impl Stream<'_> {
         {
             return Err(format!("rpc error: code = PermissionDenied desc = {}", refusal.message));
         }
-        Ok(self.watchers.create(request, cursor)?)
+        let id = self.watchers.create(request, cursor)?;
+        self.client.gateway.spec.watchers.inc();
+        Ok(id)
     }
 
-    /// Gives each watcher its next batch, and answers requests for progress. Returns whether any watcher had one.
+    /// Gives each watcher its next batch, and answers requests for progress. Returns whether any has another one.
     async fn deliver(&mut self) -> Result<bool, Status> {
         let (gateway, mut is_busy) = (self.client.gateway, false);
         for id in self.watchers.ids() {
             let Some(source) = self.feed.look(|recent| self.watchers.source(id, recent)) else { continue };
-            is_busy = true;
             let batch = match source {
                 Source::Recent(batch) => batch,
                 Source::History(cursor) => match self.client.poll(cursor, 0).await? {
                     Polled::Events { batch, .. } => batch.into(),
                     Polled::Compacted(oldest) => {
-                        self.watchers.cancel(id);
+                        self.cancel(id);
                         let compact_revision = oldest as i64;
                         self.send(
                             id,
@@ -128,6 +144,7 @@ impl Stream<'_> {
             let header = |revision| gateway.header(revision);
             let responses = self.watchers.deliver(id, &batch, header, gateway.spec.max_request_bytes);
             drop(batch);
+            is_busy = is_busy || self.feed.look(|recent| self.watchers.source(id, recent)).is_some();
             for response in responses {
                 self.responses.send_encoded(response).await?;
             }

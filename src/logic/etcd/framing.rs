@@ -3,6 +3,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::method::Method;
 use super::status::{Code, Status};
 use crate::logic::kv::limits::caps;
 
@@ -12,10 +13,10 @@ const PREFIX: usize = 5;
 /// The maximum number of values in a message in JSON.
 const MAX_JSON_VALUES: usize = 65_536;
 
-/// Returns the prefix of a message of this length.
-pub(crate) fn prefix(length: usize) -> Result<BytesMut, Status> {
+/// Returns the prefix of a message of this length, with space for `first` of its bytes.
+pub(crate) fn prefix(length: usize, first: usize) -> Result<BytesMut, Status> {
     let too_large = Status::fixed(Code::ResourceExhausted, "the response exceeds 4 GiB; set a limit");
-    let mut prefix = BytesMut::with_capacity(PREFIX);
+    let mut prefix = BytesMut::with_capacity(PREFIX + first);
     prefix.put_u8(0);
     prefix.put_u32(u32::try_from(length).map_err(|_| too_large)?);
     Ok(prefix)
@@ -117,9 +118,26 @@ impl Deframer {
     }
 }
 
+/// Returns a request in protobuf, if it is safe to decode.
+pub(crate) fn checked(
+    method: Method,
+    is_json: bool,
+    max_bytes: usize,
+    message: Bytes,
+) -> Result<Bytes, Status> {
+    let encoded = if is_json { method.request_from_json(&message)? } else { message };
+    if encoded.len() > max_bytes {
+        return Err(Status::TOO_LARGE);
+    }
+    if method == Method::Txn {
+        check_txn(&encoded)?;
+    }
+    Ok(encoded)
+}
+
 /// Checks the number of conditions and operations in an encoded transaction, and its depth. An empty operation has two
 /// bytes, but hundreds when it is decoded.
-pub(crate) fn check_txn(encoded: &[u8]) -> Result<(), Status> {
+fn check_txn(encoded: &[u8]) -> Result<(), Status> {
     fn visit(mut txn: &[u8], depth: u64, parts: &mut u64) -> Result<(), Status> {
         if depth > caps::TXN_DEPTH {
             return Err(Status::invalid("transactions can be nested at most 12 deep; flatten this one"));

@@ -54,6 +54,7 @@ methods! {
     Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm": AlarmRequest -> Done,
     Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment": Empty -> Done,
     HashKv "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv": RevisionRequest -> HashKvResponse,
+    MoveLeader "/etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership": MoveLeaderRequest -> Done,
     Authenticate "/etcdserverpb.Auth/Authenticate" "auth/authenticate": AuthenticateRequest -> AuthenticateResponse,
     AuthStatus "/etcdserverpb.Auth/AuthStatus" "auth/status": Empty -> AuthStatusResponse,
     Lock "/v3lockpb.Lock/Lock" "lock/lock": CampaignRequest -> LockResponse,
@@ -68,11 +69,6 @@ methods! {
 /// The calls for which Quorate has a command of its own: the beginnings of their paths, and the advice.
 const REPLACED: &[(&str, &str, &str)] = &[
     ("/etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", "use `quorate backup`"),
-    (
-        "/etcdserverpb.Maintenance/MoveLeader",
-        "maintenance/transfer-leadership",
-        "use `quorate leader transfer`",
-    ),
     ("/etcdserverpb.Cluster/", "cluster/", "use `quorate node` to change the members"),
     ("/etcdserverpb.Auth/", "auth/", "use `quorate user`, and security.certificates in the configuration"),
     ("/etcdserverpb.KV/RangeStream", "kv/rangestream", "use Range"),
@@ -100,6 +96,20 @@ impl Method {
     /// Whether the call has any number of responses.
     pub(crate) fn is_stream(self) -> bool {
         matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Observe)
+    }
+
+    /// Whether the call ends within a time limit. The others wait for other clients.
+    pub(crate) fn has_time_limit(self) -> bool {
+        !self.is_stream() && !matches!(self, Method::Lock | Method::Campaign)
+    }
+
+    pub(crate) fn all() -> impl Iterator<Item = Method> {
+        METHODS.iter().map(|known| known.method)
+    }
+
+    /// Returns the name in gRPC, without the service.
+    pub(crate) fn name(self) -> &'static str {
+        METHODS[self as usize].grpc.rsplit('/').next().unwrap_or_default()
     }
 
     pub(crate) fn request_from_json(self, text: &[u8]) -> Result<Bytes, Status> {

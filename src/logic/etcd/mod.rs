@@ -7,12 +7,14 @@
 //! * [`authority`]: repairs a header of old clients. [`auth`]: who the client is.
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
 //! * [`watch`]: the recent events, and the watchers of a stream.
+//! * [`fuzz`]: the entry points of the fuzz targets.
 //!
 //! The translation has no replicated state. `net::etcd` serves the connections, and `actors::etcd` makes the requests.
 
 pub(crate) mod auth;
 pub(crate) mod authority;
 pub(crate) mod framing;
+pub mod fuzz;
 pub(crate) mod json;
 pub(crate) mod keyspace;
 pub(crate) mod method;

@@ -216,6 +216,7 @@ messages! {
         9 db_size_in_use as "dbSizeInUse": i64 [int64],
     }
     AlarmRequest { 1 action: i32 [int32] of GET | ACTIVATE | DEACTIVATE }
+    MoveLeaderRequest { 1 target_id as "targetID": u64 [uint64] }
     HashKvResponse { 1 header: Option<ResponseHeader> [message, optional], 2 hash: u32 [uint32] }
 
     AuthenticateRequest { 1 name: String [string], 2 password: String [string] }

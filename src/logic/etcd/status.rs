@@ -72,6 +72,7 @@ impl Status {
         LEASE_NOT_FOUND: NotFound "requested lease not found",
         LEASE_EXISTS: FailedPrecondition "lease already exists",
         AUTH_NOT_ENABLED: FailedPrecondition "authentication is not enabled",
+        BAD_TRANSFEREE: FailedPrecondition "bad leader transferee",
         NO_SPACE: ResourceExhausted "mvcc: database space exceeded",
         TOO_MANY_REQUESTS: ResourceExhausted "too many requests",
         NO_LEADER: Unavailable "no leader",

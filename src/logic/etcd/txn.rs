@@ -119,6 +119,20 @@ fn comparison(keys: &Keyspace, compare: &proto::Compare) -> Result<(Target, Rela
     })
 }
 
+/// Returns the operation for a put that neither returns nor keeps anything of the previous record, as most do.
+pub(crate) fn plain_put(keys: &Keyspace, put: &PutRequest) -> Option<Op> {
+    let is_plain = !(put.key.is_empty() || put.prev_kv || put.ignore_value || put.ignore_lease);
+    is_plain.then(|| Op::Put {
+        key: keys.key(&put.key),
+        value: put.value.clone(),
+        lifetime: lifetime(keys, put),
+    })
+}
+
+fn lifetime(keys: &Keyspace, put: &PutRequest) -> Lifetime {
+    if put.lease == 0 { Lifetime::Forever } else { Lifetime::Lease(keys.lease(put.lease)) }
+}
+
 fn add_put(keys: &Keyspace, put: &PutRequest, ops: &mut Vec<Op>) -> Result<(), Status> {
     if put.key.is_empty() {
         return Err(Status::EMPTY_KEY);
@@ -129,8 +143,7 @@ fn add_put(keys: &Keyspace, put: &PutRequest, ops: &mut Vec<Op>) -> Result<(), S
     if put.ignore_lease && put.lease != 0 {
         return Err(Status::LEASE_PROVIDED);
     }
-    let (key, value) = (keys.key(&put.key), put.value.clone());
-    let lifetime = if put.lease == 0 { Lifetime::Forever } else { Lifetime::Lease(keys.lease(put.lease)) };
+    let (key, value, lifetime) = (keys.key(&put.key), put.value.clone(), lifetime(keys, put));
     if put.prev_kv {
         ops.push(Op::Get { key: key.clone() });
     }

@@ -218,6 +218,10 @@ impl Watchers {
         self.bytes
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.all.len()
+    }
+
     pub(crate) fn ids(&self) -> Vec<i64> {
         self.all.keys().copied().collect()
     }

@@ -1,20 +1,22 @@
 //! A call, with its requests and responses.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::Stream;
+use bytes::{Bytes, BytesMut};
 use futures_util::future::LocalBoxFuture;
+use futures_util::{FutureExt, Stream};
 use hyper::body::{Body, Incoming};
 use prost::Message;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::budget::{Budget, Share};
+use super::metrics::Meter;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
@@ -82,7 +84,12 @@ impl Requests {
         loop {
             if let Some(message) = self.deframer.pop()? {
                 self.last_bytes = message.len();
-                return self.decode(message).map(Some);
+                return Ok(Some(M::decode(framing::checked(
+                    self.method,
+                    self.is_json,
+                    self.max_bytes,
+                    message,
+                )?)?));
             }
             self.share.resize(CALL_BYTES + self.last_bytes + self.deframer.buffered())?;
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
@@ -93,28 +100,21 @@ impl Requests {
         }
     }
 
-    fn decode<M: Message + Default>(&self, message: Bytes) -> Result<M, Status> {
-        let encoded = if self.is_json { self.method.request_from_json(&message)? } else { message };
-        if encoded.len() > self.max_bytes {
-            return Err(Status::TOO_LARGE);
-        }
-        if self.method == Method::Txn {
-            framing::check_txn(&encoded)?;
-        }
-        Ok(M::decode(encoded)?)
-    }
-
     /// Returns the request of a call that has only one. In JSON, an empty body is an empty request.
     pub(crate) async fn only<M: Message + Default>(&mut self) -> Result<M, Status> {
-        let read = async {
+        let mut read = pin!(async {
             match (self.next::<M>().await?, self.next::<M>().await?) {
                 (Some(request), None) => Ok(request),
                 (None, _) if self.is_json => Ok(M::default()),
                 _ => Err(Status::invalid("this call takes exactly one request")),
             }
-        };
+        });
+        // Most requests arrive with their headers, and need no timer.
+        if let Some(request) = read.as_mut().now_or_never() {
+            return request;
+        }
         let late = Status::fixed(Code::DeadlineExceeded, "the request did not arrive in time");
-        timeout(REQUEST_TIMEOUT, read).await.unwrap_or(Err(late))
+        Box::pin(timeout(REQUEST_TIMEOUT, read)).await.unwrap_or(Err(late))
     }
 
     /// Returns a share of the budget of requests, for what they leave behind.
@@ -125,61 +125,117 @@ impl Requests {
 
 /// Takes the responses of a call. Sending waits until the client reads.
 pub(crate) struct Responses {
-    parts: mpsc::Sender<Bytes>,
-    budget: Arc<Budget>,
+    outbox: Rc<RefCell<Outbox>>,
+    budgets: Arc<ResponseBudgets>,
+}
+
+/// The memory for the responses of a port.
+pub(super) struct ResponseBudgets {
+    /// For large responses that clients have not read.
+    pub(super) unread: Arc<Budget>,
+    /// For data that can be read again if there is no space to keep it.
+    pub(super) spare: Arc<Budget>,
+}
+
+/// What a call sends in its next turn. Small responses are joined, so that they share a frame.
+#[derive(Default)]
+struct Outbox {
+    bytes: Bytes,
+    /// The sender, while it waits for space.
+    sender: Option<Waker>,
+}
+
+impl Outbox {
+    /// Takes the beginning of `part`, up to the size of a turn.
+    fn poll_put(&mut self, cx: &Context<'_>, part: &mut Bytes) -> Poll<()> {
+        if self.bytes.is_empty() {
+            self.bytes =
+                if part.len() > TURN_BYTES { part.split_to(TURN_BYTES) } else { std::mem::take(part) };
+        } else if self.bytes.len() + part.len() <= TURN_BYTES {
+            let mut joined = BytesMut::from(std::mem::take(&mut self.bytes));
+            joined.extend_from_slice(&std::mem::take(part));
+            self.bytes = joined.freeze();
+        } else {
+            self.sender = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+
+    fn take(&mut self) -> Option<Bytes> {
+        if let Some(sender) = self.sender.take() {
+            sender.wake();
+        }
+        Some(std::mem::take(&mut self.bytes)).filter(|bytes| !bytes.is_empty())
+    }
 }
 
 impl Responses {
     pub(crate) async fn send(&self, response: &impl Message) -> Result<(), Status> {
         let length = response.encoded_len();
-        let mut framed = framing::prefix(length)?;
-        framed.reserve(length);
+        let mut framed = framing::prefix(length, length)?;
         response.encode(&mut framed).expect("the buffer grows");
         self.send_part(framed.freeze()).await
     }
 
-    pub(crate) async fn send_encoded(&self, mut response: Vec<u8>) -> Result<(), Status> {
-        response.splice(..0, framing::prefix(response.len())?);
-        self.send_part(response.into()).await
+    pub(crate) async fn send_encoded(&self, response: Vec<u8>) -> Result<(), Status> {
+        let mut framed = framing::prefix(response.len(), response.len())?;
+        framed.extend_from_slice(&response);
+        drop(response);
+        self.send_part(framed.freeze()).await
     }
 
     /// Begins a response of this length. Its other parts must follow.
     pub(crate) async fn begin(&self, length: usize, first: &[u8]) -> Result<(), Status> {
-        let mut framed = framing::prefix(length)?;
+        let mut framed = framing::prefix(length, first.len())?;
         framed.extend_from_slice(first);
         self.send_part(framed.freeze()).await
     }
 
     pub(crate) async fn send_part(&self, mut part: Bytes) -> Result<(), Status> {
         // Clients that do not read must not make small responses fail.
-        let mut waiting = self.share();
-        waiting.resize(part.len().saturating_sub(TURN_BYTES))?;
+        let mut waiting = (part.len() > TURN_BYTES).then(|| self.budgets.unread.share());
+        if let Some(waiting) = &mut waiting {
+            waiting.resize(part.len() - TURN_BYTES)?;
+        }
         while !part.is_empty() {
-            self.parts.send(part.split_to(part.len().min(TURN_BYTES))).await.map_err(|_| GONE)?;
+            poll_fn(|cx| self.outbox.borrow_mut().poll_put(cx, &mut part)).await;
         }
         Ok(())
     }
 
     /// Returns a share of the budget of responses, for one that is being collected.
     pub(crate) fn share(&self) -> Share {
-        self.budget.share()
+        self.budgets.unread.share()
+    }
+
+    /// Returns a share of the memory for parts of a response that the call can also do without keeping.
+    pub(crate) fn spare_share(&self) -> Share {
+        self.budgets.spare.share()
     }
 }
 
 /// A running call, as the stream of its responses in the framing of gRPC. It advances only while it is polled.
 pub(super) struct Running {
     work: Option<LocalBoxFuture<'static, Result<(), Status>>>,
-    parts: mpsc::Receiver<Bytes>,
+    outbox: Rc<RefCell<Outbox>>,
     error: Option<Status>,
+    meter: Meter,
 }
 
 impl Running {
     pub(super) fn start(
-        budget: Arc<Budget>,
+        budgets: Arc<ResponseBudgets>,
+        meter: Meter,
         work: impl FnOnce(Responses) -> LocalBoxFuture<'static, Result<(), Status>>,
     ) -> Running {
-        let (sender, parts) = mpsc::channel(1);
-        Running { work: Some(work(Responses { parts: sender, budget })), parts, error: None }
+        let outbox = Rc::<RefCell<Outbox>>::default();
+        Running {
+            work: Some(work(Responses { outbox: outbox.clone(), budgets })),
+            outbox,
+            error: None,
+            meter,
+        }
     }
 }
 
@@ -188,9 +244,12 @@ impl Stream for Running {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Some(Poll::Ready(result)) = self.work.as_mut().map(|work| work.as_mut().poll(cx)) {
+            self.meter.outcome = Some(result.as_ref().copied().map_err(|status| status.code));
             (self.work, self.error) = (None, result.err());
         }
-        match std::task::ready!(self.parts.poll_recv(cx)) {
+        // Only the work fills the outbox, so that needs no waker.
+        let part = self.outbox.borrow_mut().take();
+        match part {
             Some(part) => Poll::Ready(Some(Ok(part))),
             None if self.work.is_some() => Poll::Pending,
             None => Poll::Ready(self.error.take().map(Err)),

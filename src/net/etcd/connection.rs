@@ -1,28 +1,31 @@
 //! Serves a connection, and passes each call to its protocol.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, ORIGIN};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use serde_json::json;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
 use super::body::Body;
 use super::budget::Budget;
-use super::call::{Call, Requests, Running, Service};
+use super::call::{Call, Requests, ResponseBudgets, Running, Service};
+use super::corked::Corked;
+use super::metrics::{Meter, PortMetrics};
 use super::opening::Repaired;
 use super::{grpc, json};
 use crate::logic::access::Token;
@@ -39,6 +42,9 @@ use crate::net::transport::Stream;
 const REQUEST_BYTES: usize = 256 << 20;
 const RESPONSE_BYTES: usize = 256 << 20;
 
+/// The memory in which long lists are kept, so that they need not be read twice.
+const SPARE_BYTES: usize = 64 << 20;
+
 /// The maximum number of concurrent calls of a connection. Its client waits with further ones.
 const MAX_STREAMS: u32 = 4096;
 
@@ -48,6 +54,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a client of HTTP/2 may be silent before it gets a ping, and how long it has for the answer.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
+/// How long a connection that has ended may take to send its last bytes.
+const LINGER: Duration = Duration::from_secs(5);
+
+const TOKEN: HeaderName = HeaderName::from_static("token");
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+const HAS_LEADER_IN_JSON: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
+
 /// What the connections of the port share.
 pub(crate) struct EtcdPort {
     service: Arc<dyn Service>,
@@ -55,18 +68,18 @@ pub(crate) struct EtcdPort {
     handshake_timeout: Duration,
     max_request_bytes: usize,
     requests: Arc<Budget>,
-    responses: Arc<Budget>,
+    responses: Arc<ResponseBudgets>,
+    metrics: Arc<PortMetrics>,
     log: LogLimiter,
 }
 
 /// Hands the streams of HTTP/2 to their connection. As tasks of their own, they would run outside its supervised actor.
-#[derive(Clone)]
-struct Streams(UnboundedSender<LocalBoxFuture<'static, ()>>);
+#[derive(Clone, Default)]
+struct Streams(Rc<RefCell<Vec<LocalBoxFuture<'static, ()>>>>);
 
 impl<F: Future<Output = ()> + 'static> hyper::rt::Executor<F> for Streams {
     fn execute(&self, stream: F) {
-        // If the connection has ended, so has the stream.
-        let _ = self.0.send(Box::pin(stream));
+        self.0.borrow_mut().push(Box::pin(stream));
     }
 }
 
@@ -76,6 +89,7 @@ impl EtcdPort {
         tls: Option<Arc<PortTls>>,
         handshake_timeout: Duration,
         max_request_bytes: usize,
+        metrics: Arc<PortMetrics>,
     ) -> Arc<EtcdPort> {
         // A change may have been executed when its response is refused, and this code tells clients so.
         let unread =
@@ -86,7 +100,11 @@ impl EtcdPort {
             handshake_timeout,
             max_request_bytes,
             requests: Budget::new(REQUEST_BYTES, Status::TOO_MANY_REQUESTS),
-            responses: Budget::new(RESPONSE_BYTES, unread),
+            responses: Arc::new(ResponseBudgets {
+                spare: Budget::new(SPARE_BYTES, unread.clone()),
+                unread: Budget::new(RESPONSE_BYTES, unread),
+            }),
+            metrics,
             log: LogLimiter::default(),
         })
     }
@@ -120,11 +138,10 @@ impl EtcdPort {
         let (port, used) = (self.clone(), was_used.clone());
         let service = service_fn(move |request: Request<Incoming>| {
             used.set(true);
-            let response = port.clone().respond(request, common_name.clone());
-            async move { Ok::<_, Infallible>(response.await) }
+            port.respond(request, common_name.clone()).map(Ok::<_, Infallible>)
         });
-        let (sender, mut new_streams) = unbounded_channel();
-        let mut builder = Builder::new(Streams(sender));
+        let new_streams = Streams::default();
+        let mut builder = Builder::new(new_streams.clone());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
         builder
             .http2()
@@ -136,51 +153,73 @@ impl EtcdPort {
             // Clients cancel many calls at once when their deadline passes.
             .max_pending_accept_reset_streams(MAX_STREAMS as usize)
             .max_send_buf_size(64 << 10);
-        let io = TokioIo::new(tokio::io::join(Repaired::new(stream.reader), stream.writer));
+        let writer = Corked::new(stream.writer);
+        let io = TokioIo::new(tokio::io::join(Repaired::new(stream.reader), writer.clone()));
         let mut connection = pin!(builder.serve_connection(io, service));
         let (mut streams, mut idle) = (FuturesUnordered::new(), pin!(sleep(IDLE_TIMEOUT)));
-        loop {
-            tokio::select! {
-                biased;
-                Some(()) = streams.next() => {}
-                Some(stream) = new_streams.recv() => streams.push(stream),
-                ended = &mut connection => {
-                    if let Err(error) = ended {
-                        tracing::debug!(%error, "a connection to the etcd port ended");
-                    }
-                    return;
+        // A call gets as far as it can in the turn in which it arrives, and all responses of a turn are sent together.
+        let ended = poll_fn(|cx| {
+            loop {
+                while let Poll::Ready(Some(())) = streams.poll_next_unpin(cx) {}
+                if let Poll::Ready(ended) = connection.as_mut().poll(cx) {
+                    return Poll::Ready(ended);
                 }
-                () = &mut idle, if !was_used.get() => {
-                    if !was_used.get() {
-                        return;
-                    }
+                let mut arrived = new_streams.0.borrow_mut();
+                if arrived.is_empty() {
+                    break;
                 }
+                streams.extend(arrived.drain(..));
             }
+            if let Poll::Ready(Err(error)) = writer.poll_send(cx) {
+                return Poll::Ready(Err(error.into()));
+            }
+            if was_used.get() { Poll::Pending } else { idle.as_mut().poll(cx).map(Ok) }
+        })
+        .await;
+        drop((streams, new_streams.0.take()));
+        if let Err(error) = ended {
+            tracing::debug!(%error, "a connection to the etcd port ended");
         }
+        // They may tell the client what it has done wrong.
+        let _ = timeout(LINGER, poll_fn(|cx| writer.poll_send(cx))).await;
     }
 
-    async fn respond(
-        self: Arc<Self>,
+    /// Each kind of response has a future of its own size, which hyper does not have to move.
+    fn respond(
+        &self,
         request: Request<Incoming>,
         common_name: Option<String>,
-    ) -> Response<Body> {
+    ) -> LocalBoxFuture<'static, Response<Body>> {
+        let ready = |response| std::future::ready(response).boxed_local();
+        let start = |request, is_json| {
+            self.start(request, common_name, is_json).inspect_err(|status| self.metrics.refused(status))
+        };
         let media_type = request.headers().get(CONTENT_TYPE);
         if media_type.is_some_and(|value| value.as_bytes().starts_with(grpc::MEDIA_TYPE.as_bytes())) {
-            return match self.start(request, common_name, false) {
-                Ok((method, running)) => grpc::respond(method, running).await,
-                Err(status) => grpc::refuse(&status),
+            return match start(request, false) {
+                Ok((method, running)) => grpc::respond(method, running).boxed_local(),
+                Err(status) => ready(grpc::refuse(&status)),
             };
         }
         match request.uri().path() {
-            "/version" => json::object(200, &json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})),
-            "/livez" => json::object(200, &json!({"health": "true"})),
-            "/health" | "/readyz" => {
-                let is_healthy = self.service.clone().is_healthy().await;
-                json::object(if is_healthy { 200 } else { 503 }, &json!({"health": is_healthy.to_string()}))
+            "/version" => {
+                ready(json::object(200, &json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})))
             }
-            _ => match self.start(request, common_name, true) {
-                Ok((method, running)) => json::respond(method, running, self.responses.share()).await,
-                Err(status) => json::refuse(&status),
+            "/livez" => ready(json::object(200, &json!({"health": "true"}))),
+            "/health" | "/readyz" => {
+                let respond = |is_healthy: bool| {
+                    json::object(
+                        if is_healthy { 200 } else { 503 },
+                        &json!({"health": is_healthy.to_string()}),
+                    )
+                };
+                self.service.clone().is_healthy().map(respond).boxed_local()
+            }
+            _ => match start(request, true) {
+                Ok((method, running)) => {
+                    json::respond(method, running, self.responses.unread.share()).boxed_local()
+                }
+                Err(status) => ready(json::refuse(&status)),
             },
         }
     }
@@ -201,16 +240,14 @@ impl EtcdPort {
         if head.headers.contains_key(ORIGIN) {
             return Err(Status::fixed(Code::PermissionDenied, "web pages may not use this port"));
         }
-        let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
-        let token = header("token").or(header(AUTHORIZATION.as_str())).unwrap_or_default();
+        let header = |name: HeaderName| head.headers.get(name).and_then(|value| value.to_str().ok());
+        let token = header(TOKEN).or(header(AUTHORIZATION)).unwrap_or_default();
         let credentials =
             Credentials { token: Token::from(token.trim_start_matches("Bearer ")), common_name };
-        let needs_leader = header("hasleader").or(header("grpc-metadata-hasleader")) == Some("true");
+        let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
         let requests = Requests::new(body, method, is_json, self.max_request_bytes, &self.requests)?;
         let call = |responses| Call { method, credentials, needs_leader, requests, responses };
-        Ok((
-            method,
-            Running::start(self.responses.clone(), |responses| self.service.clone().call(call(responses))),
-        ))
+        let work = |responses| self.service.clone().call(call(responses));
+        Ok((method, Running::start(self.responses.clone(), Meter::start(self.metrics.clone(), method), work)))
     }
 }

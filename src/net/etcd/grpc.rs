@@ -5,7 +5,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::body::Frame;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Response};
 
 use super::body::Body;
@@ -14,6 +14,8 @@ use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::Status;
 
 pub(super) const MEDIA_TYPE: &str = "application/grpc";
+
+const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 pub(super) async fn respond(method: Method, mut running: Running) -> Response<Body> {
     // The client of a stream may wait for the headers before it sends a request. Other responses need only one write.
@@ -46,7 +48,8 @@ fn response(mut headers: HeaderMap, body: Body) -> Response<Body> {
 
 fn trailers(error: Option<&Status>) -> HeaderMap {
     let mut trailers = HeaderMap::new();
-    trailers.insert("grpc-status", error.map_or(0, |status| status.code as u16).into());
+    trailers
+        .insert(STATUS, error.map_or(HeaderValue::from_static("0"), |status| (status.code as u16).into()));
     if let Some(status) = error {
         let mut text = String::new();
         for byte in status.message.bytes() {

@@ -2,15 +2,19 @@
 //!
 //! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `budget`: limits their memory.
 //! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its first bytes.
-//! * `grpc`, `json`: the two protocols. `body`: the body of a response.
+//!   `corked`: joins its writes.
+//! * `grpc`, `json`: the two protocols. `body`: the body of a response. `metrics`: counts the calls.
 
 mod body;
 mod budget;
 mod call;
 mod connection;
+mod corked;
 mod grpc;
 mod json;
+mod metrics;
 mod opening;
 
 pub(crate) use self::call::{Call, Requests, Responses, Service};
 pub(crate) use self::connection::EtcdPort;
+pub(crate) use self::metrics::EtcdMetrics;

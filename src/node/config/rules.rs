@@ -170,14 +170,30 @@ impl Rules<'_> {
         }
     }
 
+    fn port_name(&mut self, path: &str, name: &str) {
+        if name.len() > 64 || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+            self.report(path, "must have at most 64 letters, digits, dots, dashes or underscores");
+        }
+    }
+
     fn etcd(&mut self) {
         let etcd = &self.config.etcd;
         if let Some(Err(message)) = self.config.etcd_address(NodeId(1)).as_deref().map(check_listening) {
             self.report("etcd.address", message);
         }
-        if etcd.name.len() > 64 || !etcd.name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-        {
-            self.report("etcd.name", "must have at most 64 letters, digits, dots, dashes or underscores");
+        self.port_name("etcd.name", &etcd.name);
+        for (position, port) in etcd.ports.iter().enumerate() {
+            let path = format!("etcd.ports[{position}]");
+            if port.name.is_empty() || port.address.is_empty() {
+                self.report(&path, "needs a name and an address");
+            } else if let Err(message) = check_listening(&port.address.replace(ID_PLACEHOLDER, "1")) {
+                self.report(&format!("{path}.address"), message);
+            } else if port.address == etcd.address
+                || etcd.ports[..position].iter().any(|other| other.address == port.address)
+            {
+                self.report(&format!("{path}.address"), "is also the address of another port");
+            }
+            self.port_name(&format!("{path}.name"), &port.name);
         }
         let [certificate, key, authority] =
             [&etcd.certificate, &etcd.key, &etcd.client_authority].map(|path| !path.as_os_str().is_empty());

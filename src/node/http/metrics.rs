@@ -26,6 +26,9 @@ pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
     {
         metrics.0.register(Box::new(histogram.clone())).expect("each has its own name and labels");
     }
+    for collector in state.shared.etcd_metrics.collectors() {
+        metrics.0.register(collector).expect("each has its own name");
+    }
     node(&metrics, &status, state);
     shards(&metrics, &status.shards);
     links(&metrics, &state.shared.router);
@@ -165,7 +168,9 @@ fn actors(metrics: &Metrics, root: &ActorStatus) {
             restarts.push((vec![path.to_owned()], actor.restarts));
         }
         if let Some(port) = path.strip_suffix("/connections") {
-            let port = port.rsplit('/').next().unwrap_or_default();
+            // Each etcd port has a supervisor with its name, and in it a server like that of the node.
+            let port = port.split('/').find(|name| name.starts_with("etcd")).or(port.rsplit('/').next());
+            let port = port.unwrap_or_default();
             connections.push((vec![port.to_owned()], actor.children.len() as f64));
         }
         for child in &actor.children {
@@ -176,7 +181,7 @@ fn actors(metrics: &Metrics, root: &ActorStatus) {
     visit(&root.name, root, &mut restarts, &mut connections);
     let help = "Restarts of an actor since the node started; actors without restarts are omitted.";
     metrics.counter("quorate_actor_restarts_total", help, &["actor"], restarts);
-    let help = "Open incoming connections by port: server (clients and nodes) or http.";
+    let help = "Open incoming connections by port: server (clients and nodes), http, etcd or etcd-NAME.";
     metrics.gauge("quorate_connections", help, &["port"], connections);
 }
 
