@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use quorate::logic::etcd_fuzz;
 use quorate::logic::ids::{LogPosition, NodeId, ShardId};
 use quorate::logic::kv::op::LogCommand;
 use quorate::logic::kv::{Machine, Restorer};
@@ -22,7 +23,7 @@ use quorate::storage::{Disk, Log, LogOptions, SimDisk, SnapshotStore};
 pub type Body = fn(&[u8]);
 
 /// All bodies, by the names of their targets.
-pub const BODIES: [(&str, Body); 12] = [
+pub const BODIES: [(&str, Body); 15] = [
     ("stream", stream),
     ("packet", packet),
     ("command", command),
@@ -35,6 +36,9 @@ pub const BODIES: [(&str, Body); 12] = [
     ("arguments", arguments),
     ("batch", batch),
     ("history", history),
+    ("etcd_grpc", etcd_grpc),
+    ("etcd_json", etcd_json),
+    ("etcd_opening", etcd_opening),
 ];
 
 /// Largest frame of [`stream`]; the limit is the receiver's choice.
@@ -225,4 +229,39 @@ pub fn history(data: &[u8]) {
     let written = serde_json::to_string(&operation).expect("plain data");
     let again: Operation = serde_json::from_str(&written).expect("what was written can be read");
     assert_eq!(again, operation);
+}
+
+/// The calls of etcd's API that [`etcd_grpc`] and [`etcd_json`] choose from.
+pub const ETCD_CALLS: [&str; 8] = [
+    "/v3/kv/txn",
+    "/v3/kv/range",
+    "/v3/watch",
+    "/v3/kv/put",
+    "/v3/lease/grant",
+    "/v3/election/proclaim",
+    "/v3/auth/authenticate",
+    "/v3/maintenance/alarm",
+];
+
+/// The first byte chooses the call, and the second the length of the pieces in which the rest arrives. Returns whether
+/// the requests are accepted.
+pub fn etcd_call(is_json: bool, data: &[u8]) -> bool {
+    let [call, step, body @ ..] = data else { return false };
+    etcd_fuzz::call(ETCD_CALLS[usize::from(*call) % ETCD_CALLS.len()], is_json, usize::from(*step) + 1, body)
+}
+
+/// The body of a call of etcd's API in gRPC.
+pub fn etcd_grpc(data: &[u8]) {
+    etcd_call(false, data);
+}
+
+/// The same in JSON.
+pub fn etcd_json(data: &[u8]) {
+    etcd_call(true, data);
+}
+
+/// The beginning of a connection to the etcd port, behind the preface of HTTP/2; the first byte says in what pieces.
+pub fn etcd_opening(data: &[u8]) {
+    let Some((step, frames)) = data.split_first() else { return };
+    etcd_fuzz::opening(usize::from(*step) + 1, &[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", frames].concat());
 }

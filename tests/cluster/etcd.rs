@@ -1,6 +1,9 @@
 //! Tests of the port for clients of etcd. `tests/interop` compares its answers with those of a real etcd.
 
+mod bounds;
 mod client;
+mod faults;
+mod ports;
 mod security;
 
 use std::time::{Duration, Instant};
@@ -428,7 +431,17 @@ async fn a_url_as_the_authority_of_the_first_request_is_accepted() {
 fn a_port_that_cannot_be_served_safely_is_refused_at_the_start() {
     let (dir, port) = (tempfile::tempdir().expect("a directory"), Port::reserve());
     let node = format!("[[cluster.nodes]]\nid = 1\naddress = \"{}\"\n", port.of(2));
+    let further =
+        |name: &str, address: &str| format!("ports = [{{ name = {name:?}, address = {address:?} }}]");
+    let named = format!("name = \"a\"\n{}", further("a", &port.of(3)));
     for (config, problem) in [
+        (format!("{node}{}", port.config(&further("a", &port.of(3)))), "needs a shard of its own"),
+        (format!("[cluster]\nshards = 2\n{node}{}", port.config(&named)), "name the second one \"a-"),
+        (format!("{node}[etcd]\n{}", further("", &port.of(3))), "needs a name and an address"),
+        (
+            format!("{node}[etcd]\n{}", further("a", &port.of(1).replace("127.0.0.1", "0.0.0.0"))),
+            "without TLS",
+        ),
         (format!("[cluster]\nshards = 2\n{node}{}", port.config("")), "set etcd.name"),
         (
             format!("{node}[etcd]\naddress = \"{}\"", port.of(1).replace("127.0.0.1", "0.0.0.0")),

@@ -66,7 +66,7 @@ struct AttackedCluster {
 }
 
 /// Returns a `Vm...:` line of `/proc/PID/status`, in KiB.
-fn memory(pid: i32, line: &str) -> u64 {
+pub fn memory(pid: i32, line: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
     let found = status.lines().find_map(|text| text.strip_prefix(line));
     let number = found.and_then(|rest| rest.split_whitespace().next()).expect("the line is there");

@@ -20,7 +20,7 @@ use quorate::logic::verify::{self, Answer, Operation, Report};
 use quorate::{Client, ClientOptions};
 
 /// Allows any number of restarts. Small segments and logs make full disks noticeable and snapshots frequent.
-const CONFIG: &str = r#"
+pub const CONFIG: &str = r#"
 [chaos]
 enabled = true
 [supervision]

@@ -308,6 +308,60 @@ fn histories() {
     });
 }
 
+/// Returns a field of protobuf that has a length.
+fn field(number: u8, contents: &[u8]) -> Vec<u8> {
+    let mut field = vec![(number << 3) | 2];
+    prost::encode_length_delimiter(contents.len(), &mut field).expect("it grows");
+    [&field, contents].concat()
+}
+
+/// Returns the input for `bodies::etcd_call` with a random one of these requests, which are in the order of its calls.
+fn etcd_call(rng: &mut Rng, is_json: bool, requests: &[Vec<u8>]) -> Vec<u8> {
+    let call = if rng.bool() { 0 } else { rng.usize(..requests.len()) };
+    let data = [&[call as u8, rng.u8(..)], &requests[call].repeat(rng.usize(1..3))[..]].concat();
+    assert!(bodies::etcd_call(is_json, &data), "{} is valid", data.escape_ascii());
+    data
+}
+
+#[test]
+fn calls_of_etcd_in_grpc() {
+    let range = [&field(1, b"a"), &field(2, b"c"), &b"\x18\x05\x20\x07\x28\x02\x30\x03"[..]].concat();
+    let compare = field(1, &[&b"\x08\x01\x10\x02"[..], &field(3, b"a"), b"\x30\x09\x82\x04\x01z"].concat());
+    let put = field(2, &[field(1, b"x"), field(2, b"value")].concat());
+    let flat =
+        [compare, field(2, &field(1, &range)), field(2, &put), field(2, &field(3, &field(1, b"d")))].concat();
+    let nested = (0..10).fold(flat.clone(), |txn, _| field(3, &field(4, &txn)));
+    let watch = field(1, &[field(1, b"a"), field(2, b"b"), field(5, &[0, 1])].concat());
+    let frame = |message: Vec<u8>| [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let requests = [[flat, nested].concat(), range, watch].map(frame);
+    fuzz("etcd_grpc", 1, |rng| etcd_call(rng, false, &requests));
+}
+
+#[test]
+fn calls_of_etcd_in_json() {
+    let requests = [
+        r#"{"compare": [{"key": "YQ==", "target": "MOD", "result": 1, "modRevision": "-1", "range_end": "AA"}],
+            "success": [{"request_put": {"key": "eA==", "lease": 7}}, {"request_delete_range": {"key": "ZA=="}}],
+            "failure": [{"request_txn": {"success": [{"request_range": {"key": "_-8", "count_only": true}}]}}]}"#,
+        r#"{"key": "YQ==", "range_end": "Yw==", "limit": "9223372036854775807", "sort_order": "DESCEND"}"#,
+        r#" {"create_request": {"key": "YQ==", "filters": ["NOPUT", 1], "start_revision": 1, "watch_id": null}}"#,
+        r#"{"key": "YQ==", "unknown": ["}\"\\", {"\u00e9": 1e5}]}"#,
+        r#"{"TTL": 5, "ID": "-3"}"#,
+        r#"{"leader": {"key": "YQ==", "rev": 3}, "value": ""}"#,
+        r#"{"name": "\ud83d\ude00", "password": "{"}"#,
+        r#"{"action": "GET"}"#,
+    ];
+    fuzz("etcd_json", 1, |rng| etcd_call(rng, true, &requests.map(Vec::from)));
+}
+
+#[test]
+fn openings_of_connections_to_the_etcd_port() {
+    // Settings, and headers whose authority is `http://127.0.0.1` in the Huffman code of HPACK.
+    let frames = b"\0\0\0\x04\0\0\0\0\0\0\0\x14\x01\x04\0\0\0\x01\x83\x86\x45\x02/a\x41\x8c\
+                   \x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xb8\x7f";
+    fuzz("etcd_opening", 1, |rng| [&[rng.u8(..40)], &frames[..]].concat());
+}
+
 #[test]
 fn every_target_is_tested_and_registered() {
     let source = include_str!("fuzz.rs");

@@ -1,13 +1,16 @@
 //! A small client of the etcd port, for JSON and for gRPC.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use futures_util::{StreamExt, stream};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -54,7 +57,7 @@ pub fn with(mut object: Value, more: Value) -> Value {
 /// A connection of HTTP/2.
 #[derive(Clone)]
 pub struct Etcd {
-    sender: http2::SendRequest<Full<Bytes>>,
+    sender: http2::SendRequest<BoxBody<Bytes, Infallible>>,
     headers: Vec<(&'static str, String)>,
 }
 
@@ -90,11 +93,21 @@ impl Etcd {
     }
 
     pub async fn post(&self, path: &str, body: impl Into<Bytes>) -> Result<Response<Incoming>, Error> {
+        self.send(path, Full::new(body.into()).boxed()).await
+    }
+
+    /// Sends the beginning of a body that never ends.
+    pub async fn post_unfinished(&self, path: &str, first: Bytes) -> Result<Response<Incoming>, Error> {
+        let frames = stream::iter([Ok(Frame::data(first))]).chain(stream::pending());
+        self.send(path, BodyExt::boxed(StreamBody::new(frames))).await
+    }
+
+    async fn send(&self, path: &str, body: BoxBody<Bytes, Infallible>) -> Result<Response<Incoming>, Error> {
         let mut request = Request::post(format!("http://localhost{path}"));
         for (name, value) in &self.headers {
             request = request.header(*name, value);
         }
-        let response = self.sender.clone().send_request(request.body(Full::new(body.into()))?);
+        let response = self.sender.clone().send_request(request.body(body)?);
         Ok(timeout(DEADLINE, response).await.expect("the node answers")?)
     }
 

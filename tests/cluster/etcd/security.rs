@@ -13,11 +13,51 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use serde_json::json;
 
-use super::client::{Etcd, b64, put, range, text, with};
+use super::client::{Etcd, b64, frame, put, range, text, with};
+use super::ports::http1;
 use super::{Port, wait_until};
 use crate::common::Cluster;
 
 const DENIED: &str = "etcdserver: permission denied";
+
+/// Every call that needs a user, in JSON and in gRPC.
+const CALLS: [(&str, &str); 25] = [
+    ("kv/range", "/etcdserverpb.KV/Range"),
+    ("kv/put", "/etcdserverpb.KV/Put"),
+    ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
+    ("kv/txn", "/etcdserverpb.KV/Txn"),
+    ("kv/compaction", "/etcdserverpb.KV/Compact"),
+    ("watch", "/etcdserverpb.Watch/Watch"),
+    ("lease/grant", "/etcdserverpb.Lease/LeaseGrant"),
+    ("lease/revoke", "/etcdserverpb.Lease/LeaseRevoke"),
+    ("lease/keepalive", "/etcdserverpb.Lease/LeaseKeepAlive"),
+    ("lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive"),
+    ("lease/leases", "/etcdserverpb.Lease/LeaseLeases"),
+    ("cluster/member/list", "/etcdserverpb.Cluster/MemberList"),
+    ("maintenance/status", "/etcdserverpb.Maintenance/Status"),
+    ("maintenance/alarm", "/etcdserverpb.Maintenance/Alarm"),
+    ("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment"),
+    ("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV"),
+    ("maintenance/transfer-leadership", "/etcdserverpb.Maintenance/MoveLeader"),
+    ("auth/status", "/etcdserverpb.Auth/AuthStatus"),
+    ("lock/lock", "/v3lockpb.Lock/Lock"),
+    ("lock/unlock", "/v3lockpb.Lock/Unlock"),
+    ("election/campaign", "/v3electionpb.Election/Campaign"),
+    ("election/proclaim", "/v3electionpb.Election/Proclaim"),
+    ("election/leader", "/v3electionpb.Election/Leader"),
+    ("election/observe", "/v3electionpb.Election/Observe"),
+    ("election/resign", "/v3electionpb.Election/Resign"),
+];
+
+/// In protobuf, a request whose first field is the key or the name `secret`.
+const SECRET: &[u8] = b"\x0a\x06secret";
+
+async fn assert_all_calls_fail(etcd: &Etcd, message: &str) {
+    for (json, grpc) in CALLS {
+        assert_eq!(etcd.try_call(json, range("secret", "")).await, Err(message.to_owned()), "{json}");
+        assert_eq!(etcd.grpc(grpc, frame(SECRET)).await.expect_err(grpc).1, message, "{grpc}");
+    }
+}
 
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -127,7 +167,37 @@ async fn a_user_has_its_permissions_and_its_leases_at_every_node() {
         let before = native.read(Op::Get { key: "secret".into() }).await.expect("read");
 
         let (secret, leader) = (range("secret", ""), json!({"key": b64("secret"), "rev": 1}));
-        let never = |op| json!({"failure": [{"request_txn": {"failure": [op]}}]});
+        // Without conditions, the branch `failure` is not executed. The allowed put must have no effect either.
+        let allowed = json!({"request_put": put("app/allowed", "")});
+        for op in [
+            json!({"request_range": secret}),
+            json!({"request_range": with(range("app/", "t"), json!({"count_only": true}))}),
+            json!({"request_put": put("secret", "")}),
+            json!({"request_put": with(put("shared/a", ""), json!({"prev_kv": true}))}),
+            json!({"request_delete_range": range("shared/a", "")}),
+            json!({"request_txn": {"compare": [secret]}}),
+        ] {
+            for (outer, inner) in [
+                ("success", "success"),
+                ("success", "failure"),
+                ("failure", "success"),
+                ("failure", "failure"),
+            ] {
+                for op in [op.clone(), json!({"request_txn": {inner: [op]}})] {
+                    let request = json!({outer: [allowed, op]});
+                    assert_eq!(app.try_call("kv/txn", &request).await, Err(DENIED.to_owned()), "{request}");
+                }
+            }
+        }
+        for (_, path) in
+            CALLS.iter().filter(|(json, _)| ["kv/range", "kv/put", "kv/deleterange"].contains(json))
+        {
+            assert_eq!(
+                app.grpc(path, frame(SECRET)).await,
+                Err(("7".to_owned(), DENIED.to_owned())),
+                "{path}"
+            );
+        }
         for (path, request) in [
             ("kv/range", secret.clone()),
             ("kv/range", with(secret.clone(), json!({"serializable": true}))),
@@ -137,9 +207,6 @@ async fn a_user_has_its_permissions_and_its_leases_at_every_node() {
             ("kv/deleterange", range("app/", "b")),
             ("kv/txn", json!({"compare": [secret]})),
             ("kv/txn", json!({"compare": [range("app/", "\0")]})),
-            ("kv/txn", never(json!({"request_range": secret}))),
-            ("kv/txn", never(json!({"request_put": put("secret", "")}))),
-            ("kv/txn", never(json!({"request_delete_range": range("shared/a", "")}))),
             ("kv/compaction", json!({"revision": before.revision})),
             ("lease/revoke", json!({"ID": lease})),
             ("lease/keepalive", json!({"ID": lease})),
@@ -147,7 +214,10 @@ async fn a_user_has_its_permissions_and_its_leases_at_every_node() {
             ("lease/leases", json!({})),
             ("maintenance/hashkv", json!({})),
             ("lock/lock", json!({"name": b64("secret"), "lease": own})),
+            ("lock/lock", json!({"name": b64("app/lock"), "lease": lease})),
             ("lock/unlock", secret.clone()),
+            ("maintenance/transfer-leadership", json!({"targetID": 1})),
+            ("election/campaign", json!({"name": b64("secret"), "lease": own})),
             ("election/leader", json!({"name": b64("secret")})),
             ("election/observe", json!({"name": b64("secret")})),
             ("election/proclaim", json!({"leader": leader})),
@@ -176,9 +246,10 @@ async fn a_user_has_its_permissions_and_its_leases_at_every_node() {
 
         // A certificate without a user gives nothing, not even that for the name of the nodes.
         let unknown = authority.client(&address, quorate::net::tls::NODE_NAME).await;
-        for path in ["kv/range", "watch", "cluster/member/list", "maintenance/status"] {
-            assert_eq!(unknown.try_call(path, &secret).await, Err(DENIED.to_owned()), "{path}");
-        }
+        assert_all_calls_fail(&unknown, DENIED).await;
+        // The name of a user counts only in a certificate of the authority.
+        let forger = Authority::new();
+        assert!(authority.connect(&address, Some((&forger, "rival")), &TLS13).await.is_none());
         let log_in = async |name, password| {
             unknown.try_call("auth/authenticate", json!({"name": name, "password": password})).await
         };
@@ -196,6 +267,8 @@ async fn a_user_has_its_permissions_and_its_leases_at_every_node() {
         watches.push(app.watch(range("app/w", "")).await);
     }
 
+    // The gateway reads all events, and must pass on only those of the watched keys.
+    native.put("secret", "2").await.expect("written");
     native.put("app/w", "seen").await.expect("written");
     for watch in &mut watches {
         assert_eq!(text(&watch.events(1).await[0]["kv"]["value"]), "seen");
@@ -242,9 +315,9 @@ async fn a_cluster_with_users_has_no_anonymous_clients_even_on_a_port_without_tl
     let port = Port::reserve();
     let _cluster = Cluster::start_secure(1, &port.config(""));
     let stranger = Etcd::connect(&port.of(1)).await;
-    for path in ["kv/range", "kv/put", "kv/txn", "watch", "lease/grant", "lock/lock", "cluster/member/list"] {
-        let refused = stranger.try_call(path, put("a", "")).await;
-        assert_eq!(refused, Err("etcdserver: user name is empty".to_owned()), "{path}");
-    }
+    assert_all_calls_fail(&stranger, "etcdserver: user name is empty").await;
+    assert_all_calls_fail(&stranger.with_header("token", "guess"), "etcdserver: invalid auth token").await;
+    let response = http1(&port.of(1), "POST /v3/kv/range", "").await.expect("a response");
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("user name is empty"), "{response}");
     assert_eq!(stranger.post("/health", "").await.expect("an answer").status(), 200);
 }
