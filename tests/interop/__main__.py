@@ -1,13 +1,14 @@
 """Runs programs that were written for etcd on Quorate, and compares Quorate's answers with those of a real etcd.
 
-See "What was run" in docs/etcd.md. Needs Python 3.11. Programs that are not on the PATH are unpacked below
-target/interop, from Debian (etcd), conda-forge (Kubernetes, with micromamba) and PyPI (Patroni, Python clients).
+See "What was run" in docs/etcd.md. Needs Python 3.11. The programs are installed below target/interop: from
+Debian (etcd, Go), conda-forge (Kubernetes, PostgreSQL; needs micromamba), PyPI (Patroni, clients) and by cargo.
 """
 
 import argparse
 import os
 import random
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -26,29 +27,37 @@ ROOT = Path(__file__).resolve().parents[2]
 PARTS: dict[str, Callable[[Context], str]] = {
     "etcdctl": check_etcdctl.run,
     "differential": check_differential.run,
-    "clients": check_clients.run,
+    "clients": check_clients.run_python,
+    "go": check_clients.run_go,
+    "rust": check_clients.run_rust,
     "kubernetes": check_kubernetes.run,
     "patroni": check_patroni.run,
 }
-DEFAULT_PARTS = ["etcdctl", "differential"]
 
 
 def main() -> int:
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
     parser = argparse.ArgumentParser(prog="tests/interop", description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: the first two)")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: all)")
     parser.add_argument("--binary", type=Path, default=target / "debug/quorate", help="the program to test")
     parser.add_argument("--tools", type=Path, default=target / "interop", help="where programs are unpacked")
-    parser.add_argument("--requests", type=int, default=5000, help="of the differential test (default: 5000)")
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the differential test")
+    parser.add_argument(
+        "--full", action="store_true", help="longer runs, and check perf must pass: for an idle machine"
+    )
+    parser.add_argument("--requests", type=int, help="of the differential test (default: 5000; with --full, 100000)")
+    parser.add_argument("--seed", type=int, help="of the differential test (default: 1; with --full, random)")
     options = parser.parse_args()
+    options.requests = options.requests or (100_000 if options.full else 5000)
+    if options.seed is None:
+        options.seed = random.randrange(1 << 32) if options.full else 1
     for part in set(options.parts) - set(PARTS):
         parser.error(f"there is no part {part}")
     if not options.binary.exists():
         parser.error(f"{options.binary} does not exist; run `cargo build`, or pass --binary")
-    for part in options.parts or DEFAULT_PARTS:
+    for part in options.parts or PARTS:
         directory, started = Path(tempfile.mkdtemp(prefix="quorate-interop-")), time.monotonic()
         context = Context(options.binary.resolve(), options.tools.resolve(), directory, options.requests, options.seed)
+        context.is_full = options.full
         try:
             summary = PARTS[part](context)
         except Failure as failure:
@@ -63,4 +72,6 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    # The servers are in process groups of their own, and must be stopped.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main())

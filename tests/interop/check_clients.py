@@ -1,12 +1,41 @@
-"""Two Python clients: etcd3gw, which speaks JSON, and aetcd, which speaks gRPC."""
+"""Client libraries: etcd3gw (JSON) and aetcd (gRPC) for Python, Go's package concurrency, and the crate etcd-client."""
 
+import os
+import shutil
 from pathlib import Path
 
 from support import Cluster, Context, execute
 
+HERE = Path(__file__).parent
 
-def run(context: Context) -> str:
+
+def run_python(context: Context) -> str:
     packages = ["etcd3gw==2.8.0", "aetcd==1.0.0"]
     python, cluster = context.python_with(*packages), Cluster(context)
-    execute([python, Path(__file__).with_name("use_clients.py"), cluster.etcd[2]])
+    execute([python, HERE / "use_clients.py", cluster.etcd[2]])
     return ", ".join(packages)
+
+
+def run_go(context: Context) -> str:
+    root = context.debian("go", ["golang-go", "golang-etcd-server-dev"], needing="golang-")
+    # Packages that were already installed are not unpacked.
+    go = next(root.glob("usr/lib/go-*/bin/go"), None) or shutil.which("go") or "go"
+    environment = {"GOPATH": f"{root}/usr/share/gocode:/usr/share/gocode", "GOCACHE": f"{root}/cache"}
+    environment |= {"GO111MODULE": "off", "CGO_ENABLED": "0", "GOFLAGS": "", "GOROOT": ""}
+    program = root / "use-concurrency"
+    execute([go, "build", "-o", program, HERE / "go/main.go"], environment=environment)
+    execute([program, *Cluster(context).etcd.values()])
+    return f"mutexes, elections and transactions of the package concurrency, with {execute([go, 'version']).split()[2]}"
+
+
+def run_rust(context: Context) -> str:
+    protoc, environment = shutil.which("protoc"), {}
+    if not protoc:
+        root = context.debian("protoc", ["protobuf-compiler"], needing="libproto")
+        protoc = f"{root}/usr/bin/protoc"
+        environment["LD_LIBRARY_PATH"] = ":".join(map(str, root.glob("usr/lib/*-linux-*")))
+    target = context.tools / "rust"
+    build = ["build", "--locked", "--manifest-path", f"{HERE}/rust/Cargo.toml", "--target-dir", str(target)]
+    execute([os.environ.get("CARGO", "cargo"), *build], environment=environment | {"PROTOC": protoc})
+    execute([target / "debug/use-etcd-client", *Cluster(context).etcd.values()])
+    return "keys, watches, leases, locks and elections with the crate etcd-client"

@@ -2,6 +2,7 @@
 
 import json
 import signal
+import subprocess
 from pathlib import Path
 
 from support import Cluster, Context, Failure, execute, expect, wait_for
@@ -90,8 +91,29 @@ def members(cluster: Cluster, ctl: Etcdctl) -> None:
     ctl.check_error("member remove 3", "quorate node")
 
 
-def mirror(context: Context, ctl: Etcdctl) -> None:
-    other = Cluster(context, "mirror").etcd[1]
+def move_leader(context: Context, cluster: Cluster) -> None:
+    def is_moved() -> bool:
+        leader = cluster.wait_until_ready()
+        target = leader % len(cluster.NODES) + 1
+        # It is refused while the target lags.
+        command = [*Etcdctl(context, cluster.etcd[leader]).command, "move-leader", str(target)]
+        done = subprocess.run(command, capture_output=True, check=False)
+        return done.returncode == 0 and cluster.wait_until_ready() == target
+
+    wait_for("move-leader", is_moved)
+
+
+def check_perf(context: Context, process: subprocess.Popen[bytes]) -> str:
+    """Waits for `check perf`. Its judgement of the speed counts only in a full run, which has the machine to itself."""
+    wait_for("the end of check perf", lambda: process.poll() is not None, 600)
+    output = context.log("perf")
+    verdicts = [line for line in output.splitlines() if "Throughput" in line or "Slowest" in line or "Stddev" in line]
+    if len(verdicts) != 3 or "too many errors" in output or (context.is_full and process.returncode != 0):
+        raise Failure(f"check perf: {output[-1000:]}")
+    return "; ".join(verdicts)
+
+
+def mirror(context: Context, ctl: Etcdctl, other: str) -> None:
     ctl.check("put mirrored/before 1", "OK")
     context.start("make-mirror", [*ctl.command, "make-mirror", "--prefix=mirrored/", other])
     copy = Etcdctl(context, other)
@@ -104,10 +126,14 @@ def mirror(context: Context, ctl: Etcdctl) -> None:
 def run(context: Context) -> str:
     cluster = Cluster(context)
     ctl = Etcdctl(context, *cluster.etcd.values())
+    # It takes a minute, and would change the revisions that the other checks expect.
+    other = Cluster(context, "other")
+    perf = context.start("perf", [*Etcdctl(context, *other.etcd.values()).command, "check", "perf"])
     keys(context, cluster, ctl)
     leases(ctl)
     queues(context, ctl)
     members(cluster, ctl)
     Etcdctl(context, cluster.etcd[1]).check_error(f"snapshot save {context.directory}/saved", "quorate backup", code=5)
-    mirror(context, ctl)
-    return " ".join(ctl("version")[:3])
+    mirror(context, ctl, other.etcd[1])
+    move_leader(context, cluster)
+    return f"{' '.join(ctl('version')[:3])}; check perf: {check_perf(context, perf)}"

@@ -1,13 +1,15 @@
 """kube-apiserver and kube-controller-manager, over TLS with a client certificate, while the leader is killed."""
 
+import contextlib
+import http.client
 import itertools
 import json
 import ssl
 import threading
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 from support import Cluster, Context, Failure, execute, expect, wait_for
@@ -15,6 +17,7 @@ from support import Cluster, Context, Failure, execute, expect, wait_for
 TOKEN = "token-of-the-test"
 KILLS = 10
 MAPS = "/api/v1/namespaces/default/configmaps"
+MANIFEST = Path(__file__).resolve().parents[2] / "contrib/kubernetes.yml"
 
 
 def create_certificates(context: Context) -> None:
@@ -51,8 +54,10 @@ class ApiServer:
         wait_for(name, lambda: self.open("GET", "/readyz").read() == b"ok", 600)
 
     def open(self, method: str, path: str, body: object = None) -> Any:
-        headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
-        data = None if body is None else json.dumps(body).encode()
+        """A body of bytes is YAML."""
+        media_type = "application/yaml" if isinstance(body, bytes) else "application/json"
+        headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": media_type}
+        data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         return self.opener.open(urllib.request.Request(self.url + path, data, headers, method=method), timeout=300)
 
     def call(self, method: str, path: str, body: object = None) -> Any:
@@ -82,7 +87,7 @@ def start_controllers(context: Context, api: ApiServer) -> None:
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
     }
     (context.directory / "kubeconfig").write_text(json.dumps(config))
-    controllers = "deployment,replicaset,namespace,serviceaccount,garbagecollector"
+    controllers = "deployment,replicaset,statefulset,namespace,serviceaccount,garbagecollector"
     options = ["--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false", f"--controllers={controllers}"]
     context.start("controllers", [context.kubernetes_program("kube-controller-manager"), *options])
 
@@ -123,7 +128,7 @@ def expiring_event(api: ApiServer) -> None:
     wait_for("the end of an event", lambda: api.status_of(f"{path}/brief") == 404)
 
 
-def pages_and_compaction(api: ApiServer) -> None:
+def pages_and_compaction(cluster: Cluster, api: ApiServer) -> None:
     path = "/api/v1/namespaces/kube-public/secrets"
     names = [f"secret-{number:03}" for number in range(25)]
     first, *_ = [api.call("POST", path, named(name))["metadata"]["resourceVersion"] for name in names]
@@ -135,90 +140,112 @@ def pages_and_compaction(api: ApiServer) -> None:
     expect([item["metadata"]["name"] for item in listed + page["items"]], names, "the list in pages")
     past = f"{path}?resourceVersion={first}&resourceVersionMatch=Exact"
     wait_for("a compaction", lambda: api.status_of(past) == 410)
+    # The server may have answered from its cache.
+    wait_for(
+        "a shorter history", lambda: any(shard["oldest_revision"] > int(first) for shard in cluster.shards().values())
+    )
 
 
-def kill_leaders(cluster: Cluster, api: ApiServer, own: int) -> int:
-    """Kills leaders while the server writes through node `own`, which never leads. Returns the number of writes."""
-    since = api.call("GET", MAPS)["metadata"]["resourceVersion"]
-    watch = api.open("GET", f"{MAPS}?watch=1&labelSelector=kills&resourceVersion={since}")
-    written: list[str] = []
-    seen: list[str] = []
-    errors: list[Exception] = []
-    is_over = threading.Event()
+def manifest(api: ApiServer) -> None:
+    """Creates the objects of the manifest. Unknown fields are errors, and its pods must meet the strictest standard."""
+    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+    api.call("POST", "/api/v1/namespaces", {"metadata": {"name": "quorate", "labels": labels}})
+    for document in MANIFEST.read_text().split("\n---\n"):
+        fields = dict(line.split(": ") for line in document.splitlines() if line.startswith(("apiVersion:", "kind:")))
+        root = "api" if fields["apiVersion"] == "v1" else "apis"
+        path = f"/{root}/{fields['apiVersion']}/namespaces/quorate/{fields['kind'].lower()}s"
+        api.call("POST", f"{path}?fieldValidation=Strict", document.encode())
+    pods = "/api/v1/namespaces/quorate/pods"
+    wait_for("the pods of the manifest", lambda: api.count(pods) == 3)
+    names = [pod["metadata"]["name"] for pod in api.call("GET", pods)["items"]]
+    expect(names, ["quorate-1", "quorate-2", "quorate-3"], "the pods of the manifest")
 
-    def write() -> None:
-        for number in itertools.takewhile(lambda _: not is_over.is_set(), itertools.count()):
-            api.call("POST", MAPS, {"metadata": {"name": f"map-{number}", "labels": {"kills": "yes"}}})
-            written.append(f"map-{number}")
-            time.sleep(0.01)
 
-    def follow() -> None:
-        for line in watch:
-            seen.append(json.loads(line)["object"]["metadata"].get("name", line))
+class Traffic:
+    """Creates one object after the other at a server, and watches there for those of all servers."""
 
-    def start(work: Callable[[], None]) -> threading.Thread:
-        def run() -> None:
+    def __init__(self, api: ApiServer, name: str, since: str) -> None:
+        self.api, self.name, self.is_over = api, name, threading.Event()
+        self.written: list[str] = []
+        self.failed: list[str] = []
+        self.seen: list[str] = []
+        self.watch = api.open("GET", f"{MAPS}?watch=1&labelSelector=kills&resourceVersion={since}")
+        self.writer = threading.Thread(target=self.write, daemon=True)
+        self.follower = threading.Thread(target=self.follow, daemon=True)
+        self.writer.start()
+        self.follower.start()
+
+    def write(self) -> None:
+        for number in itertools.takewhile(lambda _: not self.is_over.wait(0.05), itertools.count()):
+            name = f"{self.name}-{number}"
             try:
-                work()
+                self.api.call("POST", MAPS, {"metadata": {"name": name, "labels": {"kills": "yes"}}})
+                self.written.append(name)
             except (Failure, OSError) as error:
-                errors.append(error)
+                self.failed.append(f"{name}: {error}")
 
-        thread = threading.Thread(target=run, daemon=True)
-        thread.start()
-        return thread
+    def follow(self) -> None:
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            for line in self.watch:
+                self.seen.append(json.loads(line)["object"]["metadata"].get("name", line))
 
-    def wait_for_writes() -> None:
-        count = len(written)
-        wait_for("writes", lambda: errors or len(written) >= count + 20)
-        expect(errors, [], "the errors")
+    def wait_for_writes(self, allowed_failures: int) -> None:
+        count = len(self.written)
+        wait_for(
+            f"writes of {self.name}", lambda: len(self.failed) > allowed_failures or len(self.written) >= count + 10
+        )
+        if len(self.failed) > allowed_failures:
+            raise Failure(f"more than {allowed_failures} writes have failed: {self.failed}")
 
-    def other_leader() -> int | None:
-        leader = cluster.wait_until_ready()
-        if leader == own:
-            cluster.quorate("leader", "transfer")
-        return None if leader == own else leader
+    def check_events(self, stored: list[str]) -> None:
+        expect(set(self.written) - set(stored), set(), "the acknowledged objects that are missing")
+        wait_for("the last event", lambda: len(self.seen) >= len(stored) or not self.follower.is_alive())
+        expect(self.seen, stored, f"the events of {self.name}")
 
-    writer, _ = start(write), start(follow)
-    for _kill in range(KILLS):
-        leader = wait_for("a leader on another node", other_leader)
+
+def kill_leaders(cluster: Cluster, own: int, spared: Traffic, exposed: Traffic) -> None:
+    """Kills leaders, but not node `own`. `spared` uses only that node, and `exposed` uses all."""
+    for _ in range(KILLS):
+        if (leader := cluster.wait_until_ready()) == own:
+            cluster.move_leader(leader := own % len(cluster.NODES) + 1)
+        # Between the kills nothing may fail, and at each only the one request that may be in flight at the node.
+        before = len(exposed.failed)
+        exposed.wait_for_writes(before)
         cluster.kill(leader)
-        wait_for_writes()
+        spared.wait_for_writes(0)
+        exposed.wait_for_writes(before + 1)
+        before = len(exposed.failed)
         cluster.restart(leader)
-    is_over.set()
-    writer.join()
-    wait_for("the last event", lambda: errors or len(seen) >= len(written))
-    expect((errors, seen), ([], written), "the errors and the events")
-    return len(written)
+        cluster.wait_until_ready()
+        exposed.wait_for_writes(before)
 
 
 def run(context: Context) -> str:
     create_certificates(context)
     files = 'certificate = "tls.crt"\nkey = "tls.key"\nclient_authority = "ca.crt"\n'
     cluster = Cluster(context, etcd=f"{files}trust_certificates = true\n")
-    # Only requests at a node that is killed may fail, so this server has none there.
+    # Only requests at a node that is killed may fail, so the first server has none there.
     api = ApiServer(context, "apiserver-1", [cluster.etcd[1]])
-    start_controllers(context, api)
-    outcome: list[int | Exception] = []
-
-    def kill() -> None:
-        try:
-            outcome.append(kill_leaders(cluster, api, 1))
-        except (Failure, OSError) as error:
-            outcome.append(error)
-
-    killer = threading.Thread(target=kill, daemon=True)
-    killer.start()
-    try:
-        for check in (deployment, custom_resource, expiring_event, pages_and_compaction):
-            check(api)
-    finally:
-        killer.join()
-    if isinstance(outcome[0], Exception):
-        raise Failure(f"while leaders were killed: {outcome[0]}")
-    # A second server, with all nodes, finds the same objects, also after it has lost one of them.
     second = ApiServer(context, "apiserver-2", list(cluster.etcd.values()))
-    cluster.kill(cluster.wait_until_ready())
-    wait_for("the list", lambda: second.status_of(MAPS) == 200)
-    expect(second.count(f"{MAPS}?labelSelector=kills"), outcome[0], "the number of objects at the second server")
+    start_controllers(context, api)
+    since = api.call("GET", MAPS)["metadata"]["resourceVersion"]
+    spared, exposed = Traffic(api, "spared", since), Traffic(second, "exposed", since)
+    with ThreadPoolExecutor(1) as pool:
+        kills = pool.submit(kill_leaders, cluster, 1, spared, exposed)
+        for check in (deployment, custom_resource, expiring_event, manifest):
+            check(api)
+        pages_and_compaction(cluster, api)
+        kills.result()
+    for traffic in (spared, exposed):
+        traffic.is_over.set()
+        traffic.writer.join()
+    expect(spared.failed, [], "the failed writes at a node that was not killed")
+    objects = [item["metadata"] for item in second.call("GET", f"{MAPS}?labelSelector=kills")["items"]]
+    stored = [found["name"] for found in sorted(objects, key=lambda found: int(found["resourceVersion"]))]
+    for traffic in (spared, exposed):
+        traffic.check_events(stored)
     version = second.call("GET", "/version")["gitVersion"]
-    return f"Kubernetes {version}; {outcome[0]} writes and their events across {KILLS} kills of the leader"
+    return (
+        f"Kubernetes {version}; {len(stored)} writes and their events across {KILLS} kills of the leader; "
+        f"{len(exposed.failed)} requests failed at killed nodes"
+    )

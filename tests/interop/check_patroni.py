@@ -1,14 +1,13 @@
-"""Patroni with two PostgreSQL servers. Needs Debian's package postgresql, and as root also its user postgres."""
+"""Patroni with two PostgreSQL servers."""
 
 import json
 import os
 import shutil
 import signal
 import time
-from pathlib import Path
 from typing import Any
 
-from support import Cluster, Context, Failure, execute, expect, get_json, wait_for
+from support import Cluster, Context, execute, expect, get_json, wait_for
 
 TTL_S = 20
 
@@ -17,10 +16,7 @@ class Member:
     def __init__(self, context: Context, cluster: Cluster, name: str) -> None:
         self.context, self.name, self.port, api = context, name, context.port(), f"127.0.0.1:{context.port()}"
         self.url, self.data = f"http://{api}", context.directory / "data" / name / "postgres"
-        programs = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
-        if not programs:
-            raise Failure("PostgreSQL is missing: apt-get install postgresql")
-        self.programs, address = programs[-1].parent, f"127.0.0.1:{self.port}"
+        self.programs, address = context.conda("postgresql", "postgresql=17"), f"127.0.0.1:{self.port}"
         config = {
             "scope": "test",
             "name": name,
@@ -40,7 +36,7 @@ class Member:
         }
         (context.directory / f"{name}.yml").write_text(json.dumps(config))
         # PostgreSQL does not run as root.
-        user = "postgres" if os.geteuid() == 0 else None
+        user = "nobody" if os.geteuid() == 0 else None
         self.data.parent.mkdir()
         if user:
             context.directory.chmod(0o755)
@@ -74,14 +70,20 @@ def run(context: Context) -> str:
         wait_for("a replica", lambda: second.state().get("replication_state") == "streaming")
         first.sql("create table t as select 42 as n")
         timeline = first.state()["timeline"]
-        for _ in range(3):
-            cluster.kill(leader := cluster.wait_until_ready())
-            # A lease that is not renewed would end within this time.
-            time.sleep(TTL_S + 5)
+        # Each node dies as the leader, so also the one to which the primary is connected.
+        for leader in cluster.NODES:
+            cluster.move_leader(leader)
+            cluster.kill(leader)
+            killed = time.time()
+            wait_for("a renewal", lambda: first.state()["dcs_last_seen"] > killed + 2)  # noqa: B023
+            if context.is_full or leader == cluster.NODES[-1]:
+                # A lease that is not renewed would end within this time.
+                time.sleep(max(0, killed + TTL_S + 5 - time.time()))
             cluster.restart(leader)
         state = first.state()
         expect((state["role"], state["timeline"]), ("primary", timeline), "the primary after the kills")
         expect("demot" in context.log("first").lower(), False, "whether the primary was demoted")
+        expect(second.state()["role"], "replica", "the role of the second server")
         first.kill()
         wait_for("the failover", lambda: second.state().get("role") == "primary")
         expect(second.sql("insert into t values (1); select sum(n) from t").split()[-1], "43", "the sum")

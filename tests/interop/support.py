@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -52,10 +52,25 @@ def get_json(url: str, body: object = None) -> Any:
         return json.load(response)
 
 
-def execute(command: Command, stdin: str = "", code: int = 0, cwd: Path | None = None) -> str:
+def execute(
+    command: Command,
+    stdin: str = "",
+    code: int = 0,
+    cwd: Path | None = None,
+    environment: Mapping[str, str] | None = None,
+) -> str:
     """Runs a program to its end. Returns its standard output, or its errors if it is expected to fail."""
     try:
-        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=900, check=False, cwd=cwd)
+        done = subprocess.run(
+            command,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=900,
+            check=False,
+            cwd=cwd,
+            env={**os.environ, **(environment or {})},
+        )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Failure(f"cannot run {command[0]}: {error}") from error
     if done.returncode != code:
@@ -68,6 +83,7 @@ class Context:
 
     def __init__(self, binary: Path, tools: Path, directory: Path, requests: int, seed: int) -> None:
         self.binary, self.tools, self.directory, self.requests, self.seed = binary, tools, directory, requests, seed
+        self.is_full = False
         self.processes: list[subprocess.Popen[bytes]] = []
         self.reserved: list[socket.socket] = []
 
@@ -109,25 +125,43 @@ class Context:
         for reserved in self.reserved:
             reserved.close()
 
-    def etcd_program(self, name: str) -> Path:
-        """Returns `etcd` or `etcdctl`. Debian's packages are only unpacked, because installing starts a service."""
-        directory = self.tools / "etcd"
-        program = Path(shutil.which(name) or directory / "usr/bin" / name)
-        if not program.exists():
-            directory.mkdir(parents=True, exist_ok=True)
-            if "Filename:" not in subprocess.getoutput("apt-cache show etcd-server"):
+    def debian(self, name: str, packages: list[str], needing: str | None = None) -> Path:
+        """Unpacks packages, and those of their missing dependencies that begin with `needing`. Returns the directory.
+
+        Installing them would start services and upgrade other packages.
+        """
+        directory = self.tools / name
+        if not (directory / "complete").exists():
+            shutil.rmtree(directory, ignore_errors=True)
+            directory.mkdir(parents=True)
+            if "Filename:" not in subprocess.getoutput(f"apt-cache show {packages[-1]}"):
                 execute(["apt-get", "update", "-qq"])
-            execute(["apt-get", "download", "etcd-server", "etcd-client"], cwd=directory)
+            if needing:
+                plan = execute(["apt-get", "install", "--simulate", "--no-install-recommends", *packages])
+                missing = [line.split()[1] for line in plan.splitlines() if line.startswith(f"Inst {needing}")]
+                packages = sorted({*packages, *missing})
+            execute(["apt-get", "download", *packages], cwd=directory)
             for package in directory.glob("*.deb"):
                 execute(["dpkg", "--extract", package, directory])
-        return program
+                package.unlink()
+            (directory / "complete").touch()
+        return directory
+
+    def conda(self, name: str, package: str) -> Path:
+        """Installs a package of conda-forge. Returns the directory of its programs."""
+        directory = self.tools / name
+        if not (directory / "complete").exists():
+            shutil.rmtree(directory, ignore_errors=True)
+            execute(["micromamba", "create", "-y", "-p", directory, "-c", "conda-forge", package])
+            (directory / "complete").touch()
+        return directory / "bin"
+
+    def etcd_program(self, name: str) -> Path:
+        """Returns `etcd` or `etcdctl`."""
+        return Path(shutil.which(name) or self.debian("etcd", ["etcd-server", "etcd-client"]) / "usr/bin" / name)
 
     def kubernetes_program(self, name: str) -> Path:
-        directory = self.tools / "conda"
-        program = Path(shutil.which(name) or directory / "bin" / name)
-        if not program.exists():
-            execute(["micromamba", "create", "-y", "-p", directory, "-c", "conda-forge", "kubernetes-server=1.34"])
-        return program
+        return Path(shutil.which(name) or self.conda("conda", "kubernetes-server=1.34") / name)
 
     def python_with(self, *packages: str) -> Path:
         """Returns the Python of a virtual environment that has these packages."""
@@ -181,6 +215,15 @@ class Cluster:
             return leaders[0] if len(leaders) == len(self.NODES) and len(set(leaders)) == 1 else None
 
         return wait_for("the cluster", leader)
+
+    def move_leader(self, node: int) -> None:
+        def leads() -> bool:
+            # It is refused while the node lags.
+            with contextlib.suppress(Failure):
+                self.quorate("leader", "transfer", "--to", str(node))
+            return self.wait_until_ready() == node
+
+        wait_for(f"node {node} to lead", leads)
 
     def kill(self, node: int) -> None:
         self.context.kill(self.processes[node])
