@@ -10,13 +10,16 @@ use crate::logic::kv::limits::caps;
 /// The length of what precedes each message in gRPC: a flag for compression, and the length.
 const PREFIX: usize = 5;
 
+/// A message up to this length fits behind its prefix without a second allocation.
+const SMALL_BYTES: usize = 4 << 10;
+
 /// The maximum number of values in a message in JSON.
 const MAX_JSON_VALUES: usize = 65_536;
 
-/// Returns the prefix of a message of this length, with space for `first` of its bytes.
-pub(crate) fn prefix(length: usize, first: usize) -> Result<BytesMut, Status> {
+/// Returns the prefix of a message of this length.
+pub(crate) fn prefix(length: usize) -> Result<BytesMut, Status> {
     let too_large = Status::fixed(Code::ResourceExhausted, "the response exceeds 4 GiB; set a limit");
-    let mut prefix = BytesMut::with_capacity(PREFIX + first);
+    let mut prefix = BytesMut::with_capacity(PREFIX + length.min(SMALL_BYTES));
     prefix.put_u8(0);
     prefix.put_u32(u32::try_from(length).map_err(|_| too_large)?);
     Ok(prefix)

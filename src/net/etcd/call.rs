@@ -173,13 +173,14 @@ impl Outbox {
 impl Responses {
     pub(crate) async fn send(&self, response: &impl Message) -> Result<(), Status> {
         let length = response.encoded_len();
-        let mut framed = framing::prefix(length, length)?;
+        let mut framed = framing::prefix(length)?;
+        framed.reserve(length);
         response.encode(&mut framed).expect("the buffer grows");
         self.send_part(framed.freeze()).await
     }
 
     pub(crate) async fn send_encoded(&self, response: Vec<u8>) -> Result<(), Status> {
-        let mut framed = framing::prefix(response.len(), response.len())?;
+        let mut framed = framing::prefix(response.len())?;
         framed.extend_from_slice(&response);
         drop(response);
         self.send_part(framed.freeze()).await
@@ -187,7 +188,7 @@ impl Responses {
 
     /// Begins a response of this length. Its other parts must follow.
     pub(crate) async fn begin(&self, length: usize, first: &[u8]) -> Result<(), Status> {
-        let mut framed = framing::prefix(length, first.len())?;
+        let mut framed = framing::prefix(length)?;
         framed.extend_from_slice(first);
         self.send_part(framed.freeze()).await
     }
