@@ -29,13 +29,11 @@ def run_go(context: Context) -> str:
 
 
 def run_rust(context: Context) -> str:
-    protoc, environment = shutil.which("protoc"), {}
-    if not protoc:
-        root = context.debian("protoc", ["protobuf-compiler"], needing="libproto")
-        protoc = f"{root}/usr/bin/protoc"
-        environment["LD_LIBRARY_PATH"] = ":".join(map(str, root.glob("usr/lib/*-linux-*")))
+    root = context.debian("protoc", ["protobuf-compiler", "libprotobuf-dev"], needing="libproto")
+    environment = {"PROTOC": f"{root}/usr/bin/protoc", "PROTOC_INCLUDE": f"{root}/usr/include"}
+    environment["LD_LIBRARY_PATH"] = ":".join(map(str, root.glob("usr/lib/*-linux-*")))
     target = context.tools / "rust"
     build = ["build", "--locked", "--manifest-path", f"{HERE}/rust/Cargo.toml", "--target-dir", str(target)]
-    execute([os.environ.get("CARGO", "cargo"), *build], environment=environment | {"PROTOC": protoc})
+    execute([os.environ.get("CARGO", "cargo"), *build], environment=environment)
     execute([target / "debug/use-etcd-client", *Cluster(context).etcd.values()])
     return "keys, watches, leases, locks and elections with the crate etcd-client"
