@@ -13,6 +13,9 @@ pub(crate) mod admission;
 pub mod clerk;
 #[cfg(feature = "server")]
 pub(crate) mod etcd;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use etcd::fuzz as etcd_fuzz;
 
 #[doc(inline)]
 pub use actix_supervision::restart;
