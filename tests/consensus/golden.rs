@@ -7,8 +7,10 @@
 //! | command | |
 //! |---|---|
 //! | `cluster voters=1,2,3 [spare=4] [leader=1] [lease= keep= cache= append= window= uncommitted= log=]` | start |
+//! | `cluster ... no-lease=2,3` | start with lease reads turned off on these nodes |
 //! | `tick <nodes> <ms>` | let time pass on these nodes (`all`, or ids with commas) |
 //! | `campaign <node>` | start an election |
+//! | `suspect <nodes> <other>` | tell these nodes that the process of another has ended |
 //! | `propose <node> <command>...` | propose several commands in one batch |
 //! | `read <node> <name> [lease] [no-tick]` | read (`no-tick`: without a tick after the read) |
 //! | `deliver [from=] [to=] [kind=] [skip=n] [first=n] [keep]` | deliver messages (`keep`: and leave a copy) |
@@ -98,6 +100,12 @@ impl Runner {
                 }
             }
             "campaign" => self.step(arguments.node(0), Input::Campaign),
+            "suspect" => {
+                for node in self.nodes(arguments.plain(0)) {
+                    self.cluster.suspect(node, arguments.node(1));
+                    self.step(node, Input::Tick { elapsed: Duration::ZERO });
+                }
+            }
             "propose" => self.propose(&arguments),
             "read" => self.read(&arguments),
             "deliver" => self.deliver(&arguments),
@@ -164,6 +172,9 @@ impl Runner {
         self.cluster = Cluster::new(all, Membership::of_voters(voters), |config| {
             if let Some(lease) = arguments.number("lease") {
                 (config.lease_reads, config.timeouts.lease) = (true, Duration::from_millis(lease as u64));
+            }
+            if arguments.value("no-lease").is_some_and(|nodes| ids(nodes).contains(&config.id)) {
+                config.lease_reads = false;
             }
             config.keep_bytes = arguments.number("keep").unwrap_or(0);
             config.cache_bytes = arguments.number("cache").unwrap_or(config.cache_bytes);

@@ -33,6 +33,8 @@ struct World {
     /// How often a disk completes a write.
     disk_speed: f64,
     crashes: bool,
+    /// Whether nodes are told that processes have ended.
+    alarms: bool,
     /// The longest time step in milliseconds. With short steps, many events fall into one election timeout or lease.
     max_step_ms: u64,
     virtual_time: Duration,
@@ -71,6 +73,7 @@ impl World {
             loss: [0.0, 0.05, 0.3][rng.usize(0..3)],
             disk_speed: [0.2, 0.6, 1.0][rng.usize(0..3)],
             crashes: rng.u8(0..4) > 0,
+            alarms: seed % 2 == 1,
             max_step_ms: [10, 60, 200][rng.usize(0..3)],
             virtual_time: Duration::ZERO,
             placement: rng.bool().then(Placement::default),
@@ -93,6 +96,9 @@ impl World {
 
     /// Performs a random event.
     fn step(&mut self) {
+        if self.alarms && self.chance(0.02) {
+            return self.alarm();
+        }
         match self.rng.u32(0..1000) {
             0..420 => self.deliver(),
             420..590 => self.disks(),
@@ -290,6 +296,32 @@ impl World {
         }
         self.step_node(candidate, Input::Campaign);
         self.run_burst();
+    }
+
+    /// Tells some or all nodes that the process of the leader has ended. It may have, or be cut off with a valid lease,
+    /// or be well.
+    fn alarm(&mut self) {
+        let node = self.leader_or_any();
+        if self.chance(0.3) {
+            // Without reads, so that the leader may give up its lease.
+            self.cut_links.clear();
+            for _ in 0..if self.chance(0.1) { 320 } else { 10 } {
+                self.run_without_faults();
+            }
+        }
+        if self.rng.bool() {
+            self.isolate_leader();
+        }
+        let share = [0.5, 1.0][self.rng.usize(0..2)];
+        for other in self.all.clone() {
+            if self.chance(share) {
+                self.cluster.suspect(other, node);
+            }
+        }
+        if self.rng.bool() {
+            self.run_without_faults();
+            self.run_burst();
+        }
     }
 
     /// Processes many events without any time passing, then reads from the leaders.

@@ -69,13 +69,17 @@ fn show_message(message: &Message) -> String {
             format!("VoteReply{pre} {}", if *granted { "granted" } else { "refused" })
         }
         Message::Append { prev, entries, commit, round, .. } => {
-            format!("Append prev={prev} [{}] commit={commit} round={round}", show_entries(entries))
+            format!(
+                "Append prev={prev} [{}] commit={commit} round={}",
+                show_entries(entries),
+                show_round(*round)
+            )
         }
         Message::AppendReply { outcome: AppendOutcome::Accepted { matched }, round } => {
-            format!("AppendReply accepted match={matched} round={round}")
+            format!("AppendReply accepted match={matched} round={}", show_round(*round))
         }
         Message::AppendReply { outcome: AppendOutcome::Rejected { prev, hint }, round } => {
-            format!("AppendReply rejected prev={prev} hint={hint} round={round}")
+            format!("AppendReply rejected prev={prev} hint={hint} round={}", show_round(*round))
         }
         Message::SnapshotChunk(chunk) => {
             let last = if chunk.last { " (last)" } else { "" };
@@ -187,4 +191,12 @@ pub fn show_status(node: &Node) -> String {
         text += &format!("\n   {} match={} next={} {mode}", peer.node, peer.matched, peer.next);
     }
     text
+}
+
+/// A leader with lease reads counts its rounds in steps of two from 2⁶² on, and adds 1 if they can extend its lease.
+fn show_round(round: u64) -> String {
+    match round.checked_sub(1 << 62) {
+        None => round.to_string(),
+        Some(marked) => format!("{}{}", marked / 2, if marked % 2 == 1 { "" } else { " (no lease)" }),
+    }
 }

@@ -31,6 +31,7 @@ mutants! {
     ForgetsTerm: "a new term without a vote is not persisted";
     ElectsUnderALeader: "a follower that has recently heard from a leader votes for another candidate";
     ForgetsLoyalty: "a restarted voter votes before a leader lease that it may have confirmed has expired";
+    AlarmEndsLease: "a follower that believes its leader to be dead votes before the lease has expired";
     HalfIsAMajority: "half of an even number of voters counts as a majority";
     OneMajorityOfTwo: "a joint configuration needs only the majority of the new voters";
     LearnersCount: "learners count as voters";
@@ -60,6 +61,7 @@ mutants! {
     ReadsJoinOldRound: "a read is confirmed by a heartbeat round that began before the read arrived";
     ReadsBeforeOwnEntry: "a new leader answers reads before it has committed an entry of its term";
     LeaseTooLong: "a leader's lease outlasts the time that its voters wait before they vote again";
+    LeaseWithoutPromise: "a round for which the followers promise nothing extends the lease";
     LeaseByOldClock: "the lease is checked against a time taken before the read arrived";
     LeaseSurvivesTransfer: "a leader relies on its lease after it has started a leadership transfer";
     // Membership.

@@ -126,6 +126,13 @@ impl<S: State> Cluster<S> {
         }
     }
 
+    /// Tells a node, rightly or not, that the process of another has ended.
+    pub fn suspect(&mut self, id: NodeId, other: NodeId) {
+        if let Some(raft) = &mut self.node_mut(id).raft {
+            raft.suspect(other);
+        }
+    }
+
     /// Takes a node's output, carries it out, checks it, and returns it.
     pub fn flush(&mut self, id: NodeId) -> Output {
         let node = self.nodes.get_mut(&id).expect("the node exists");

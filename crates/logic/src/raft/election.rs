@@ -68,7 +68,7 @@ impl Raft {
     ///
     /// A new replica that is catching up may find memberships in its log in which an earlier incarnation was a voter.
     /// Those do not count.
-    fn can_campaign(&self) -> bool {
+    pub(super) fn can_campaign(&self) -> bool {
         let Config { id, birth, .. } = self.config;
         let is_voter = |membership: &Membership| {
             is_voter(membership, id) && (membership.birth(id) == Some(birth) || mutant!(VotesOfFormerReplica))
@@ -79,7 +79,7 @@ impl Raft {
         self.hard_state.term < LIMIT && (is_voter(self.history.current()) || counts_until_committed())
     }
 
-    fn other_voters(&self) -> Vec<NodeId> {
+    pub(super) fn other_voters(&self) -> Vec<NodeId> {
         let membership = self.history.current();
         membership
             .voters
@@ -152,10 +152,13 @@ impl Raft {
     /// Whether a leader may hold a lease that relies on this replica. Until it expires, this replica must not start
     /// an election either.
     fn may_support_lease(&self) -> bool {
-        self.config.lease_reads && self.has_recent_leader()
+        self.now < self.promise_end() || (self.config.lease_reads && self.has_recent_leader())
     }
 
     fn has_recent_leader(&self) -> bool {
+        if self.succession.is_some() {
+            return self.now < self.promise_end();
+        }
         let timeouts = &self.config.timeouts;
         let idle_grace = if self.leader_is_idle { timeouts.idle_grace() } else { Duration::ZERO };
         let timeout = timeouts.leader_contact + idle_grace;
@@ -181,6 +184,9 @@ impl Raft {
             return if pre {
                 self.send(from, refuse)
             };
+        }
+        if pre && self.prefers_other_candidate(from, term, last) {
+            return self.send(from, refuse);
         }
         if term > self.hard_state.term && !pre {
             self.become_follower(term, None);

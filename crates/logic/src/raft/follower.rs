@@ -3,6 +3,7 @@
 use super::entry::Entry;
 use super::message::{AppendOutcome, Message};
 use super::output::DataLoss;
+use super::read::can_extend_lease;
 use super::replica::{LIMIT, Raft, State};
 use crate::ids::{Index, LogPosition, NodeId, Term};
 
@@ -17,6 +18,7 @@ impl Raft {
         self.heard_at = Some(self.now);
         self.heard_since_tick = true;
         self.leader_is_idle = false;
+        self.succession = None;
         self.reset_election_timer();
         true
     }
@@ -49,6 +51,9 @@ impl Raft {
         let is_valid = is_consistent(prev, &entries, self.hard_state.term);
         if !is_valid || !self.follow(from) {
             return;
+        }
+        if can_extend_lease(round).unwrap_or(self.config.lease_reads) {
+            self.promise.give(self.now);
         }
         if self.contradicts_commit(prev, &entries) {
             let committed = self.log.position(self.log.commit()).expect("the commit index is in the log");

@@ -51,7 +51,7 @@ impl LeaderState {
         let mut leading = LeaderState {
             progress: BTreeMap::new(),
             first,
-            reads: Reads::default(),
+            reads: if config.lease_reads { Reads::with_leases(&config.timeouts) } else { Reads::default() },
             heartbeat_due: true,
             heartbeat_at: now.saturating_add(config.timeouts.heartbeat),
             idle_heartbeats: 0,
@@ -109,6 +109,7 @@ impl Raft {
         let members = self.history.current().members();
         self.leader = Some(self.config.id);
         self.incoming = None;
+        self.succession = None;
         self.state = State::Leader(Box::new(LeaderState::new(&self.config, &members, first, self.now)));
         self.append_own(Payload::Noop);
     }

@@ -18,7 +18,8 @@
 //!   [`output`]: the interface.
 //! * `replica`: the state of a replica, `step`, `ready`, and the term check for messages. `start`: restoring a
 //!   replica from disk. `durability`: what waits for the disk.
-//! * `election`, `follower`, `leader`, `transfer`, `snapshot`: the behaviour of each role.
+//! * `election`, `follower`, `leader`, `transfer`, `snapshot`: the behaviour of each role. `succession`: the
+//!   election after the process of the leader has ended.
 //! * `placement`: moving the replicas of a shard to other nodes, and removed replicas.
 //! * `log`, `progress`, `quorum`, `read`, `membership_change`: small components with unit tests of their own.
 //! * [`status`]: a summary for operators.
@@ -62,6 +63,7 @@ mod replica;
 mod snapshot;
 mod start;
 pub mod status;
+mod succession;
 #[cfg(test)]
 mod tests;
 pub mod timeouts;

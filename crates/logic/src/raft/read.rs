@@ -1,11 +1,28 @@
 //! Linearizable reads without log entries (dissertation, section 6.4). A read waits until a heartbeat round that
 //! started after its arrival has confirmed the leader. One round serves all waiting reads, and the next one starts
 //! without waiting for the previous one. Each confirmed round also extends the leader's lease.
+//!
+//! A lease delays the election after the leader's process has ended, so a leader keeps one only while clients use it.
+//! The number of a round tells the followers whether it does: earlier releases return any number unchanged.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::timeouts::Timeouts;
 use crate::ids::Index;
+
+/// A leader with lease reads numbers its rounds from here on: with odd numbers those that can extend its lease, and
+/// with even numbers the others.
+const MARKED_ROUNDS: u64 = 1 << 62;
+
+/// A leader gives up its lease after this many election timeouts without a lease read.
+const UNUSED_LEASE_TIMEOUTS: u32 = 10;
+
+/// Whether confirming this round can extend the lease of the leader; `None` if the number does not tell, because the
+/// leader has no lease reads or is of an earlier release.
+pub(super) fn can_extend_lease(round: u64) -> Option<bool> {
+    (round >= MARKED_ROUNDS).then_some(round % 2 == 1)
+}
 
 /// The pending reads of a leader, and the heartbeat rounds that will confirm them.
 #[derive(Debug, Default)]
@@ -18,6 +35,13 @@ pub(super) struct Reads {
     rounds: VecDeque<Round>,
     started: u64,
     lease_until: Duration,
+    /// How long the lease is kept without a lease read.
+    keep_unused: Duration,
+    /// The start of the first round after the last lease read; `None` until that round.
+    lease_used_at: Option<Duration>,
+    /// The latest round that cannot extend the lease. Earlier ones cannot either, because an answer to this one
+    /// confirms them without a promise.
+    without_lease: u64,
 }
 
 #[derive(Debug)]
@@ -29,6 +53,12 @@ struct Round {
 }
 
 impl Reads {
+    /// Creates the state of a leader with lease reads. It begins with a lease, in case that clients use it.
+    pub fn with_leases(timeouts: &Timeouts) -> Self {
+        let keep_unused = timeouts.election.start.saturating_mul(UNUSED_LEASE_TIMEOUTS);
+        Reads { started: MARKED_ROUNDS + 1, keep_unused, ..Reads::default() }
+    }
+
     /// The number of reads without an answer.
     pub fn unanswered(&self) -> usize {
         let started: usize = self.rounds.iter().map(|round| round.reads.len()).sum();
@@ -37,6 +67,7 @@ impl Reads {
 
     pub fn add(&mut self, id: u64, lease: bool) {
         if lease { &mut self.lease_reads } else { &mut self.waiting }.push(id);
+        self.lease_used_at.take_if(|_| lease);
     }
 
     /// The number of the latest round. Every append carries it.
@@ -57,7 +88,14 @@ impl Reads {
         {
             return round.reads.append(&mut self.waiting);
         }
-        self.started += 1;
+        if self.started < MARKED_ROUNDS {
+            self.started += 1;
+        } else if now.saturating_sub(*self.lease_used_at.get_or_insert(now)) < self.keep_unused {
+            self.started = (self.started | 1) + 2;
+        } else {
+            self.started = (self.started | 1) + 1;
+            self.without_lease = self.started;
+        }
         let reads = std::mem::take(&mut self.waiting);
         self.rounds.push_back(Round { number: self.started, sent_at: now, index, reads });
     }
@@ -66,7 +104,8 @@ impl Reads {
     pub fn confirm(&mut self, round: u64, lease: Option<Duration>, answers: &mut Vec<(u64, Index)>) {
         let round = if mutant!(ReadsWithoutConfirmation) { self.started } else { round };
         while let Some(first) = self.rounds.pop_front_if(|first| first.number <= round) {
-            if let Some(lease) = lease {
+            let is_promised = first.number > self.without_lease || mutant!(LeaseWithoutPromise);
+            if let Some(lease) = lease.filter(|_| is_promised) {
                 let lease = if mutant!(LeaseTooLong) { lease * 2 } else { lease };
                 self.lease_until = self.lease_until.max(first.sent_at.saturating_add(lease));
             }

@@ -15,6 +15,7 @@ use super::membership_change::History;
 use super::message::{AppendOutcome, Envelope, Message};
 use super::output::{Output, Refusal, Role, RoleChange};
 use super::snapshot::Incoming;
+use super::succession::{Promise, Succession};
 use crate::ids::{Index, LogPosition, NodeId, Term};
 
 /// The maximum valid term and index in a message. It rules out arithmetic overflow.
@@ -47,6 +48,9 @@ pub struct Raft {
     pub(super) heard_at: Option<Duration>,
     /// Whether it has heard from a leader since the last tick.
     pub(super) heard_since_tick: bool,
+    pub(super) promise: Promise,
+    /// Present from an alarm about the leader until this replica knows a leader again.
+    pub(super) succession: Option<Succession>,
     pub(super) election_at: Duration,
     /// Whether the last message of the leader was an idle heartbeat, so that the next one may take longer.
     pub(super) leader_is_idle: bool,
@@ -157,6 +161,7 @@ impl Raft {
         if std::mem::take(&mut self.heard_since_tick) {
             self.heard_at = Some(self.now);
         }
+        self.promise.tick(self.now);
         if matches!(self.state, State::Leader(_)) {
             return self.leader_tick();
         }

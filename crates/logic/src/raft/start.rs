@@ -11,6 +11,7 @@ use super::log::Log;
 use super::membership_change::History;
 use super::output::{Output, Role, RoleChange};
 use super::replica::{LIMIT, Raft, State};
+use super::succession::Promise;
 use crate::ids::LogPosition;
 
 impl Raft {
@@ -58,6 +59,8 @@ impl Raft {
             clock_is_fresh: false,
             heard_at: (may_have_echoed && !mutant!(ForgetsLoyalty)).then_some(Duration::ZERO),
             heard_since_tick: false,
+            promise: Promise::default(),
+            succession: None,
             hard_state,
             log: Log::new(base, entries, commit.max(applied), applied),
             history,
@@ -79,6 +82,9 @@ impl Raft {
             reported: RoleChange { role: Role::Follower, term: hard_state.term, leader: None },
             config,
         };
+        if let Some(at) = raft.heard_at {
+            raft.promise = Promise::given_at(at);
+        }
         raft.reset_election_timer();
         // The process may have ended after a snapshot and before the compaction. If the log is full, no other
         // snapshot would trigger it.

@@ -422,8 +422,9 @@ fn a_lease_read_needs_a_tick_after_it() {
     lead(&mut raft);
     let echo = |round| Message::AppendReply { outcome: AppendOutcome::Accepted { matched: 1 }, round };
     drive(&mut raft, from(2, 1, echo(0)));
-    drive(&mut raft, Input::Tick { elapsed: Duration::from_millis(60) });
-    drive(&mut raft, from(2, 1, echo(1)));
+    let heartbeats = drive(&mut raft, Input::Tick { elapsed: Duration::from_millis(60) }).send;
+    let Message::Append { round, .. } = heartbeats[0].body else { panic!("{heartbeats:?}") };
+    drive(&mut raft, from(2, 1, echo(round)));
     raft.step(Input::Read { id: 1, lease: true });
     raft.step(Input::Tick { elapsed: Duration::from_millis(1) });
     assert_eq!(raft.ready().reads, [(1, 1)]);
