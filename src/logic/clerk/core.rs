@@ -229,7 +229,7 @@ impl Clerk {
     fn on_link_down(&mut self, endpoint: EndpointId, reason: String, is_rejection: bool, out: &mut Output) {
         self.endpoints.link_down(endpoint, reason, is_rejection, self.now, &mut self.rng);
         for shard in self.shards.values_mut() {
-            shard.route.lost(endpoint, None, self.now, &mut self.rng);
+            shard.route.disconnected(endpoint);
         }
         for serial in self.serials(|p| matches!(p.state, State::Sent { to, .. } if to == endpoint)) {
             if let Some(shard) = self.pending.get(&serial).and_then(|p| self.shards.get_mut(&p.shard)) {

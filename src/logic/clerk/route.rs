@@ -3,13 +3,18 @@
 //! While the leader is known, all requests go to it. Otherwise a single request is sent as a probe, to the node named
 //! by a hint or to the next one, and the others wait for the result. So a leader change with ten thousand calls in
 //! progress costs a few frames, not a storm. Hints are followed immediately, but only a few in a row, because nodes
-//! may name each other; then there is a pause with full jitter.
+//! may name each other; then there is a pause with full jitter. The first pauses after the connection to the leader
+//! broke are minimal: if its process has ended, the other nodes learn that at about the same time.
 
 use std::time::Duration;
 
 use super::backoff;
 use super::endpoints::{EndpointId, Endpoints};
 use crate::logic::ids::NodeId;
+
+/// The number of minimal pauses after the connection to the leader broke, and their length.
+const MINIMAL_PAUSES: u32 = 4;
+const MINIMAL_PAUSE: Duration = Duration::from_millis(1);
 
 /// What the clerk knows about the leader of a shard.
 #[derive(Debug, Default)]
@@ -30,6 +35,8 @@ pub(super) struct Route {
     hops: usize,
     /// Pauses since the last response of a leader.
     failures: u32,
+    /// The number of minimal pauses that precede the normal ones.
+    minimal_pauses: u32,
     /// The time of the last response of the leader.
     last_heard: Duration,
 }
@@ -89,6 +96,7 @@ impl Route {
         if *self.leader.get_or_insert(from) == from {
             self.hops = 0;
             self.failures = 0;
+            self.minimal_pauses = 0;
             self.last_heard = now;
             self.tried = Some(from);
             self.hinted = None;
@@ -116,6 +124,14 @@ impl Route {
         let elsewhere = endpoints.up().any(|id| id != from);
         if !elsewhere || self.hops > nodes.max(2) {
             self.pause(now, rng);
+        }
+    }
+
+    /// Records that the connection to `from` broke. If it was the leader, the next node is probed at once.
+    pub(super) fn disconnected(&mut self, from: EndpointId) {
+        if self.leader == Some(from) {
+            self.forget(from);
+            self.minimal_pauses = MINIMAL_PAUSES;
         }
     }
 
@@ -167,8 +183,13 @@ impl Route {
     }
 
     fn pause(&mut self, now: Duration, rng: &mut fastrand::Rng) {
-        self.resume_at = now + backoff::pause(self.failures, rng);
-        self.failures = self.failures.saturating_add(1);
+        if self.minimal_pauses > 0 {
+            self.minimal_pauses -= 1;
+            self.resume_at = now + MINIMAL_PAUSE;
+        } else {
+            self.resume_at = now + backoff::pause(self.failures, rng);
+            self.failures = self.failures.saturating_add(1);
+        }
         self.hops = 0;
     }
 }

@@ -106,18 +106,47 @@ fn without_a_hint_the_next_node_is_asked() {
 }
 
 #[test]
-fn a_broken_link_sends_its_requests_elsewhere_after_a_pause() {
+fn a_broken_link_to_the_leader_sends_its_requests_elsewhere_at_once() {
     let mut rig = Rig::stateless();
     rig.call(1, get(), None);
     rig.call(2, get(), None);
     assert_eq!(rig.sent().len(), 2);
     rig.down(1);
-    assert_eq!(rig.sent(), [], "there is a pause");
-    rig.wait(ms(55));
     let probe = rig.sent1();
     assert_eq!(probe.0, 2);
     rig.answer(&probe, absent());
     assert_eq!(rig.sent1().0, 2);
+}
+
+/// The other nodes may notice the end of its process a little later than the client, or never.
+#[test]
+fn only_the_first_pauses_after_a_broken_link_to_the_leader_are_minimal() {
+    let mut rig = Rig::stateless();
+    rig.call(1, get(), None);
+    rig.sent1();
+    rig.down(1);
+    let mut rounds = Vec::new();
+    for _ in 0..3 {
+        let mut asked = 0;
+        while let Some(request) = rig.sent().pop() {
+            asked += 1;
+            rig.answer(&request, not_leader(Some(1)));
+        }
+        rounds.push(asked);
+        rig.wait(ms(5));
+    }
+    assert_eq!(rounds, [3, 3, 3]);
+    let mut asked = 0;
+    while rig.now < ms(2000) {
+        for request in rig.sent() {
+            asked += 1;
+            rig.answer(&request, not_leader(Some(1)));
+        }
+        if rig.out.send.is_empty() {
+            rig.wait(ms(5));
+        }
+    }
+    assert!(asked < 100, "{asked}");
 }
 
 #[test]

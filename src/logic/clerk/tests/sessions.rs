@@ -294,6 +294,7 @@ fn sessions_end_with_their_cluster() {
     rig.call(1, append(None), None);
     assert_eq!(rig.sent().len(), 1);
     (1..=3).for_each(|node| rig.down(node));
+    assert_eq!(rig.sent1().0, 2, "the retry is lost with the second connection");
     rig.call(2, append(None), None);
     let welcome = |node, store| Welcome { store, ..welcome(node, &[1, 2, 3]) };
     rig.step(Input::LinkUp { endpoint: rig.endpoint(2), welcome: welcome(2, 102) });
