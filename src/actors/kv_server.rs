@@ -246,8 +246,14 @@ impl KvServer {
         if !self.flushing {
             self.flushing = true;
             // Let the other connections deliver requests that have already arrived, so that they join this batch.
-            let turn = tokio::task::yield_now().into_actor(self);
-            ctx.spawn(turn.map(|(), server, _| server.flush()));
+            // That costs a system call, which a request on an idle server is spared.
+            let is_alone = self.pending.len() + self.reading <= 1;
+            let turn = async move {
+                if !is_alone {
+                    tokio::task::yield_now().await;
+                }
+            };
+            ctx.spawn(turn.into_actor(self).map(|(), server, _| server.flush()));
         }
     }
 
