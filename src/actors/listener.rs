@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::LocalBoxFuture;
 
-use super::supervision::{ChildSpec, FutureActor, Strategy, Supervisor};
+use super::supervision::{ChildSpec, FutureActor, Place, Strategy, Supervisor};
 use crate::logic::restart::RestartPolicy;
 use crate::net::NetSettings;
 use crate::net::listener::{Accepted, Listener};
@@ -39,16 +39,31 @@ pub fn server<F>(
 where
     F: Future<Output = Result<(Listener, Serve), String>> + 'static,
 {
+    server_on(vec![Place::Here], name, policy, open)
+}
+
+/// Like [`server`], with connections that run on these threads in turn. There must be at least one.
+pub(crate) fn server_on<F>(
+    places: Vec<Place>,
+    name: &str,
+    policy: RestartPolicy,
+    open: impl Fn() -> F + Send + Sync + 'static,
+) -> Supervisor
+where
+    F: Future<Output = Result<(Listener, Serve), String>> + 'static,
+{
     let connections = Supervisor::new("connections", Strategy::OneForOne).policy(policy.clone());
     let (supervisor, count) = (connections.handle(), Arc::new(AtomicU64::new(1)));
     let listener = ChildSpec::prepared("listener", move |_| {
-        let (opened, supervisor, count) = (open(), supervisor.clone(), count.clone());
+        let (opened, supervisor, count, places) = (open(), supervisor.clone(), count.clone(), places.clone());
         async move {
             let (listener, serve) = opened.await?;
             let start = move |accepted| {
                 let (number, serve) = (count.fetch_add(1, Ordering::Relaxed), serve.clone());
                 let connection = move |_: &_| FutureActor::new(serve(accepted));
-                supervisor.start_child(ChildSpec::once(format!("connection-{number}"), connection));
+                let place = places[number as usize % places.len()].clone();
+                supervisor
+                    .start_child(ChildSpec::once(format!("connection-{number}"), connection).place(place));
             };
             Ok::<_, String>(FutureActor::new(async move { match listener.run(start).await {} }))
         }

@@ -102,6 +102,11 @@ pub struct RaftPeer {
 #[rtype(result = "()")]
 struct Flush;
 
+/// The process of a node seems to have ended.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Suspect(pub NodeId);
+
 impl RaftPeer {
     /// Creates the actor around a core that was restored from disk.
     pub(crate) fn new(
@@ -372,6 +377,18 @@ impl Handler<Flush> for RaftPeer {
 
     fn handle(&mut self, _: Flush, ctx: &mut Self::Context) {
         self.flush(ctx);
+    }
+}
+
+impl Handler<Suspect> for RaftPeer {
+    type Result = ();
+
+    fn handle(&mut self, Suspect(node): Suspect, ctx: &mut Self::Context) {
+        if self.core.leader() == Some(node) {
+            self.tick();
+            self.core.suspect(node);
+            self.flush(ctx);
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The dialling side of a node pair: keeps a connection to a peer open, and redials when it breaks.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +54,39 @@ const RECOVERY_SEARCH: Duration = Duration::from_secs(24 * 60 * 60);
 /// The pause between these attempts.
 const REMOVED_PEER_PAUSE: Duration = Duration::from_secs(30);
 
+/// After a connection has ended, this many attempts that are reset are repeated without the usual pause. The kernel
+/// closes the sockets of a process one by one, so its listener may still take a connection and then reset it.
+const QUICK_RETRIES: u32 = 3;
+const QUICK_RETRY_PAUSE: Duration = Duration::from_millis(1);
+
+/// The number of refusals after the end of a connection that raise an alarm. One is not enough: the last messages of
+/// the peer come over another connection, and may arrive after it.
+const ALARMS: u32 = 8;
+
+/// Concludes from the events of a link that the process of the peer has ended: the connection broke, and a new one is
+/// refused. A firewall or a proxy can cause the same.
+#[derive(Debug, Default)]
+pub(crate) struct ExitDetector {
+    alarms_left: u32,
+}
+
+impl ExitDetector {
+    /// Returns whether the event raises an alarm.
+    pub fn is_alarm(&mut self, event: &LinkEvent) -> bool {
+        match event {
+            LinkEvent::Down { .. } => self.alarms_left = ALARMS,
+            LinkEvent::Failed { reason: OpenError::Unreachable(error) }
+                if error.kind() == ErrorKind::ConnectionRefused && self.alarms_left > 0 =>
+            {
+                self.alarms_left -= 1;
+                return true;
+            }
+            _ => {}
+        }
+        false
+    }
+}
+
 /// A link to a peer node. Each node has a link to every other node, and sends its Raft messages over it. The peer's
 /// messages arrive over the peer's link.
 pub struct Link {
@@ -82,7 +116,9 @@ impl Link {
         let started = Instant::now();
         let mut backoff = Backoff::new(self.settings.retry_first, self.settings.retry_cap, self.seed);
         let mut attempts_left = REMOVED_PEER_ATTEMPTS;
+        let mut quick_retries = 0;
         while !self.outbound.is_closed() {
+            let mut is_quick = false;
             let mut address = self.router.next_address(self.to);
             if self.has_left() && address == self.router.address(self.router.me().node) {
                 // This node has replaced the peer at its address, and would connect to itself.
@@ -108,6 +144,7 @@ impl Link {
                     };
                     tracing::warn!(peer = %self.to, %address, %reason, "link down");
                     on(LinkEvent::Down { reason });
+                    quick_retries = QUICK_RETRIES;
                     // A connection that breaks quickly counts as a failed attempt.
                     if since.elapsed() >= self.settings.retry_cap {
                         backoff.reset();
@@ -120,12 +157,14 @@ impl Link {
                     {
                         tracing::warn!(peer = %self.to, %address, %reason, repeats, "cannot connect to peer");
                     }
+                    is_quick = quick_retries > 0 && is_reset(&reason);
+                    quick_retries = quick_retries.saturating_sub(1);
                     on(LinkEvent::Failed { reason });
                     attempts_left = attempts_left.saturating_sub(u32::from(self.has_left()));
                 }
             }
             let pause = async {
-                sleep(backoff.next()).await;
+                sleep(if is_quick { QUICK_RETRY_PAUSE } else { backoff.next() }).await;
                 while attempts_left == 0 && self.has_left() && !self.outbound.is_closed() {
                     sleep(REMOVED_PEER_PAUSE).await;
                     let is_recovered = self.router.map().is_some_and(|map| map.recovery != 0);
@@ -155,6 +194,13 @@ impl Link {
     fn has_left(&self) -> bool {
         self.router.map().is_some_and(|map| !map.is_member(self.to))
     }
+}
+
+/// Returns whether an attempt reached a listener, which then dropped it.
+fn is_reset(error: &OpenError) -> bool {
+    use ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
+    matches!(error, OpenError::Unreachable(error) | OpenError::Broken(error)
+        if matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof))
 }
 
 /// Marks the queue as connected until it is dropped, which also happens when the link's future is dropped.

@@ -52,6 +52,7 @@ struct Listening {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Rule {
     cut: bool,
+    rejects: bool,
     min_delay: Duration,
     max_delay: Duration,
 }
@@ -120,6 +121,11 @@ impl MemoryNetwork {
     pub fn break_connections(&self, a: &str, b: &str) {
         self.each_pipe(a, b, Pipe::fail);
         self.each_pipe(b, a, Pipe::fail);
+    }
+
+    /// Makes `to` refuse new connections from `from`, as a firewall does, or accept them again.
+    pub(crate) fn reject(&self, from: &str, to: &str, rejects: bool) {
+        self.change(from, to, |rule| rule.rejects = rejects);
     }
 
     fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Rule)) {
@@ -193,6 +199,9 @@ impl Host {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let listening = state.listeners.get(address).ok_or_else(refused)?;
         let (host, arrivals) = (listening.host.clone(), listening.arrivals.clone());
+        if state.rule(&self.name, &host).rejects {
+            return Err(refused());
+        }
         if state.rule(&self.name, &host).cut || state.rule(&host, &self.name).cut {
             return Ok(None);
         }

@@ -64,6 +64,10 @@ pub(crate) async fn serve_with(
     let mut gate = Gate::new(router.clone(), peer, user, outbound.clone(), settings.max_in_flight, log);
     let end = run(connection, &mut gate, &outbound, &router, announcements).await;
     drop(permit);
+    if let Peer::Node { node, .. } = peer {
+        // Find out at once whether its process has ended. All that it has sent is delivered by now.
+        router.outbound(node).inspect(Outbound::dial_now);
+    }
     match &end {
         Disconnect::Closed | Disconnect::Stopped | Disconnect::Goodbye(_) => {
             tracing::debug!(%peer, %remote, %end, "disconnected");

@@ -119,7 +119,10 @@ impl TcpTransport {
 
 impl Transport for TcpTransport {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        Box::pin(async move { tcp_stream(connect(&resolve(address).await?).await?) })
+        Box::pin(async move {
+            let stream = connect(&resolve(address).await?).await?;
+            tcp_stream(stream.peer_addr()?, stream)
+        })
     }
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
@@ -174,15 +177,18 @@ impl Acceptor for TcpAcceptor {
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(async move {
-            let (stream, _) = self.listener.accept().await?;
-            tcp_stream(stream).map(Incoming::from)
+            let (stream, remote) = self.listener.accept().await?;
+            // Registered again by the thread that serves it. Otherwise this one would have to wake it for every read.
+            let stream = stream.into_std()?;
+            let stream = Box::pin(async move { tcp_stream(remote, TcpStream::from_std(stream)?) });
+            Ok(Incoming { remote: remote.to_string(), stream })
         })
     }
 }
 
-fn tcp_stream(stream: TcpStream) -> io::Result<Stream> {
+fn tcp_stream(remote: SocketAddr, stream: TcpStream) -> io::Result<Stream> {
     stream.set_nodelay(true)?;
-    let remote = stream.peer_addr()?.to_string();
+    let remote = remote.to_string();
     let (reader, writer) = stream.into_split();
     Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), remote, security: Security::Plain })
 }

@@ -19,6 +19,7 @@ use super::server::{Server, probe, reason_to_stop};
 use super::shard::Shard;
 use super::shared::Shared;
 use super::sizing::Sizing;
+use super::threads::Threads;
 use super::worker::WorkerOptions;
 use super::{etcd, http, listen, security, settings};
 use crate::actors::admin::{Admin, AdminSpec, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts};
@@ -27,9 +28,10 @@ use crate::actors::controller::{Controller, ControllerSpec, FirstToken};
 use crate::actors::host::{ExitReason, Host, HostSpec, HostStateChanged};
 use crate::actors::host_state::{HostState, Presence};
 use crate::actors::mapreduce::task_store::TaskStore;
+use crate::actors::raft_peer::Suspect;
 use crate::actors::store::LocalStore;
 use crate::actors::supervision::{
-    ActorSlot, Child, ChildSpec, FutureActor, Place, Registry, Strategy, Supervisor, SupervisorRef,
+    ActorSlot, Child, ChildSpec, FutureActor, Port, Registry, Strategy, Supervisor, SupervisorRef,
 };
 use crate::actors::timings::Timings;
 use crate::logic::cluster::{ClusterMap, all_shards, system_shard};
@@ -39,7 +41,7 @@ use crate::messages::wire::{Hello, Packet};
 use crate::net::Outbound;
 use crate::net::faults::LinkFaults;
 use crate::net::handshake::Identity;
-use crate::net::link::{Link, LinkEvent};
+use crate::net::link::{ExitDetector, Link, LinkEvent};
 use crate::net::opening::OpenError;
 use crate::net::router::{Router, Service};
 use crate::net::transport::Transport;
@@ -141,10 +143,11 @@ impl Node {
         let disk_watch = thread("disk-use")?;
         let listen = config.listen_address(id).unwrap_or_else(|| address.clone());
         let transport = listen::with_loopback(environment.transport(), &address, &listen);
+        let processors = environment.processors(&config, id);
         let shared = Arc::new(Shared {
             node: id,
             address,
-            arbiters: arbiters(&config),
+            threads: Threads::start(config.runtime.arbiters, processors, config.cluster.shards),
             config,
             fatal_errors,
             registry,
@@ -230,11 +233,12 @@ async fn assemble(
     let policy = settings::restart_policy(config);
     let shards: BTreeMap<ShardId, Shard> = all_shards(config.cluster.shards)
         .map(|shard| {
-            let place = shared.arbiters[shard.0 as usize % shared.arbiters.len()].clone();
+            let place = shared.threads.shards[shard.0 as usize % shared.threads.shards.len()].clone();
             (shard, Shard::new(shared, shard, place, environment.random()))
         })
         .collect();
     let ports: Vec<ShardPorts> = shards.values().map(Shard::ports).collect();
+    let alarms: Arc<[Port<Suspect>]> = shards.values().map(Shard::alarms).collect();
     let system = system_shard(config.cluster.shards);
     let system = ports.iter().find(|ports| ports.shard == system).expect("every node knows all shards");
 
@@ -248,7 +252,7 @@ async fn assemble(
     let seed = environment.random();
     let mut links = Supervisor::new("links", Strategy::OneForOne).policy(policy.clone());
     for other in config.cluster.nodes.iter().filter(|node| node.id != shared.node) {
-        links = links.child(link(shared, seed, other.id));
+        links = links.child(link(shared, &alarms, seed, other.id));
     }
     let host = HostSpec {
         groups: config.founding_groups(),
@@ -264,7 +268,7 @@ async fn assemble(
         links: links.handle(),
         link: {
             let shared = shared.clone();
-            Arc::new(move |node| link(&shared, seed, node))
+            Arc::new(move |node| link(&shared, &alarms, seed, node))
         },
         stop_node: stop_node(shared),
     };
@@ -292,7 +296,7 @@ async fn assemble(
         failures: shared.fatal_errors.clone(),
         policy,
     };
-    root = root.child(links).child(server.supervisor());
+    root = root.child(links).child(server.supervisor_on(shared.threads.connections.clone()));
     if let Some(address) = config.http_address(shared.node) {
         // A failure of the HTTP server must not stop the store.
         root = root.child(http::supervisor(shared, address).unlimited_restarts());
@@ -343,14 +347,6 @@ fn host_state(config: &Config, router: &Router, recovered: &Recovered) -> Result
     let founding =
         map.is_none().then(|| Founding::new(me.node, me.store, shards, me.level, config.founding_groups()));
     Ok(HostState::new(replicas, founding))
-}
-
-/// With one arbiter, everything stays on this thread: switching threads costs more than processing a message.
-fn arbiters(config: &Config) -> Vec<Place> {
-    match config.runtime.arbiters {
-        0 | 1 => vec![Place::Here],
-        many => (0..many).map(|_| Place::On(actix::Arbiter::new().handle())).collect(),
-    }
 }
 
 fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> ChildSpec<Admin> {
@@ -439,8 +435,8 @@ async fn worker(shared: &Arc<Shared>) -> Result<Option<Supervisor>, Failure> {
     mapreduce::worker(options, store, net, router, address, policy).await.map(Some)
 }
 
-/// Creates the link to another node.
-fn link(shared: &Arc<Shared>, seed: u64, to: NodeId) -> Child {
+/// Creates the link to another node. `alarms` learn when its process seems to have ended.
+fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: NodeId) -> Child {
     let settings = settings::net(&shared.config);
     // The queue survives a restart of the link, so senders are not affected.
     let outbound = shared.router.outbound(to).unwrap_or_else(|| Outbound::new(&settings, false));
@@ -450,7 +446,7 @@ fn link(shared: &Arc<Shared>, seed: u64, to: NodeId) -> Child {
         all.entry(to).or_insert_with(|| Arc::new(LinkFaults::new(seed ^ to.0.rotate_left(32)))).clone()
     };
     let hello = Hello { address: shared.address.clone(), ..shared.router.me().hello() };
-    let shared = shared.clone();
+    let (shared, alarms) = (shared.clone(), alarms.clone());
     ChildSpec::new(format!("link-{}", to.0), move |context| {
         let link = Link {
             to,
@@ -462,8 +458,16 @@ fn link(shared: &Arc<Shared>, seed: u64, to: NodeId) -> Child {
             faults: faults.clone(),
             seed: context.generation,
         };
-        let shared = shared.clone();
-        FutureActor::new(link.run(move |event| handle_link_event(&shared, to, event)))
+        let (shared, alarms, mut detector) = (shared.clone(), alarms.clone(), ExitDetector::default());
+        FutureActor::new(link.run(move |event| {
+            if detector.is_alarm(&event) {
+                for replica in alarms.iter() {
+                    // A replica that is not running follows no leader.
+                    let _ = replica.tell(Suspect(to));
+                }
+            }
+            handle_link_event(&shared, to, event);
+        }))
     })
     .into()
 }

@@ -14,7 +14,7 @@ use super::config::{Config, WARNED_VARIABLE};
 use super::disk::{bytes_below, closer};
 use super::exit::{Failure, INTERNAL};
 use super::identity::DataDir;
-use super::resources::Resources;
+use super::resources::{Resources, neighbours};
 use super::{logging, settings};
 use crate::actors::background::Background;
 use crate::actors::clock::{NodeClock, WallClock};
@@ -54,6 +54,12 @@ pub trait Environment {
 
     /// Returns the resources that the node can use.
     fn resources(&self, config: &Config, id: NodeId) -> Resources;
+
+    /// Returns the number of processors that the node has to itself. With more than one, it may start arbiters, which
+    /// need an actix `System`.
+    fn processors(&self, _config: &Config, _id: NodeId) -> usize {
+        1
+    }
 
     /// Opens the disks of the log and of the snapshots.
     ///
@@ -151,12 +157,19 @@ pub type CloseLog = oneshot::Sender<oneshot::Sender<()>>;
 pub struct OperatingSystem {
     transport: Arc<dyn Transport>,
     plain: Arc<dyn Transport>,
+    processors: usize,
 }
 
 impl OperatingSystem {
     /// Creates an environment with this network: TCP, or one in memory.
     pub fn new(transport: Arc<dyn Transport>) -> Self {
-        OperatingSystem { plain: transport.clone(), transport }
+        OperatingSystem { plain: transport.clone(), transport, processors: 1 }
+    }
+
+    /// Sets the number of processors that the nodes on this machine share, from which a node derives its threads unless
+    /// `runtime.arbiters` is set. The default is 1. With more, the node must be started in an actix `System`.
+    pub fn with_processors(self, processors: usize) -> Self {
+        OperatingSystem { processors, ..self }
     }
 
     /// Sets the network for nodes and native clients, which is the given one with TLS.
@@ -210,6 +223,10 @@ impl Environment for OperatingSystem {
 
     fn resources(&self, config: &Config, id: NodeId) -> Resources {
         Resources::of_machine(config, id)
+    }
+
+    fn processors(&self, config: &Config, id: NodeId) -> usize {
+        (self.processors / neighbours(config, id).count().max(1)).max(1)
     }
 
     fn disks(&self, config: &Config, id: NodeId) -> Result<Disks, StorageError> {

@@ -8,6 +8,7 @@
 //! * `settings`: derives the options of each layer from the configuration.
 //! * [`environment`]: the clock, network and disks of a node, as a trait, so that the simulation can replace them.
 //! * [`resources`]: the disk, memory and file descriptors of the machine. `sizing`: the limits that follow from them.
+//! * `threads`: the threads for shards and connections.
 //! * [`assembly`], `disk` and `shard`: build a node's supervision tree. `shared`: what its actors share.
 //! * [`join`]: adds a new node to a running cluster. [`run`]: runs one node as a process. [`launcher`]: runs several
 //!   node processes and restarts them when they fail.
@@ -50,6 +51,7 @@ mod shard;
 mod shared;
 mod sizing;
 pub(crate) mod text_input;
+mod threads;
 
 pub use self::maintenance::{backup, check, recover};
 pub use self::mapreduce::{collect, worker};

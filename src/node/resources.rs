@@ -65,7 +65,7 @@ impl Resources {
 }
 
 /// Returns the nodes on the same machine as node `id`, including itself.
-fn neighbours(config: &Config, id: NodeId) -> impl Iterator<Item = &ClusterNode> {
+pub(super) fn neighbours(config: &Config, id: NodeId) -> impl Iterator<Item = &ClusterNode> {
     let host = |node: &ClusterNode| {
         let host = node.address.rsplit_once(':').map_or("", |(host, _)| host);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();

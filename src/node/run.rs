@@ -10,12 +10,12 @@ use tokio::time::timeout;
 
 use super::assembly::Node;
 use super::config::Config;
-use super::environment::NodeFiles;
+use super::environment::{NodeFiles, OperatingSystem};
 use super::exit::{Failure, INTERRUPTED, OUTDATED, REMOVED};
 use super::identity::{DataDir, RealFiles};
 use super::join::join;
 use super::listen::avoid_loopback;
-use super::security::check_exposure;
+use super::security::{check_exposure, node_transport};
 use crate::actors::supervision::install_panic_hook;
 use crate::logic::ids::NodeId;
 use crate::mapreduce::task::{raise_open_file_limit, return_freed_memory};
@@ -84,7 +84,10 @@ pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
         let start = async {
             let mut config = config.clone();
             avoid_loopback(&mut config, id, map.as_ref()).await;
-            Node::start(&config, id, TcpTransport::shared()).await
+            let secured = node_transport(TcpTransport::shared(), &config.security)?;
+            let processors = std::thread::available_parallelism().map_or(1, usize::from);
+            let machine = OperatingSystem::new(TcpTransport::shared()).with_processors(processors);
+            Node::start_in(&machine.secured(secured), &config, id).await
         };
         let mut node = tokio::select! {
             biased;

@@ -8,8 +8,8 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
 use super::exit::{DAMAGED, Failure, OUTDATED, UNAVAILABLE};
-use crate::actors::listener::{Serve, bind, server};
-use crate::actors::supervision::Supervisor;
+use crate::actors::listener::{Serve, bind, server_on};
+use crate::actors::supervision::{Place, Supervisor};
 use crate::compat::protocol::FirstProtocol;
 use crate::logic::restart::RestartPolicy;
 use crate::net::handshake::HandshakeError;
@@ -98,6 +98,11 @@ pub(super) struct Server {
 impl Server {
     /// Returns the supervisor of the listener and its connections.
     pub(super) fn supervisor(self) -> Supervisor {
+        self.supervisor_on(vec![Place::Here])
+    }
+
+    /// Like [`supervisor`](Self::supervisor), with connections on these threads.
+    pub(super) fn supervisor_on(self, places: Vec<Place>) -> Supervisor {
         let Server { address, listening, transport, net, router, failures, policy } = self;
         let settings = net.clone();
         // Keeps repeated rejections from filling the log.
@@ -116,7 +121,7 @@ impl Server {
                 }
             })
         });
-        server("server", policy, move || {
+        server_on(places, "server", policy, move || {
             let (address, listening) = (address.clone(), listening.clone());
             let (transport, net, serve) = (transport.clone(), net.clone(), serve.clone());
             async move {

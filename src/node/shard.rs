@@ -17,13 +17,13 @@ use crate::actors::host_state::Presence;
 use crate::actors::kv_server::{KvServer, KvServerSpec};
 use crate::actors::log_space::LogSpace;
 use crate::actors::observer::Observation;
-use crate::actors::raft_peer::{RaftPeer, RaftPeerSpec};
+use crate::actors::raft_peer::{RaftPeer, RaftPeerSpec, Suspect};
 use crate::actors::replica::Replica;
 use crate::actors::restore::{RestoreError, restore};
 use crate::actors::snapshot_schedule::Schedule;
 use crate::actors::snapshots::SnapshotIo;
 use crate::actors::store_size::StoreSize;
-use crate::actors::supervision::{ActorSlot, ChildSpec, Place, Strategy, Supervisor};
+use crate::actors::supervision::{ActorSlot, ChildSpec, Place, Port, Strategy, Supervisor};
 use crate::actors::watch_server::{WatchServer, WatchServerSpec};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::Sharding;
@@ -121,6 +121,11 @@ impl Shard {
         let (peer, applier) = (self.peer.port(), self.applier.port());
         let (transfer, freeze) = (self.peer.port(), self.applier.port());
         ShardPorts { shard: self.config.shard, peer, applier, transfer, freeze }
+    }
+
+    /// Returns the port for alarms about other nodes.
+    pub(super) fn alarms(&self) -> Port<Suspect> {
+        self.peer.port()
     }
 
     /// Registers the actors with the router. `Incoming` itself answers requests that they do not take.

@@ -9,13 +9,14 @@ use super::config::Config;
 use super::disk::Storage;
 use super::exit::Failure;
 use super::sizing::Sizing;
+use super::threads::Threads;
 use crate::actors::admin::PeerLinkFaults;
 use crate::actors::background::Background;
 use crate::actors::clock::NodeClock;
 use crate::actors::host::Host;
 use crate::actors::host_state::HostState;
 use crate::actors::observer::ObserverHandle;
-use crate::actors::supervision::{ActorSlot, Place, Registry};
+use crate::actors::supervision::{ActorSlot, Registry};
 use crate::actors::timings::Timings;
 use crate::logic::capacity::{Allowance, Stored};
 use crate::logic::ids::NodeId;
@@ -29,8 +30,7 @@ pub(super) struct Shared {
     pub address: String,
     /// The configuration, with sizes that fit the resources of the machine.
     pub config: Config,
-    /// The threads of the shards.
-    pub arbiters: Vec<Place>,
+    pub threads: Threads,
     /// Errors that stop the node.
     pub fatal_errors: UnboundedSender<Failure>,
     pub registry: Arc<Registry>,
@@ -62,16 +62,5 @@ impl Shared {
     pub(super) fn fail(&self, code: u8, message: impl Into<String>) {
         // Only the first error counts. Nothing receives later ones.
         let _ = self.fatal_errors.send(Failure::new(code, message));
-    }
-}
-
-/// actix keeps the threads of arbiters until the process ends, unless they are stopped.
-impl Drop for Shared {
-    fn drop(&mut self) {
-        for place in &self.arbiters {
-            if let Place::On(arbiter) = place {
-                arbiter.stop();
-            }
-        }
     }
 }

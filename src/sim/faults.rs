@@ -32,7 +32,7 @@ pub enum Fault {
     Duplicate,
     /// Raft messages are reordered.
     Reorder,
-    /// Connections break.
+    /// Connections break, and new ones may be refused for a while.
     Reset,
     /// A disk is slow.
     SlowDisk,

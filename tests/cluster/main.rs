@@ -19,5 +19,6 @@ mod random_faults;
 mod raw_connection;
 mod security;
 mod snapshots;
+mod threads;
 mod upgrade;
 mod watches;

@@ -221,7 +221,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If that takes longer than a minute.
-    async fn wait_for<T>(&self, what: &str, check: impl AsyncFn() -> Option<T>) -> T {
+    pub async fn wait_for<T>(&self, what: &str, check: impl AsyncFn() -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             if let Some(value) = check().await {
@@ -256,6 +256,14 @@ impl Cluster {
         let (code, stdout, stderr) = run(command.args(role).env("QUORATE_CERTIFICATES", certificates.node()));
         assert_eq!(code, Some(0), "{stderr}");
         stdout.trim().to_owned()
+    }
+
+    /// Replaces a text in the configuration, for the nodes that start from now on.
+    pub fn reconfigure(&self, old: &str, new: &str) {
+        let path = self.dir.path().join("cluster.toml");
+        let text = std::fs::read_to_string(&path).expect("the configuration can be read");
+        assert!(text.contains(old), "{old} is not in {text}");
+        std::fs::write(path, text.replace(old, new)).expect("the configuration can be written");
     }
 
     pub fn data_dir(&self, node: NodeId) -> PathBuf {

@@ -7,6 +7,7 @@ mod coordinator;
 #[path = "../net/counting.rs"]
 mod counting;
 mod embedded;
+mod failover;
 mod jobs;
 mod labs;
 mod locks;

@@ -136,6 +136,12 @@ impl<A: Actor<Context = Context<A>>> ChildSpec<A> {
         self
     }
 
+    /// Sets the thread on which the actor runs.
+    pub fn place(mut self, place: Place) -> Self {
+        self.options.place = place;
+        self
+    }
+
     /// Sets how long stopping may take before the actor is killed. The default is five seconds. An actor whose
     /// `stopping` hook returns `Continue` runs until then.
     pub fn shutdown_timeout(mut self, timeout: Duration) -> Self {

@@ -5,6 +5,7 @@ use futures_util::FutureExt;
 use tokio::task::LocalSet;
 
 use super::*;
+use crate::actors::supervision::Place;
 use crate::logic::cluster::Member;
 use crate::logic::ids::LogPosition;
 use crate::logic::raft::entry::{HardState, SnapshotMeta};
@@ -50,7 +51,7 @@ fn a_stopped_node_frees_its_memory_and_threads() {
     let (router, arbiters) = actix::System::new().block_on(async {
         let network = MemoryNetwork::new(1);
         let node = Node::start(&config, ID, network.host("host-1")).await.expect("a new node");
-        let (router, arbiters) = (Arc::downgrade(&node.shared.router), node.shared.arbiters.clone());
+        let (router, arbiters) = (Arc::downgrade(&node.shared.router), node.shared.threads.shards.clone());
         node.stop().await;
         (router, arbiters)
     });

@@ -51,7 +51,7 @@ const RANGES: &[(&str, i64, i64)] = &[
     ("supervision.max_restarts", 0, 1_000_000),
     ("supervision.window_s", 1, DAY_S),
     ("supervision.hang_timeout_ms", 100, HOUR_MS),
-    ("runtime.arbiters", 1, 64),
+    ("runtime.arbiters", 0, 64),
     ("mapreduce.slots", 0, 1024),
     ("mapreduce.memory_bytes", 16 * MIB, TIB),
     ("mapreduce.worker_timeout_ms", 1000, HOUR_MS),

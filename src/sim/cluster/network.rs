@@ -31,6 +31,17 @@ impl Cluster {
         }
     }
 
+    /// Resets the connections between two nodes and refuses new ones, or accepts them again. To each of them, the
+    /// process of the other seems to have ended.
+    pub fn reject(&self, one: NodeId, other: NodeId, rejects: bool) {
+        let (one, other, network) = (one.to_string(), other.to_string(), &self.shared.network);
+        network.reject(&one, &other, rejects);
+        network.reject(&other, &one, rejects);
+        if rejects {
+            network.break_connections(&one, &other);
+        }
+    }
+
     /// Delays all traffic from one node to another.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: RangeInclusive<Duration>) {
         self.shared.network.set_delay(&from.to_string(), &to.to_string(), delay);
@@ -42,6 +53,7 @@ impl Cluster {
         for from in &nodes {
             for to in nodes.iter().filter(|to| *to != from) {
                 self.cut(*from, *to, false);
+                self.reject(*from, *to, false);
                 self.delay(*from, *to, Duration::ZERO..=Duration::ZERO);
                 if let Some(faults) = self.link_faults(*from, *to) {
                     faults.heal();

@@ -40,6 +40,7 @@ impl Nemesis {
                 let set = |faults: &LinkFaults, ms| faults.set_jitter_ms(u64::from(ms));
                 self.packets("reorders packets, ms", [3, 20, 150], set).await;
             }
+            Fault::Reset if self.chance(0.5) => self.false_alarm(node).await,
             Fault::Reset => self.reset(),
             Fault::SlowDisk => self.slow_disk(node).await,
             Fault::FullDisk => self.full_disk(node).await,
@@ -203,6 +204,16 @@ impl Nemesis {
         let (one, other) = self.random_pair();
         self.note(Kind::Fault, format!("connections between {one} and {other} break"));
         self.cluster().network().break_connections(&one.to_string(), &other.to_string());
+    }
+
+    /// Makes some or all other nodes believe that the process of a node has ended. Clients still reach it.
+    async fn false_alarm(&self, node: NodeId) {
+        let (node, share) = (self.random_leader().unwrap_or(node), [0.5, 1.0][self.draw(2)]);
+        let mut others = self.cluster().nodes();
+        others.retain(|other| *other != node && self.chance(share));
+        let text = format!("connections between {node} and [{}] break and are refused", list(&others));
+        let set = |rejects| others.iter().for_each(|other| self.cluster().reject(node, *other, rejects));
+        self.inject_for([SECOND / 20, 3 * SECOND][self.draw(2)], text, set).await;
     }
 
     async fn slow_disk(&self, node: NodeId) {
