@@ -8,6 +8,7 @@
 //! * `settings`: derives the options of each layer from the configuration.
 //! * [`environment`]: the clock, network and disks of a node, as a trait, so that the simulation can replace them.
 //! * [`resources`]: the disk, memory and file descriptors of the machine. `sizing`: the limits that follow from them.
+//! * `threads`: the threads for shards and connections.
 //! * [`assembly`], `disk` and `shard`: build a node's supervision tree. `shared`: what its actors share.
 //! * [`join`]: adds a new node to a running cluster. [`run`]: runs one node as a process.
 //! * `handover`: transfers leadership before a node stops. `server`: the listener and its connections. `mapreduce`:
@@ -51,6 +52,7 @@ mod shard;
 mod shared;
 mod sizing;
 pub(crate) mod text_input;
+mod threads;
 
 pub use self::maintenance::{backup, check, recover};
 pub use self::mapreduce::{collect, worker};
