@@ -20,6 +20,8 @@ use super::supervision::{Port, Registry};
 use super::timings::Timings;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::Frozen;
+use crate::logic::kv::op::{Outcome, Revision};
 use crate::messages::admin::{AdminReply, AdminRequest, Chaos, NodeStatus, ShardStatus};
 use crate::messages::client::{Answer, RequestBody, ServerError};
 use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, ReplicaStatus};
@@ -128,11 +130,11 @@ impl Admin {
                 ctx.spawn(async move { caller.answer(transfer.await) }.into_actor(self));
             }
             AdminRequest::Backup { copy, revision, range } => {
-                let ports = self.spec.shards.iter().find(|ports| ports.shard == shard);
-                let Some(freeze) = ports.map(|ports| ports.freeze.clone()) else {
-                    return caller.answer(Err(ServerError::NoSuchShard));
-                };
-                let read = self.copies.clone().read(freeze, shard, copy, revision, range);
+                let read = self.read_copy(shard, copy, revision, move |store| Ok(store.range(&range)));
+                ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
+            }
+            AdminRequest::BackupLeases { copy, revision, after } => {
+                let read = self.read_copy(shard, copy, revision, move |store| store.leases_after(after));
                 ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
             }
             AdminRequest::Chaos(chaos) => caller.answer(self.chaos(chaos)),
@@ -140,6 +142,18 @@ impl Admin {
                 caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));
             }
         }
+    }
+
+    fn read_copy<F: FnOnce(&Frozen) -> Outcome + Send + 'static>(
+        &self,
+        shard: ShardId,
+        copy: u64,
+        revision: Revision,
+        read: F,
+    ) -> impl Future<Output = Result<Answer, ServerError>> + use<F> {
+        let ports = self.spec.shards.iter().find(|ports| ports.shard == shard);
+        let (freeze, copies) = (ports.map(|ports| ports.freeze.clone()), self.copies.clone());
+        async move { copies.read(freeze.ok_or(ServerError::NoSuchShard)?, shard, copy, revision, read).await }
     }
 
     fn tree(&self) -> Result<Answer, ServerError> {

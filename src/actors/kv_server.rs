@@ -442,7 +442,7 @@ impl KvServer {
 }
 
 fn to_result(outcome: Outcome) -> Result<Answer, ServerError> {
-    outcome.map(Answer::Kv).map_err(ServerError::Refused)
+    outcome.map(Answer::Kv).map_err(ServerError::of_store)
 }
 
 impl Actor for KvServer {

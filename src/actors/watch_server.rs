@@ -213,7 +213,7 @@ impl WatchServer {
             };
             // The permission was checked when the poll arrived, which may be seconds ago.
             let result = caller.check_again(&users, || op.clone());
-            let result = result.and_then(|()| outcome.clone().map_err(ServerError::Refused));
+            let result = result.and_then(|()| outcome.clone().map_err(ServerError::of_store));
             let (parts, payload) =
                 result.as_ref().map_or((1, 0), |it| (it.result.parts(), it.result.payload()));
             bytes += ANSWER_OVERHEAD * parts + payload;

@@ -116,6 +116,7 @@ impl Access {
             Command::RaiseRevision { .. } | Command::Compact { .. } | Command::LimitHistory { .. } => {
                 Err("administer the cluster".to_owned())
             }
+            Command::Load { .. } => Err("administer the cluster".to_owned()),
             Command::Grant { .. } | Command::GrantWithId { .. } => self.check_writer(),
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => self.check_writer(),
         }
@@ -140,6 +141,7 @@ impl Access {
             _ if self.admin => Ok(()),
             Op::Txn(txn) => self.check_txn(txn),
             Op::Lease { keys: None, .. } => self.check_writer(),
+            Op::LoadStatus => Err("administer the cluster".to_owned()),
             Op::Leases { .. } => Err("list the leases".to_owned()),
             Op::DeleteRange { start, end } => {
                 match self.write.iter().any(|prefix| covers(prefix, start, end)) {
@@ -285,6 +287,9 @@ mod tests {
         assert!(app.check_command(&Command::Txn(txn)).is_err());
         assert!(access(&["app/"], &[]).check_command(&Command::Grant { ttl_ms: 1, window: 1 }).is_err());
         assert!(app.check_command(&Command::RaiseRevision { to: 1 }).is_err());
+        let step = Box::new(crate::logic::kv::op::LoadStep::Begin { backup: 0 });
+        assert!(app.check_command(&Command::Load { attempt: 1, step }).is_err());
+        assert!(app.check_op(&Op::LoadStatus).is_err());
     }
 
     #[test]

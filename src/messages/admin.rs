@@ -9,7 +9,7 @@ use crate::logic::cluster::{ClusterChange, ClusterMap, CommittedMembers};
 use crate::logic::features::Level;
 use crate::logic::ids::{Index, NodeId, ShardId, Term};
 use crate::logic::kv::HeldLock;
-use crate::logic::kv::op::{Range, Reply, Revision};
+use crate::logic::kv::op::{LeaseId, Range, Reply, Revision};
 
 /// A query or command for a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +47,17 @@ pub enum AdminRequest {
     /// How long the node has taken for its requests. Its program needs feature level
     /// [`HISTORY`](crate::logic::features::HISTORY).
     Latencies,
+    /// Like `Backup`, but lists the leases of the copy. Its program needs feature level
+    /// [`HISTORY`](crate::logic::features::HISTORY).
+    BackupLeases {
+        /// The copy, from an earlier reply; 0: create one.
+        copy: u64,
+        /// A new copy must include the changes up to this revision.
+        revision: Revision,
+        /// The last lease of the previous page.
+        #[serde(default)]
+        after: Option<LeaseId>,
+    },
 }
 
 /// A fault that can be injected into a running node.
@@ -106,7 +117,7 @@ pub enum AdminReply {
     Tree(ActorStatus),
     /// To `Cluster`, `ClusterAt` and `ChangeCluster`: the map.
     Cluster(Box<ClusterMap>),
-    /// To `Backup`.
+    /// To `Backup` and `BackupLeases`.
     Backup {
         /// The copy.
         copy: u64,

@@ -140,6 +140,7 @@ fn op(rng: &mut Rng) -> Op {
         9 => Op::Txn(Box::new(Txn { compare: list(rng, compare), then: vec![op(rng)], or_else: Vec::new() })),
         10 => Op::Changes(Box::new(Changes { skip: number(rng), ..Changes::of(&range(rng), number(rng)) })),
         11 => Op::Lease { lease: lease(rng), keys: some(rng, range).map(Box::new) },
+        12 if rng.bool() => Op::LoadStatus,
         12 => Op::Leases { after: some(rng, lease) },
         _ => Op::Put { key: blob(rng), value: blob(rng), lifetime: lifetime(rng) },
     }
@@ -159,8 +160,18 @@ fn compare(rng: &mut Rng) -> Compare {
     Compare { key: blob(rng), target, result, range_end }
 }
 
+fn load_step(rng: &mut Rng) -> LoadStep {
+    let lease = |rng: &mut Rng| LoadedLease::new(lease(rng), number(rng), some(rng, text));
+    match rng.u8(0..4) {
+        0 => LoadStep::Begin { backup: number(rng) },
+        1 => LoadStep::Read(range(rng)),
+        2 => LoadStep::Open { after: number(rng) },
+        _ => LoadStep::Write { number: number(rng), leases: list(rng, lease), records: list(rng, record) },
+    }
+}
+
 pub fn command(rng: &mut Rng) -> Command {
-    match rng.u8(0..12) {
+    match rng.u8(0..13) {
         0 | 1 => {
             Command::Txn(Txn { compare: list(rng, compare), then: list(rng, op), or_else: list(rng, op) })
         }
@@ -172,6 +183,7 @@ pub fn command(rng: &mut Rng) -> Command {
         7 => Command::GrantWithId { lease: lease(rng), ttl_ms: number(rng) },
         8 => Command::Compact { below: number(rng) },
         9 => Command::LimitHistory { bytes: number(rng) },
+        10 => Command::Load { attempt: number(rng), step: Box::new(load_step(rng)) },
         _ => Command::Do(op(rng)),
     }
 }

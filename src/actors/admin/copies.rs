@@ -11,7 +11,7 @@ use super::TIMEOUT;
 use crate::actors::supervision::Port;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Frozen;
-use crate::logic::kv::op::{OpResult, Range, Revision};
+use crate::logic::kv::op::{OpResult, Outcome, Revision};
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, ServerError};
 use crate::messages::shard::Freeze;
@@ -41,16 +41,17 @@ impl Copies {
         shard: ShardId,
         copy: u64,
         revision: Revision,
-        range: Range,
+        read: impl FnOnce(&Frozen) -> Outcome + Send + 'static,
     ) -> Result<Answer, ServerError> {
         let (copy, store) = match copy {
             0 => self.take(freeze, shard, revision).await?,
             copy => (copy, self.find(shard, copy)?),
         };
         // Reading a page takes milliseconds, which would delay the other actors of this thread.
-        let read = spawn_blocking(move || store.range(&range)).await;
+        let read = spawn_blocking(move || read(&store)).await;
         let reply =
             read.map_err(|error| ServerError::Invalid(format!("the copy cannot be read: {error}")))?;
+        let reply = reply.map_err(ServerError::of_store)?;
         if matches!(&reply.result, OpResult::Records { next, .. } if next.is_empty())
             && let Some(read) = self.lock().get_mut(&copy)
         {

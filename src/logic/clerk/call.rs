@@ -104,6 +104,9 @@ impl Action {
         let concerns_shard = matches!(
             self,
             Action::Admin { request: AdminRequest::TransferLeader { .. } | AdminRequest::Backup { .. }, .. }
+        ) || matches!(
+            self,
+            Action::Admin { request: AdminRequest::BackupLeases { .. }, .. }
         );
         if matches!(self, Action::Admin { .. } | Action::MapReduce(_)) && !concerns_shard {
             return Ok(Some(ShardId::SYSTEM));
@@ -127,7 +130,9 @@ impl Action {
         match self {
             Action::Write(command) => command.level(),
             Action::Read { op, .. } => op.level(),
-            Action::Admin { request: AdminRequest::Latencies, .. } => HISTORY,
+            Action::Admin {
+                request: AdminRequest::Latencies | AdminRequest::BackupLeases { .. }, ..
+            } => HISTORY,
             Action::Admin { .. } | Action::MapReduce(_) => FIRST,
         }
     }
@@ -154,6 +159,7 @@ impl Action {
                     | AdminRequest::Cluster
                     | AdminRequest::ClusterAt { .. }
                     | AdminRequest::Backup { .. }
+                    | AdminRequest::BackupLeases { .. }
             ),
         }
     }

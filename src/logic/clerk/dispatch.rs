@@ -93,6 +93,8 @@ impl Clerk {
             pending.stamp = None;
         }
         let wants_stamp = matches!(pending.action, Action::Write(_)) && pending.owner != Owner::Open;
+        // A closed store opens no session, and the steps of a load recognize their duplicates themselves.
+        let wants_stamp = wants_stamp && !matches!(pending.action, Action::Write(Command::Load { .. }));
         if wants_stamp && pending.stamp.is_none() && !self.options.stateless {
             pending.state = State::Unstamped;
             shard.unstamped.insert(serial);

@@ -31,6 +31,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
             | Command::Advance
             | Command::RaiseRevision { .. }
             | Command::Compact { .. }
+            | Command::Load { .. }
             | Command::LimitHistory { .. },
         ) => true,
         // A retry could grant it again after its end.

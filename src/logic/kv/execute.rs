@@ -229,7 +229,7 @@ impl Machine {
                 Ok(OpResult::DeletedRange(count))
             }
             Op::Txn(_) => unreachable!("transactions are planned"),
-            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => {
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                 Err(KvError::Malformed("changes and leases can be read only by a read request".to_owned()))
             }
         }

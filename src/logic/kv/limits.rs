@@ -13,7 +13,7 @@
 //! can exceed it. Deletes are always accepted.
 
 use super::machine::Stats;
-use super::op::{Command, Compare, KvError, Lifetime, Op, Txn};
+use super::op::{Command, Compare, KvError, Lifetime, LoadStep, Op, Txn};
 use super::row::RECORD_OVERHEAD;
 use crate::logic::cluster::MAP_KEY;
 
@@ -51,6 +51,8 @@ pub mod caps {
     /// Maximum revision that `RaiseRevision` can set; higher ones are reduced. It leaves enough revisions for all later
     /// entries, and floating-point numbers, as which many programs read JSON, are exact up to this one.
     pub const RAISED_REVISION: u64 = 1 << 53;
+    /// Maximum revision and version in a load. It leaves enough for all later entries, also as signed numbers.
+    pub const LOADED_REVISION: u64 = 1 << 62;
 
     /// Returns the cap for the configured limit with this name.
     pub fn of(limit: &str) -> u64 {
@@ -161,6 +163,7 @@ impl Limits {
                 *ttl_ms = MIN_LEASE_TTL_MS.max(*ttl_ms);
                 0
             }
+            Command::Load { step, .. } => self.check_load(step, stats)?,
             Command::Renew { .. } | Command::Revoke { .. } => 0,
             Command::Advance | Command::RaiseRevision { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } => 0,
@@ -218,6 +221,21 @@ impl Limits {
             at_most("max_value_bytes", "value size", self.max_value_bytes, value.len() as u64)?;
         }
         Ok(op.stored_bytes().map_or(0, |bytes| (op.key().len() + bytes) as u64 + RECORD_OVERHEAD))
+    }
+
+    /// Like [`check_op`](Self::check_op). Loaded leases keep their TTL, whatever the limit for new ones.
+    fn check_load(&self, step: &LoadStep, stats: &Stats) -> Result<u64, KvError> {
+        let (leases, records) = step.contents();
+        if !leases.is_empty() {
+            at_most("max_leases", "number of leases", self.max_leases, stats.leases + leases.len() as u64)?;
+        }
+        let mut growth = 0;
+        for record in records.iter().filter(|record| record.version > 0) {
+            self.check_key(&record.key)?;
+            at_most("max_value_bytes", "value size", self.max_value_bytes, record.value.len() as u64)?;
+            growth += record.payload() as u64 + RECORD_OVERHEAD;
+        }
+        Ok(growth)
     }
 
     /// Like [`check_op`](Self::check_op). Only one of the two lists of operations is executed.

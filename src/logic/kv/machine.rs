@@ -10,8 +10,10 @@ use super::journal::{Change, Journal};
 use super::key::Key;
 use super::lease::{Lease, Leases};
 use super::limits::{at_most, caps};
+use super::load::LastLoad;
 use super::op::{
-    Command, KvError, LeaseId, Lifetime, LogCommand, Op, OpResult, Outcome, Record, Reply, Revision, Stamp,
+    Command, KvError, LeaseId, Lifetime, LoadStep, LogCommand, Op, OpResult, Outcome, Record, Reply,
+    Revision, Stamp,
 };
 use super::read::rows_between;
 use super::row::RECORD_OVERHEAD;
@@ -38,6 +40,7 @@ pub struct Machine {
     pub(super) history: History,
     /// The highest number that the shard has chosen for a lease, once it has a history.
     pub(super) last_lease: u64,
+    pub(super) last_load: LastLoad,
     /// The changes of the revision that is being made. They are also the undo log of a transaction.
     pub(super) changes: Vec<Change>,
     /// The maximum size of a value after an append, as stored in the current entry.
@@ -100,6 +103,7 @@ impl Machine {
             has_history: false,
             history: History::default(),
             last_lease: 0,
+            last_load: LastLoad::default(),
             changes: Vec::new(),
             max_value_bytes: caps::VALUE_BYTES,
             user: None,
@@ -120,6 +124,10 @@ impl Machine {
         self.skip(index);
         self.time_ms = self.time_ms.max(command.time_ms);
         self.max_value_bytes = command.max_value_bytes.unwrap_or(u64::MAX).min(caps::VALUE_BYTES);
+        // Before the session, which must not store this refusal: the client tries again.
+        if self.last_load.is_closed() && !command.command.passes_load() {
+            return Err(KvError::Loading);
+        }
         self.user = command.user;
         match command.stamp {
             None => self.execute(command.command),
@@ -177,6 +185,7 @@ impl Machine {
                 self.history.journal().position_after(below.saturating_sub(1)) > QUICK_REMOVALS
             }
             Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
+            Command::Load { step, .. } => matches!(**step, LoadStep::Begin { .. } | LoadStep::Open { .. }),
             Command::RaiseRevision { .. } => self.history.journal().changes.len() > QUICK_REMOVALS,
             Command::Do(_) | Command::Grant { .. } | Command::GrantWithId { .. } | Command::Renew { .. } => {
                 false
@@ -224,7 +233,7 @@ impl Machine {
     pub fn next_deadline(&self) -> Option<u64> {
         let key = self.rows.next_deadline().map(|(deadline_ms, _)| deadline_ms);
         let lease = self.leases.next_deadline().map(|(deadline_ms, _)| deadline_ms);
-        key.into_iter().chain(lease).min()
+        key.into_iter().chain(lease).min().filter(|_| !self.last_load.is_closed())
     }
 
     /// Returns a hash of the replicated state, which is equal on all replicas with the same log. The time it takes
@@ -368,6 +377,7 @@ impl Machine {
                 }
                 OpResult::Done
             }
+            Command::Load { attempt, step } => self.load(attempt, *step)?,
             Command::Compact { below } => OpResult::Compacted(self.history.compact(below)?),
             Command::LimitHistory { bytes } => {
                 self.history.limit(bytes);

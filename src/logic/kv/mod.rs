@@ -15,7 +15,7 @@
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
-//! * `seed`: builds a store from data that comes from elsewhere.
+//! * `seed`: builds a store from data that comes from elsewhere. `load`: fills a running one, through its log.
 //! * [`state_hash`]: a hash that detects diverging replicas.
 //! * [`slot`]: maps keys to shards.
 //! * [`limits`]: limits of the server and of the machine. Read it before you add a limit.
@@ -23,8 +23,8 @@
 //! # Rules
 //!
 //! * The *replicated state* consists of the records, the leases with their stored replies, the history, the log time,
-//!   the applied index and the revision. All of it is in snapshots and in the state hash. Everything else, such as
-//!   indices and sums, is derived from it and recomputed by a restore.
+//!   the applied index, the revision and the last load. All of it is in snapshots and in the state hash. Everything
+//!   else, such as indices and sums, is derived from it and recomputed by a restore.
 //! * The history starts with the first entry of feature level [`HISTORY`](super::features::HISTORY), and only entries
 //!   shorten it. So it is the same on all replicas, and earlier entries keep their results.
 //! * A key or lease exists until an entry removes it. When something has expired, the leader proposes
@@ -51,6 +51,7 @@ mod journal;
 mod key;
 mod lease;
 pub mod limits;
+mod load;
 pub mod machine;
 pub mod op;
 mod query;

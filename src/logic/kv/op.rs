@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::blob;
 use super::limits::caps;
+pub use super::load::{LoadStatus, LoadStep, LoadedLease};
 pub use super::query::{Changes, Order, Revisions, Select};
 pub use super::reply::{Event, KvError, LeaseStatus, OpResult, Outcome, Record, Reply};
 use crate::logic::features::{self, Level};
@@ -201,6 +202,8 @@ pub enum Op {
         #[serde(default)]
         after: Option<LeaseId>,
     },
+    /// Reads the state of the last load of a shard. It cannot be part of a command.
+    LoadStatus,
 }
 
 /// A range of keys in byte order, up to the size limits of a reply.
@@ -275,7 +278,7 @@ impl Op {
                 let compared = txn.conditions().next().map(|compare| &compare.key);
                 compared.or_else(|| txn.ops().next().map(Op::key)).unwrap_or(&NO_KEY)
             }
-            Op::Leases { .. } => &NO_KEY,
+            Op::Leases { .. } | Op::LoadStatus => &NO_KEY,
         }
     }
 
@@ -289,6 +292,7 @@ impl Op {
             Op::Lease { keys, .. } => keys.as_ref().map(|range| (&range.start, &range.end)),
             Op::Get { .. } | Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
             Op::SetValue { .. } | Op::SetLifetime { .. } | Op::Txn(_) | Op::Leases { .. } => None,
+            Op::LoadStatus => None,
         }
     }
 
@@ -298,7 +302,7 @@ impl Op {
             Op::Put { value, .. } | Op::Append { value, .. } | Op::SetValue { value, .. } => Some(value),
             Op::Get { .. } | Op::Range(_) | Op::Delete { .. } | Op::Incr { .. } | Op::Select(_) => None,
             Op::DeleteRange { .. } | Op::SetLifetime { .. } | Op::Txn(_) => None,
-            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => None,
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => None,
         }
     }
 
@@ -308,7 +312,7 @@ impl Op {
             Op::Put { lifetime, .. } | Op::SetLifetime { lifetime, .. } => Some(*lifetime),
             Op::Get { .. } | Op::Range(_) | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
             Op::Select(_) | Op::DeleteRange { .. } | Op::SetValue { .. } | Op::Txn(_) => None,
-            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => None,
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => None,
         }
     }
 
@@ -321,7 +325,7 @@ impl Op {
     pub fn is_read(&self) -> bool {
         match self {
             Op::Get { .. } | Op::Range(_) | Op::Select(_) => true,
-            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => true,
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => true,
             Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => false,
             Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } | Op::Txn(_) => false,
         }
@@ -342,7 +346,9 @@ impl Op {
             Op::Select(_) | Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } => {
                 features::HISTORY
             }
-            Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => features::HISTORY,
+            Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
+                features::HISTORY
+            }
         }
     }
 
@@ -585,6 +591,13 @@ pub enum Command {
         /// The size, as [`Stats::history_bytes`](super::Stats::history_bytes) counts it.
         bytes: u64,
     },
+    /// Executes a step of a restore or an import.
+    Load {
+        /// A random number, which is not 0 and the same in all steps of a load.
+        attempt: u64,
+        /// The step.
+        step: Box<LoadStep>,
+    },
 }
 
 impl Command {
@@ -606,6 +619,7 @@ impl Command {
             Command::GrantWithId { .. } | Command::Compact { .. } | Command::LimitHistory { .. } => {
                 features::HISTORY
             }
+            Command::Load { .. } => features::HISTORY,
         }
     }
 
@@ -625,7 +639,7 @@ impl Command {
             Command::Txn(txn) => (&txn.then, &txn.or_else),
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => (&[], &[]),
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => (&[], &[]),
-            Command::Compact { .. } | Command::LimitHistory { .. } => (&[], &[]),
+            Command::Compact { .. } | Command::LimitHistory { .. } | Command::Load { .. } => (&[], &[]),
         };
         Nested::new(first, second).without_transactions()
     }
@@ -648,6 +662,7 @@ impl Command {
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => 0,
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } => 0,
+            Command::Load { step, .. } => step.payload(),
         }
     }
 }

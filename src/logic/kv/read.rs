@@ -3,6 +3,7 @@
 //! Replies are limited in bytes and records, and contain the key at which to continue.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -41,6 +42,7 @@ impl Machine {
 
     fn read_within(&self, op: &Op, steps: u64) -> Option<Outcome> {
         let result = match op {
+            _ if self.last_load.is_closed() && !op.passes_load() => Err(KvError::Loading),
             Op::Get { key } => Ok(self.get(key)),
             Op::Range(range) => Ok(read_range(self.rows.map(), self.time_ms, range)),
             Op::Select(select) => match self.source().select(select, steps) {
@@ -50,7 +52,8 @@ impl Machine {
             },
             Op::Changes(changes) => self.source().changes(changes),
             Op::Lease { lease, keys } => Ok(self.read_lease(*lease, keys.as_deref())),
-            Op::Leases { after } => Ok(self.list_leases(*after)),
+            Op::Leases { after } => Ok(list_leases(self.leases.table(), self.time_ms, *after)),
+            Op::LoadStatus => Ok(OpResult::LoadStatus(Box::new(self.load_status()))),
             _ => Err(KvError::Malformed("the operation is not a read".to_owned())),
         };
         Some(result.map(|result| Reply { revision: self.revision, result }))
@@ -60,18 +63,8 @@ impl Machine {
         Source { rows: self.rows.map(), history: &self.history, time_ms: self.time_ms }
     }
 
-    fn lease_status(&self, id: LeaseId, lease: &Lease) -> LeaseStatus {
-        let left_ms = lease.deadline_ms().saturating_sub(self.time_ms);
-        LeaseStatus {
-            lease: id,
-            ttl_ms: lease.ttl_ms,
-            left_ms,
-            owner: lease.owner.clone().unwrap_or_default(),
-        }
-    }
-
     fn read_lease(&self, id: LeaseId, keys: Option<&Range>) -> OpResult {
-        let status = self.leases.table().get(&id).map(|lease| self.lease_status(id, lease));
+        let status = self.leases.table().get(&id).map(|lease| lease_status(id, lease, self.time_ms));
         let Some(range) = keys else {
             return OpResult::LeaseStatus { status, records: Vec::new(), next: Bytes::new() };
         };
@@ -86,19 +79,28 @@ impl Machine {
         OpResult::LeaseStatus { status, records: page.records, next }
     }
 
-    fn list_leases(&self, after: Option<LeaseId>) -> OpResult {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let all = self.leases.table().range((from, Bound::Unbounded));
-        let mut all =
-            all.filter(|(_, lease)| lease.window == 0).map(|(id, lease)| self.lease_status(*id, lease));
-        let leases = all.by_ref().take(PAGE_OF_LEASES).collect();
-        OpResult::Leases { leases, more: all.next().is_some() }
-    }
-
     pub(super) fn get(&self, key: &[u8]) -> OpResult {
         let found = self.rows.get(key).map(|row| row.record(self.time_ms, false));
         OpResult::Record(found.or_else(|| mutant!(HidesMissingKeys).then(Record::default)))
     }
+}
+
+fn lease_status(id: LeaseId, lease: &Lease, time_ms: u64) -> LeaseStatus {
+    let left_ms = lease.deadline_ms().saturating_sub(time_ms);
+    LeaseStatus { lease: id, ttl_ms: lease.ttl_ms, left_ms, owner: lease.owner.clone().unwrap_or_default() }
+}
+
+/// Returns the next page of the leases that are not sessions.
+pub(super) fn list_leases(
+    table: &OrdMap<LeaseId, Arc<Lease>>,
+    time_ms: u64,
+    after: Option<LeaseId>,
+) -> OpResult {
+    let all = table.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+    let mut all =
+        all.filter(|(_, lease)| lease.window == 0).map(|(id, lease)| lease_status(*id, lease, time_ms));
+    let leases = all.by_ref().take(PAGE_OF_LEASES).collect();
+    OpResult::Leases { leases, more: all.next().is_some() }
 }
 
 /// Returns the records from `start` to before `end`; an empty `end` means no upper bound.

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::blob;
 use super::key::quoted;
-use super::op::{LeaseId, Lifetime, NUMBER_BYTES, Revision, Version};
+use super::op::{LeaseId, Lifetime, LoadStatus, NUMBER_BYTES, Revision, Version};
 use crate::logic::is_default;
 
 /// A key with its value and metadata.
@@ -158,6 +158,8 @@ pub enum OpResult {
         /// Whether more leases follow.
         more: bool,
     },
+    /// For reading the state of the last load.
+    LoadStatus(Box<LoadStatus>),
 }
 
 impl OpResult {
@@ -177,6 +179,7 @@ impl OpResult {
                 owner + next.len() + records.iter().map(Record::payload).sum::<usize>()
             }
             OpResult::Leases { leases, .. } => leases.iter().map(|status| status.owner.len()).sum(),
+            OpResult::LoadStatus(status) => status.first_key.len(),
             OpResult::DeletedRange(_) | OpResult::Compacted(_) => 0,
         }
     }
@@ -192,7 +195,7 @@ impl OpResult {
             OpResult::Txn { results, .. } => results.iter().all(OpResult::is_of_reads),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => false,
             OpResult::Selected { .. } | OpResult::Changes { .. } => true,
-            OpResult::LeaseStatus { .. } | OpResult::Leases { .. } => true,
+            OpResult::LeaseStatus { .. } | OpResult::Leases { .. } | OpResult::LoadStatus(_) => true,
             OpResult::DeletedRange(_) | OpResult::Compacted(_) => false,
         }
     }
@@ -351,6 +354,19 @@ pub enum KvError {
         /// The lease.
         lease: LeaseId,
     },
+    /// The store is closed for a load. Clients receive this as `Busy`.
+    #[error("a restore or import has not finished")]
+    Loading,
+    /// A load cannot begin, because the store has keys.
+    #[error("the cluster already has data, such as the key {}; use a new cluster", quoted(.key))]
+    NotEmpty {
+        /// The first key.
+        #[serde(with = "blob")]
+        key: Bytes,
+    },
+    /// Another load has begun since this one did.
+    #[error("another restore or import has replaced this one; run only one at a time")]
+    LoadReplaced,
 }
 
 impl KvError {
@@ -368,7 +384,8 @@ impl KvError {
             KvError::ForeignLease { key } | KvError::NotANumber { key } => key.len(),
             KvError::Malformed(text) | KvError::NotOwner { user: text, .. } => text.len(),
             KvError::SessionExpired | KvError::Duplicate | KvError::LeaseExpired => 0,
-            KvError::KeyNotFound { key } => key.len(),
+            KvError::KeyNotFound { key } | KvError::NotEmpty { key } => key.len(),
+            KvError::Loading | KvError::LoadReplaced => 0,
             KvError::Compacted { .. } | KvError::FutureRevision { .. } | KvError::LeaseExists { .. } => 0,
         }
     }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::key::quoted;
-use super::op::{Command, Compare, KvError, LeaseId, Lifetime, Op};
+use super::op::{Command, Compare, KvError, LeaseId, Lifetime, LoadStep, Op};
 use crate::logic::ids::ShardId;
 
 /// The number of slots.
@@ -62,6 +62,7 @@ impl Sharding {
             Command::GrantWithId { lease, .. } => return Ok(Some(lease.shard)),
             Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
             Command::Compact { .. } | Command::LimitHistory { .. } => return Ok(None),
+            Command::Load { step, .. } => return self.shard_of_load(step),
             Command::Do(_) if self.is_single() => return Ok(Some(ShardId(1))),
             // Each shard can be asked to delete its own keys of a range.
             Command::Do(op @ Op::DeleteRange { .. }) => return Ok(self.shard_of_read(op)),
@@ -95,11 +96,21 @@ impl Sharding {
         Ok(Some(shard))
     }
 
+    fn shard_of_load(self, step: &LoadStep) -> Result<Option<ShardId>, KvError> {
+        let mut keys = step.contents().1.iter().map(|record| &record.key);
+        let Some(first) = keys.next() else { return Ok(None) };
+        let shard = self.shard_of(first);
+        match keys.find(|key| self.shard_of(key) != shard) {
+            Some(second) => Err(KvError::CrossSlot { first: first.clone(), second: second.clone() }),
+            None => Ok(Some(shard)),
+        }
+    }
+
     /// Returns the shard of a read, or `None` if it concerns all shards.
     pub fn shard_of_read(self, op: &Op) -> Option<ShardId> {
         match op {
             Op::Lease { lease, .. } => Some(lease.shard),
-            Op::Leases { .. } => self.is_single().then_some(ShardId(1)),
+            Op::Leases { .. } | Op::LoadStatus => self.is_single().then_some(ShardId(1)),
             _ => (self.is_single() || op.slot().is_some()).then(|| self.shard_of(op.key())),
         }
     }

@@ -101,7 +101,7 @@ impl Model {
                 let keys: Vec<Bytes> = keys.cloned().collect();
                 return Ok(OpResult::DeletedRange(keys.iter().filter(|key| self.delete(key)).count() as u64));
             }
-            Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => {
+            Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                 return Err(KvError::Malformed(
                     "changes and leases can be read only by a read request".to_owned(),
                 ));
@@ -204,7 +204,7 @@ impl Model {
         record
     }
 
-    fn range(&self, range: &Range) -> OpResult {
+    pub(super) fn range(&self, range: &Range) -> OpResult {
         let in_range = |key: &Bytes| *key >= range.start && (range.end.is_empty() || *key < range.end);
         let mut all: Vec<Record> = self
             .records

@@ -86,7 +86,7 @@ impl Operation {
         }
         for op in self.command.ops() {
             match op {
-                Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } => {
+                Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                     return Err("reads of changes and of leases are not supported".into());
                 }
                 Op::Select(select) if select.at != 0 => {

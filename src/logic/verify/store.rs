@@ -9,8 +9,8 @@ use super::model::{is_between, is_reserved};
 use crate::logic::features::HISTORY;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{
-    Changes, Command, Event, KvError, LeaseId, Lifetime, LogCommand, OpResult, Outcome, Record, Reply,
-    Revision, Select, Stamp,
+    Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome, Record,
+    Reply, Revision, Select, Stamp,
 };
 use crate::logic::verify::Model;
 
@@ -25,6 +25,10 @@ pub(crate) struct StoreModel {
     last_lease: Option<u64>,
     /// Every change since the history has started, whatever was compacted. TTLs are stored as in the model.
     events: Vec<Event>,
+    /// The last attempt of a load.
+    attempt: u64,
+    /// The number of its writes so far; `None` if the store is open.
+    loaded: Option<u64>,
 }
 
 /// A lease, or a session.
@@ -41,7 +45,16 @@ impl StoreModel {
     /// Creates an empty store.
     pub fn new(shard: ShardId) -> StoreModel {
         let (model, leases) = (Model::default(), BTreeMap::new());
-        StoreModel { shard, model, leases, user: None, last_lease: None, events: Vec::new() }
+        StoreModel {
+            shard,
+            model,
+            leases,
+            user: None,
+            last_lease: None,
+            events: Vec::new(),
+            attempt: 0,
+            loaded: None,
+        }
     }
 
     /// Applies an entry without a command.
@@ -153,10 +166,73 @@ impl StoreModel {
         }
         self.skip();
         self.model.now_ms = self.model.now_ms.max(*time_ms);
+        self.check_open(command)?;
         match stamp {
             None => self.execute(command),
             Some(stamp) => self.execute_once(stamp, command),
         }
+    }
+
+    fn check_open(&self, command: &Command) -> Result<(), KvError> {
+        if self.loaded.is_none() || command.passes_load() { Ok(()) } else { Err(KvError::Loading) }
+    }
+
+    fn load(&mut self, attempt: u64, step: &LoadStep) -> Result<OpResult, KvError> {
+        let mut revisions = self.model.revision..=self.model.revision;
+        match (step, self.loaded) {
+            (LoadStep::Begin { .. }, _) if attempt != self.attempt => {
+                if let (Some(key), None) =
+                    (self.model.records.keys().find(|key| !is_reserved(key)), self.loaded)
+                {
+                    return Err(KvError::NotEmpty { key: key.clone() });
+                }
+                self.model.records.retain(|key, _| is_reserved(key));
+                let has_keys =
+                    |id| self.model.records.values().any(|record| record.lifetime == Lifetime::Lease(id));
+                self.leases.retain(|id, lease| lease.window > 0 || has_keys(*id));
+                self.model.leases = self.leases.keys().copied().collect();
+                let next = self.model.revision + u64::from(self.loaded.is_none());
+                (self.attempt, self.loaded, revisions) = (attempt, Some(0), next..=next);
+            }
+            _ if attempt != self.attempt => return Err(KvError::LoadReplaced),
+            (LoadStep::Read(range), _) => return Ok(self.model.range(range)),
+            (LoadStep::Write { number, .. }, Some(written)) if *number > written + 1 => {
+                return Err(KvError::Malformed(format!("write {} of the load is missing", written + 1)));
+            }
+            (LoadStep::Write { number, leases, records }, Some(written)) if *number > written => {
+                self.loaded = Some(*number);
+                for loaded in leases {
+                    self.user = loaded.owner.clone();
+                    self.grant(loaded.lease, loaded.ttl_ms, 0);
+                }
+                for mut record in records.iter().cloned() {
+                    if let Lifetime::Ttl(left_ms) = &mut record.lifetime {
+                        *left_ms += self.model.now_ms;
+                    }
+                    self.model.records.insert(record.key.clone(), record);
+                }
+                self.model.records.retain(|_, record| record.version > 0);
+                let newest = records.iter().map(|record| record.modified).fold(self.model.revision, u64::max);
+                revisions = newest..=newest;
+            }
+            (LoadStep::Open { after }, Some(_)) => {
+                let is_missing =
+                    |lifetime| matches!(lifetime, Lifetime::Lease(id) if !self.leases.contains_key(&id));
+                if self.model.records.values().any(|record| is_missing(record.lifetime)) {
+                    return Err(KvError::LeaseExpired);
+                }
+                self.leases
+                    .values_mut()
+                    .for_each(|lease| lease.deadline_ms = self.model.now_ms + lease.ttl_ms);
+                let first = self.model.revision.max(*after);
+                revisions = first..=first + 1;
+                (self.loaded, self.last_lease) = (None, self.last_lease.max(Some(first + 1)));
+            }
+            _ => return Ok(OpResult::Done),
+        }
+        self.model.revision = *revisions.end();
+        self.model.past = revisions.map(|revision| (revision, self.model.records.clone())).collect();
+        Ok(OpResult::Done)
     }
 
     fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
@@ -203,6 +279,7 @@ impl StoreModel {
 
     /// Executes a command at the current revision.
     pub fn execute(&mut self, command: &Command) -> Outcome {
+        self.check_open(command)?;
         match command {
             Command::Renew { lease } | Command::Revoke { lease } => self.check_owner(*lease)?,
             _ => command.ops().try_for_each(|op| match op.lifetime() {
@@ -254,6 +331,7 @@ impl StoreModel {
                 return Err(KvError::FutureRevision { asked: *below, current: self.model.revision });
             }
             Command::Compact { below } => OpResult::Compacted(self.compact(*below)),
+            Command::Load { attempt, step } => self.load(*attempt, step)?,
             // The model does not know sizes.
             Command::LimitHistory { .. } => OpResult::Done,
         };

@@ -7,6 +7,10 @@ use crate::logic::clerk::Action;
 use crate::logic::kv::op::{Command, Event, Op, OpResult, Range, Txn};
 
 impl Client {
+    pub(crate) fn has_key_prefix(&self) -> bool {
+        self.key_prefix.is_some()
+    }
+
     /// Returns a clone of this client that sees only the keys with this prefix, and sees them without it.
     pub(crate) fn with_key_prefix(&self, prefix: impl Into<Vec<u8>>) -> Client {
         Client { key_prefix: Some(KeyPrefix(prefix.into().into())), ..self.clone() }
@@ -43,6 +47,7 @@ impl KeyPrefix {
             OpResult::Txn { results, .. } => results.iter_mut().for_each(|result| self.remove_from(result)),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => {}
             OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Leases { .. } => {}
+            OpResult::LoadStatus(_) => {}
         }
     }
 
@@ -68,7 +73,7 @@ impl KeyPrefix {
             Op::Changes(changes) => self.add_to_range(&mut changes.start, &mut changes.end),
             Op::Lease { keys: Some(range), .. } => self.add_to_range(&mut range.start, &mut range.end),
             Op::Txn(txn) => self.add_to_txn(txn),
-            Op::Lease { keys: None, .. } | Op::Leases { .. } => {}
+            Op::Lease { keys: None, .. } | Op::Leases { .. } | Op::LoadStatus => {}
         }
     }
 

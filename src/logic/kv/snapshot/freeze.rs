@@ -15,9 +15,10 @@ use crate::logic::kv::history::History;
 use crate::logic::kv::journal::{Change, State};
 use crate::logic::kv::key::Key;
 use crate::logic::kv::lease::Lease;
+use crate::logic::kv::load::LastLoad;
 use crate::logic::kv::machine::Machine;
-use crate::logic::kv::op::{LeaseId, Outcome, Range, Reply, Revision, Select};
-use crate::logic::kv::read::read_range;
+use crate::logic::kv::op::{KvError, LeaseId, Outcome, Range, Reply, Revision, Select};
+use crate::logic::kv::read::{list_leases, read_range};
 use crate::logic::kv::row::Row;
 use crate::logic::kv::select::{Source, Stop};
 use crate::logic::kv::state_hash::StateHash;
@@ -36,6 +37,7 @@ pub struct Frozen {
     has_history: bool,
     history: History,
     last_lease: u64,
+    last_load: LastLoad,
 }
 
 impl Machine {
@@ -53,6 +55,7 @@ impl Machine {
             has_history: self.has_history,
             history: self.history.clone(),
             last_lease: self.last_lease,
+            last_load: self.last_load,
         }
     }
 }
@@ -66,6 +69,17 @@ impl Frozen {
     /// Reads a range from the copy, like [`Machine::read`].
     pub fn range(&self, range: &Range) -> Reply {
         Reply { revision: self.revision, result: read_range(&self.rows, self.time_ms, range) }
+    }
+
+    /// Lists the leases of the copy, like [`Machine::read`].
+    ///
+    /// # Errors
+    /// [`KvError::Loading`] if the store was closed.
+    pub fn leases_after(&self, after: Option<LeaseId>) -> Outcome {
+        if self.last_load.is_closed() {
+            return Err(KvError::Loading);
+        }
+        Ok(Reply { revision: self.revision, result: list_leases(&self.leases, self.time_ms, after) })
     }
 
     /// Executes a selection on the copy, like [`Machine::read`].
@@ -216,6 +230,10 @@ fn put_header(out: &mut Vec<u8>, frozen: &Frozen) {
 fn put_history(out: &mut Vec<u8>, frozen: &Frozen) {
     for number in [frozen.last_lease, frozen.history.journal().floor(), frozen.history.oldest()] {
         out.extend_from_slice(&number.to_le_bytes());
+    }
+    let LastLoad { attempt, backup, next_write } = frozen.last_load;
+    if attempt != 0 {
+        out.extend_from_slice([attempt, backup, next_write].map(u64::to_le_bytes).as_flattened());
     }
 }
 

@@ -8,6 +8,7 @@
 //! item     := tag(u8) length(u32) body
 //! 1 HEADER := MAGIC(4) format(u32) shard(u32) applied(u64) time_ms(u64) [revision(u64)]         once, first
 //! 6 HISTORY := last lease(u64) floor(u64) oldest(u64)                      once, if the shard keeps a history
+//!             [attempt(u64) backup(u64) next write(u64)]                                    if a load has begun
 //! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)
 //!             [owner(MessagePack)]                                                             in order of IDs
 //! 3 REPLY  := seq(u64) outcome(MessagePack)                          of the preceding lease, in order of seq

@@ -13,6 +13,7 @@ use crate::logic::kv::history::History;
 use crate::logic::kv::journal::{Change, State};
 use crate::logic::kv::key::Key;
 use crate::logic::kv::lease::Lease;
+use crate::logic::kv::load::LastLoad;
 use crate::logic::kv::machine::Machine;
 use crate::logic::kv::op::LeaseId;
 use crate::logic::kv::row::Row;
@@ -148,6 +149,10 @@ impl Restorer {
                 }
                 (machine.has_history, machine.last_lease) = (true, last_lease);
                 machine.history = History::new(floor, oldest, machine.revision);
+                if !body.0.is_empty() {
+                    machine.last_load =
+                        LastLoad { attempt: body.u64()?, backup: body.u64()?, next_write: body.u64()? };
+                }
                 Previous::History
             }
             (CHANGE, _) if machine.has_history => {

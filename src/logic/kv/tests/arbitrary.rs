@@ -125,6 +125,57 @@ fn any_command() -> impl Strategy<Value = Command> {
     ]
 }
 
+/// A step of one of two loads.
+fn load() -> impl Strategy<Value = Command> {
+    let key = key().prop_filter("a load refuses it", |key| !key.starts_with(b"_quorate/"));
+    let record = (key, small_bytes(), 0..4u64, 1..20u64, 0..20u64, lifetime()).prop_map(
+        |(key, value, version, created, later, lifetime)| Record {
+            key,
+            value,
+            version,
+            created,
+            modified: created + later,
+            lifetime,
+        },
+    );
+    let owner = proptest::option::of(Just("ann".to_owned()));
+    let lease =
+        (lease(), 1..80u64, owner).prop_map(|(lease, ttl_ms, owner)| LoadedLease::new(lease, ttl_ms, owner));
+    let write = (1..4u64, proptest::collection::vec(lease, 0..16), proptest::collection::vec(record, 0..4));
+    let step = prop_oneof![
+        2 => (0..3u64).prop_map(|backup| LoadStep::Begin { backup }),
+        6 => write.prop_map(|(number, leases, records)| LoadStep::Write { number, leases, records }),
+        1 => range().prop_map(LoadStep::Read),
+        1 => (0..50u64).prop_map(|after| LoadStep::Open { after }),
+    ];
+    (prop_oneof![5 => Just(1), 1 => Just(2)], step)
+        .prop_map(|(attempt, step)| Command::Load { attempt, step: Box::new(step) })
+}
+
+/// Like [`log`], but some logs have loads. All of them leave the store open.
+pub(in crate::logic::kv) fn log_with_loads(length: usize) -> impl Strategy<Value = Vec<LogCommand>> {
+    let loads = proptest::collection::vec((load(), 0..3usize), 4..16);
+    (log(length), proptest::option::weighted(0.3, (loads, 0..8usize))).prop_map(|(mut log, loads)| {
+        let Some((loads, mut position)) = loads else { return log };
+        let command = |attempt, step| Command::Load { attempt, step: Box::new(step) };
+        let leases: Vec<_> =
+            (1..24).map(|revision| LoadedLease::new(LeaseId { shard: SHARD, revision }, 60, None)).collect();
+        let writes =
+            (1..5).map(|number| LoadStep::Write { number, leases: leases.clone(), records: Vec::new() });
+        let end = writes
+            .chain([LoadStep::Open { after: 30 }])
+            .flat_map(|step| [1, 2].map(|it| (command(it, step.clone()), 0)));
+        for (command, gap) in
+            [(command(1, LoadStep::Begin { backup: 0 }), 0)].into_iter().chain(loads).chain(end)
+        {
+            position = log.len().min(position + gap);
+            log.insert(position, LogCommand::new(0, None, command));
+            position += 1;
+        }
+        log
+    })
+}
+
 fn compare() -> impl Strategy<Value = Compare> {
     let target = prop_oneof![
         4 => (0..4u64).prop_map(Target::Version),

@@ -2,6 +2,7 @@
 
 pub(super) mod arbitrary;
 mod history;
+mod load;
 mod model;
 mod reads;
 mod sessions;

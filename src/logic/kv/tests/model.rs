@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::arbitrary::{log, log_command, select};
+use super::arbitrary::{log, log_command, log_with_loads, select};
 use super::*;
 use crate::logic::kv::Stats;
 use crate::logic::verify::store::StoreModel;
@@ -11,12 +11,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_machine_and_the_model_give_the_same_results(log in log(90)) {
+    fn the_machine_and_the_model_give_the_same_results(log in log_with_loads(90)) {
         let mut machine = Machine::new(SHARD);
         let mut model = StoreModel::new(SHARD);
         let all = Command::Do(Op::Range(Range::default()));
         for (index, command) in (1..).zip(log) {
             let outcome = machine.apply(index, command.clone());
+            prop_assert_eq!(LogCommand::decode(&command.encode()), Ok(command.clone()));
             prop_assert_eq!(&outcome, &model.apply(&command), "entry {}: {:?}", index, command);
             if let Command::LimitHistory { .. } = command.command {
                 model.compact(machine.stats().oldest_revision);
@@ -31,7 +32,7 @@ proptest! {
 
     #[test]
     fn the_past_and_the_changes_are_those_of_the_model(
-        log in log(90),
+        log in log_with_loads(90),
         selects in proptest::collection::vec(select(), 4),
         restore_at in 1..90u64,
         max_bytes in 1..400u32,
@@ -60,7 +61,7 @@ proptest! {
 
     #[test]
     fn restoring_snapshots_does_not_change_later_results(
-        log in log(90),
+        log in log_with_loads(90),
         restores in proptest::collection::btree_set(1..90u64, 0..6),
         chunk_bytes in 16..400usize,
     ) {

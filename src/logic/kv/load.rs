@@ -1,0 +1,283 @@
+//! Fills an empty store with records and leases that keep their versions, revisions and IDs. Restores and imports use
+//! this.
+//!
+//! From [`Begin`](LoadStep::Begin) to [`Open`](LoadStep::Open) the store is *closed*: nothing expires, and it refuses
+//! every request that is not part of the load, or confined to the keys of the cluster itself. Loaded records bypass the
+//! history, which begins when the store opens.
+//!
+//! The steps of an attempt can be repeated and delayed, so they need no session. A session would not do, because a
+//! loaded lease may take its ID.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::blob;
+use super::key::{Key, is_reserved, quoted};
+use super::lease::Lease;
+use super::limits::{at_most, caps};
+use super::machine::Machine;
+use super::op::{Command, KvError, LeaseId, Lifetime, Op, OpResult, Range, Record, Revision};
+use super::read::{read_range, rows_between};
+use super::row::{Expiry, Meta, RECORD_OVERHEAD, Row};
+
+/// A step of a load.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum LoadStep {
+    /// Closes a store without keys, and ends its leases. If it is closed already, this attempt replaces the earlier
+    /// one, whose records are removed.
+    Begin {
+        /// The ID of the backup that is restored; 0 for an import.
+        #[serde(default)]
+        backup: u64,
+    },
+    /// Stores leases and records, which replace those with the same ID or key.
+    Write {
+        /// Counts the writes of the attempt: 1, 2, ...
+        number: u64,
+        /// The leases.
+        #[serde(default)]
+        leases: Vec<LoadedLease>,
+        /// The records, in the order of their changes. Version 0 removes the key. Leases may follow their keys.
+        #[serde(default)]
+        records: Vec<Record>,
+    },
+    /// Reads what was written.
+    Read(Range),
+    /// Renews all leases, and serves clients from the next revision on. It fails if the lease of a key is missing.
+    Open {
+        /// The revision whose state was loaded. If the store has a higher one, that is used.
+        after: Revision,
+    },
+}
+
+/// A lease in a load or a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct LoadedLease {
+    /// The ID.
+    pub lease: LeaseId,
+    /// The time to live in milliseconds.
+    pub ttl_ms: u64,
+    /// The user that owns it; empty for the administrators. `None`: all users can use it.
+    #[serde(default)]
+    pub owner: Option<String>,
+}
+
+impl LoadedLease {
+    /// Creates a lease.
+    pub fn new(lease: LeaseId, ttl_ms: u64, owner: Option<String>) -> LoadedLease {
+        LoadedLease { lease, ttl_ms, owner }
+    }
+}
+
+/// The state of the last load of a store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LoadStatus {
+    /// The last attempt that has begun; 0 if there was none.
+    pub attempt: u64,
+    /// The backup that it restores; 0 for an import.
+    pub backup: u64,
+    /// Whether it has not finished.
+    pub closed: bool,
+    /// Whether the store has keys, besides those of the cluster.
+    pub has_keys: bool,
+    /// The first of them.
+    #[serde(with = "blob")]
+    pub first_key: Bytes,
+}
+
+/// What a store remembers of its last load. It is replicated state.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LastLoad {
+    pub(super) attempt: u64,
+    pub(super) backup: u64,
+    /// The number of the write that is expected; 0 if the store is open.
+    pub(super) next_write: u64,
+}
+
+impl LastLoad {
+    pub(super) fn is_closed(self) -> bool {
+        self.next_write > 0
+    }
+}
+
+impl LoadStep {
+    /// Returns the leases and records that the step writes.
+    pub fn contents(&self) -> (&[LoadedLease], &[Record]) {
+        match self {
+            LoadStep::Write { leases, records, .. } => (leases, records),
+            LoadStep::Begin { .. } | LoadStep::Read(_) | LoadStep::Open { .. } => (&[], &[]),
+        }
+    }
+
+    /// Returns the size of the keys and values in bytes.
+    pub fn payload(&self) -> usize {
+        self.contents().1.iter().map(Record::payload).sum()
+    }
+}
+
+/// Whether an operation concerns only keys of the cluster itself.
+fn is_of_cluster(start: &[u8], end: Option<&[u8]>) -> bool {
+    is_reserved(start) && end.is_none_or(|end| is_reserved(end) || end == b"_quorate0")
+}
+
+impl Op {
+    /// Whether a store executes the operation during a load. The cluster must go on working.
+    pub fn passes_load(&self) -> bool {
+        matches!(self, Op::LoadStatus) || is_of_cluster(self.key(), self.bounds().map(|(_, end)| &end[..]))
+    }
+}
+
+impl Command {
+    /// Whether a store executes the command during a load.
+    pub fn passes_load(&self) -> bool {
+        match self {
+            Command::Do(_) | Command::Txn(_) => {
+                let mut conditions = self.conditions();
+                self.ops().all(Op::passes_load)
+                    && conditions.all(|it| {
+                        is_of_cluster(&it.key, Some(&it.range_end[..]).filter(|end| !end.is_empty()))
+                    })
+            }
+            Command::Load { .. } | Command::RaiseRevision { .. } | Command::LimitHistory { .. } => true,
+            Command::Grant { .. } | Command::GrantWithId { .. } | Command::Compact { .. } => false,
+            Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
+        }
+    }
+}
+
+impl Machine {
+    pub(super) fn load_status(&self) -> LoadStatus {
+        let (LastLoad { attempt, backup, .. }, first) = (self.last_load, self.keys_of_users().next());
+        let first_key = Bytes::copy_from_slice(first.unwrap_or_default());
+        LoadStatus {
+            attempt,
+            backup,
+            closed: self.last_load.is_closed(),
+            has_keys: first.is_some(),
+            first_key,
+        }
+    }
+
+    fn keys_of_users(&self) -> impl Iterator<Item = &[u8]> {
+        rows_between(self.rows.map(), b"", b"").map(Row::key).filter(|key| !is_reserved(key))
+    }
+
+    pub(super) fn load(&mut self, attempt: u64, step: LoadStep) -> Result<OpResult, KvError> {
+        if attempt == 0 {
+            return Err(KvError::Malformed("the attempt of a load must not be 0".to_owned()));
+        }
+        let (is_current, next_write) = (attempt == self.last_load.attempt, self.last_load.next_write);
+        match step {
+            LoadStep::Begin { backup } if !is_current => self.begin_load(attempt, backup)?,
+            _ if !is_current => return Err(KvError::LoadReplaced),
+            LoadStep::Read(range) => return Ok(read_range(self.rows.map(), self.time_ms, &range)),
+            LoadStep::Write { number, leases, records } if next_write > 0 && number >= next_write => {
+                if number > next_write {
+                    return Err(KvError::Malformed(format!("write {next_write} of the load is missing")));
+                }
+                self.check_loaded(&leases, &records)?;
+                self.write_loaded(leases, &records);
+            }
+            LoadStep::Open { after } if next_write > 0 => self.open_loaded(after)?,
+            // A duplicate.
+            LoadStep::Begin { .. } | LoadStep::Write { .. } | LoadStep::Open { .. } => {}
+        }
+        Ok(OpResult::Done)
+    }
+
+    fn begin_load(&mut self, attempt: u64, backup: u64) -> Result<(), KvError> {
+        if let Some(key) = self.keys_of_users().next().filter(|_| !self.last_load.is_closed()) {
+            return Err(KvError::NotEmpty { key: Bytes::copy_from_slice(key) });
+        }
+        // Whoever has seen the empty store must not be able to continue a watch past the load.
+        self.revision += u64::from(!self.last_load.is_closed());
+        self.forget_history();
+        for key in self.keys_of_users().map(Key::new).collect::<Vec<_>>() {
+            self.rows.replace(key, None);
+        }
+        let leases = self.leases.table().iter().filter(|(_, lease)| lease.window == 0).map(|(id, _)| *id);
+        for lease in leases.filter(|id| self.rows.keys_of_lease(*id).next().is_none()).collect::<Vec<_>>() {
+            self.leases.remove(lease);
+        }
+        self.last_load = LastLoad { attempt, backup, next_write: 1 };
+        Ok(())
+    }
+
+    fn check_loaded(&self, leases: &[LoadedLease], records: &[Record]) -> Result<(), KvError> {
+        let count = (leases.len() + records.len()) as u64;
+        at_most("max_txn_ops", "number of loaded records and leases", caps::TXN_OPS, count)?;
+        at_most(
+            "max_leases",
+            "number of leases",
+            caps::LEASES,
+            (self.leases.table().len() + leases.len()) as u64,
+        )?;
+        if let Some(LoadedLease { lease, .. }) = leases.iter().find(|loaded| loaded.lease.shard != self.shard)
+        {
+            return Err(KvError::Malformed(format!("the lease {lease} belongs to another shard")));
+        }
+        for Record { key, value, version, created, modified, .. } in records {
+            at_most("max_key_bytes", "key size", caps::KEY_BYTES, key.len() as u64)?;
+            at_most("max_value_bytes", "value size", caps::VALUE_BYTES, value.len() as u64)?;
+            if is_reserved(key) {
+                return Err(KvError::Malformed(format!(
+                    "the key {} is reserved for the cluster",
+                    quoted(key)
+                )));
+            }
+            if created > modified || *version.max(modified) > caps::LOADED_REVISION {
+                let text = format!("the key {} has an invalid version or revision", quoted(key));
+                return Err(KvError::Malformed(text));
+            }
+        }
+        Ok(())
+    }
+
+    fn write_loaded(&mut self, leases: Vec<LoadedLease>, records: &[Record]) {
+        self.last_load.next_write += 1;
+        for LoadedLease { lease: id, ttl_ms, owner } in leases {
+            let mut lease = Lease::new(ttl_ms, 0, self.time_ms);
+            lease.owner = owner;
+            self.leases.remove(id);
+            self.leases.add(id, lease);
+            self.unlimited_effort += RECORD_OVERHEAD;
+        }
+        for Record { key, value, version, created, modified, lifetime } in records {
+            let expiry = match *lifetime {
+                Lifetime::Forever => Expiry::Never,
+                Lifetime::Ttl(left_ms) => Expiry::At(self.time_ms.saturating_add(left_ms)),
+                Lifetime::Lease(lease) => Expiry::Lease(lease),
+            };
+            let meta = Meta { version: *version, created: *created, modified: *modified, expiry };
+            self.rows.replace(Key::new(key), (*version > 0).then(|| Row::new(key, meta, value)));
+            // Reads of the past rely on no record being newer than the store.
+            self.revision = self.revision.max(*modified);
+            self.unlimited_effort += (key.len() + value.len()) as u64 + RECORD_OVERHEAD;
+        }
+        self.forget_history();
+    }
+
+    fn open_loaded(&mut self, after: Revision) -> Result<(), KvError> {
+        let first = LeaseId { shard: Default::default(), revision: 0 };
+        if self.rows.leased_from(first).any(|(lease, _)| !self.leases.table().contains_key(&lease)) {
+            return Err(KvError::LeaseExpired);
+        }
+        // No client could renew while the store was closed.
+        for lease in self.leases.table().keys().copied().collect::<Vec<_>>() {
+            self.leases.renew(lease, self.time_ms, 0);
+        }
+        // The history begins before the first revision that is served, so a client that has seen all of the loaded
+        // state can continue its watch.
+        self.revision = self.revision.max(after.min(caps::LOADED_REVISION));
+        self.forget_history();
+        self.revision += 1;
+        self.history.reach(self.revision);
+        self.last_lease = self.last_lease.max(self.revision);
+        self.last_load.next_write = 0;
+        Ok(())
+    }
+}

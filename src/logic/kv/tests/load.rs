@@ -1,0 +1,100 @@
+//! Loads: what a restore or an import does to a store.
+
+use super::*;
+
+fn step(attempt: u64, step: LoadStep) -> Command {
+    Command::Load { attempt, step: Box::new(step) }
+}
+
+fn begin(attempt: u64) -> Command {
+    step(attempt, LoadStep::Begin { backup: 77 })
+}
+
+fn write(attempt: u64, number: u64, leases: &[LeaseId], records: &[Record]) -> Command {
+    let leases = leases.iter().map(|lease| LoadedLease::new(*lease, 500, None)).collect();
+    step(attempt, LoadStep::Write { number, leases, records: records.to_vec() })
+}
+
+fn open(attempt: u64, after: Revision) -> Command {
+    step(attempt, LoadStep::Open { after })
+}
+
+fn record(key: &str, modified: Revision, lifetime: Lifetime) -> Record {
+    Record { key: bytes(key), value: bytes("loaded"), version: 3, created: 5, modified, lifetime }
+}
+
+const DONE: CommandResult = Ok(OpResult::Done);
+
+#[test]
+fn a_closed_store_serves_only_the_cluster_and_nothing_expires() {
+    let mut rig = Rig::new();
+    // The loaded lease takes the ID of this session.
+    let lease = rig.grant(100, 4);
+    let (leased, brief) =
+        (record("leased", 40, Lifetime::Lease(lease)), record("brief", 9, Lifetime::Ttl(10)));
+    assert_eq!(rig.run(begin(1)), DONE);
+    assert_eq!(rig.run(write(1, 1, &[], &[leased.clone(), brief])), DONE);
+    rig.now_ms += 10_000;
+    rig.restart_from_snapshot(100);
+    assert_eq!(rig.machine.next_deadline(), None);
+    for command in [Command::Advance, Command::Do(put("a", "1")), Command::Revoke { lease }] {
+        assert_eq!(rig.run(command), Err(KvError::Loading));
+    }
+    for read in
+        [Op::Get { key: bytes("leased") }, Op::Range(Range { start: bytes("_quorate/"), ..Range::default() })]
+    {
+        assert_eq!(rig.machine.read(&read), Err(KvError::Loading));
+    }
+    assert_eq!(rig.op(put("_quorate/map", "1")), version(1));
+    assert!(rig.machine.read(&Op::Range(Range::prefix("_quorate/"))).is_ok());
+
+    assert_eq!(rig.run(write(1, 2, &[lease], &[])), DONE);
+    rig.now_ms += 10_000;
+    assert_eq!(rig.run(open(1, 50)), DONE);
+    rig.restart_from_snapshot(100);
+    assert_eq!(rig.machine.stats().revision, 51);
+    rig.advance(499);
+    assert_eq!((rig.record("leased"), rig.record("brief")), (Some(leased), None));
+    rig.advance(1);
+    assert_eq!(rig.record("leased"), None);
+    let changes = |after| all_changes(&rig.machine, Changes { after, ..Changes::default() });
+    assert_eq!(changes(50).expect("the history begins here").len(), 2);
+    assert_eq!(changes(49), Err(KvError::Compacted { asked: 50, oldest: 51 }));
+}
+
+#[test]
+fn duplicates_change_nothing_and_a_new_attempt_starts_again() {
+    let mut rig = Rig::new();
+    let [old, new, other] =
+        [("a", 10), ("a", 11), ("b", 12)].map(|(key, at)| record(key, at, Lifetime::Forever));
+    let steps =
+        [begin(2), write(2, 1, &[], &[old]), write(2, 2, &[], std::slice::from_ref(&new)), open(2, 20)];
+    assert_eq!((rig.run(begin(1)), rig.run(write(1, 1, &[], &[other]))), (DONE, DONE));
+    for last in 0..steps.len() {
+        steps[..=last].iter().rev().for_each(|step| assert_eq!(rig.run(step.clone()), DONE));
+        assert_eq!(rig.run(open(1, 99)), Err(KvError::LoadReplaced));
+    }
+    assert_eq!((rig.record("a"), rig.record("b"), rig.machine.stats().revision), (Some(new), None, 21));
+    assert_eq!(rig.run(begin(3)), Err(KvError::NotEmpty { key: bytes("a") }));
+}
+
+#[test]
+fn invalid_steps_are_refused_as_a_whole() {
+    let mut rig = Rig::new();
+    let good = record("good", 10, Lifetime::Forever);
+    assert_eq!(rig.run(begin(1)), DONE);
+    for bad in [
+        begin(0),
+        write(1, 2, &[], std::slice::from_ref(&good)),
+        write(1, 1, &[LeaseId { shard: ShardId(8), revision: 1 }], std::slice::from_ref(&good)),
+        write(1, 1, &[], &[good.clone(), record("_quorate/map", 10, Lifetime::Forever)]),
+        write(1, 1, &[], &[good.clone(), record("a", u64::MAX, Lifetime::Forever)]),
+        write(1, 1, &[], &[good.clone(), record("a", 4, Lifetime::Forever)]),
+    ] {
+        assert!(matches!(rig.run(bad.clone()), Err(KvError::Malformed(_))), "{bad:?}");
+        assert_eq!(rig.machine.stats().keys, 0);
+    }
+    let orphan = record("a", 10, Lifetime::Lease(LeaseId { shard: SHARD, revision: 9 }));
+    assert_eq!(rig.run(write(1, 1, &[], &[orphan])), DONE);
+    assert_eq!(rig.run(open(1, 10)), Err(KvError::LeaseExpired));
+}
