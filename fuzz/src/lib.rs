@@ -22,7 +22,7 @@ use quorate::storage::{Disk, Log, LogOptions, SimDisk, SnapshotStore};
 pub type Body = fn(&[u8]);
 
 /// All bodies, by the names of their targets.
-pub const BODIES: [(&str, Body); 12] = [
+pub const BODIES: [(&str, Body); 13] = [
     ("stream", stream),
     ("packet", packet),
     ("command", command),
@@ -35,6 +35,7 @@ pub const BODIES: [(&str, Body); 12] = [
     ("arguments", arguments),
     ("batch", batch),
     ("history", history),
+    ("etcd_snapshot", etcd_snapshot),
 ];
 
 /// Largest frame of [`stream`]; the limit is the receiver's choice.
@@ -193,6 +194,17 @@ pub fn store_items(data: &[u8]) {
             again = again.chunk(chunk).expect("what was restored can be saved");
         }
         assert_eq!(again.finish().expect("and restored again").hash(), machine.hash());
+    }
+}
+
+/// A snapshot of etcd, as it is, and with a length that has no SHA-256 at its end.
+pub fn etcd_snapshot(data: &[u8]) {
+    let mut padded = data.to_vec();
+    padded.resize(data.len().next_multiple_of(512), 0);
+    for file in [data, &padded] {
+        if let Err(failure) = quorate::node::import::verify_snapshot(std::io::Cursor::new(file)) {
+            assert!(!failure.message.starts_with("cannot read"), "it reads outside the file: {failure}");
+        }
     }
 }
 

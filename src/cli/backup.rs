@@ -22,8 +22,8 @@ pub(super) enum Command {
     /// Save all keys, users and permissions to a file.
     ///
     /// The cluster keeps working meanwhile. Each shard is saved as a consistent snapshot, with everything that was
-    /// acknowledged before the backup started. Keys with a lease, such as held locks, are not saved. The file appears
-    /// when it is complete, and only its owner can read it.
+    /// acknowledged before the backup started. Keys keep their versions, revisions and leases. The file appears when it
+    /// is complete, and only its owner can read it.
     #[command(after_help = "Examples:
   quorate backup monday.backup
   quorate backup - | zstd > monday.backup.zst")]

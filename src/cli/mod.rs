@@ -6,7 +6,7 @@
 //! * `mr/`: mr and hadoop.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`: user; `backup.rs`: backup, restore, check;
-//!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact.
+//!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
 //! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals), `init.rs`
@@ -35,6 +35,7 @@ mod config;
 mod entries;
 mod generate;
 mod group;
+mod import;
 mod init;
 mod input;
 mod kv;
@@ -156,6 +157,7 @@ enum Command {
     User(user::Args),
     #[command(flatten)]
     Backup(backup::Command),
+    Import(import::Args),
     Migrate(migrate::Args),
     Generate(generate::Args),
 }
@@ -312,6 +314,7 @@ impl Command {
             Self::Cert(args) => args.run(),
             Self::User(args) => args.run(),
             Self::Backup(command) => command.run(),
+            Self::Import(args) => args.run(),
             Self::Migrate(args) => args.run(),
             Self::Generate(args) => args.run(),
         }

@@ -109,7 +109,11 @@ impl Client {
         }
     }
 
-    async fn admin(&self, node: Option<NodeId>, request: AdminRequest) -> Result<AdminReply, ClerkError> {
+    pub(crate) async fn admin(
+        &self,
+        node: Option<NodeId>,
+        request: AdminRequest,
+    ) -> Result<AdminReply, ClerkError> {
         match self.call(Action::Admin { request, node }).await? {
             Answer::Admin(reply) => Ok(*reply),
             Answer::Kv(_) | Answer::Rejected(_) | Answer::MapReduce(_) => Err(unexpected_response()),

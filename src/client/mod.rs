@@ -25,6 +25,7 @@
 //! | `select` | reads of the past; counting and sorting |
 //! | `removal` | deleting ranges, and compacting the history |
 //! | `watch` | the changes of keys as a stream |
+//! | `load` | filling an empty shard, for restores and imports |
 //! | `errors` | requests with more detailed errors |
 //! | `admin` | status and administration of nodes |
 //! | `mapreduce` | MapReduce jobs |
@@ -34,6 +35,7 @@ mod admin;
 mod errors;
 mod kv;
 mod lifetimes;
+mod load;
 mod lock;
 mod mapreduce;
 mod pages;
@@ -52,6 +54,7 @@ use tokio::sync::oneshot;
 
 pub use self::errors::RequestError;
 pub use self::kv::Lease;
+pub(crate) use self::load::Loader;
 pub use self::lock::{
     Election, Fence, Leader, Leadership, Lock, LockGuard, LockHolder, LockStatus, Observer,
 };

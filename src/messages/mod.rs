@@ -8,6 +8,7 @@
 //!   and are not serialized.
 //! * [`wire`]: the packets that nodes and clients exchange: the handshake, requests, responses and Raft messages.
 //! * [`encoding`]: the MessagePack encoding, and the size of a packet without encoding it.
+//! * `backup`: the parts of a backup, which the command line and the etcd port write.
 //!
 //! Raft messages are defined in [`logic::raft::message`], commands in [`logic::kv::op`].
 //!
@@ -23,6 +24,7 @@
 //! [`logic::kv::op`]: crate::logic::kv::op
 
 pub mod admin;
+pub(crate) mod backup;
 pub mod client;
 pub mod encoding;
 pub mod mapreduce;

@@ -34,7 +34,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::chain::{Verifiers, is_of_node};
 pub(crate) use self::pem::{is_encrypted, read_pem};
-pub(crate) use self::port::{PortFiles, PortTls};
+pub(crate) use self::port::{PortFiles, PortTls, port_client};
 use super::log_limiter::LogLimiter;
 use super::transport::{Acceptor, BoxFuture, Incoming, Security, Stream, Transport};
 

@@ -17,7 +17,7 @@
 //! * [`client`]: the client library. [`backup`]: backup and restore. [`collect`]: fetches the output of a MapReduce
 //!   job. [`cluster_status`]: the status of all nodes.
 //! * `http`: metrics and the web page. [`security`]: certificates and tokens.
-//! * `etcd`: the port for clients of etcd.
+//! * `etcd`: the port for clients of etcd. [`import`]: moves the data of etcd into a cluster.
 //! * [`check`]: verifies a data directory. [`recover`]: recovers a cluster that has lost its majority.
 //!
 //! Only this layer knows the configuration. It passes limits, timeouts, threads and policies down to the others.
@@ -51,7 +51,7 @@ mod shared;
 mod sizing;
 pub(crate) mod text_input;
 
-pub use self::maintenance::{backup, check, recover};
+pub use self::maintenance::{backup, check, import, recover};
 pub use self::mapreduce::{collect, worker};
 // The paths under which these two were released.
 #[doc(hidden)]

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::stream::{StreamExt, iter};
 use quorate::Client;
-use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{Lifetime, Range};
+use quorate::logic::features::OWNERS;
+use quorate::logic::ids::{NodeId, ShardId};
+use quorate::logic::kv::op::{Command, Lifetime, LoadStep, Op, OpResult, Range, Record};
 
 use super::members::quorate;
 use crate::common::writers::Writers;
@@ -48,7 +49,6 @@ async fn a_backup_taken_under_load_restores_into_a_cluster_with_fewer_shards() {
     let began = Instant::now();
     fill(&client, keys).await;
     client.put_for("expires", "soon", Lifetime::Ttl(3_600_000)).await.expect("the put succeeds");
-    let held = client.lock("held").acquire().await.expect("the lock is free");
     println!("filled in {:.1?}", began.elapsed());
 
     let writers = Writers::start(&old, 8, Duration::ZERO).await;
@@ -78,11 +78,93 @@ async fn a_backup_taken_under_load_restores_into_a_cluster_with_fewer_shards() {
     assert!(expected == found, "{} of {keys} keys are restored, or values differ", found.len());
     let left = restored.get("expires").await.expect("the get succeeds").expect("the key exists").lifetime;
     assert!(matches!(left, Lifetime::Ttl(left) if left <= 3_600_000), "{left:?}");
-    assert!(read_all(&restored, "held").await.is_empty(), "locks are not restored");
-    held.release().await.expect("still held");
 
     let refused = quorate(&endpoints, &["restore", file]).expect_err("the cluster has data");
     assert!(refused.contains("has data") && refused.contains("restore to a new cluster"), "{refused}");
+}
+
+async fn records(client: &Client) -> Vec<Record> {
+    let (mut pages, mut all) = (client.pages(Range::prefix("k")), Vec::new());
+    while let Some(records) = pages.next().await.expect("a page") {
+        all.extend(records);
+    }
+    all
+}
+
+fn lease_of(record: &Record) -> Option<quorate::logic::kv::op::LeaseId> {
+    if let Lifetime::Lease(lease) = record.lifetime { Some(lease) } else { None }
+}
+
+#[tokio::test]
+async fn versions_revisions_and_leases_are_restored_with_any_number_of_shards() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("all.backup");
+    let file = file.to_str().expect("UTF-8");
+    let old = Cluster::start_sharded(2, &[1], "").await;
+    let (client, sharding) = (old.client().await, quorate::logic::kv::Sharding::new(2));
+    let mut leases = BTreeMap::new();
+    for shard in sharding.all() {
+        let grant = client.with_shard(shard).write(Command::Grant { ttl_ms: 3_600_000, window: 0 }).await;
+        let OpResult::Lease { lease, .. } = grant.expect("granted").result else { panic!("a lease") };
+        leases.insert(shard, lease);
+    }
+    for number in 0..60 {
+        let key = format!("k{}", number % 40);
+        let lease = Lifetime::Lease(leases[&sharding.shard_of(key.as_bytes())]);
+        client
+            .put_for(key, "v", if number % 3 == 0 { Lifetime::Forever } else { lease })
+            .await
+            .expect("written");
+    }
+    let saved = records(&client).await;
+    quorate(&old.addresses.join(","), &["backup", file]).expect("the backup succeeds");
+
+    for shards in [2, 3] {
+        let new = Cluster::start_sharded(shards, &[1], "").await;
+        let (client, restore) =
+            (new.client().await, || quorate(&new.addresses.join(","), &["restore", file]));
+        // A refusal because of one shard closes no other.
+        client.put("k0", "v").await.expect("written");
+        assert!(restore().expect_err("it has a key").contains("has data"));
+        assert_eq!(records(&client).await.len(), 1);
+        client.delete("k0").await.expect("deleted");
+        restore().expect("the restore succeeds");
+
+        // As if it had been interrupted after it opened the first shard.
+        let last = client.with_shard(ShardId(shards));
+        let OpResult::LoadStatus(status) = last.read(Op::LoadStatus).await.expect("read").result else {
+            panic!("a status")
+        };
+        last.write(Command::Do(Op::delete_prefix(""))).await.expect("deleted");
+        let step = Box::new(LoadStep::Begin { backup: status.backup });
+        last.write(Command::Load { attempt: 1, step }).await.expect("closed");
+        restore().expect("the restore is repeated");
+
+        let restored = records(&client).await;
+        assert_eq!(restored.len(), saved.len());
+        for (restored, saved) in restored.iter().zip(&saved) {
+            assert_eq!(&Record { lifetime: saved.lifetime, ..restored.clone() }, saved);
+            assert_eq!(lease_of(restored).is_some(), lease_of(saved).is_some());
+            if let Some(lease) = lease_of(restored) {
+                assert_eq!(Some(lease) == lease_of(saved), shards == 2);
+                let renewed = client.write(Command::Renew { lease }).await.expect("it exists").result;
+                assert_eq!(renewed, OpResult::Lease { lease, ttl_ms: 3_600_000, window: 0 });
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_of_an_earlier_level_writes_a_backup_that_its_release_can_read() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("all.backup");
+    let old = Cluster::start_at_level(OWNERS, 1, &[1], "").await;
+    fill(&old.client().await, 3).await;
+    quorate(&old.addresses.join(","), &["backup", file.to_str().expect("UTF-8")])
+        .expect("the backup succeeds");
+    let saved = std::fs::read(file).expect("the file exists");
+    assert!(saved.starts_with(b"quorate backup 1\n"));
+    assert_eq!(quorate::node::backup::verify(&saved[..]).expect("it is valid"), 3);
 }
 
 /// A node keeps a limited number of copies for backups, and a node that is down must not delay each shard.
@@ -147,13 +229,20 @@ async fn an_interrupted_restore_can_be_repeated() {
     let new = Cluster::start(1, "");
     let client = new.client().await;
     let file = std::fs::File::open(file).expect("the file exists");
-    let mut interrupted =
-        Box::pin(quorate::node::backup::restore(&client, file.try_clone().expect("a file"), &|_| {}));
     // Interrupt the restore after a few of its 20 batches.
-    while client.get("saved/00000500").await.expect("the get succeeds").is_none() {
-        let _ = tokio::time::timeout(Duration::from_millis(5), &mut interrupted).await;
+    let interrupt = tokio::sync::Notify::new();
+    let progress = |keys| {
+        if keys > 2000 {
+            interrupt.notify_one();
+        }
+    };
+    tokio::select! {
+        biased;
+        () = interrupt.notified() => {}
+        ended = quorate::node::backup::restore(&client, &file, &progress) => panic!("{ended:?}"),
     }
-    drop(interrupted);
+    let early = client.with_deadline(Duration::from_millis(300)).get("saved/00000500").await;
+    early.expect_err("no client is served before the end");
     use std::io::Seek;
     (&file).rewind().expect("a file");
     assert_eq!(

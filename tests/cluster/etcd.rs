@@ -1,6 +1,7 @@
 //! Tests of the port for clients of etcd. `tests/interop` compares its answers with those of a real etcd.
 
 mod client;
+mod import;
 mod security;
 
 use std::time::{Duration, Instant};
@@ -323,7 +324,7 @@ async fn bad_input_is_refused_and_the_connection_goes_on() {
         (TXN, frame(&nested), "3", "at most 12 deep"),
         (TXN, frame(&[0x12, 0].repeat(700_000)), "3", "etcdserver: too many operations in txn request"),
         (TXN, frame(&[0x12, 0]), "3", "exactly one request"),
-        ("/etcdserverpb.Maintenance/Snapshot", frame(&[]), "12", "quorate backup"),
+        ("/etcdserverpb.Cluster/MemberAdd", frame(&[]), "12", "quorate node"),
     ] {
         let (found_code, found) = etcd.grpc(path, framed).await.expect_err(message);
         assert!(found_code == code && found.contains(message), "{message}: {found_code} {found}");

@@ -17,6 +17,7 @@ from pathlib import Path
 import check_clients
 import check_differential
 import check_etcdctl
+import check_import
 import check_kubernetes
 import check_patroni
 from support import Context, Failure
@@ -26,21 +27,24 @@ ROOT = Path(__file__).resolve().parents[2]
 PARTS: dict[str, Callable[[Context], str]] = {
     "etcdctl": check_etcdctl.run,
     "differential": check_differential.run,
+    "import": check_import.run,
     "clients": check_clients.run,
     "kubernetes": check_kubernetes.run,
+    "import-kubernetes": check_import.run_kubernetes,
     "patroni": check_patroni.run,
 }
-DEFAULT_PARTS = ["etcdctl", "differential"]
+DEFAULT_PARTS = ["etcdctl", "differential", "import"]
 
 
 def main() -> int:
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
     parser = argparse.ArgumentParser(prog="tests/interop", description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: the first two)")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: the first three)")
     parser.add_argument("--binary", type=Path, default=target / "debug/quorate", help="the program to test")
     parser.add_argument("--tools", type=Path, default=target / "interop", help="where programs are unpacked")
     parser.add_argument("--requests", type=int, default=5000, help="of the differential test (default: 5000)")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the differential test")
+    parser.add_argument("--objects", type=int, default=5000, help="of import-kubernetes (default: 5000)")
     options = parser.parse_args()
     for part in set(options.parts) - set(PARTS):
         parser.error(f"there is no part {part}")
@@ -49,6 +53,7 @@ def main() -> int:
     for part in options.parts or DEFAULT_PARTS:
         directory, started = Path(tempfile.mkdtemp(prefix="quorate-interop-")), time.monotonic()
         context = Context(options.binary.resolve(), options.tools.resolve(), directory, options.requests, options.seed)
+        context.objects = options.objects
         try:
             summary = PARTS[part](context)
         except Failure as failure:

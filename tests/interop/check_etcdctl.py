@@ -108,6 +108,5 @@ def run(context: Context) -> str:
     leases(ctl)
     queues(context, ctl)
     members(cluster, ctl)
-    Etcdctl(context, cluster.etcd[1]).check_error(f"snapshot save {context.directory}/saved", "quorate backup", code=5)
     mirror(context, ctl)
     return " ".join(ctl("version")[:3])

@@ -68,6 +68,7 @@ class Context:
 
     def __init__(self, binary: Path, tools: Path, directory: Path, requests: int, seed: int) -> None:
         self.binary, self.tools, self.directory, self.requests, self.seed = binary, tools, directory, requests, seed
+        self.objects = 0
         self.processes: list[subprocess.Popen[bytes]] = []
         self.reserved: list[socket.socket] = []
 

@@ -221,6 +221,20 @@ fn items_of_the_store() {
 }
 
 #[test]
+fn snapshots_of_etcd() {
+    fuzz("etcd_snapshot", 1, |rng| {
+        let mut file = include_bytes!("../cluster/etcd/snapshot.db").to_vec();
+        // Most bytes are values. The structure is at the start of the pages, and small numbers are other pages.
+        for _ in 0..rng.usize(0..3) {
+            let length = if rng.bool() { 80 } else { 700 };
+            let at = rng.usize(2..file.len() / 4096) * 4096 + rng.usize(0..length);
+            file[at] = if rng.bool() { rng.u8(0..12) } else { rng.u8(..) };
+        }
+        file
+    });
+}
+
+#[test]
 fn configurations() {
     let reference = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/config/reference.toml"));
     let reference = reference.expect("the reference");

@@ -4,7 +4,8 @@
 //! Calls run within the actors of their connections. They share the [`Gateway`], which two actors keep up to date:
 //! `monitor` follows the leader and the users, and `feed` the changes of the store.
 //!
-//! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (members and status).
+//! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (members and status),
+//! `snapshot`. `restores` notices when the shard is restored.
 
 mod cluster;
 mod concurrency;
@@ -12,6 +13,8 @@ mod feed;
 mod kv;
 mod lease;
 mod monitor;
+mod restores;
+mod snapshot;
 mod watch;
 
 use std::future::poll_fn;
@@ -28,6 +31,7 @@ use tokio::time::{sleep, timeout};
 
 use self::feed::Feed;
 use self::monitor::Monitor;
+use self::restores::Restores;
 use super::clerk::Invoke;
 use super::supervision::Port;
 use crate::logic::access::Users;
@@ -82,6 +86,7 @@ pub(crate) struct Gateway {
     spec: GatewaySpec,
     monitor: Monitor,
     feed: Feed,
+    restores: Restores,
     /// The highest revision in a reply of the store.
     revision: AtomicU64,
 }
@@ -105,6 +110,7 @@ impl Gateway {
             spec,
             monitor: Monitor::default(),
             feed: Feed::default(),
+            restores: Restores::default(),
             revision: AtomicU64::new(0),
         })
     }
@@ -121,7 +127,7 @@ impl Gateway {
     fn header(&self, revision: Revision) -> ResponseHeader {
         let (cluster_id, raft_term) = (self.monitor.cluster_id(&self.spec.router), self.monitor.term());
         ResponseHeader {
-            cluster_id,
+            cluster_id: cluster_id ^ self.restores.last(),
             member_id: self.spec.router.me().node.0,
             revision: revision as i64,
             raft_term,
@@ -165,6 +171,10 @@ impl Gateway {
             _ => Ok(()),
         };
         check()?;
+        if matches!(method, Method::Status | Method::MemberList) {
+            // They read nothing from the store, whose revision would show a restore.
+            self.check_restores(0).await;
+        }
         let client = Client { login: login.as_ref(), ..self.own() };
         if !method.is_stream() && !matches!(method, Method::Lock | Method::Campaign) {
             return client.serve(method, requests, responses).await;
@@ -231,6 +241,7 @@ impl<'a> Client<'a> {
             Method::Status => unary(input, output, move |Empty {}| self.status()),
             Method::Alarm => unary(input, output, move |request| self.alarm(request)),
             Method::HashKv => unary(input, output, move |request| self.hash(request)),
+            Method::Snapshot => Box::pin(self.snapshot(input, output)),
             Method::Defragment => {
                 unary(input, output, async move |Empty {}| Ok(Done { header: self.gateway.last_header() }))
             }
@@ -284,6 +295,9 @@ impl<'a> Client<'a> {
         match self.call(action).await? {
             Answer::Kv(reply) => {
                 self.gateway.revision.fetch_max(reply.revision, Ordering::Relaxed);
+                if self.gateway.restores.is_due(reply.revision) {
+                    Box::pin(self.gateway.check_restores(reply.revision)).await;
+                }
                 Ok(reply)
             }
             Answer::Rejected(error) => Err(error.into()),

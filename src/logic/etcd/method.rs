@@ -54,6 +54,7 @@ methods! {
     Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm": AlarmRequest -> Done,
     Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment": Empty -> Done,
     HashKv "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv": RevisionRequest -> HashKvResponse,
+    Snapshot "/etcdserverpb.Maintenance/Snapshot" "maintenance/snapshot": Empty -> SnapshotResponse,
     Authenticate "/etcdserverpb.Auth/Authenticate" "auth/authenticate": AuthenticateRequest -> AuthenticateResponse,
     AuthStatus "/etcdserverpb.Auth/AuthStatus" "auth/status": Empty -> AuthStatusResponse,
     Lock "/v3lockpb.Lock/Lock" "lock/lock": CampaignRequest -> LockResponse,
@@ -67,7 +68,6 @@ methods! {
 
 /// The calls for which Quorate has a command of its own: the beginnings of their paths, and the advice.
 const REPLACED: &[(&str, &str, &str)] = &[
-    ("/etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", "use `quorate backup`"),
     (
         "/etcdserverpb.Maintenance/MoveLeader",
         "maintenance/transfer-leadership",
@@ -97,9 +97,14 @@ impl Method {
         found.ok_or_else(|| unimplemented(REPLACED.iter().find(|(_, start, _)| path.starts_with(start))))
     }
 
+    /// Returns the path in gRPC.
+    pub(crate) fn path(self) -> &'static str {
+        METHODS[self as usize].grpc
+    }
+
     /// Whether the call has any number of responses.
     pub(crate) fn is_stream(self) -> bool {
-        matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Observe)
+        matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Observe | Method::Snapshot)
     }
 
     pub(crate) fn request_from_json(self, text: &[u8]) -> Result<Bytes, Status> {

@@ -217,6 +217,7 @@ messages! {
     }
     AlarmRequest { 1 action: i32 [int32] of GET | ACTIVATE | DEACTIVATE }
     HashKvResponse { 1 header: Option<ResponseHeader> [message, optional], 2 hash: u32 [uint32] }
+    SnapshotResponse { 3 blob: Bytes [bytes = "bytes"] }
 
     AuthenticateRequest { 1 name: String [string], 2 password: String [string] }
     AuthenticateResponse { 1 header: Option<ResponseHeader> [message, optional], 2 token: String [string] }

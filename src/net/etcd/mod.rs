@@ -3,14 +3,17 @@
 //! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `budget`: limits their memory.
 //! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its first bytes.
 //! * `grpc`, `json`: the two protocols. `body`: the body of a response.
+//! * `client`: the other direction, for the import from a real etcd.
 
 mod body;
 mod budget;
 mod call;
+mod client;
 mod connection;
 mod grpc;
 mod json;
 mod opening;
 
 pub(crate) use self::call::{Call, Requests, Responses, Service};
+pub(crate) use self::client::{Answers, EtcdClient};
 pub(crate) use self::connection::EtcdPort;

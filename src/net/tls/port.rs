@@ -1,14 +1,14 @@
 //! TLS for a port with certificates of its own, whose clients are other programs. No client counts as a node.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::join;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -79,20 +79,51 @@ fn common_name(der: &[u8]) -> Option<String> {
     Some(name.to_owned())
 }
 
-fn load(PortFiles { certificate, key, client_authority }: &PortFiles) -> Result<Arc<ServerConfig>, TlsError> {
+fn identity(
+    certificate: &Path,
+    key: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let (chain, pem) = (certificates(certificate, &read(certificate)?)?, read(key)?);
     if is_encrypted(&pem) {
         return Err(unusable(key, &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`"));
     }
-    let secret = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable(key, &error))?;
+    Ok((chain, PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable(key, &error))?))
+}
+
+fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(path, &read(path)?)? {
+        roots.add(certificate).map_err(|error| unusable(path, &error))?;
+    }
+    Ok(roots)
+}
+
+/// Returns the settings for gRPC to such a port of another program. `client` has a certificate and its key.
+pub(crate) fn port_client(
+    authority: &Path,
+    client: Option<(&Path, &Path)>,
+) -> Result<Arc<ClientConfig>, TlsError> {
+    let builder = ClientConfig::builder_with_provider(crypto())
+        .with_protocol_versions(&[&TLS13, &TLS12])
+        .expect("this provider supports both versions")
+        .with_root_certificates(roots(authority)?);
+    let mut config = match client {
+        None => builder.with_no_client_auth(),
+        Some((certificate, key)) => {
+            let (chain, secret) = identity(certificate, key)?;
+            builder.with_client_auth_cert(chain, secret).map_err(|error| unusable(key, &error))?
+        }
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(config))
+}
+
+fn load(PortFiles { certificate, key, client_authority }: &PortFiles) -> Result<Arc<ServerConfig>, TlsError> {
+    let (chain, secret) = identity(certificate, key)?;
     let verifier = match client_authority {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(path) => {
-            let mut roots = RootCertStore::empty();
-            for certificate in certificates(path, &read(path)?)? {
-                roots.add(certificate).map_err(|error| unusable(path, &error))?;
-            }
-            let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto());
+            let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(path)?), crypto());
             builder.build().map_err(|error| unusable(path, &error))?
         }
     };

@@ -1,14 +1,12 @@
 //! Backup and restore of all keys and users of a cluster.
 //!
-//! Each shard is saved as it was at one moment, from a follower if possible. Keys under a lease are omitted, because
-//! their owners are clients of the old cluster. In a restored cluster, versions start again at 1, but revisions, and
-//! with them fencing tokens, are higher than all those of the old cluster.
+//! Each shard is saved as it was at one moment, from a follower if possible. In a restored cluster, revisions, and with
+//! them fencing tokens, continue above all those of the old cluster.
 //!
-//! A backup starts with a line that names the format. A sequence of parts follows: the length of the body (u32) and
-//! its XXH3 hash (u64), both little-endian, and the body, a `Part` in MessagePack. The last part has the number of
-//! keys, so that a truncated backup is detected. Format 2 adds a part with the users, so that a release that would
-//! omit them rejects the backup. A cluster without users is saved in format 1.
+//! `messages::backup` has the formats. `loading` restores format 3. A cluster below feature level
+//! [`HISTORY`] writes format 1 or 2, which have only keys, values and users, and are restored with ordinary puts.
 
+mod loading;
 mod users;
 
 use std::collections::BTreeSet;
@@ -18,33 +16,32 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use self::loading::REVISION_GAP;
 use crate::client::Client;
 use crate::logic::access::Users;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
+use crate::logic::features::HISTORY;
 use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::op::{Command, Lifetime, Op, OpResult, Range, Revision};
+use crate::logic::kv::op::{Command, Lifetime, Op, Range, Revision};
 use crate::logic::kv::quoted;
 use crate::messages::admin::NodeStatus;
+use crate::messages::backup::{ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, Part, SavedKey, ShardSaver};
 use crate::node::cluster_status;
 
-/// The first line of a backup without users, and of one with users.
-const FORMAT_1: &[u8] = b"quorate backup 1\n";
-const FORMAT_2: &[u8] = b"quorate backup 2\n";
 /// Maximum length of a body. A part has at least one record, and no record is longer.
 const MAX_PART: u32 = 64 << 20;
-/// Bytes of keys and values per part.
-const PART_BYTES: u32 = 1 << 20;
 /// Maximum number of puts in flight during a restore.
 const MAX_PUTS_IN_FLIGHT: usize = 512;
 /// Maximum number of attempts to save a shard, each from another replica if possible.
 const MAX_ATTEMPTS: usize = 5;
-/// A key that exists in the new cluster during a restore. Its value is the id of the backup.
+/// A key that exists in the new cluster during a restore of format 1 or 2. Its value is the id of the backup.
 const MARKER: &str = "quorate-restore";
+const HALF_RESTORED: &str =
+    "the backup was taken before a restore had finished, so it may lack keys and users";
 
 /// Why a backup or restore failed.
 #[derive(Debug, Error)]
@@ -61,19 +58,6 @@ pub enum BackupError {
     /// The cluster already has data.
     #[error("{0}")]
     Refused(String),
-}
-
-/// A part of a backup.
-#[derive(Debug, Serialize, Deserialize)]
-enum Part {
-    /// The first part: a random id, and the name of the cluster.
-    Begin { id: u64, cluster: String },
-    /// Keys with their values.
-    Records(Vec<SavedKey>),
-    /// The last part.
-    End { keys: u64 },
-    /// The second part in format 2: the users, with the hashes of their tokens.
-    Users(Users),
 }
 
 /// What a backup or restore has done.
@@ -93,10 +77,6 @@ impl Summary {
     }
 }
 
-/// Key, value, and remaining time to live in milliseconds (0: unlimited).
-#[derive(Debug, Serialize, Deserialize)]
-struct SavedKey(Bytes, Bytes, u64);
-
 /// The destination of a backup.
 pub enum Target {
     /// A file. If saving a shard is interrupted, it is truncated and the shard is written again.
@@ -114,20 +94,7 @@ impl Target {
     }
 
     fn part(&mut self, part: &Part) -> Result<(), BackupError> {
-        let body = match part {
-            // Permissions omit their empty fields, so the others need names.
-            Part::Users(_) => rmp_serde::to_vec_named(part),
-            _ => rmp_serde::to_vec(part),
-        };
-        let body = body.expect("plain data has a MessagePack form");
-        let length = u32::try_from(body.len()).expect("a part is short");
-        let out = self.writer();
-        let mut write = || {
-            out.write_all(&length.to_le_bytes())?;
-            out.write_all(&xxh3_64(&body).to_le_bytes())?;
-            out.write_all(&body)
-        };
-        write().map_err(unwritable)
+        self.writer().write_all(&part.encode()).map_err(unwritable)
     }
 
     /// Returns the position of the next part, or `None` for a stream.
@@ -178,14 +145,21 @@ pub(crate) async fn save_with_summary(
     }
     let was_restoring = is_restoring(client).await;
     let users = map.users.len() as u64;
-    out.writer().write_all(if users == 0 { FORMAT_1 } else { FORMAT_2 }).map_err(unwritable)?;
+    // The older nodes of a cluster cannot list their leases, and their release must be able to restore the backup.
+    let shards = (map.level >= HISTORY).then_some(map.shards);
+    let format = match (shards, users) {
+        (Some(_), _) => FORMAT_3,
+        (None, 0) => FORMAT_1,
+        (None, _) => FORMAT_2,
+    };
+    out.writer().write_all(format).map_err(unwritable)?;
     out.part(&Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() })?;
-    if users > 0 {
+    if format != FORMAT_1 {
         out.part(&Part::Users(map.users))?;
     }
     let (mut keys, mut down) = (0, BTreeSet::new());
     for shard in (1..=map.shards).map(ShardId) {
-        keys += save_shard(&client.with_shard(shard), shard, &mut down, out, &|now, all| {
+        keys += save_shard(&client.with_shard(shard), shard, shards, &mut down, out, &|now, all| {
             // Shards have about the same number of keys.
             progress(keys + now, keys + all * u64::from(map.shards - shard.0 + 1));
         })
@@ -218,6 +192,7 @@ fn is_backup_id(value: &[u8]) -> bool {
 async fn save_shard(
     client: &Client,
     shard: ShardId,
+    shards: Option<u32>,
     down: &mut BTreeSet<NodeId>,
     out: &mut Target,
     progress: &dyn Fn(u64, u64),
@@ -235,7 +210,8 @@ async fn save_shard(
             return Err(ClerkError::Unavailable(text).into());
         };
         let mut written = false;
-        let saved = save_copy(client, node, revision, out, &mut written, &|now| progress(now, keys)).await;
+        let saver = ShardSaver::new(shards, Range::default(), revision);
+        let saved = save_copy(client, node, saver, out, &mut written, &|now| progress(now, keys)).await;
         match (saved, begin) {
             (Err(BackupError::Cluster(_)), _) if !written && attempt < MAX_ATTEMPTS => {}
             (Err(BackupError::Cluster(_)), Some(begin)) if attempt < MAX_ATTEMPTS => out.truncate(begin)?,
@@ -280,39 +256,22 @@ async fn replica(
 async fn save_copy(
     client: &Client,
     node: NodeId,
-    revision: Revision,
+    mut saver: ShardSaver,
     out: &mut Target,
     written: &mut bool,
     progress: &dyn Fn(u64),
 ) -> Result<u64, BackupError> {
-    let (mut copy, mut keys) = (0, 0);
-    let mut range = Range { max_bytes: PART_BYTES, ..Range::default() };
-    loop {
-        let (number, reply) = client.read_copy(node, copy, revision, range.clone()).await?;
-        let OpResult::Records { records, next } = reply.result else {
-            return Err(ClerkError::Invalid("unexpected response".to_owned()).into());
-        };
-        let saved = records.into_iter().filter_map(|record| {
-            let ttl_ms = match record.lifetime {
-                _ if record.key.starts_with(RESERVED_KEYS.as_bytes()) => None,
-                Lifetime::Forever => Some(0),
-                Lifetime::Ttl(left) => Some(left.max(1)),
-                Lifetime::Lease(_) => None,
-            };
-            Some(SavedKey(record.key, record.value, ttl_ms?))
-        });
-        let saved: Vec<SavedKey> = saved.collect();
-        keys += saved.len() as u64;
-        if !saved.is_empty() {
+    // A stream can continue from another replica only if nothing of this one was written.
+    let mut parts = Vec::new();
+    while let Some(request) = saver.request() {
+        parts.extend(saver.parts(client.admin(Some(node), request).await?)?);
+        if saver.keys > 0 || saver.request().is_none() {
             *written = true;
-            out.part(&Part::Records(saved))?;
+            parts.drain(..).try_for_each(|part| out.part(&part))?;
         }
-        progress(keys);
-        if next.is_empty() {
-            return Ok(keys);
-        }
-        (copy, range.start) = (number, next);
+        progress(saver.keys);
     }
+    Ok(saver.keys)
 }
 
 /// Reads a backup part by part.
@@ -321,6 +280,8 @@ struct Reader<R> {
     /// The id of the backup.
     id: u64,
     users: Users,
+    /// Whether it has format 3.
+    has_revisions: bool,
 }
 
 impl<R: Read> Reader<R> {
@@ -328,17 +289,21 @@ impl<R: Read> Reader<R> {
     fn new(mut from: R) -> Result<Self, BackupError> {
         let mut format = [0; FORMAT_1.len()];
         from.read_exact(&mut format).map_err(unreadable)?;
-        if format != FORMAT_1 && format != FORMAT_2 {
-            let text = match format.starts_with(b"quorate backup ") {
+        if ![FORMAT_1, FORMAT_2, FORMAT_3].contains(&&format[..]) {
+            let text = match format.starts_with(ANY_FORMAT) {
+                // The header of the first page of bbolt, and the first byte of its magic number.
+                _ if format == *b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed" => {
+                    "it is a snapshot of etcd; use `quorate import --from-etcd FILE`"
+                }
                 true => "it was written by a newer version of Quorate; restore it with that version",
                 false => "it was not written by `quorate backup`; if it is compressed, decompress it first",
             };
             return Err(BackupError::Damaged(text.to_owned()));
         }
-        let mut reader = Reader { from, id: 0, users: Users::new() };
+        let mut reader = Reader { from, id: 0, users: Users::new(), has_revisions: format == FORMAT_3 };
         let Part::Begin { id, .. } = reader.part()? else { return Err(misplaced_part()) };
         reader.id = id;
-        if format == FORMAT_2 {
+        if format != FORMAT_1 {
             let Part::Users(users) = reader.part()? else { return Err(misplaced_part()) };
             reader.users = users;
         }
@@ -382,9 +347,11 @@ pub fn verify(from: impl Read) -> Result<u64, BackupError> {
     let (mut reader, mut found) = (Reader::new(from)?, 0);
     loop {
         match reader.part()? {
-            Part::Begin { .. } | Part::Users(_) => return Err(misplaced_part()),
-            Part::Records(records) => found += records.len() as u64,
+            Part::Records(records) if !reader.has_revisions => found += records.len() as u64,
+            Part::Keys(records) if reader.has_revisions => found += records.len() as u64,
+            Part::Shard { .. } | Part::Leases(_) if reader.has_revisions => {}
             Part::End { keys } => return check_count(found, keys),
+            _ => return Err(misplaced_part()),
         }
     }
 }
@@ -417,26 +384,31 @@ pub(crate) async fn restore_with_summary(
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let mut reader = Reader::new(from)?;
+    // A load would not add the prefix.
+    if reader.has_revisions && !client.has_key_prefix() {
+        return loading::restore(client, reader, progress).await;
+    }
     prepare(client, reader.id).await?;
     let put = |SavedKey(key, value, ttl_ms)| {
         client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
     };
-    let (mut read, mut saved_marker) = (0, None);
+    let (mut read, mut leased, mut saved_marker) = (0, 0, None);
     let keys = loop {
-        match reader.part()? {
+        let (count, mut records): (_, Vec<_>) = match reader.part()? {
             Part::Begin { .. } | Part::Users(_) => return Err(misplaced_part()),
-            Part::Records(mut records) => {
-                read += records.len() as u64;
-                // If it replaced the marker of this restore, the restore could not be repeated.
-                if let Some(position) = records.iter().position(|saved| saved.0 == MARKER) {
-                    saved_marker = Some(records.remove(position));
-                }
-                let puts = iter(records.into_iter().map(put)).buffer_unordered(MAX_PUTS_IN_FLIGHT);
-                puts.try_for_each(async |_| Ok(())).await?;
-                progress(read);
-            }
-            Part::End { keys } => break check_count(read, keys)?,
+            Part::Shard { .. } | Part::Leases(_) => continue,
+            Part::Records(records) => (records.len(), records),
+            Part::Keys(records) => (records.len(), records.into_iter().filter_map(SavedKey::of).collect()),
+            Part::End { keys } => break check_count(read, keys)? - leased,
+        };
+        (read, leased) = (read + count as u64, leased + (count - records.len()) as u64);
+        // If it replaced the marker of this restore, the restore could not be repeated.
+        if let Some(position) = records.iter().position(|saved| saved.0 == MARKER) {
+            saved_marker = Some(records.remove(position));
         }
+        let puts = iter(records.into_iter().map(put)).buffer_unordered(MAX_PUTS_IN_FLIGHT);
+        puts.try_for_each(async |_| Ok(())).await?;
+        progress(read);
     };
     let mut summary = Summary { keys, ..Summary::default() };
     // The users come last, so that their clients cannot connect to a cluster that has only some of the keys.
@@ -444,8 +416,7 @@ pub(crate) async fn restore_with_summary(
     client.delete(MARKER).await?;
     match saved_marker {
         Some(saved) if is_backup_id(&saved.1) => {
-            let text = "the backup was taken before a restore had finished, so it may lack keys and users";
-            summary.warnings.push(text.to_owned());
+            summary.warnings.push(HALF_RESTORED.to_owned());
             summary.keys -= 1;
         }
         Some(saved) => drop(put(saved).await?),
@@ -459,6 +430,13 @@ pub(super) fn unused_revision() -> Revision {
     // The lost entries may follow an earlier restore or recovery, which raised the revisions in the same way. But a
     // shard has far fewer than a million entries per second, so this clock is always ahead of them.
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as Revision
+}
+
+fn has_data(cluster: &str, key: &[u8]) -> BackupError {
+    let key = quoted(key);
+    BackupError::Refused(format!(
+        "cluster {cluster:?} already has data, such as the key {key}; restore to a new cluster"
+    ))
 }
 
 /// Checks that the cluster has no other data than that of this backup, and raises the revisions of all shards.
@@ -481,12 +459,7 @@ async fn prepare(client: &Client, id: u64) -> Result<(), BackupError> {
         {
             let first = Range { start, end, max_keys: 1, keys_only: true, ..Range::default() };
             if let Some(record) = client.with_shard(shard).range(first).await?.records.first() {
-                let text = format!(
-                    "cluster {:?} already has data, such as the key {}; restore to a new cluster",
-                    map.cluster,
-                    quoted(&record.key)
-                );
-                return Err(BackupError::Refused(text));
+                return Err(has_data(&map.cluster, &record.key));
             }
         }
     }
@@ -531,7 +504,7 @@ mod tests {
         for (format, problem) in [
             (FORMAT_1, "0 keys, expected 2"),
             (FORMAT_2, "its parts are incomplete"),
-            (b"quorate backup 3\n", "a newer version"),
+            (b"quorate backup 4\n", "a newer version"),
         ] {
             let bad = backup(format, &[begin(), Part::End { keys: 2 }]);
             let error = verify(&bad[..]).expect_err(problem).to_string();

@@ -19,13 +19,13 @@ use crate::common::Cluster;
 
 const DENIED: &str = "etcdserver: permission denied";
 
-struct Authority {
+pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: rcgen::Certificate,
 }
 
 impl Authority {
-    fn new() -> Authority {
+    pub(super) fn new() -> Authority {
         let (key, mut params) = (KeyPair::generate().expect("a key"), CertificateParams::default());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Authority { certificate: params.self_signed(&key).expect("signed"), issuer: Issuer::new(params, key) }
@@ -39,7 +39,7 @@ impl Authority {
     }
 
     /// Writes the files of a port, and returns its settings.
-    fn settings(&self, dir: &Path) -> String {
+    pub(super) fn settings(&self, dir: &Path) -> String {
         let (certificate, key) = self.sign("localhost");
         let files = [
             ("certificate", certificate.pem()),
@@ -78,14 +78,14 @@ impl Authority {
         etcd.post("/version", "").await.is_ok().then_some(etcd)
     }
 
-    async fn client(&self, address: &str, name: &str) -> Etcd {
+    pub(super) async fn client(&self, address: &str, name: &str) -> Etcd {
         let connect = async || self.connect(address, Some((self, name)), &TLS13).await;
         wait_until("the port is open", async || connect().await.is_some()).await;
         connect().await.expect("accepted")
     }
 }
 
-async fn add_user(admin: &Client, name: &str, number: u8, read: &[&str], write: &[&str]) -> Token {
+pub(super) async fn add_user(admin: &Client, name: &str, number: u8, read: &[&str], write: &[&str]) -> Token {
     let (token, set) =
         (Token::new([number; 32]), |all: &[&str]| all.iter().map(ToString::to_string).collect());
     let user = User {

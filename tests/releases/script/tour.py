@@ -37,6 +37,7 @@ def keys(r: Recording) -> None:
     r.shell(f"printf '%s\\n' '{exported}' '{operation}' | quorate batch {TIMEOUT}")
     r.quorate("backup keys.backup", "types")
     r.quorate("restore keys.backup", "types", code=1)
+    r.quorate("import --cancel", "types")
 
 
 def leases_and_locks(r: Recording) -> None:

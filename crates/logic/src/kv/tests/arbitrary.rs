@@ -153,7 +153,7 @@ fn load() -> impl Strategy<Value = Command> {
 }
 
 /// Like [`log`], but some logs have loads. All of them leave the store open.
-pub(in crate::logic::kv) fn log_with_loads(length: usize) -> impl Strategy<Value = Vec<LogCommand>> {
+pub(in crate::kv) fn log_with_loads(length: usize) -> impl Strategy<Value = Vec<LogCommand>> {
     let loads = proptest::collection::vec((load(), 0..3usize), 4..16);
     (log(length), proptest::option::weighted(0.3, (loads, 0..8usize))).prop_map(|(mut log, loads)| {
         let Some((loads, mut position)) = loads else { return log };

@@ -1,0 +1,62 @@
+//! Notices that the shard was restored, which changes the `cluster_id` in headers. Clients such as Patroni then drop
+//! what they have cached.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::Gateway;
+use crate::logic::clerk::Action;
+use crate::logic::kv::op::{Op, OpResult, Reply, Revision};
+use crate::messages::client::{Answer, Consistency};
+
+/// A restore raises the revision to the time in microseconds, and so by more than this.
+const CHECK_EVERY: Revision = 1 << 16;
+
+/// A call is answered with the old ID if the check takes longer, as it does without a leader.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Restores {
+    /// The attempt of the last restore; 0 if there was none.
+    last: AtomicU64,
+    /// The revision as of which that is known; 0 before the first check.
+    checked: AtomicU64,
+}
+
+impl Restores {
+    pub(super) fn last(&self) -> u64 {
+        self.last.load(Ordering::Relaxed)
+    }
+
+    /// Whether the shard may have been restored since the last check, given that it has this revision.
+    pub(super) fn is_due(&self, revision: Revision) -> bool {
+        let checked = self.checked.load(Ordering::Acquire);
+        checked == 0 || revision >= checked + CHECK_EVERY
+    }
+}
+
+impl Gateway {
+    /// Looks up the last restore as of this revision or a later one.
+    pub(super) async fn check_restores(&self, least: Revision) {
+        let check = async {
+            let local = (Consistency::Stale, Some(self.spec.router.me().node));
+            for (consistency, node) in [local, (Consistency::Linearizable, None)] {
+                let answer =
+                    self.own().call(Action::Read { op: Op::LoadStatus, consistency, wait_ms: 0, node }).await;
+                if let Ok(Answer::Kv(Reply { revision, result: OpResult::LoadStatus(status) })) = answer
+                    && revision >= least.max(self.restores.checked.load(Ordering::Acquire))
+                {
+                    self.restores
+                        .last
+                        .store(if status.backup == 0 { 0 } else { status.attempt }, Ordering::Relaxed);
+                    // A closed shard has yet to raise its revision, but this does not change the attempt.
+                    self.restores.checked.fetch_max(revision, Ordering::Release);
+                    return;
+                }
+            }
+        };
+        let _ = timeout(TIMEOUT, check).await;
+    }
+}

@@ -1,0 +1,175 @@
+//! import: move the keys and leases of etcd into an empty cluster.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hyper::Uri;
+use serde_json::json;
+
+use super::cluster::ClusterArgs;
+use super::progress::Progress;
+use super::text::{counted, parse_ttl};
+use super::{input, output};
+use crate::logic::etcd::proto::AuthenticateRequest;
+use crate::net::etcd::EtcdClient;
+use crate::net::tls::port_client;
+use crate::node::exit::Failure;
+use crate::node::import::{self, Imported, Snapshot, Stage};
+
+/// The password of `--etcd-user`. There is no flag for it, because other users of the machine can read command lines.
+const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";
+
+/// Move the keys and leases of etcd into an empty cluster.
+///
+/// Keys keep their versions and revisions, and leases their IDs. From a running etcd, the command copies all keys and
+/// follows their changes. When you have stopped the programs that write to etcd, it compares all keys and finishes.
+///
+/// Until then the cluster serves no clients, and nothing expires. If the command is interrupted, run it again.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  quorate import --from-etcd http://127.0.0.1:2379
+  quorate import --from-etcd https://10.0.0.1:2379 --etcd-cacert ca.crt --etcd-cert client.crt --etcd-key client.key
+  quorate import --from-etcd snapshot.db
+  quorate import --cancel")]
+pub(super) struct Args {
+    /// Client URL of a running etcd, or a file from `etcdctl snapshot save`
+    #[arg(long, value_name = "SOURCE", required_unless_present = "cancel")]
+    from_etcd: Option<PathBuf>,
+    /// Name of the port that will serve the keys (etcd.name); needed with several shards
+    #[arg(long, value_name = "NAME", value_parser = parse_port)]
+    port: Option<String>,
+    /// Finish when a running etcd has had no write for this time
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = parse_ttl)]
+    idle: Duration,
+    /// Certificate of the authority of etcd, for an https URL
+    #[arg(long, value_name = "FILE")]
+    etcd_cacert: Option<PathBuf>,
+    /// Client certificate for etcd
+    #[arg(long, value_name = "FILE", requires_all = ["etcd_key", "etcd_cacert"])]
+    etcd_cert: Option<PathBuf>,
+    /// Key of that certificate
+    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
+    etcd_key: Option<PathBuf>,
+    /// User of etcd, whose password is in ETCDCTL_PASSWORD
+    #[arg(long, value_name = "NAME")]
+    etcd_user: Option<String>,
+    /// Remove what an unfinished import or restore has written, and serve clients again
+    #[arg(long, conflicts_with_all = ["from_etcd", "port"])]
+    cancel: bool,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+fn parse_port(name: &str) -> Result<String, String> {
+    match name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+        true => Ok(name.to_owned()),
+        false => Err("write the value of etcd.name: at most 64 letters, digits, dots, dashes or underscores"
+            .to_owned()),
+    }
+}
+
+impl Args {
+    pub(super) fn run(self) -> Result<u8, Failure> {
+        let Some(source) = &self.from_etcd else { return self.cancel() };
+        let Imported { keys, leases, source_revision, revision, warnings } = match source.to_str() {
+            Some(url) if url.contains("://") => self.import_running(url)?,
+            _ => self.import_file(source)?,
+        };
+        for warning in &warnings {
+            // The work is done, so a failure to print the warning does not matter.
+            let _ = writeln!(io::stderr(), "quorate: warning: {warning}");
+        }
+        let text = format!(
+            "imported {} and {} as of revision {source_revision}; the cluster continues at revision {revision}",
+            counted(keys, "key"),
+            counted(leases, "lease")
+        );
+        let value = json!({
+            "keys": keys, "leases": leases, "source_revision": source_revision, "revision": revision,
+            "warnings": warnings,
+        });
+        output::print(self.cluster.json, text, &value)
+    }
+
+    fn cancel(&self) -> Result<u8, Failure> {
+        let opened = self.cluster.run(async |client| import::cancel(client).await)?;
+        let text = match opened.len() {
+            0 => "no import or restore is unfinished".to_owned(),
+            count => format!("emptied and opened {}", counted(count as u64, "shard")),
+        };
+        output::print(self.cluster.json, text, &json!({"shards": opened}))
+    }
+
+    fn import_file(&self, path: &Path) -> Result<Imported, Failure> {
+        let name = path.display().to_string();
+        if !path.is_file() {
+            return Err(Failure::usage(format!(
+                "{name} is not a regular file; name a snapshot, or a running etcd with http:// or https://"
+            )));
+        }
+        let waiting = Progress::waiting(format!("checking {name}"));
+        let snapshot = Snapshot::open(File::open(path).map_err(|error| input::unreadable(&name, &error))?)?;
+        drop(waiting);
+        self.cluster.run(async |client| {
+            let keys = import::prepare(client, self.port.as_deref().unwrap_or_default()).await?;
+            import::from_file(client, &keys, snapshot, &self.reporter()).await
+        })
+    }
+
+    fn import_running(&self, text: &str) -> Result<Imported, Failure> {
+        let is_plain = |url: &Uri| url.path() == "/" && url.query().is_none() && !text.contains(['@', ',']);
+        let url = text.parse::<Uri>().ok().filter(is_plain).unwrap_or_default();
+        let tls = match (url.scheme_str(), &self.etcd_cacert) {
+            (Some("http"), None) => None,
+            (Some("https"), Some(authority)) => {
+                let identity = self.etcd_cert.as_deref().zip(self.etcd_key.as_deref());
+                Some(port_client(authority, identity).map_err(|error| Failure::usage(error.to_string()))?)
+            }
+            (Some("http"), Some(_)) => return Err(Failure::usage("certificates need a URL with https://")),
+            (Some("https"), None) => return Err(Failure::usage("a URL with https:// needs --etcd-cacert")),
+            // It is not repeated, because it may contain a password.
+            _ => {
+                return Err(Failure::usage(
+                    "--from-etcd needs the URL of one member, such as http://127.0.0.1:2379",
+                ));
+            }
+        };
+        let login = match (self.etcd_user.clone(), std::env::var(PASSWORD_VARIABLE)) {
+            (Some(name), Ok(password)) => Some(AuthenticateRequest { name, password }),
+            (Some(_), Err(_)) => {
+                return Err(Failure::usage(format!("--etcd-user needs a password in {PASSWORD_VARIABLE}")));
+            }
+            (None, _) => None,
+        };
+        self.cluster.run(async |client| {
+            let keys = import::prepare(client, self.port.as_deref().unwrap_or_default()).await?;
+            let etcd = EtcdClient::connect(&url, tls, login, self.cluster.timeout).await?;
+            import::from_running(client, &keys, &etcd, self.idle, &self.reporter()).await
+        })
+    }
+
+    fn reporter(&self) -> impl Fn(Stage) {
+        let (progress, has_asked) = (Progress::bar("importing", 0), Cell::new(false));
+        let idle = humantime::format_duration(self.idle);
+        move |stage| {
+            let (done, all, text) = match stage {
+                Stage::Copying(done, all) => (done, all, format!("copied {done} of {all}")),
+                Stage::Comparing(done, all) => (done, all, format!("compared {done} of {all} keys")),
+                Stage::Following(revision) => {
+                    if !has_asked.replace(true) {
+                        progress.print(&format!(
+                            "copied all keys; stop the programs that write to etcd. The import finishes after {idle} \
+                             without a write"
+                        ));
+                    }
+                    (1, 1, format!("following etcd at revision {revision}"))
+                }
+            };
+            progress.set_length(all);
+            progress.set(done, text);
+        }
+    }
+}

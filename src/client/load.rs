@@ -1,0 +1,100 @@
+//! Loads records with their versions and revisions into an empty shard, for restores and imports.
+
+use std::time::Duration;
+
+use super::{Client, unexpected_response};
+use crate::logic::clerk::ClerkError;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{
+    Command, LoadStatus, LoadStep, LoadedLease, Op, OpResult, Range, Record, Reply, Revision,
+};
+
+/// The size of a write: its keys and values in bytes, unless one record is larger, and its records and leases.
+const WRITE_BYTES: usize = 1 << 20;
+const WRITE_ITEMS: usize = 4096;
+
+/// The least time that a step may take. Some of them look at all keys.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A load that has begun. The shard stays closed if it is dropped.
+pub(crate) struct Loader {
+    client: Client,
+    attempt: u64,
+    writes: u64,
+    leases: Vec<LoadedLease>,
+    records: Vec<Record>,
+    bytes: usize,
+}
+
+impl Client {
+    pub(crate) async fn load_status(&self, shard: ShardId) -> Result<LoadStatus, ClerkError> {
+        match self.with_shard(shard).read(Op::LoadStatus).await?.result {
+            OpResult::LoadStatus(status) => Ok(*status),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Closes a shard without keys, or replaces its unfinished load. `backup` is 0 for an import.
+    pub(crate) async fn begin_load(&self, shard: ShardId, backup: u64) -> Result<Loader, ClerkError> {
+        let client = self.with_shard(shard).with_deadline(self.deadline.map(|time| time.max(STEP_TIMEOUT)));
+        let (leases, records) = (Vec::new(), Vec::new());
+        let loader = Loader { client, attempt: fastrand::u64(1..), writes: 0, leases, records, bytes: 0 };
+        loader.step(LoadStep::Begin { backup }).await?;
+        Ok(loader)
+    }
+}
+
+impl Loader {
+    async fn step(&self, step: LoadStep) -> Result<Reply, ClerkError> {
+        self.client.write(Command::Load { attempt: self.attempt, step: Box::new(step) }).await
+    }
+
+    async fn make_space(&mut self, bytes: usize) -> Result<(), ClerkError> {
+        if self.bytes + bytes > WRITE_BYTES || self.leases.len() + self.records.len() >= WRITE_ITEMS {
+            self.flush().await?;
+        }
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    pub(crate) async fn add_lease(&mut self, lease: LoadedLease) -> Result<(), ClerkError> {
+        self.make_space(0).await?;
+        self.leases.push(lease);
+        Ok(())
+    }
+
+    /// Adds or replaces a record, or removes it if its version is 0.
+    pub(crate) async fn add_record(&mut self, record: Record) -> Result<(), ClerkError> {
+        self.make_space(record.payload()).await?;
+        self.records.push(record);
+        Ok(())
+    }
+
+    /// Writes what was added.
+    pub(crate) async fn flush(&mut self) -> Result<(), ClerkError> {
+        if !self.leases.is_empty() || !self.records.is_empty() {
+            (self.writes, self.bytes) = (self.writes + 1, 0);
+            let (leases, records) = (std::mem::take(&mut self.leases), std::mem::take(&mut self.records));
+            self.step(LoadStep::Write { number: self.writes, leases, records }).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads a page of the shard, with the keys of the cluster itself, and advances `rest` past it.
+    pub(crate) async fn read(&mut self, rest: &mut Option<Range>) -> Result<Option<Vec<Record>>, ClerkError> {
+        let Some(range) = rest.take() else { return Ok(None) };
+        self.flush().await?;
+        let page = Range { max_keys: WRITE_ITEMS as u32, max_bytes: WRITE_BYTES as u32, ..range.clone() };
+        let OpResult::Records { records, next } = self.step(LoadStep::Read(page)).await?.result else {
+            return Err(unexpected_response());
+        };
+        *rest = (!next.is_empty()).then_some(Range { start: next, ..range });
+        Ok(Some(records))
+    }
+
+    /// Opens the shard above this revision, and returns its revision.
+    pub(crate) async fn open(mut self, after: Revision) -> Result<Revision, ClerkError> {
+        self.flush().await?;
+        Ok(self.step(LoadStep::Open { after }).await?.revision)
+    }
+}

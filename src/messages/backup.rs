@@ -1,0 +1,144 @@
+//! The format of a backup, and the requests that read a shard for one. `docs/backup.md` describes the format.
+//!
+//! A line names the format. Each new one makes a release that would omit its contents reject the backup: format 2 adds
+//! the users, and format 3 versions, revisions and leases.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::admin::{AdminReply, AdminRequest};
+use crate::logic::access::Users;
+use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::RESERVED_KEYS;
+use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, OpResult, Range, Record, Reply, Revision};
+
+/// The first line of a backup.
+pub(crate) const FORMAT_1: &[u8] = b"quorate backup 1\n";
+pub(crate) const FORMAT_2: &[u8] = b"quorate backup 2\n";
+pub(crate) const FORMAT_3: &[u8] = b"quorate backup 3\n";
+/// What that line begins with in every format.
+pub(crate) const ANY_FORMAT: &[u8] = b"quorate backup ";
+
+/// Bytes of keys and values per part.
+pub(crate) const PART_BYTES: u32 = 1 << 20;
+
+/// A part of a backup.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Part {
+    /// The first part: a random id, and the name of the cluster.
+    Begin { id: u64, cluster: String },
+    /// In formats 1 and 2: keys with their values.
+    Records(Vec<SavedKey>),
+    /// The last part. It has the number of keys, so that a truncated backup is detected.
+    End { keys: u64 },
+    /// The second part from format 2 on: the users, with the hashes of their tokens.
+    Users(Users),
+    /// In format 3, begins a shard: the number of shards of the cluster, and the revision of this one.
+    Shard { shards: u32, revision: Revision },
+    /// Leases of that shard. They precede its keys.
+    Leases(Vec<LoadedLease>),
+    /// Keys of that shard.
+    Keys(Vec<Record>),
+}
+
+/// Key, value, and remaining time to live in milliseconds (0: unlimited).
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SavedKey(pub(crate) Bytes, pub(crate) Bytes, pub(crate) u64);
+
+impl SavedKey {
+    /// Returns what formats 1 and 2 keep of a record, if anything.
+    pub(crate) fn of(record: Record) -> Option<SavedKey> {
+        let ttl_ms = match record.lifetime {
+            Lifetime::Forever => 0,
+            Lifetime::Ttl(left) => left.max(1),
+            Lifetime::Lease(_) => return None,
+        };
+        Some(SavedKey(record.key, record.value, ttl_ms))
+    }
+}
+
+impl Part {
+    /// Returns the length of the body (u32) and its XXH3 hash (u64), both little-endian, and the body.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let body = match self {
+            // Permissions omit their empty fields, so the others need names.
+            Part::Users(_) => rmp_serde::to_vec_named(self),
+            _ => rmp_serde::to_vec(self),
+        };
+        let body = body.expect("plain data has a MessagePack form");
+        let length = u32::try_from(body.len()).expect("a part is short");
+        [&length.to_le_bytes()[..], &xxh3_64(&body).to_le_bytes(), &body].concat()
+    }
+}
+
+/// Turns a copy of a shard into parts. All its requests must go to the same node.
+pub(crate) struct ShardSaver {
+    /// The number of shards; `None` for formats 1 and 2.
+    shards: Option<u32>,
+    copy: u64,
+    revision: Revision,
+    /// The keys that are left.
+    range: Option<Range>,
+    has_all_leases: bool,
+    leases: BTreeSet<LeaseId>,
+    /// The number of keys in the parts so far.
+    pub(crate) keys: u64,
+}
+
+impl ShardSaver {
+    /// Saves these keys as of this revision or a later one.
+    pub(crate) fn new(shards: Option<u32>, range: Range, revision: Revision) -> ShardSaver {
+        let (range, has_all_leases) = (Some(Range { max_bytes: PART_BYTES, ..range }), shards.is_none());
+        ShardSaver { shards, copy: 0, revision, range, has_all_leases, leases: BTreeSet::new(), keys: 0 }
+    }
+
+    /// Returns the next request, unless the shard is complete.
+    pub(crate) fn request(&self) -> Option<AdminRequest> {
+        let (copy, revision, range) = (self.copy, self.revision, self.range.clone()?);
+        Some(match self.has_all_leases {
+            true => AdminRequest::Backup { copy, revision, range },
+            false => AdminRequest::BackupLeases { copy, revision, after: self.leases.last().copied() },
+        })
+    }
+
+    /// Returns the parts for the reply to that request.
+    pub(crate) fn parts(&mut self, reply: AdminReply) -> Result<Vec<Part>, ClerkError> {
+        let unexpected = || ClerkError::Invalid("unexpected response".to_owned());
+        let AdminReply::Backup { copy, reply: Reply { revision, result } } = reply else {
+            return Err(unexpected());
+        };
+        let shards = self.shards.filter(|_| self.copy == 0);
+        let mut parts = Vec::from_iter(shards.map(|shards| Part::Shard { shards, revision }));
+        self.copy = copy;
+        match result {
+            OpResult::Leases { leases, more } => {
+                self.has_all_leases = !more;
+                self.leases.extend(leases.iter().map(|status| status.lease));
+                let leases =
+                    leases.into_iter().map(|it| LoadedLease::new(it.lease, it.ttl_ms, Some(it.owner)));
+                parts.push(Part::Leases(leases.collect()));
+            }
+            OpResult::Records { mut records, next } => {
+                self.range =
+                    self.range.take().filter(|_| !next.is_empty()).map(|it| Range { start: next, ..it });
+                // Sessions are not saved, and so neither are their keys.
+                records.retain(|record| match record.lifetime {
+                    _ if record.key.starts_with(RESERVED_KEYS.as_bytes()) => false,
+                    Lifetime::Lease(lease) => self.leases.contains(&lease),
+                    Lifetime::Forever | Lifetime::Ttl(_) => true,
+                });
+                self.keys += records.len() as u64;
+                match self.shards {
+                    _ if records.is_empty() => {}
+                    Some(_) => parts.push(Part::Keys(records)),
+                    None => parts.push(Part::Records(records.into_iter().filter_map(SavedKey::of).collect())),
+                }
+            }
+            _ => return Err(unexpected()),
+        }
+        Ok(parts)
+    }
+}

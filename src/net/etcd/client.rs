@@ -1,0 +1,214 @@
+//! A client of a real etcd, for imports: gRPC on one connection.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::client::{Builder, SendRequest};
+use h2::{RecvStream, SendStream};
+use hyper::header::{CONTENT_TYPE, TE};
+use hyper::{HeaderMap, Request, Uri};
+use prost::Message;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::grpc::MEDIA_TYPE;
+use crate::logic::etcd::framing::{self, Deframer};
+use crate::logic::etcd::method::Method;
+use crate::logic::etcd::proto::{AuthenticateRequest, AuthenticateResponse};
+use crate::logic::etcd::status::{Code, Status};
+
+const DEFAULT_PORT: u16 = 2379;
+
+/// A longer response is [`Status::TOO_LARGE`].
+const MAX_RESPONSE_BYTES: usize = 128 << 20;
+
+/// The window of a call. That of the connection is larger, so that a watch that is not read blocks no other call.
+const WINDOW_BYTES: u32 = 8 << 20;
+
+/// The least time that a call may take.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) struct EtcdClient {
+    sender: SendRequest<Bytes>,
+    /// The scheme and the authority.
+    origin: String,
+    login: Option<AuthenticateRequest>,
+    token: RefCell<String>,
+    timeout: Duration,
+}
+
+/// The responses of a call.
+pub(crate) struct Answers {
+    body: RecvStream,
+    deframer: Deframer,
+    /// Dropping it would cancel a watch.
+    _requests: SendStream<Bytes>,
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Status {
+    Status::new(Code::Unavailable, error.to_string())
+}
+
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> Result<SendRequest<Bytes>, Status> {
+    let mut builder = Builder::new();
+    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(4 * WINDOW_BYTES);
+    let (sender, mut connection) = builder.handshake(stream).await.map_err(unavailable)?;
+    let mut pings = connection.ping_pong().expect("it is taken once");
+    // A server that expects TLS, or another certificate, ends the connection only now.
+    tokio::select! {
+        biased;
+        ended = &mut connection => {
+            return Err(ended.map_or_else(unavailable, |()| unavailable("the server has closed the connection")));
+        }
+        answered = pings.ping(h2::Ping::opaque()) => answered.map_err(unavailable)?,
+    };
+    // Its errors are those of the calls. It ends when the client is dropped.
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+/// Returns the error in the trailers of a call, if it has one.
+fn check(fields: &HeaderMap) -> Result<(), Status> {
+    let text = |name| fields.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+    let Some(number) = text("grpc-status").filter(|number| number != "0") else { return Ok(()) };
+    let known = [
+        Code::InvalidArgument,
+        Code::PermissionDenied,
+        Code::FailedPrecondition,
+        Code::OutOfRange,
+        Code::Unavailable,
+        Code::Unauthenticated,
+    ];
+    let code = known.into_iter().find(|code| number.parse() == Ok(*code as u16)).unwrap_or(Code::Unknown);
+    Err(Status::new(code, text("grpc-message").unwrap_or_else(|| format!("status {number}"))))
+}
+
+impl EtcdClient {
+    /// Connects within `patience`, and authenticates if there is a user.
+    pub(crate) async fn connect(
+        url: &Uri,
+        tls: Option<Arc<ClientConfig>>,
+        login: Option<AuthenticateRequest>,
+        patience: Duration,
+    ) -> Result<EtcdClient, Status> {
+        let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(DEFAULT_PORT));
+        let origin = format!("{}://{host}:{port}", if tls.is_some() { "https" } else { "http" });
+        let host = host.trim_matches(['[', ']']);
+        let open = async {
+            let tcp = TcpStream::connect((host, port)).await.map_err(unavailable)?;
+            tcp.set_nodelay(true).map_err(unavailable)?;
+            let Some(tls) = tls else { return handshake(tcp).await };
+            let name = ServerName::try_from(host.to_owned()).map_err(unavailable)?;
+            handshake(TlsConnector::from(tls).connect(name, tcp).await.map_err(unavailable)?).await
+        };
+        let opened = timeout(patience, open).await.unwrap_or_else(|_| Err(unavailable("no answer in time")));
+        let sender = opened.map_err(|Status { message, .. }| {
+            unavailable(format!(
+                "no connection to {origin}: {message}; check the URL, its scheme and the certificates"
+            ))
+        })?;
+        let client = EtcdClient {
+            sender,
+            origin,
+            login,
+            token: RefCell::default(),
+            timeout: patience.max(CALL_TIMEOUT),
+        };
+        client.authenticate().await?;
+        Ok(client)
+    }
+
+    async fn authenticate(&self) -> Result<(), Status> {
+        let Some(login) = &self.login else { return Ok(()) };
+        match self.call_once::<AuthenticateResponse>(Method::Authenticate, login).await {
+            Ok(response) => *self.token.borrow_mut() = response.token,
+            Err(status) if status == Status::AUTH_NOT_ENABLED => {}
+            Err(status) => return Err(status),
+        }
+        Ok(())
+    }
+
+    /// Makes a call with one response.
+    pub(crate) async fn call<A: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<A, Status> {
+        match self.call_once(method, request).await {
+            // Tokens expire.
+            Err(status) if status.code == Code::Unauthenticated && self.login.is_some() => {
+                self.authenticate().await?;
+                self.call_once(method, request).await
+            }
+            response => response,
+        }
+    }
+
+    async fn call_once<A: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<A, Status> {
+        let mut answers = self.stream(method, request).await?;
+        let read = async {
+            let response = answers.next().await?;
+            // Reads to the end, because a server limits the calls that a client may cancel.
+            answers.next::<A>().await?;
+            response.ok_or_else(|| unavailable("it has ended a call without a response"))
+        };
+        timeout(self.timeout, read).await.map_err(|_| unavailable("no answer in time"))?
+    }
+
+    /// Starts a call with one request.
+    pub(crate) async fn stream(&self, method: Method, request: &impl Message) -> Result<Answers, Status> {
+        let mut head = Request::post(format!("{}{}", self.origin, method.path()));
+        head = head.header(CONTENT_TYPE, MEDIA_TYPE).header(TE, "trailers");
+        let token = self.token.borrow().clone();
+        if !token.is_empty() && method != Method::Authenticate {
+            head = head.header("token", token);
+        }
+        let head = head.body(()).map_err(unavailable)?;
+        let mut framed = framing::prefix(request.encoded_len())?;
+        framed.extend_from_slice(&request.encode_to_vec());
+        let start = async {
+            let (response, mut requests) = self.sender.clone().ready().await?.send_request(head, false)?;
+            requests.send_data(framed.freeze(), !method.is_stream())?;
+            Ok::<_, h2::Error>((response.await?.into_parts(), requests))
+        };
+        let started = timeout(self.timeout, start).await.map_err(|_| unavailable("no answer in time"))?;
+        let ((head, body), _requests) = started.map_err(unavailable)?;
+        check(&head.headers)?;
+        if !head.status.is_success() {
+            return Err(unavailable(format!(
+                "{} answers {}; use a client URL of etcd",
+                self.origin, head.status
+            )));
+        }
+        Ok(Answers { body, deframer: Deframer::grpc(MAX_RESPONSE_BYTES), _requests })
+    }
+}
+
+impl Answers {
+    /// Returns the next response; `None` after the last one. Cancel-safe.
+    pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Status> {
+        loop {
+            if let Some(message) = self.deframer.pop()? {
+                return Ok(Some(A::decode(message)?));
+            }
+            let Some(data) = self.body.data().await.transpose().map_err(unavailable)? else {
+                check(&self.body.trailers().await.map_err(unavailable)?.unwrap_or_default())?;
+                return Ok(None);
+            };
+            self.deframer.push(&data);
+            self.body.flow_control().release_capacity(data.len()).map_err(unavailable)?;
+        }
+    }
+}

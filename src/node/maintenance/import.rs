@@ -1,0 +1,161 @@
+//! Imports the keys and leases of etcd, with their versions, revisions and IDs. See `docs/etcd-import.md`.
+//!
+//! * `live`: from a running etcd.
+//! * `file`: from a snapshot. `bolt`: its format.
+
+mod bolt;
+mod file;
+mod live;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::file::verify_snapshot;
+pub(crate) use self::file::{Snapshot, from_file};
+pub(crate) use self::live::from_running;
+use crate::client::{Client, Loader};
+use crate::logic::cluster::RESERVED_KEYS;
+use crate::logic::etcd::keyspace::{Keyspace, lease_id};
+use crate::logic::etcd::proto::KeyValue;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Lifetime, LoadedLease, Range, Record, Revision};
+use crate::logic::kv::{Sharding, quoted};
+use crate::node::exit::{self, Failure};
+
+/// The time to live of a lease that keys have, but that etcd has lost, in seconds.
+const LOST_LEASE_TTL: i64 = 3600;
+
+/// What an import is doing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stage {
+    /// The number of copied records, and of all.
+    Copying(u64, u64),
+    /// Waits for the writers to stop, and has the changes up to this revision.
+    Following(Revision),
+    /// The number of compared keys, and of all.
+    Comparing(u64, u64),
+}
+
+/// What an import has done.
+#[derive(Debug)]
+pub(crate) struct Imported {
+    pub keys: u64,
+    pub leases: u64,
+    /// The revision of etcd, and the first one that the cluster serves.
+    pub source_revision: Revision,
+    pub revision: Revision,
+    pub warnings: Vec<String>,
+}
+
+/// The times to live of leases in seconds, by their IDs in etcd.
+type Leases = BTreeMap<i64, i64>;
+
+/// The shard that is being filled.
+struct Destination {
+    keys: Keyspace,
+    loader: Loader,
+}
+
+/// Returns the keys of the port with this name, after checking that its shard can take an import.
+pub(crate) async fn prepare(client: &Client, port: &str) -> Result<Keyspace, Failure> {
+    let map = client.cluster().await?;
+    if map.shards > 1 && port.is_empty() {
+        let text =
+            format!("the cluster has {} shards; pass --port with the etcd.name of its nodes", map.shards);
+        return Err(Failure::usage(text));
+    }
+    let keys = Keyspace::new(port, Sharding::new(map.shards));
+    let status = client.load_status(keys.shard).await?;
+    if status.has_keys && !status.closed {
+        let (cluster, key) = (map.cluster, quoted(&status.first_key));
+        let text = match map.shards {
+            1 => format!(
+                "cluster {cluster:?} already has data, such as the key {key}; import into a new cluster, or delete \
+                 all its keys with `quorate del --prefix '' --all`"
+            ),
+            _ => format!(
+                "shard {} of cluster {cluster:?} already has data, such as the key {key}; import into a new cluster, \
+                 or choose a port name that belongs to an empty shard",
+                keys.shard.0
+            ),
+        };
+        return Err(Failure::new(exit::REFUSED, text));
+    }
+    Ok(keys)
+}
+
+/// Removes what unfinished imports and restores have written, and opens their shards. Returns those.
+pub(crate) async fn cancel(client: &Client) -> Result<Vec<ShardId>, Failure> {
+    let mut opened = Vec::new();
+    for shard in Sharding::new(client.cluster().await?.shards).all() {
+        if client.load_status(shard).await?.closed {
+            client.begin_load(shard, 0).await?.open(0).await?;
+            opened.push(shard);
+        }
+    }
+    Ok(opened)
+}
+
+/// Adds to an error what it means for the cluster, once the import has begun.
+fn unfinished(Failure { message, code }: Failure) -> Failure {
+    let advice = "The import is unfinished, and its shard serves no clients: repeat it, or run `quorate import --cancel`";
+    Failure::new(code, format!("{message}. {advice}"))
+}
+
+/// Returns the record for a key of etcd. That of a deletion has version 0.
+fn record(keys: &Keyspace, kv: KeyValue) -> Record {
+    Record {
+        key: keys.key(&kv.key),
+        value: kv.value,
+        version: kv.version as u64,
+        created: kv.create_revision as Revision,
+        modified: kv.mod_revision as Revision,
+        lifetime: if kv.lease == 0 { Lifetime::Forever } else { Lifetime::Lease(keys.lease(kv.lease)) },
+    }
+}
+
+impl Destination {
+    async fn begin(client: &Client, keys: &Keyspace) -> Result<Destination, Failure> {
+        Ok(Destination { keys: keys.clone(), loader: client.begin_load(keys.shard, 0).await? })
+    }
+
+    async fn add(&mut self, kv: KeyValue) -> Result<(), Failure> {
+        Ok(self.loader.add_record(record(&self.keys, kv)).await?)
+    }
+
+    /// Reads the next page of what was added.
+    async fn read(&mut self, rest: &mut Option<Range>) -> Result<Option<Vec<Record>>, Failure> {
+        let mut page = self.loader.read(rest).await?;
+        page.iter_mut()
+            .for_each(|page| page.retain(|record| !record.key.starts_with(RESERVED_KEYS.as_bytes())));
+        Ok(page)
+    }
+
+    /// Adds the leases, and opens the shard at the revision after `after`.
+    async fn finish(
+        mut self,
+        leases: Leases,
+        source_revision: Revision,
+        after: Revision,
+    ) -> Result<Imported, Failure> {
+        let (mut keys, mut lost) = (0, BTreeSet::new());
+        let mut rest = Some(Range { keys_only: true, ..Range::default() });
+        while let Some(page) = self.read(&mut rest).await? {
+            keys += page.len() as u64;
+            lost.extend(page.iter().filter_map(|record| match record.lifetime {
+                Lifetime::Lease(lease) => Some(lease_id(lease)).filter(|id| !leases.contains_key(id)),
+                Lifetime::Forever | Lifetime::Ttl(_) => None,
+            }));
+        }
+        let warnings = Vec::from_iter(lost.first().map(|first| {
+            format!("etcd has keys whose lease does not exist, such as the lease {first:x}; they expire in an hour")
+        }));
+        let count = leases.len() as u64;
+        for (id, ttl) in leases.into_iter().chain(lost.into_iter().map(|id| (id, LOST_LEASE_TTL))) {
+            // In etcd, leases have no owners.
+            let lease = LoadedLease::new(self.keys.lease(id), (ttl.max(1) as u64).saturating_mul(1000), None);
+            self.loader.add_lease(lease).await?;
+        }
+        let revision = self.loader.open(after).await?;
+        Ok(Imported { keys, leases: count, source_revision, revision, warnings })
+    }
+}

@@ -1,0 +1,195 @@
+//! Imports a snapshot of etcd, or the database of a stopped member.
+//!
+//! The bucket `key` has every change since the last compaction, by revision, so replaying it gives the keys without
+//! holding them in memory. `lease` has the leases, and `meta` the revision of that compaction.
+
+use std::io::{Read, Seek, SeekFrom};
+
+use bytes::Bytes;
+use prost::Message;
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+
+use super::bolt::{Bolt, Cursor, Error, damaged};
+use super::{Destination, Imported, Leases, Stage, unfinished};
+use crate::client::Client;
+use crate::logic::etcd::keyspace::Keyspace;
+use crate::logic::etcd::proto::KeyValue;
+use crate::logic::kv::limits::caps;
+use crate::logic::kv::op::Revision;
+use crate::messages::backup::ANY_FORMAT;
+use crate::node::backup::REVISION_GAP;
+use crate::node::exit::{self, Failure};
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredLease {
+    #[prost(int64, tag = 1)]
+    id: i64,
+    #[prost(int64, tag = 2)]
+    ttl: i64,
+}
+
+/// A snapshot that has been checked.
+pub(crate) struct Snapshot<R> {
+    bolt: Bolt<R>,
+    leases: Leases,
+    /// The number of changes, and the revision after them.
+    changes: u64,
+    revision: Revision,
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let text = match error {
+            Error::Io(error) => {
+                return Failure::new(exit::UNAVAILABLE, format!("cannot read the snapshot: {error}"));
+            }
+            Error::Foreign => {
+                "it was not written by etcd; if it is compressed, decompress it first".to_owned()
+            }
+            Error::Damaged(text) => format!("{text}; take a new one with `etcdctl snapshot save`"),
+        };
+        Failure::new(exit::DAMAGED, format!("invalid snapshot: {text}"))
+    }
+}
+
+/// Checks that a snapshot of etcd is complete and undamaged, without a cluster. Returns its revision.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn verify_snapshot(file: impl Read + Seek) -> Result<Revision, Failure> {
+    Ok(Snapshot::open(file)?.revision)
+}
+
+/// Parses the place of a change: its revision, `_`, its position in the revision, and `t` for a deletion.
+fn place(bytes: &[u8]) -> Result<(Revision, bool), Error> {
+    match bytes.split_first_chunk().map(|(revision, rest)| (Revision::from_be_bytes(*revision), rest)) {
+        Some((revision, [b'_', _, _, _, _, _, _, _, _, mark @ ..]))
+            if matches!(mark, [] | [b't']) && revision < caps::LOADED_REVISION - REVISION_GAP =>
+        {
+            Ok((revision, !mark.is_empty()))
+        }
+        _ => damaged("it has an invalid revision"),
+    }
+}
+
+/// Checks the SHA-256 that follows the database in a snapshot.
+fn check_hash(file: &mut (impl Read + Seek), length: u64) -> Result<(), Error> {
+    file.rewind()?;
+    let (mut hasher, mut buffer, mut left) = (Context::new(&SHA256), vec![0; 64 << 10], length);
+    while left > 0 {
+        let part = &mut buffer[..left.min(64 << 10) as usize];
+        file.read_exact(part)?;
+        hasher.update(part);
+        left -= part.len() as u64;
+    }
+    let mut stored = [0; SHA256_OUTPUT_LEN];
+    file.read_exact(&mut stored)?;
+    if hasher.finish().as_ref() == stored { Ok(()) } else { damaged("its SHA-256 does not match") }
+}
+
+impl<R: Read + Seek> Snapshot<R> {
+    /// Reads the whole file, so that a damaged one is not imported in part.
+    pub(crate) fn open(mut file: R) -> Result<Snapshot<R>, Failure> {
+        let mut start = Vec::new();
+        (&mut file).take(ANY_FORMAT.len() as u64).read_to_end(&mut start).map_err(Error::Io)?;
+        if start == ANY_FORMAT {
+            return Err(Failure::usage("this file is a backup of Quorate; use `quorate restore`"));
+        }
+        Ok(Snapshot::check(file)?)
+    }
+
+    fn check(mut file: R) -> Result<Snapshot<R>, Error> {
+        let length = file.seek(SeekFrom::End(0))?;
+        // Says first what else is wrong with the file.
+        Bolt::open(&mut file, length)?;
+        match length % 512 {
+            0 => {}
+            32 => check_hash(&mut file, length - 32)?,
+            _ => return damaged("it is truncated, or has further bytes at its end"),
+        }
+        let bolt = Bolt::open(file, length)?;
+        let mut snapshot = Snapshot { bolt, leases: Leases::new(), changes: 0, revision: 1 };
+        let mut changes = snapshot.changes()?;
+        while let Some(change) = snapshot.next_change(&mut changes)? {
+            (snapshot.changes, snapshot.revision) = (snapshot.changes + 1, change.mod_revision as Revision);
+        }
+        snapshot.read_compactions()?;
+        snapshot.read_leases()?;
+        Ok(snapshot)
+    }
+
+    fn changes(&mut self) -> Result<Cursor, Error> {
+        self.bolt.bucket("key")?.ok_or(Error::Foreign)
+    }
+
+    fn next_change(&mut self, cursor: &mut Cursor) -> Result<Option<KeyValue>, Error> {
+        let Some(entry) = self.bolt.next(cursor)? else { return Ok(None) };
+        let (revision, is_deletion) = place(&entry.key)?;
+        let mod_revision = revision as i64;
+        match KeyValue::decode(Bytes::from(self.bolt.value(&entry)?)).ok().filter(|kv| !kv.key.is_empty()) {
+            Some(KeyValue { key, .. }) if is_deletion => {
+                Ok(Some(KeyValue { key, mod_revision, ..KeyValue::default() }))
+            }
+            Some(kv)
+                if kv.mod_revision == mod_revision
+                    && kv.version > 0
+                    && (1..=mod_revision).contains(&kv.create_revision) =>
+            {
+                Ok(Some(kv))
+            }
+            _ => damaged(format!("a change of revision {revision} is invalid")),
+        }
+    }
+
+    /// A compaction removes deletions, which may have been the last changes.
+    fn read_compactions(&mut self) -> Result<(), Error> {
+        let mut cursor = self.bolt.bucket("meta")?.ok_or(Error::Foreign)?;
+        while let Some(entry) = self.bolt.next(&mut cursor)? {
+            if matches!(&entry.key[..], b"finishedCompactRev" | b"scheduledCompactRev") {
+                self.revision = self.revision.max(place(&self.bolt.value(&entry)?)?.0);
+            }
+        }
+        Ok(())
+    }
+
+    fn read_leases(&mut self) -> Result<(), Error> {
+        let Some(mut cursor) = self.bolt.bucket("lease")? else { return Ok(()) };
+        while let Some(entry) = self.bolt.next(&mut cursor)? {
+            let lease = StoredLease::decode(&self.bolt.value(&entry)?[..]).ok();
+            let Some(StoredLease { id, ttl }) = lease.filter(|lease| entry.key == lease.id.to_be_bytes())
+            else {
+                return damaged("it has an invalid lease");
+            };
+            if self.leases.len() as u64 == caps::LEASES {
+                return damaged(format!(
+                    "it has more than {} leases, which is the limit of a shard",
+                    caps::LEASES
+                ));
+            }
+            self.leases.insert(id, ttl);
+        }
+        Ok(())
+    }
+}
+
+/// Imports a snapshot. Clients may have seen later revisions, so the shard opens far above it.
+pub(crate) async fn from_file(
+    client: &Client,
+    keys: &Keyspace,
+    mut snapshot: Snapshot<impl Read + Seek>,
+    progress: &dyn Fn(Stage),
+) -> Result<Imported, Failure> {
+    let mut destination = Destination::begin(client, keys).await?;
+    let copy = async {
+        let (mut changes, mut copied) = (snapshot.changes()?, 0);
+        while let Some(change) = snapshot.next_change(&mut changes)? {
+            destination.add(change).await?;
+            copied += 1;
+            if copied % 1024 == 1 {
+                progress(Stage::Copying(copied, snapshot.changes));
+            }
+        }
+        destination.finish(snapshot.leases, snapshot.revision, snapshot.revision + REVISION_GAP - 1).await
+    };
+    copy.await.map_err(unfinished)
+}

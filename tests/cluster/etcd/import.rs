@@ -1,0 +1,244 @@
+//! `quorate import`, and snapshots through the port. Another cluster plays the running etcd; `tests/interop` has a
+//! real one.
+//!
+//! etcd 3.4.23 wrote `snapshot.db`, and listed its keys in `snapshot.json`. It has revision 50, overwritten and deleted
+//! keys, a compaction, a branch page, a value of two pages, and the leases 7 and -5.
+
+use std::io::{BufRead, BufReader, Cursor};
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use quorate::node::import::verify_snapshot;
+use serde_json::{Value, json};
+
+use super::client::{Etcd, b64, number, put, range, with};
+use super::security::{Authority, add_user};
+use super::{Port, single_node, wait_until};
+use crate::common::{self, Cluster, project_file};
+
+const SNAPSHOT: &[u8] = include_bytes!("snapshot.db");
+const PAGE: usize = 4096;
+
+fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
+    common::run(&mut common::quorate(&cluster.addresses, args))
+}
+
+fn succeed(cluster: &Cluster, args: &[&str]) -> Value {
+    let (code, stdout, stderr) = run(cluster, &[args, &["--json", "--timeout", "60s"]].concat());
+    assert_eq!(code, Some(0), "{stdout}{stderr}");
+    serde_json::from_str(&stdout).expect("JSON")
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("UTF-8")
+}
+
+/// Returns all keys, and all leases with their times to live.
+async fn contents(etcd: &Etcd) -> (Value, Vec<(i64, i64)>) {
+    let mut leases = Vec::new();
+    for lease in etcd.call("lease/leases", json!({})).await["leases"].as_array().into_iter().flatten() {
+        let ttl = number(&etcd.call("lease/timetolive", lease.clone()).await["grantedTTL"]);
+        leases.push((number(&lease["ID"]), ttl));
+    }
+    leases.sort_unstable();
+    (etcd.call("kv/range", range("\0", "\0")).await["kvs"].take(), leases)
+}
+
+async fn header(etcd: &Etcd) -> Value {
+    etcd.call("kv/range", range("a", "")).await["header"].take()
+}
+
+/// Starts an import, and waits until it has copied all keys.
+fn start_import(cluster: &Cluster, url: &str, idle: &str) -> Child {
+    let args = ["import", "--from-etcd", url, "--idle", idle, "--port", "main", "--json", "--timeout", "60s"];
+    let mut command = common::quorate(&cluster.addresses, &args);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut line = String::new();
+    BufReader::new(child.stderr.as_mut().expect("a pipe")).read_line(&mut line).expect("text");
+    assert!(line.contains("stop the programs that write"), "{line}{:?}", child.wait_with_output());
+    child
+}
+
+#[tokio::test]
+async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
+    let (_old, source, source_port) = single_node("").await;
+    let url = format!("http://{}", source_port.of(1));
+    source.call("lease/grant", json!({"ID": -5, "TTL": 3600})).await;
+    source.call("lease/grant", json!({"ID": 8, "TTL": 7200})).await;
+    for n in 0..60 {
+        source.call("kv/put", with(put(&format!("k{}", n % 50), "v"), json!({"lease": -5 * (n % 2)}))).await;
+    }
+    let port = Port::reserve();
+    let mut new = Cluster::start_sharded(2, &[1], &port.config("name = \"main\"")).await;
+    let (code, _, stderr) = run(&new, &["import", "--from-etcd", &url]);
+    assert!(code == Some(2) && stderr.contains("pass --port"), "{stderr}");
+
+    let mut interrupted = start_import(&new, &url, "1h");
+    interrupted.kill().and_then(|()| interrupted.wait()).expect("it ends");
+    let node = new.nodes().next().expect("a node");
+    new.kill_node(node);
+    new.start_node(node);
+    for args in [&["get", "{main}k1"][..], &["put", "{main}k1", "2"]] {
+        let args = [args, &["--timeout", "500ms"]].concat();
+        let is_refused = async || {
+            let (code, _, stderr) = run(&new, &args);
+            assert!(matches!(code, Some(3 | 4)), "{stderr}");
+            stderr.contains("quorate import --cancel")
+        };
+        wait_until("the shard says that it is closed", is_refused).await;
+    }
+
+    source.call("kv/deleterange", range("k1", "k2")).await;
+    let import = start_import(&new, &url, "5s");
+    source.call("kv/deleterange", range("k2", "k3")).await;
+    source.call("kv/put", put("k2", "again")).await;
+    source.call("kv/put", with(put("late", "1"), json!({"lease": 8}))).await;
+    let output = import.wait_with_output().expect("it ends");
+    let (revision, etcd) = (number(&header(&source).await["revision"]), Etcd::connect(&port.of(1)).await);
+    assert_eq!(
+        serde_json::from_slice::<Value>(&output.stdout).expect("JSON"),
+        json!({"keys": 30, "leases": 2, "source_revision": revision, "revision": revision + 1, "warnings": []})
+    );
+    assert_eq!(contents(&etcd).await, contents(&source).await);
+    // A client that has seen all changes continues its watch.
+    let mut watch = etcd.watch(with(range("k2", ""), json!({"start_revision": revision + 1}))).await;
+    etcd.call("kv/put", put("k2", "new")).await;
+    let kv = &watch.events(1).await[0]["kv"];
+    assert_eq!((number(&kv["mod_revision"]), number(&kv["version"])), (revision + 2, 2));
+
+    let (code, _, stderr) = run(&new, &["import", "--from-etcd", &url, "--port", "main"]);
+    assert!(
+        code == Some(1) && stderr.contains("already has data") && stderr.contains("new cluster"),
+        "{stderr}"
+    );
+    etcd.call("kv/deleterange", range("\0", "\0")).await;
+    let mut cancelled = start_import(&new, &url, "1h");
+    cancelled.kill().and_then(|()| cancelled.wait()).expect("it ends");
+    assert_eq!(succeed(&new, &["import", "--cancel"])["shards"].as_array().map(Vec::len), Some(1));
+    assert_eq!(contents(&etcd).await, (Value::Null, Vec::new()));
+}
+
+#[tokio::test]
+async fn a_snapshot_of_etcd_is_imported_saved_through_the_port_and_restored() {
+    let (cluster, etcd, _port) = single_node("").await;
+    let file = project_file("tests/cluster/etcd/snapshot.db");
+    let (code, _, stderr) = run(&cluster, &["restore", text(&file)]);
+    assert!(code == Some(65) && stderr.contains("use `quorate import"), "{stderr}");
+    assert_eq!(
+        succeed(&cluster, &["import", "--from-etcd", text(&file)]),
+        json!({"keys": 11, "leases": 2, "source_revision": 50, "revision": 1_000_000_050, "warnings": []})
+    );
+    let expected =
+        (serde_json::from_str(include_str!("snapshot.json")).expect("JSON"), vec![(-5, 3600), (7, 3600)]);
+    assert_eq!(contents(&etcd).await, expected);
+
+    let saved = snapshot(&etcd).await.expect("saved");
+    let (padded, hash) = saved.split_at(saved.len() - 32);
+    assert_eq!((padded.len() % 512, hash), (0, ring::digest::digest(&ring::digest::SHA256, padded).as_ref()));
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("saved");
+    std::fs::write(&file, saved).expect("written");
+    let (code, _, stderr) = run(&cluster, &["import", "--from-etcd", text(&file)]);
+    assert!(code == Some(2) && stderr.contains("use `quorate restore`"), "{stderr}");
+
+    etcd.call("kv/deleterange", range("\0", "\0")).await;
+    let before = header(&etcd).await;
+    assert_eq!(succeed(&cluster, &["restore", text(&file)])["keys"], 11);
+    let after = header(&etcd).await;
+    assert_eq!(contents(&etcd).await, expected);
+    assert!(number(&after["revision"]) > number(&before["revision"]), "{before} {after}");
+    assert_ne!(after["cluster_id"], before["cluster_id"]);
+}
+
+async fn snapshot(etcd: &Etcd) -> Result<Vec<u8>, String> {
+    let (mut lines, mut saved) = (etcd.stream("maintenance/snapshot", &["{}"]).await, Vec::new());
+    loop {
+        match lines.next().await {
+            Ok(line) => {
+                saved.extend(BASE64_STANDARD.decode(line["blob"].as_str().expect("a blob")).expect("base64"))
+            }
+            Err(error) if error == "the stream has ended" => return Ok(saved),
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_and_an_import_need_a_user_who_may_read_everything() {
+    let (dir, port, authority) =
+        (tempfile::tempdir().expect("a directory"), Port::reserve(), Authority::new());
+    let old = Cluster::start_secure(1, &port.config(&authority.settings(dir.path())));
+    let native = old.client().await;
+    let token = add_user(&native, "app", 1, &["a"], &["a"]).await;
+    add_user(&native, "reader", 2, &[""], &[]).await;
+    let admin = old.add_user("root", &["--admin"]);
+    native.put("secret", "1").await.expect("written");
+    let (app, reader) =
+        (authority.client(&port.of(1), "app").await, authority.client(&port.of(1), "reader").await);
+    wait_until("the node knows the user", async || reader.try_call("kv/range", range("a", "")).await.is_ok())
+        .await;
+    assert_eq!(snapshot(&app).await, Err("etcdserver: permission denied".to_owned()));
+    let has = |saved: &[u8], text: &str| saved.windows(text.len()).any(|window| window == text.as_bytes());
+    let saved = snapshot(&reader).await.expect("saved");
+    assert!(has(&saved, "secret") && !has(&saved, &token.digest()));
+    assert!(has(
+        &snapshot(&authority.client(&port.of(1), "root").await).await.expect("saved"),
+        &token.digest()
+    ));
+
+    let (new, etcd, _new_port) = single_node("").await;
+    let url = format!("https://{}", port.of(1).replace("127.0.0.1", "localhost"));
+    let import = |flags: &[(&str, &str)], user: &str, password: &str| {
+        let args = ["import", "--from-etcd", &url, "--idle", "1ms", "--etcd-user", user, "--timeout", "60s"];
+        let mut command = common::quorate(&new.addresses, &args);
+        for (flag, file) in flags {
+            command.arg(flag).arg(dir.path().join(file));
+        }
+        common::run(command.env("ETCDCTL_PASSWORD", password.trim()))
+    };
+    let tls = [("--etcd-cacert", "client_authority"), ("--etcd-cert", "certificate"), ("--etcd-key", "key")];
+    for (flags, user, password, code, message) in [
+        (&tls[..0], "root", &*admin, 2, "needs --etcd-cacert"),
+        (&tls[..1], "root", &admin, 3, "check the URL, its scheme and the certificates"),
+        (&tls, "root", "wrong", 1, "authentication failed"),
+        (&tls, "app", token.expose(), 1, "permission denied; pass --etcd-user"),
+    ] {
+        let (found, _, stderr) = import(flags, user, password);
+        assert!(found == Some(code) && stderr.contains(message), "{found:?} {stderr}");
+        assert!(etcd.keys(range("\0", "\0")).await.is_empty(), "the cluster stays open");
+    }
+    let (code, _, stderr) = import(&tls, "root", &admin);
+    assert_eq!(code, Some(0), "{stderr}");
+    assert_eq!(etcd.call("kv/range", range("secret", "")).await["kvs"][0]["value"], b64("1"));
+}
+
+#[test]
+fn damaged_snapshots_are_explained() {
+    let check = |file: &[u8]| verify_snapshot(Cursor::new(file)).map_err(|failure| failure.message);
+    let database = &SNAPSHOT[..SNAPSHOT.len() - 32];
+    assert_eq!((check(SNAPSHOT), check(database)), (Ok(50), Ok(50)));
+    let changed =
+        |file: &[u8], at: usize, bytes: &[u8]| [&file[..at], bytes, &file[at + bytes.len()..]].concat();
+    // After a crash, one of the two meta pages may be incomplete.
+    assert_eq!(check(&changed(database, 32, &[0xff])), Ok(50));
+    // Page 9 is the root of the changes, and page 4 one of its leaves.
+    let child = |number: usize, page: u8| changed(database, 9 * PAGE + 16 * number + 24, &[page]);
+    for (file, problem) in [
+        (Vec::new(), "not written by etcd"),
+        (vec![0; 3 * PAGE], "not written by etcd"),
+        (SNAPSHOT[..5 * PAGE].to_vec(), "truncated"),
+        (SNAPSHOT[..SNAPSHOT.len() - 1].to_vec(), "truncated"),
+        (changed(SNAPSHOT, 7 * PAGE, b"y"), "SHA-256 does not match"),
+        (child(0, 9), "cycle"),
+        (child(3, 4), "out of order, or repeated"),
+        (child(1, 200), "refers to page 200"),
+        (child(1, 2), "not part of a tree"),
+        (changed(database, 4 * PAGE + 12, &[0xff; 4]), "invalid header"),
+        (changed(database, 4 * PAGE + 28, &[0xff; 4]), "invalid entry"),
+    ] {
+        let message = check(&file).expect_err(problem);
+        assert!(message.contains(problem), "{problem}: {message}");
+    }
+}
