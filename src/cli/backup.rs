@@ -36,8 +36,8 @@ pub(super) enum Command {
     /// Restore a backup to a new cluster.
     ///
     /// The cluster must have no keys, and can have another number of shards. It keeps its own users, and gets those of
-    /// the backup with their old tokens. Do not let clients connect before the command has finished. If it is
-    /// interrupted, run it again.
+    /// the backup with their old tokens. Clients wait until the command has finished; with a backup from an earlier
+    /// release, keep them away yourself. If the command is interrupted, run it again.
     #[command(after_help = "Examples:
   quorate restore monday.backup
   zstd -d < monday.backup.zst | quorate restore -")]

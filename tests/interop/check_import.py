@@ -76,7 +76,9 @@ class RunningImport:
     def finish(self) -> Any:
         code, log = self.process.wait(DEADLINE_S), self.context.log(self.name)
         expect(code, 0, f"the exit code of the import, after {log!r}")
-        return json.loads(log.splitlines()[-1])
+        result = json.loads(log.splitlines()[-1])
+        expect(result["warnings"], [], "the warnings of the import")
+        return result
 
 
 def quorate(cluster: Cluster, *words: str) -> Any:

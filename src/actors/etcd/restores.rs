@@ -1,5 +1,4 @@
-//! Notices that the shard was restored, which changes the `cluster_id` in headers. Clients such as Patroni then drop
-//! what they have cached.
+//! Notices that the shard was restored, which changes the `cluster_id` in headers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -51,7 +50,6 @@ impl Gateway {
                     self.restores
                         .last
                         .store(if status.backup == 0 { 0 } else { status.attempt }, Ordering::Relaxed);
-                    // A closed shard has yet to raise its revision, but this does not change the attempt.
                     self.restores.checked.fetch_max(revision, Ordering::Release);
                     return;
                 }

@@ -10,6 +10,7 @@ use std::process::{Child, Stdio};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use quorate::logic::kv::op::{Command, LoadStep, Op, OpResult};
 use quorate::node::import::verify_snapshot;
 use serde_json::{Value, json};
 
@@ -91,10 +92,13 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     }
 
     source.call("kv/deleterange", range("k1", "k2")).await;
-    let import = start_import(&new, &url, "5s");
+    let import = start_import(&new, &url, "4s");
+    // It must not finish between these writes.
+    assert!(common::signal(import.id(), libc::SIGSTOP));
     source.call("kv/deleterange", range("k2", "k3")).await;
     source.call("kv/put", put("k2", "again")).await;
     source.call("kv/put", with(put("late", "1"), json!({"lease": 8}))).await;
+    assert!(common::signal(import.id(), libc::SIGCONT));
     let output = import.wait_with_output().expect("it ends");
     let (revision, etcd) = (number(&header(&source).await["revision"]), Etcd::connect(&port.of(1)).await);
     assert_eq!(
@@ -118,6 +122,27 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     cancelled.kill().and_then(|()| cancelled.wait()).expect("it ends");
     assert_eq!(succeed(&new, &["import", "--cancel"])["shards"].as_array().map(Vec::len), Some(1));
     assert_eq!(contents(&etcd).await, (Value::Null, Vec::new()));
+}
+
+#[tokio::test]
+async fn a_copy_that_differs_from_the_source_is_made_again() {
+    let (_old, source, source_port) = single_node("").await;
+    let (new, etcd, _port) = single_node("name = \"main\"").await;
+    source.call("kv/put", put("a", "1")).await;
+    let import = start_import(&new, &format!("http://{}", source_port.of(1)), "4s");
+    assert!(common::signal(import.id(), libc::SIGSTOP));
+    // The next write of the import is then taken for a duplicate, and lost.
+    let native = new.client().await;
+    let OpResult::LoadStatus(status) = native.read(Op::LoadStatus).await.expect("read").result else {
+        panic!("a status")
+    };
+    let step = Box::new(LoadStep::Write { number: 2, leases: Vec::new(), records: Vec::new() });
+    native.write(Command::Load { attempt: status.attempt, step }).await.expect("written");
+    source.call("kv/put", put("a", "1")).await;
+    assert!(common::signal(import.id(), libc::SIGCONT));
+    let output = String::from_utf8(import.wait_with_output().expect("it ends").stdout).expect("UTF-8");
+    assert!(output.contains("copied again") && output.contains("{main}a"), "{output}");
+    assert_eq!(contents(&etcd).await, contents(&source).await);
 }
 
 #[tokio::test]
@@ -223,6 +248,8 @@ fn damaged_snapshots_are_explained() {
         |file: &[u8], at: usize, bytes: &[u8]| [&file[..at], bytes, &file[at + bytes.len()..]].concat();
     // After a crash, one of the two meta pages may be incomplete.
     assert_eq!(check(&changed(database, 32, &[0xff])), Ok(50));
+    // A raised revision is a change without a value.
+    assert_eq!(check(&changed(database, 4 * PAGE + 28, &[0; 4])), Ok(50));
     // Page 9 is the root of the changes, and page 4 one of its leaves.
     let child = |number: usize, page: u8| changed(database, 9 * PAGE + 16 * number + 24, &[page]);
     for (file, problem) in [

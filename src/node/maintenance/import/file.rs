@@ -126,7 +126,12 @@ impl<R: Read + Seek> Snapshot<R> {
         let Some(entry) = self.bolt.next(cursor)? else { return Ok(None) };
         let (revision, is_deletion) = place(&entry.key)?;
         let mod_revision = revision as i64;
-        match KeyValue::decode(Bytes::from(self.bolt.value(&entry)?)).ok().filter(|kv| !kv.key.is_empty()) {
+        let value = Bytes::from(self.bolt.value(&entry)?);
+        if value.is_empty() {
+            // From `etcdutl snapshot restore --bump-revision`. It deletes the empty key, which etcd cannot have.
+            return Ok(Some(KeyValue { mod_revision, ..KeyValue::default() }));
+        }
+        match KeyValue::decode(value).ok().filter(|kv| !kv.key.is_empty()) {
             Some(KeyValue { key, .. }) if is_deletion => {
                 Ok(Some(KeyValue { key, mod_revision, ..KeyValue::default() }))
             }

@@ -27,10 +27,11 @@ use crate::node::exit::{self, Failure};
 /// As the first key and as the end of a range, it means all keys.
 const ALL: Bytes = Bytes::from_static(&[0]);
 
-/// The size that a page should have, and its limits in keys. etcd counts the rest of the range for each page.
+/// The size that a page should have, and its limits in keys. etcd counts the rest of the range for each page, but
+/// also holds a whole page in memory.
 const PAGE_BYTES: usize = 8 << 20;
 const FIRST_PAGE_KEYS: i64 = 16;
-const MAX_PAGE_KEYS: i64 = 32_768;
+const MAX_PAGE_KEYS: i64 = 4096;
 
 const CONCURRENT_LEASES: usize = 64;
 
@@ -56,7 +57,7 @@ impl From<Failure> for Stop {
 impl From<Status> for Stop {
     fn from(status: Status) -> Stop {
         match status == Status::COMPACTED {
-            true => Stop::Again("etcd compacted its history during the copy; import a snapshot".to_owned()),
+            true => Stop::Again("etcd compacted its history during the copy".to_owned()),
             false => Stop::Failed(status.into()),
         }
     }
@@ -87,17 +88,23 @@ pub(crate) async fn from_running(
 ) -> Result<Imported, Failure> {
     // If etcd refuses the user, the cluster stays open.
     etcd.call::<RangeResponse>(Method::Range, &all_keys(1)).await?;
-    let mut problem = String::new();
+    let mut problem = None;
     for _ in 0..MAX_ATTEMPTS {
         match attempt(Destination::begin(client, keys).await?, etcd, idle, progress).await {
-            Ok(imported) => return Ok(imported),
-            Err(Stop::Again(text)) => problem = text,
+            Ok(mut imported) => {
+                imported
+                    .warnings
+                    .extend(problem.map(|text| format!("the keys were copied again, because {text}")));
+                return Ok(imported);
+            }
+            Err(Stop::Again(text)) => problem = Some(text),
             Err(Stop::Failed(failure)) => return Err(unfinished(failure)),
         }
     }
+    let problem = problem.unwrap_or_default();
     Err(unfinished(Failure::new(
         exit::UNAVAILABLE,
-        format!("{MAX_ATTEMPTS} attempts have failed: {problem}"),
+        format!("{MAX_ATTEMPTS} copies have failed: {problem}; import a snapshot"),
     )))
 }
 
@@ -115,6 +122,8 @@ async fn attempt(
         }
         progress(Stage::Copying(pages.read, pages.count));
     }
+    // A limit must stop the import before the writers are stopped.
+    destination.loader.flush().await.map_err(Failure::from)?;
     let create = WatchCreateRequest {
         key: ALL,
         range_end: ALL,
