@@ -93,6 +93,7 @@ fn request_cost(request: &Request) -> usize {
                 let parts = match command {
                     Command::Do(op) => parts(op),
                     Command::Txn(txn) => parts_of_txn(txn),
+                    Command::Load { step, .. } => 1 + step.contents().0.len() + step.contents().1.len(),
                     _ => 0,
                 };
                 PART * parts + command.payload()

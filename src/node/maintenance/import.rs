@@ -97,7 +97,8 @@ pub(crate) async fn cancel(client: &Client) -> Result<Vec<ShardId>, Failure> {
 
 /// Adds to an error what it means for the cluster, once the import has begun.
 fn unfinished(Failure { message, code }: Failure) -> Failure {
-    let advice = "The import is unfinished, and its shard serves no clients: repeat it, or run `quorate import --cancel`";
+    let advice = "The import is unfinished, and its shard serves no clients: repeat it, or run \
+                  `quorate import --cancel`";
     Failure::new(code, format!("{message}. {advice}"))
 }
 

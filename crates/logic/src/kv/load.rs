@@ -113,9 +113,14 @@ impl LoadStep {
         }
     }
 
-    /// Returns the size of the keys and values in bytes.
+    /// Returns the size of the keys, values and names in bytes.
     pub fn payload(&self) -> usize {
-        self.contents().1.iter().map(Record::payload).sum()
+        if let LoadStep::Read(range) = self {
+            return range.start.len() + range.end.len();
+        }
+        let (leases, records) = self.contents();
+        let owners = leases.iter().flat_map(|lease| &lease.owner).map(String::len);
+        owners.chain(records.iter().map(Record::payload)).sum()
     }
 }
 

@@ -79,7 +79,8 @@ pub(super) async fn restore(
     let mut after = unused_revision().max(restore.last_lease);
     if after <= newest {
         after = newest.saturating_add(REVISION_GAP);
-        let text = "the clock of this machine is behind the revisions of the backup; the cluster continues 10^9 above them";
+        let text = "the clock of this machine is behind the revisions of the backup; the cluster \
+                    continues 10^9 above them";
         summary.warnings.push(text.to_owned());
     }
     users::restore(client, &reader.users, &mut summary).await?;
