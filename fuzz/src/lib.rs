@@ -23,7 +23,7 @@ use quorate::storage::{Disk, Log, LogOptions, SimDisk, SnapshotStore};
 pub type Body = fn(&[u8]);
 
 /// All bodies, by the names of their targets.
-pub const BODIES: [(&str, Body); 15] = [
+pub const BODIES: [(&str, Body); 16] = [
     ("stream", stream),
     ("packet", packet),
     ("command", command),
@@ -39,6 +39,7 @@ pub const BODIES: [(&str, Body); 15] = [
     ("etcd_grpc", etcd_grpc),
     ("etcd_json", etcd_json),
     ("etcd_opening", etcd_opening),
+    ("etcd_snapshot", etcd_snapshot),
 ];
 
 /// Largest frame of [`stream`]; the limit is the receiver's choice.
@@ -197,6 +198,17 @@ pub fn store_items(data: &[u8]) {
             again = again.chunk(chunk).expect("what was restored can be saved");
         }
         assert_eq!(again.finish().expect("and restored again").hash(), machine.hash());
+    }
+}
+
+/// A snapshot of etcd, as it is, and with a length that has no SHA-256 at its end.
+pub fn etcd_snapshot(data: &[u8]) {
+    let mut padded = data.to_vec();
+    padded.resize(data.len().next_multiple_of(512), 0);
+    for file in [data, &padded] {
+        if let Err(failure) = quorate::node::import::verify_snapshot(std::io::Cursor::new(file)) {
+            assert!(!failure.message.starts_with("cannot read"), "it reads outside the file: {failure}");
+        }
     }
 }
 

@@ -22,8 +22,8 @@ pub(super) enum Command {
     /// Save all keys, users and permissions to a file.
     ///
     /// The cluster keeps working meanwhile. Each shard is saved as a consistent snapshot, with everything that was
-    /// acknowledged before the backup started. Keys with a lease, such as held locks, are not saved. The file appears
-    /// when it is complete, and only its owner can read it.
+    /// acknowledged before the backup started. Keys keep their versions, revisions and leases. The file appears when it
+    /// is complete, and only its owner can read it.
     #[command(after_help = "Examples:
   quorate backup monday.backup
   quorate backup - | zstd > monday.backup.zst")]
@@ -36,8 +36,8 @@ pub(super) enum Command {
     /// Restore a backup to a new cluster.
     ///
     /// The cluster must have no keys, and can have another number of shards. It keeps its own users, and gets those of
-    /// the backup with their old tokens. Do not let clients connect before the command has finished. If it is
-    /// interrupted, run it again.
+    /// the backup with their old tokens. Clients wait until the command has finished; with a backup from an earlier
+    /// release, keep them away yourself. If the command is interrupted, run it again.
     #[command(after_help = "Examples:
   quorate restore monday.backup
   zstd -d < monday.backup.zst | quorate restore -")]

@@ -18,7 +18,7 @@
 //! * `http`: metrics and the web page. [`security`]: certificates and tokens.
 //! * `etcd`: the port for clients of etcd.
 //! * `maintenance`: [`backup`] and restore. [`check`] verifies a data directory. [`recover`] recovers a cluster that
-//!   has lost its majority.
+//!   has lost its majority. [`import`] moves the data of etcd into a cluster.
 //!
 //! Only this layer knows the configuration. It passes limits, timeouts, threads and policies down to the others.
 //!
@@ -54,7 +54,7 @@ mod sizing;
 pub(crate) mod text_input;
 mod threads;
 
-pub use self::maintenance::{backup, check, recover};
+pub use self::maintenance::{backup, check, import, recover};
 pub use self::mapreduce::{collect, worker};
 // The paths under which these two were released.
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]

@@ -18,6 +18,7 @@ from pathlib import Path
 import check_clients
 import check_differential
 import check_etcdctl
+import check_import
 import check_kubernetes
 import check_patroni
 from support import Context, Failure
@@ -27,10 +28,12 @@ ROOT = Path(__file__).resolve().parents[2]
 PARTS: dict[str, Callable[[Context], str]] = {
     "etcdctl": check_etcdctl.run,
     "differential": check_differential.run,
+    "import": check_import.run,
     "clients": check_clients.run_python,
     "go": check_clients.run_go,
     "rust": check_clients.run_rust,
     "kubernetes": check_kubernetes.run,
+    "import-kubernetes": check_import.run_kubernetes,
     "patroni": check_patroni.run,
 }
 
@@ -46,6 +49,7 @@ def main() -> int:
     )
     parser.add_argument("--requests", type=int, help="of the differential test (default: 5000; with --full, 100000)")
     parser.add_argument("--seed", type=int, help="of the differential test (default: 1; with --full, random)")
+    parser.add_argument("--objects", type=int, help="of import-kubernetes (default: 300; with --full, 5000)")
     options = parser.parse_args()
     options.requests = options.requests or (100_000 if options.full else 5000)
     if options.seed is None:
@@ -58,6 +62,7 @@ def main() -> int:
         directory, started = Path(tempfile.mkdtemp(prefix="quorate-interop-")), time.monotonic()
         context = Context(options.binary.resolve(), options.tools.resolve(), directory, options.requests, options.seed)
         context.is_full = options.full
+        context.objects = options.objects or (5000 if options.full else 300)
         try:
             summary = PARTS[part](context)
         except Failure as failure:

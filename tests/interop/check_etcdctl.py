@@ -133,7 +133,6 @@ def run(context: Context) -> str:
     leases(ctl)
     queues(context, ctl)
     members(cluster, ctl)
-    Etcdctl(context, cluster.etcd[1]).check_error(f"snapshot save {context.directory}/saved", "quorate backup", code=5)
     mirror(context, ctl, other.etcd[1])
     move_leader(context, cluster)
     return f"{' '.join(ctl('version')[:3])}; check perf: {check_perf(context, perf)}"

@@ -4,10 +4,12 @@
 //! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its first bytes.
 //!   `corked`: joins its writes.
 //! * `grpc`, `json`: the two protocols. `body`: the body of a response. `metrics`: counts the calls.
+//! * `client`: the other direction, for the import from a real etcd.
 
 mod body;
 mod budget;
 mod call;
+mod client;
 mod connection;
 mod corked;
 mod grpc;
@@ -16,5 +18,6 @@ mod metrics;
 mod opening;
 
 pub(crate) use self::call::{Call, Requests, Responses, Service};
+pub(crate) use self::client::{Answers, EtcdClient};
 pub(crate) use self::connection::EtcdPort;
 pub(crate) use self::metrics::EtcdMetrics;

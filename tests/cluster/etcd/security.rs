@@ -21,7 +21,7 @@ use crate::common::Cluster;
 const DENIED: &str = "etcdserver: permission denied";
 
 /// Every call that needs a user, in JSON and in gRPC.
-const CALLS: [(&str, &str); 25] = [
+const CALLS: [(&str, &str); 26] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
     ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
@@ -39,6 +39,7 @@ const CALLS: [(&str, &str); 25] = [
     ("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment"),
     ("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV"),
     ("maintenance/transfer-leadership", "/etcdserverpb.Maintenance/MoveLeader"),
+    ("maintenance/snapshot", "/etcdserverpb.Maintenance/Snapshot"),
     ("auth/status", "/etcdserverpb.Auth/AuthStatus"),
     ("lock/lock", "/v3lockpb.Lock/Lock"),
     ("lock/unlock", "/v3lockpb.Lock/Unlock"),
@@ -59,13 +60,13 @@ async fn assert_all_calls_fail(etcd: &Etcd, message: &str) {
     }
 }
 
-struct Authority {
+pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: rcgen::Certificate,
 }
 
 impl Authority {
-    fn new() -> Authority {
+    pub(super) fn new() -> Authority {
         let (key, mut params) = (KeyPair::generate().expect("a key"), CertificateParams::default());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Authority { certificate: params.self_signed(&key).expect("signed"), issuer: Issuer::new(params, key) }
@@ -79,7 +80,7 @@ impl Authority {
     }
 
     /// Writes the files of a port, and returns its settings.
-    fn settings(&self, dir: &Path) -> String {
+    pub(super) fn settings(&self, dir: &Path) -> String {
         let (certificate, key) = self.sign("localhost");
         let files = [
             ("certificate", certificate.pem()),
@@ -118,14 +119,14 @@ impl Authority {
         etcd.post("/version", "").await.is_ok().then_some(etcd)
     }
 
-    async fn client(&self, address: &str, name: &str) -> Etcd {
+    pub(super) async fn client(&self, address: &str, name: &str) -> Etcd {
         let connect = async || self.connect(address, Some((self, name)), &TLS13).await;
         wait_until("the port is open", async || connect().await.is_some()).await;
         connect().await.expect("accepted")
     }
 }
 
-async fn add_user(admin: &Client, name: &str, number: u8, read: &[&str], write: &[&str]) -> Token {
+pub(super) async fn add_user(admin: &Client, name: &str, number: u8, read: &[&str], write: &[&str]) -> Token {
     let (token, set) =
         (Token::new([number; 32]), |all: &[&str]| all.iter().map(ToString::to_string).collect());
     let user = User {

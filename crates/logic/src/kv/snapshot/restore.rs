@@ -11,6 +11,7 @@ use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
 use crate::kv::key::Key;
 use crate::kv::lease::Lease;
+use crate::kv::load::LastLoad;
 use crate::kv::machine::Machine;
 use crate::kv::op::LeaseId;
 use crate::kv::row::Row;
@@ -158,6 +159,10 @@ impl Restorer {
                 }
                 (machine.has_history, machine.last_lease) = (true, last_lease);
                 machine.history = History::new(floor, oldest, machine.revision);
+                if !body.0.is_empty() {
+                    machine.last_load =
+                        LastLoad { attempt: body.u64()?, backup: body.u64()?, next_write: body.u64()? };
+                }
                 Previous::History
             }
             (CHANGE, _) if machine.has_history => {
