@@ -53,19 +53,23 @@ impl Job {
     }
 
     /// Records that the input has a compression or a byte order mark that workers below feature level 6 misread.
+    #[doc(hidden)]
     pub fn note_new_formats(&mut self) {
         self.set_option(NEW_FORMATS, "1");
     }
 
+    #[doc(hidden)]
     pub fn keeps_files_whole(&self) -> bool {
         self.option(WHOLE_FILES) == Some("1")
     }
 
+    #[doc(hidden)]
     pub fn cr_ends_lines(&self) -> bool {
         self.option(CR_ENDS_LINES) == Some("1")
     }
 
     /// Returns an error if the encoding is unknown, as one of a later release may be.
+    #[doc(hidden)]
     pub fn reading(&self) -> Result<Reading, String> {
         Ok(Reading {
             header: self.option(HEADER) == Some("1"),

@@ -121,11 +121,13 @@ impl Streaming {
 }
 
 impl Job {
+    #[doc(hidden)]
     pub fn set_streaming(&mut self, streaming: &Streaming) {
         self.set_option(OPTION, serde_json::to_string(streaming).expect("plain data can be written"));
     }
 
     /// Whether the job follows the rules of Hadoop Streaming.
+    #[doc(hidden)]
     pub fn is_streaming(&self) -> bool {
         self.option(OPTION).is_some()
     }
