@@ -33,6 +33,7 @@ PUBLIC_MODULES = {"atomic", "mpsc", "oneshot", "watch", "de", "ser"}
 ELSEWHERE = {
     "clap_builder::derive::ValueEnum": "clap::ValueEnum",
     "futures_core::future::LocalBoxFuture": "futures_util::future::LocalBoxFuture",
+    "futures_core::stream::Stream": "futures_util::Stream",
     "tokio::runtime::JoinHandle": "tokio::task::JoinHandle",
 }
 AUTO_TRAITS = {"Send", "Sync"}
