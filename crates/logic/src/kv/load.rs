@@ -17,7 +17,7 @@ use super::lease::Lease;
 use super::limits::{at_most, caps};
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Lifetime, Op, OpResult, Range, Record, Revision};
-use super::read::{read_range, rows_between};
+use super::read::read_range;
 use super::row::{Expiry, Meta, RECORD_OVERHEAD, Row};
 
 /// A step of a load.
@@ -168,7 +168,7 @@ impl Machine {
     }
 
     fn keys_of_users(&self) -> impl Iterator<Item = &[u8]> {
-        rows_between(self.rows.map(), b"", b"").map(Row::key).filter(|key| !is_reserved(key))
+        self.rows.map().between(b"", b"").map(Row::key).filter(|key| !is_reserved(key))
     }
 
     pub(super) fn load(&mut self, attempt: u64, step: LoadStep) -> Result<OpResult, KvError> {
