@@ -48,9 +48,7 @@ impl Client<'_> {
         let router = &self.gateway.spec.router;
         let (map, revision) = (router.map().ok_or(Status::NO_LEADER)?, self.revision().await?);
         let (me, mut failure, mut started) = (router.me().node, Status::NO_LEADER, None);
-        for node in
-            [me].into_iter().chain(map.replicas(self.keys.shard).into_iter().filter(|node| *node != me))
-        {
+        for node in [me].into_iter().chain(map.replicas(self.keys.shard).filter(|node| *node != me)) {
             let mut saver = ShardSaver::new(Some(map.shards), self.keys.all(), revision);
             match self.next_parts(node, &mut saver).await {
                 Ok(parts) => started = Some((node, saver, parts)),
