@@ -31,9 +31,7 @@ for side in 0 1; do
     printf '[cluster]\nid = "bench"\nshards = 16\n[[cluster.nodes]]\nid = 1\naddress = "127.0.0.1:%s"\n' \
         $((${PORT:-17131} + side)) > "$dir/$side.toml"
     printf '[log]\nlevel = "error"\n[runtime]\n%s\n' "${settings[side]}" >> "$dir/$side.toml"
-    # As `quorate up` starts its nodes.
-    GLIBC_TUNABLES=glibc.malloc.tcache_count=127 \
-        "$binary" node --id 1 --config "$dir/$side.toml" --data "$dir/$side" &> /dev/null &
+    "$binary" node --id 1 --config "$dir/$side.toml" --data "$dir/$side" &> /dev/null &
     pids[side]=$!
     "$binary" put ready yes --config "$dir/$side.toml" --timeout 60s > /dev/null
     # A new node is slower until it has created its log files, and faster until its history is full.

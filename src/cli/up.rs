@@ -113,11 +113,6 @@ impl Args {
     }
 }
 
-/// The environment variable with settings for glibc, which only reads it when a process starts.
-const TUNABLES: &str = "GLIBC_TUNABLES";
-/// Makes glibc cache more freed memory per thread, which speeds up the store. Other C libraries ignore it.
-const HEAP: &str = "glibc.malloc.tcache_count=127";
-
 /// Returns the command that starts a node, which is this program. A node gets the text of the configuration on its
 /// standard input, not the path: the file may be a pipe, which can be read once, or may change while the cluster runs.
 fn node_command(
@@ -128,9 +123,6 @@ fn node_command(
 ) -> impl Fn(NodeId) -> Command {
     move |node| {
         let mut command = Command::new(&program);
-        if std::env::var_os(TUNABLES).is_none() {
-            command.env(TUNABLES, HEAP);
-        }
         command.arg("node").arg("--id").arg(node.0.to_string());
         if configured {
             command.args(["--config", "/dev/stdin"]).env(WARNED_VARIABLE, "1");
