@@ -63,9 +63,14 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Rec
         notes: Vec::new(),
     };
     let mut segments = VecDeque::new();
+    // New memory for each segment would take longer to touch than the segment takes to check.
+    let mut buffer = Vec::new();
     for id in ids {
-        segments.push_back(replay.segment(load(&*disk, id)?)?);
+        let mut image = load(&*disk, id, buffer)?;
+        segments.push_back(replay.segment(&mut image)?);
+        buffer = image.bytes;
     }
+    drop(buffer);
     if let Some(last) = segments.back().filter(|_| replay.is_followed) {
         return Err(missing_behind(last.id));
     }
@@ -140,7 +145,7 @@ fn missing_behind(id: u32) -> StorageError {
 }
 
 /// Reads a segment from the device rather than from the page cache.
-fn load(disk: &dyn Disk, id: u32) -> Result<Image, StorageError> {
+fn load(disk: &dyn Disk, id: u32, mut bytes: Vec<u8>) -> Result<Image, StorageError> {
     let name = segment_name(id);
     let io = |call| {
         let name = name.clone();
@@ -156,16 +161,16 @@ fn load(disk: &dyn Disk, id: u32) -> Result<Image, StorageError> {
     if length > u64::from(u32::MAX) {
         return Err(StorageError::damaged(&name, 0, format!("{length} bytes, expected less than 4 GiB")));
     }
-    let mut bytes = vec![0; usize::try_from(length).expect("checked to be below 4 GiB")];
+    bytes.resize(usize::try_from(length).expect("checked to be below 4 GiB"), 0);
     disk.read(&name, 0, &mut bytes).map_err(io("read"))?;
     Ok(Image { id, name, bytes })
 }
 
 impl Replay<'_> {
     /// Replays a segment.
-    fn segment(&mut self, mut image: Image) -> Result<SegmentHeader, StorageError> {
-        let header = self.header(&image)?;
-        self.check_length(&mut image, &header)?;
+    fn segment(&mut self, image: &mut Image) -> Result<SegmentHeader, StorageError> {
+        let header = self.header(image)?;
+        self.check_length(image, &header)?;
         let last_block = image.bytes.split_off(header.end() as usize);
         self.is_followed = frame::open(&last_block, header.salt).is_some();
         let first_seq = header.first_seq;
@@ -175,7 +180,7 @@ impl Replay<'_> {
             && (found == seq || mutant!(FramesFitAnywhere))
         {
             let at = u32::try_from(offset + FRAME_HEADER).expect("a segment is shorter than 4 GiB");
-            self.payload(&image, at, payload, seq == first_seq)?;
+            self.payload(image, at, payload, seq == first_seq)?;
             seq = found + 1;
             offset += (FRAME_HEADER + payload.len()).next_multiple_of(block);
         }
@@ -184,7 +189,7 @@ impl Replay<'_> {
                 "the first frame of the segment is damaged, but it was durable before the file was renamed";
             return Err(StorageError::damaged(&image.name, offset as u64, found));
         }
-        self.check_tail(&image, &header, offset, seq)?;
+        self.check_tail(image, &header, offset, seq)?;
         (self.seq, self.end) = (Some(seq), offset as u64);
         Ok(header)
     }
