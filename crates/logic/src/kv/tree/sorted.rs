@@ -5,8 +5,8 @@ use arrayvec::ArrayVec;
 use crate::kv::key::Key;
 use crate::kv::row::Row;
 
-/// The number of entries in a full node. It makes a leaf six cache lines long. Copying a shared leaf touches each of its
-/// records, so larger ones would delay the writes that follow a snapshot.
+/// The number of entries in a full node. It makes a leaf six cache lines long. Copying a shared leaf touches each of
+/// its records, so larger ones would delay the writes that follow a snapshot.
 pub(super) const CAPACITY: usize = 30;
 
 /// The keys that belong to a node: from `lower` to before `upper`. `None` is no limit.

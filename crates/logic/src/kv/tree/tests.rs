@@ -13,8 +13,8 @@ fn row(key: &[u8], version: u64) -> Row {
     Row::new(key, Meta { version, created: 1, modified: 1, expiry: Expiry::Never }, b"")
 }
 
-/// Returns a key of few different bytes, so that keys are often prefixes of each other, or differ only in zeros or after
-/// a long common part.
+/// Returns a key of few different bytes, so that keys are often prefixes of each other, or differ only in zeros or
+/// after a long common part.
 fn key(random: &mut Rng) -> Vec<u8> {
     let mut key = Vec::new();
     for _ in 0..random.usize(0..12) {
