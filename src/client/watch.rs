@@ -132,12 +132,12 @@ impl Client {
     pub async fn watch(&self, options: impl Into<WatchOptions>) -> Result<Watch, RequestError> {
         let options: WatchOptions = options.into();
         let shards = self.shards_of(&options.range).await?;
-        let seats = self.take_seats(&shards).await?;
-        let now = self.current_cursor(&options.range, &seats).await?;
+        let now = self.current_cursor(&options.range, &shards).await?;
         let cursor = match &options.after {
             Some(cursor) => resume(cursor, &now, options.allows_future)?,
             None => now,
         };
+        let seats = self.take_seats(&shards).await?;
         Ok(Watch::new(options, seats, cursor))
     }
 
@@ -163,11 +163,10 @@ impl Client {
     }
 
     /// Returns the current revision of each shard. This also checks that the range can be watched.
-    async fn current_cursor(&self, range: &Range, seats: &[Arc<Seat>]) -> Result<Cursor, RequestError> {
-        let asked = seats.iter().map(|seat| {
-            // With stale reads, another clerk may ask a replica that lags behind the history of the one that is polled.
-            let client = Client { runtime: seat.client.runtime.clone(), ..self.with_shard(seat.shard) };
-            let (shard, op) = (seat.shard, Op::Changes(Box::new(Changes::of(range, Revision::MAX))));
+    async fn current_cursor(&self, range: &Range, shards: &[ShardId]) -> Result<Cursor, RequestError> {
+        let asked = shards.iter().map(|&shard| {
+            let (client, op) =
+                (self.with_shard(shard), Op::Changes(Box::new(Changes::of(range, Revision::MAX))));
             async move { Ok::<_, RequestError>((shard, client.try_read(op).await?.revision)) }
         });
         Ok(try_join_all(asked).await?.into_iter().collect())
