@@ -124,6 +124,9 @@ impl Checker {
                     Err(RequestError::Compacted { asked, oldest }) => {
                         self.check_compacted(watch.cursor(), asked, oldest)?;
                         self.positions.replace(None);
+                        // Stale reads take turns among the replicas, so one that lags can cause this again and again.
+                        // Without a pause, virtual time would never reach the moment at which it catches up.
+                        sleep(Duration::from_millis(10)).await;
                         break None;
                     }
                     Err(error) => return Err(error.to_string()),
