@@ -24,6 +24,7 @@
 //! [`logic::kv::op`]: crate::logic::kv::op
 
 pub mod admin;
+#[cfg(feature = "server")]
 pub(crate) mod backup;
 pub mod client;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
