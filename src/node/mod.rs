@@ -42,6 +42,7 @@ mod listen;
 pub mod logging;
 mod maintenance;
 mod mapreduce;
+mod remedies;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod resources;
 pub mod run;
