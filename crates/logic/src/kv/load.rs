@@ -198,7 +198,7 @@ impl Machine {
         if let Some(key) = self.keys_of_users().next().filter(|_| !self.last_load.is_closed()) {
             return Err(KvError::NotEmpty { key: Bytes::copy_from_slice(key) });
         }
-        // Whoever has seen the empty store must not be able to continue a watch past the load.
+        // A client that has seen the empty store must not be able to continue a watch past the load.
         self.revision += u64::from(!self.last_load.is_closed());
         self.forget_history();
         for key in self.keys_of_users().map(Key::new).collect::<Vec<_>>() {
