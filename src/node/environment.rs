@@ -24,7 +24,7 @@ use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::storage::{
-    Disk, DiskFaults, Fatal, LogOptions, LogWriter, RealDisk, Recovered, StorageError, WalHandle,
+    Disk, DiskFaults, Fatal, Load, LogOptions, LogWriter, RealDisk, Recovered, StorageError, WalHandle,
 };
 
 /// The environment of one node.
@@ -238,7 +238,7 @@ impl Environment for OperatingSystem {
     }
 
     fn open_log(&self, disk: Arc<dyn Disk>, how: LogOptions, fatal: Fatal) -> Result<OpenLog, StorageError> {
-        let (writer, wal, recovered) = LogWriter::start(disk, how, fatal)?;
+        let (writer, wal, recovered) = LogWriter::start_with(disk, how, Load::AfterSnapshot, fatal)?;
         Ok(OpenLog { close: closer(writer)?, wal, recovered })
     }
 

@@ -342,13 +342,14 @@ fn build_peer(
     state: RecoveredShard,
     schedule: Schedule,
 ) -> Result<RaftPeer, String> {
-    let RecoveredShard { incarnation, hard_state, snapshot, commit, compacted: _, entries } = state;
+    let RecoveredShard { incarnation, hard_state, snapshot, commit, compacted: _, entries, unread } = state;
     let last = snapshot.as_ref().map_or(0, |mark| mark.meta.last.index);
     let me = config.id;
     let restored = raft::Restored {
         hard_state,
         snapshot: snapshot.as_ref().map(|mark| mark.meta.clone()),
         entries,
+        unread,
         commit,
         applied: last,
         bootstrap: bootstrap(&replica, incarnation),

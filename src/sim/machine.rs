@@ -25,7 +25,7 @@ use crate::node::config::Config;
 use crate::node::environment::{Disks, Environment, NodeFiles, NodeIdentity, OpenLog};
 use crate::node::exit::Failure;
 use crate::node::resources::{DiskSpace, Resources};
-use crate::storage::{Disk, DiskFaults, Fatal, LogOptions, SimDisk, SteppedLog, StorageError};
+use crate::storage::{Disk, DiskFaults, Fatal, Load, LogOptions, SimDisk, SteppedLog, StorageError};
 
 /// The maximum time that a background job waits before it runs.
 const MAX_JOB_DELAY: Duration = Duration::from_millis(4);
@@ -160,7 +160,7 @@ impl Environment for Machine {
     }
 
     fn open_log(&self, disk: Arc<dyn Disk>, how: LogOptions, fatal: Fatal) -> Result<OpenLog, StorageError> {
-        let (log, wal, recovered) = SteppedLog::open(disk, how, fatal)?;
+        let (log, wal, recovered) = SteppedLog::open_with(disk, how, Load::AfterSnapshot, fatal)?;
         let (close, closing) = oneshot::channel();
         tokio::task::spawn_local(run_log(log, self.latency.clone(), closing));
         Ok(OpenLog { close, wal, recovered })

@@ -23,8 +23,9 @@ const MIN_SEGMENT_BYTES: u64 = 256 * KIB;
 const MIN_SEGMENTS: u64 = 24;
 /// Memory of a process without data, in bytes.
 const PROCESS_BYTES: u64 = 96 * MIB;
-/// Memory per byte of the store ([`Stats::bytes`](super::kv::Stats::bytes)), in tenths of a byte. While a snapshot is
-/// written, replaced records and map nodes stay in memory. Measured in `docs/performance.md`.
+/// Memory per byte of the store ([`Stats::bytes`](super::kv::Stats::bytes)), in tenths of a byte. The allocator
+/// rounds a record up by at most a quarter, and every record may exist twice while a snapshot is written or received.
+/// See `docs/capacity.md`.
 const MEMORY_TENTHS: u64 = 25;
 /// The number of shards assumed to be busy at the same time, which need memory for the newest part of their logs.
 pub const BUSY_SHARDS: u64 = 16;
@@ -130,7 +131,7 @@ impl CapacityPlan {
         let wanted = max_log_bytes.saturating_mul(self.shards) / 3 * 4;
         let wanted =
             wanted.saturating_add(MIN_SEGMENTS / 3 * segment_bytes).max(MIN_SEGMENTS * segment_bytes);
-        // On start, a node has the whole log in memory for a moment.
+        // On start, a node has all entries after its snapshots in memory for a moment.
         wanted.min(disk_bytes / 4).min(self.memory_bytes / 2)
     }
 

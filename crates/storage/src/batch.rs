@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_logic::ids::{Index, LogPosition, ShardId};
+use quorate_logic::raft::Unread;
 use quorate_logic::raft::entry::{Entry, HardState, Incarnation, SnapshotMark};
 
 /// Changes of one shard that become durable together. They are applied in the order of the fields.
@@ -60,6 +61,17 @@ pub struct RecoveredShard {
     pub compacted: LogPosition,
     /// The entries after `compacted`, without a gap.
     pub entries: Vec<Entry>,
+    /// With [`Load::AfterSnapshot`]: the entries up to `compacted` that the log still has.
+    pub unread: Unread,
+}
+
+/// Which entries a [`RecoveredShard`] contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// All that the log has.
+    AllEntries,
+    /// Those after the snapshot, which a replica needs to start. The others can be as many again.
+    AfterSnapshot,
 }
 
 impl RecoveredShard {

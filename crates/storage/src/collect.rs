@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, vec_deque};
 
-use super::batch::{Batch, RecoveredShard};
+use super::batch::{Batch, Load, RecoveredShard};
 use super::error::StorageError;
 use super::frame::{self, FRAME_HEADER, FrameHeader};
 use super::log::{Log, Reserve};
@@ -10,6 +10,7 @@ use super::record::{self, ShardMeta};
 use super::segment::segment_name;
 use super::shard::{Position, ShardLog};
 use quorate_logic::ids::{Index, ShardId};
+use quorate_logic::raft::Unread;
 use quorate_logic::raft::entry::Entry;
 
 /// Relocation rounds for each segment that appends start. A round empties at least one segment and writes at most a
@@ -59,7 +60,7 @@ impl Log {
         if self.stopped {
             return Err(StorageError::Stopped);
         }
-        let mut shards = self.read_shards([shard])?;
+        let mut shards = self.read_shards([shard], self.load)?;
         Ok(shards.remove(&shard).unwrap_or_default())
     }
 
@@ -67,16 +68,21 @@ impl Log {
     pub(super) fn read_shards(
         &self,
         ids: impl IntoIterator<Item = ShardId>,
+        load: Load,
     ) -> Result<BTreeMap<ShardId, RecoveredShard>, StorageError> {
         let mut wanted = Vec::new();
         let mut shards = BTreeMap::new();
         for id in ids {
             let Some(shard) = self.shards.get(&id) else { continue };
             let ShardMeta { incarnation, hard_state, commit, compacted, snapshot, .. } = shard.meta.clone();
-            let entries = Vec::with_capacity(shard.positions.len());
-            let recovered = RecoveredShard { incarnation, hard_state, snapshot, commit, compacted, entries };
+            let unread = if load == Load::AfterSnapshot { shard.covered() } else { Unread::default() };
+            let compacted = unread.runs.last().map_or(compacted, |(last, _)| *last);
+            let positions = self.positions(id, compacted.index + 1);
+            let entries = Vec::with_capacity(positions.len());
+            let recovered =
+                RecoveredShard { incarnation, hard_state, snapshot, commit, compacted, entries, unread };
             shards.insert(id, recovered);
-            let indexed = (shard.first..).zip(&shard.positions);
+            let indexed = (compacted.index + 1..).zip(positions);
             wanted.extend(indexed.map(|(index, position)| (id, index, *position)));
         }
         // A shard's positions ascend with its indexes, so its entries come out in order.
@@ -285,7 +291,7 @@ impl Log {
 
     /// Appends the whole log of a shard again, which replaces the old copy.
     fn move_shard(&mut self, id: ShardId, lowest: u32) -> Result<(), StorageError> {
-        let shard = self.read_shards([id])?.remove(&id).unwrap_or_default();
+        let shard = self.read_shards([id], Load::AllEntries)?.remove(&id).unwrap_or_default();
         let mut batch = Batch { entries: shard.entries, ..Batch::new(id) };
         if mutant!(RelocatesParts) {
             let positions = &self.shards[&id].positions;

@@ -47,7 +47,7 @@ mod sim;
 mod snapshot;
 mod writer;
 
-pub use batch::{Batch, Recovered, RecoveredShard};
+pub use batch::{Batch, Load, Recovered, RecoveredShard};
 #[doc(hidden)]
 pub use directory::{create_durably, replace_file, temporary_name};
 pub use disk::Disk;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use prometheus::Histogram;
 
-use super::batch::{Batch, Recovered};
+use super::batch::{Batch, Load, Recovered};
 use super::disk::Disk;
 use super::error::StorageError;
 use super::frame::{self, FRAME_HEADER, SegmentHeader};
@@ -80,6 +80,7 @@ pub(super) enum Reserve {
 pub struct Log {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) options: LogOptions,
+    pub(super) load: Load,
     pub(super) shards: BTreeMap<ShardId, ShardLog>,
     /// In ascending order. Frames are appended to the last one.
     pub(super) segments: VecDeque<SegmentHeader>,
@@ -112,6 +113,21 @@ impl Log {
     /// # Panics
     /// If the options are outside their ranges.
     pub fn open(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Recovered), StorageError> {
+        Log::open_with(disk, options, Load::AllEntries)
+    }
+
+    /// Like [`Log::open`], with a choice of the entries to return. It also applies to [`Log::reload`].
+    ///
+    /// # Errors
+    /// As [`Log::open`].
+    ///
+    /// # Panics
+    /// If the options are outside their ranges.
+    pub fn open_with(
+        disk: Arc<dyn Disk>,
+        options: LogOptions,
+        load: Load,
+    ) -> Result<(Log, Recovered), StorageError> {
         assert!(
             options.block.is_power_of_two() && (512..=65536).contains(&options.block),
             "block out of range"
@@ -121,7 +137,7 @@ impl Log {
             options.keep_segments >= 1 && options.spares >= 1,
             "there must be at least one segment and one spare"
         );
-        super::recover::open(disk, options)
+        super::recover::open(disk, options, load)
     }
 
     /// Writes the changes of all batches in order, as one frame. They are durable when the method returns.

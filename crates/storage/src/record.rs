@@ -23,7 +23,7 @@ const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
 /// Length of an entry's header: term, kind, length of the data.
-const ENTRY_HEADER: usize = 13;
+pub(crate) const ENTRY_HEADER: usize = 13;
 
 /// The position of an entry in the payload that it was decoded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

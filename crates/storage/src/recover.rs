@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::batch::Recovered;
+use super::batch::{Load, Recovered};
 use super::collect::ROUNDS;
 use super::disk::Disk;
 use super::error::{REPLACE_NODE, StorageError};
@@ -40,8 +40,12 @@ struct Image {
     bytes: Vec<u8>,
 }
 
-/// Implements [`Log::open`].
-pub(super) fn open(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Recovered), StorageError> {
+/// Implements [`Log::open_with`].
+pub(super) fn open(
+    disk: Arc<dyn Disk>,
+    options: LogOptions,
+    entries: Load,
+) -> Result<(Log, Recovered), StorageError> {
     let io = |call, file: &str, error| StorageError::failed(call, file, &error);
     if !mutant!(NamesUnsyncedAtOpen) {
         disk.sync_dir().map_err(|error| io("sync", "the log directory", error))?;
@@ -93,13 +97,14 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Rec
         considered: Vec::new(),
         stopped: false,
         options,
+        load: entries,
     };
     match last {
         Some(_) => log.check_free_space()?,
         None => log.start_segment(0, Reserve::Use)?,
     }
     let ids: Vec<ShardId> = log.shards.keys().copied().collect();
-    let shards = log.read_shards(ids)?;
+    let shards = log.read_shards(ids, entries)?;
     Ok((log, Recovered { shards, notes }))
 }
 

@@ -2,8 +2,13 @@
 
 use std::collections::VecDeque;
 
-use super::record::{Change, ShardMeta};
+use super::record::{Change, ENTRY_HEADER, ShardMeta};
 use quorate_logic::ids::{Index, LogPosition, Term};
+use quorate_logic::raft::Unread;
+use quorate_logic::raft::entry::{Entry, Payload};
+
+/// The size at which a run of unread entries ends. Sizes within a run are estimated.
+const RUN_BYTES: usize = 64 << 10;
 
 /// The position of an entry on disk. The index stores 24 bytes per live entry of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +75,27 @@ impl ShardLog {
         }
         let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.positions.get(offset).map(|position| position.term)
+    }
+
+    /// Summarizes the entries that the snapshot covers; none if the log does not contain its last entry.
+    pub fn covered(&self) -> Unread {
+        let end = self.meta.snapshot.as_ref().map(|mark| mark.meta.last);
+        let Some(end) =
+            end.filter(|end| end.index >= self.first && self.term_at(end.index) == Some(end.term))
+        else {
+            return Unread::default();
+        };
+        let overhead = Entry { index: 0, term: 0, payload: Payload::Noop }.cost();
+        let mut runs: Vec<(LogPosition, usize)> = Vec::new();
+        for (index, Position { term, length, .. }) in (self.first..=end.index).zip(&self.positions) {
+            let (position, cost) =
+                (LogPosition { index, term: *term }, *length as usize - ENTRY_HEADER + overhead);
+            match runs.last_mut().filter(|(last, bytes)| last.term == *term && *bytes < RUN_BYTES) {
+                Some(run) => *run = (position, run.1 + cost),
+                None => runs.push((position, cost)),
+            }
+        }
+        Unread { base: self.meta.compacted, runs }
     }
 
     /// Checks that entries can be written from `first` on.

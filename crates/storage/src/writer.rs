@@ -13,7 +13,7 @@ use std::sync::mpsc;
 use std::task::Waker;
 use std::thread::JoinHandle;
 
-use super::batch::{Batch, Recovered, RecoveredShard};
+use super::batch::{Batch, Load, Recovered, RecoveredShard};
 use super::collect::ReadRange;
 use super::disk::Disk;
 use super::error::StorageError;
@@ -107,7 +107,20 @@ impl LogWriter {
         options: LogOptions,
         fatal: Fatal,
     ) -> Result<(LogWriter, WalHandle, Recovered), StorageError> {
-        let (writer, receiver, recovered) = Writer::open(Arc::clone(&disk), options, fatal)?;
+        LogWriter::start_with(disk, options, Load::AllEntries, fatal)
+    }
+
+    /// Like [`LogWriter::start`], with a choice of the entries to return. It also applies to [`WalHandle::reload`].
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub fn start_with(
+        disk: Arc<dyn Disk>,
+        options: LogOptions,
+        load: Load,
+        fatal: Fatal,
+    ) -> Result<(LogWriter, WalHandle, Recovered), StorageError> {
+        let (writer, receiver, recovered) = Writer::open(Arc::clone(&disk), options, load, fatal)?;
         let shared = Arc::clone(&writer.shared);
         let back = Arc::clone(&shared);
         let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
@@ -232,9 +245,10 @@ impl Writer {
     fn open(
         disk: Arc<dyn Disk>,
         options: LogOptions,
+        load: Load,
         fatal: Fatal,
     ) -> Result<(Writer, mpsc::Receiver<FileTask>, Recovered), StorageError> {
-        let (log, recovered) = Log::open(disk, options)?;
+        let (log, recovered) = Log::open_with(disk, options, load)?;
         let shared = Arc::new(Shared {
             queue: Mutex::default(),
             filled: Condvar::new(),

@@ -91,12 +91,9 @@ fn entries(first: Index, terms: &[Term]) -> Vec<Entry> {
 fn restored(term: Term, terms: &[Term]) -> Restored {
     Restored {
         hard_state: HardState { term, vote: None },
-        snapshot: None,
         entries: entries(1, terms),
-        commit: 0,
-        applied: 0,
         bootstrap: Membership::of_voters([A, B, C]),
-        led: None,
+        ..Restored::default()
     }
 }
 

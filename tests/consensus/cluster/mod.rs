@@ -314,6 +314,7 @@ impl<S: State> Cluster<S> {
             applied,
             bootstrap,
             led,
+            ..Restored::default()
         };
         let mut config = node.config.clone();
         config.seed = config.seed.wrapping_add(u64::from(node.incarnation) << 32);

@@ -133,4 +133,15 @@ pub struct Restored {
     pub bootstrap: Membership,
     /// The term in which this replica led when it was last stopped, if the caller knows. It is not stored on disk.
     pub led: Option<Term>,
+    /// The entries on disk that precede `entries`, if the caller has not read them. They must end with the snapshot.
+    pub unread: Unread,
+}
+
+/// Entries that a snapshot covers. Only a follower that lags needs their contents, which are then read from the disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Unread {
+    /// The position before the first of them.
+    pub base: LogPosition,
+    /// Consecutive entries of one term: the position of the last one, and the sum of their [costs](Entry::cost).
+    pub runs: Vec<(LogPosition, usize)>,
 }

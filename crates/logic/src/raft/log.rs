@@ -17,6 +17,7 @@ use std::iter::Peekable;
 
 use self::stored::Stored;
 use super::entry::Entry;
+use super::input::Unread;
 use crate::ids::{Index, LogPosition, Term};
 
 /// The log; see the module documentation.
@@ -63,6 +64,22 @@ impl Log {
             unwritten: last + 1,
             writing: VecDeque::new(),
         }
+    }
+
+    /// Extends a new log at its beginning, by entries that are only on disk and end at its base.
+    pub fn after(mut self, unread: Unread) -> Self {
+        if unread.runs.is_empty() {
+            return self;
+        }
+        let mut size = 0;
+        for (last, bytes) in unread.runs {
+            size += bytes;
+            self.stored.push(last, size, 0);
+        }
+        assert_eq!(self.stored.last(), Some(self.base), "unread entries must end at the base");
+        self.base = unread.base;
+        self.sizes.iter_mut().for_each(|upto| *upto += size);
+        self
     }
 
     pub fn base(&self) -> LogPosition {

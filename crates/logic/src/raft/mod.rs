@@ -70,7 +70,7 @@ pub mod timeouts;
 mod transfer;
 
 pub use config::Config;
-pub use input::{Input, Restored};
+pub use input::{Input, Restored, Unread};
 pub use output::{
     ChunkWanted, DataLoss, EntriesWanted, Output, Persist, Refusal, Role, RoleChange, StoreChunk,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::config::Config;
 use super::durability::Disk;
 use super::entry::{Entry, HardState, Payload, SnapshotMeta};
-use super::input::Restored;
+use super::input::{Restored, Unread};
 use super::log::Log;
 use super::membership_change::History;
 use super::output::{Output, Role, RoleChange};
@@ -22,8 +22,10 @@ impl Raft {
     pub fn new(config: Config, restored: Restored) -> Result<Self, String> {
         config.validate()?;
         let inconsistent = |problem: &str| format!("inconsistent Raft state on disk: {problem}");
-        let Restored { mut hard_state, snapshot, entries, commit, applied, bootstrap, led } = restored;
+        let Restored { mut hard_state, snapshot, entries, commit, applied, bootstrap, led, unread } =
+            restored;
         let (base, entries, is_mismatch) = fit_log(snapshot.as_ref(), entries).map_err(inconsistent)?;
+        check_unread(&unread, snapshot.as_ref(), base).map_err(inconsistent)?;
         // A committed entry may be applied, and a snapshot of it become durable, before this disk has stored the
         // entry's term. In that case this replica has not voted or acknowledged anything in that term.
         let is_term_behind = snapshot.as_ref().is_some_and(|meta| meta.last.term > hard_state.term);
@@ -62,7 +64,7 @@ impl Raft {
             promise: Promise::default(),
             succession: None,
             hard_state,
-            log: Log::new(base, entries, commit.max(applied), applied),
+            log: Log::new(base, entries, commit.max(applied), applied).after(unread),
             history,
             state: State::Follower,
             leader: None,
@@ -90,6 +92,27 @@ impl Raft {
         // snapshot would trigger it.
         raft.compact_log();
         Ok(raft)
+    }
+}
+
+/// Checks that unread entries lead to the snapshot, and that the other entries follow it at `base`.
+fn check_unread(
+    unread: &Unread,
+    snapshot: Option<&SnapshotMeta>,
+    base: LogPosition,
+) -> Result<(), &'static str> {
+    let mut end = unread.base;
+    for (last, _) in &unread.runs {
+        if last.index <= end.index || last.term < end.term {
+            return Err("the unread log entries are not consecutive");
+        }
+        end = *last;
+    }
+    let fits = end == base && snapshot.is_some_and(|meta| meta.last == end);
+    if fits || unread.runs.is_empty() {
+        Ok(())
+    } else {
+        Err("the unread log entries do not end with the snapshot")
     }
 }
 

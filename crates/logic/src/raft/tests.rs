@@ -32,15 +32,7 @@ fn meta(index: Index, term: Term) -> SnapshotMeta {
 
 fn restored(term: Term, snapshot: Option<SnapshotMeta>, entries: Vec<Entry>) -> Restored {
     let hard_state = HardState { term, vote: None };
-    Restored {
-        hard_state,
-        snapshot,
-        entries,
-        commit: 0,
-        applied: 0,
-        bootstrap: voters(&[1, 2, 3]),
-        led: None,
-    }
+    Restored { hard_state, snapshot, entries, bootstrap: voters(&[1, 2, 3]), ..Restored::default() }
 }
 
 fn start(restored: Restored) -> Result<Raft, String> {
@@ -100,6 +92,37 @@ fn a_log_that_matches_the_snapshot_is_kept() {
     let behind = entries(&[1, 1, 1, 2, 2]).split_off(3);
     let raft = start(restored(2, Some(meta(3, 1)), behind)).expect("valid state");
     assert_eq!((raft.status().base, raft.status().last, raft.commit()), (at(3, 1), at(5, 2), 3));
+}
+
+#[test]
+fn unread_entries_belong_to_the_log_and_are_read_for_a_follower() {
+    let all = entries(&[1, 1, 2, 2, 2, 3]);
+    let cost = all[0].cost();
+    let lean = |runs| Restored {
+        unread: Unread { base: at(1, 1), runs },
+        ..restored(3, Some(meta(5, 2)), all[5..].to_vec())
+    };
+    let mut raft = start(lean(vec![(at(2, 1), cost), (at(5, 2), 3 * cost)])).expect("consistent");
+    let whole = start(restored(3, Some(meta(5, 2)), all.clone())).expect("consistent");
+    let view = |raft: &Raft| {
+        let positions: Vec<_> = (0..8).map(|index| raft.position(index)).collect();
+        (positions, raft.log_bytes(), raft.bytes_since_snapshot(), raft.commit(), raft.applied())
+    };
+    assert_eq!(view(&raft), view(&whole));
+
+    lead(&mut raft);
+    let reply = |outcome| from(2, 4, Message::AppendReply { outcome, round: 0 });
+    drive(&mut raft, reply(AppendOutcome::Rejected { prev: 6, hint: at(2, 1) }));
+    let output = drive(&mut raft, reply(AppendOutcome::Accepted { matched: 2 }));
+    assert_eq!(
+        output.entries_wanted.iter().map(|it| (it.to, it.first)).collect::<Vec<_>>(),
+        [(NodeId(2), 3)]
+    );
+
+    for ends in [&[at(4, 2)][..], &[at(5, 1)], &[at(3, 3), at(5, 2)], &[at(1, 1), at(5, 2)]] {
+        let error = start(lean(ends.iter().map(|end| (*end, cost)).collect())).expect_err("inconsistent");
+        assert!(error.contains("unread"), "{error}");
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use super::{Completion, Fatal, WalHandle, Writer};
-use crate::batch::Recovered;
+use crate::batch::{Load, Recovered};
 use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::log::LogOptions;
@@ -37,8 +37,21 @@ impl SteppedLog {
         options: LogOptions,
         fatal: Fatal,
     ) -> Result<(SteppedLog, WalHandle, Recovered), StorageError> {
+        SteppedLog::open_with(disk, options, Load::AllEntries, fatal)
+    }
+
+    /// Like [`SteppedLog::open`], with a choice of the entries to return.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub fn open_with(
+        disk: Arc<dyn Disk>,
+        options: LogOptions,
+        load: Load,
+        fatal: Fatal,
+    ) -> Result<(SteppedLog, WalHandle, Recovered), StorageError> {
         // Without a receiver, the writer runs the file tasks itself.
-        let (mut writer, _, recovered) = Writer::open(disk, options, fatal)?;
+        let (mut writer, _, recovered) = Writer::open(disk, options, load, fatal)?;
         writer.later = Some(Vec::new());
         let handle = WalHandle { shared: Arc::clone(&writer.shared) };
         writer.process(Vec::new());

@@ -11,7 +11,7 @@ use quorate_logic::ids::{LogPosition, NodeId, ShardId};
 use quorate_logic::raft::entry::{Entry, HardState, Payload, SnapshotMeta};
 use quorate_logic::raft::membership::Membership;
 use quorate_storage::{
-    Batch, Disk, Log, LogOptions, RealDisk, Recovered, SimDisk, SnapshotMark, StorageError,
+    Batch, Disk, Load, Log, LogOptions, RealDisk, Recovered, SimDisk, SnapshotMark, StorageError,
 };
 
 fn options() -> LogOptions {
@@ -400,4 +400,46 @@ fn a_missing_log_is_distinguished_from_a_new_one() {
     let disk = disk();
     Log::open(Arc::clone(&disk) as Arc<_>, options()).expect("a new log");
     Log::open(disk, must_exist).expect("it is there");
+}
+
+#[test]
+fn entries_that_a_snapshot_covers_can_stay_unread() {
+    const SHARD: ShardId = ShardId(1);
+    let at = |index| LogPosition { index, term: index.div_ceil(40) };
+    let entries: Vec<Entry> =
+        (1..=100).map(|index| Entry { term: at(index).term, ..entry(index, 3000) }).collect();
+    let open = |snapshot: LogPosition| {
+        let disk = Arc::new(SimDisk::new(1));
+        let (mut log, _) = Log::open(disk.clone(), options()).expect("an empty disk");
+        let meta = SnapshotMeta { shard: SHARD, last: snapshot, membership: Membership::default() };
+        let snapshot = Some(SnapshotMark { meta, name: "s".to_owned(), digest: 0 });
+        let batch =
+            Batch { entries: entries.clone(), snapshot, compact_to: Some(at(10)), ..Batch::new(SHARD) };
+        log.append(&[batch]).expect("enough space");
+        drop(log);
+        let (log, mut recovered) =
+            Log::open_with(disk, options(), Load::AfterSnapshot).expect("an undamaged log");
+        let shard = recovered.shards.remove(&SHARD).expect("it was written");
+        assert_eq!(log.reload(SHARD).expect("an undamaged log"), shard);
+        shard
+    };
+    for last in [11, 40, 41, 99, 100] {
+        let shard = open(at(last));
+        assert_eq!((shard.unread.base, shard.compacted, shard.last()), (at(10), at(last), at(100)));
+        assert_eq!(shard.entries, entries[last as usize..]);
+        let mut before = 10;
+        for (end, bytes) in shard.unread.runs {
+            let run = &entries[before..end.index as usize];
+            assert!(run.iter().all(|entry| entry.term == end.term), "{end}");
+            assert_eq!(bytes, run.iter().map(Entry::cost).sum::<usize>());
+            before = end.index as usize;
+        }
+        assert_eq!(before as u64, last);
+    }
+    // The replica must see for itself that its log does not lead to a snapshot.
+    for snapshot in [at(10), at(101), LogPosition { index: 50, term: 9 }] {
+        let shard = open(snapshot);
+        assert_eq!((shard.unread.runs, shard.compacted), (Vec::new(), at(10)));
+        assert_eq!(shard.entries, entries[10..]);
+    }
 }
