@@ -47,6 +47,8 @@ const SERVER: Suite = suite("KV server", "quorate", "actors::kv_server");
 const PAGES: Suite = suite("pages", "quorate", "client::pages");
 const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
 const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
+const LISTINGS: Suite = suite("listings", "store", "watches::");
+const FAILOVER: Suite = suite("fail-over", "store", "failover::");
 const MAP: Suite = suite("cluster map", "quorate_logic", "cluster::");
 const MEMBERS: Suite = suite("changes of nodes", "store", "members::");
 const SCHEDULER: Suite =
@@ -61,10 +63,12 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::FoundsAlone, &[FOUNDING]),
     (Mutant::RetriesAgain, &[STORE]),
     (Mutant::UndoneTxnEmits, &[WATCHERS]),
+    (Mutant::ListsBehindHistory, &[LISTINGS]),
     (Mutant::TimeFromLocalClock, &[PENDING]),
     (Mutant::NewNumberPerRetry, &[CLERK]),
     (Mutant::NeverSyncs, &[LOG]),
     (Mutant::ServesStaleReads, &[EMBEDDED]),
+    (Mutant::HandsOverToDeadNode, &[FAILOVER]),
     (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),

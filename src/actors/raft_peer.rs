@@ -210,6 +210,14 @@ impl RaftPeer {
         if let Some((_, position)) = accepted.last() {
             self.last_accepted = position.index;
         }
+        if refused.iter().any(|(_, why)| *why == raft::Refusal::TransferTimedOut)
+            && !mutant!(TransferEndsSilently)
+        {
+            // The KV server holds back the requests that arrived during the transfer until it learns who leads.
+            let (term, leader) = (self.core.term(), self.core.leader());
+            self.unsent_leadership =
+                Some(Leadership { leads: self.core.role() == Role::Leader, term, leader });
+        }
         self.report_results(accepted, refused, reads);
         let received = self.received.take();
         if let Some(meta) = load {
@@ -384,7 +392,7 @@ impl Handler<Suspect> for RaftPeer {
     type Result = ();
 
     fn handle(&mut self, Suspect(node): Suspect, ctx: &mut Self::Context) {
-        if self.core.leader() == Some(node) {
+        if self.core.leader() == Some(node) || self.core.role() == Role::Leader {
             self.tick();
             self.core.suspect(node);
             self.flush(ctx);

@@ -220,11 +220,13 @@ pub struct Watch {
     /// The shards whose next poll has not started.
     idle: Vec<Arc<Seat>>,
     polls: FuturesUnordered<Running<Polled>>,
+    /// The shard whose error has ended the stream.
+    failed_shard: Option<ShardId>,
 }
 
 impl Watch {
     fn new(options: WatchOptions, seats: Vec<Arc<Seat>>, cursor: Cursor) -> Watch {
-        Watch { options, cursor, idle: seats, polls: FuturesUnordered::new() }
+        Watch { options, cursor, idle: seats, polls: FuturesUnordered::new(), failed_shard: None }
     }
 
     /// Returns the position after all events so far. [`WatchOptions::after`] continues from it, also in another
@@ -298,6 +300,7 @@ impl Stream for Watch {
                 }
                 Err(error) => {
                     self.polls.clear();
+                    self.failed_shard = Some(seat.shard);
                     return Poll::Ready(Some(Err(error)));
                 }
             }

@@ -88,6 +88,48 @@ fn the_idle_shards_of_a_killed_node_are_spread_over_the_others_at_once() {
 }
 
 #[test]
+fn a_transfer_to_a_node_that_is_killed_does_not_delay_writes() {
+    simulate(async || {
+        let (cluster, client) = start(ClusterOptions::new(1, 3)).await;
+        let leader = cluster.leader().expect("there is a leader");
+        let target = cluster.nodes().into_iter().find(|node| *node != leader).expect("a follower");
+        cluster.link_faults(leader, target).expect("a link").set_drop_permille(1000);
+        let operator = cluster.client("operator", |_| {}).await.expect("the client starts");
+        let transfer = tokio::task::spawn_local(async move { operator.transfer_leader(target).await });
+        cluster.run_for(AT_ONCE).await;
+        let crash = async {
+            cluster.run_for(AT_ONCE).await;
+            cluster.crash(target);
+        };
+        let (took, ()) = tokio::join!(write(&client, 1), crash);
+        assert!((AT_ONCE..2 * AT_ONCE).contains(&took), "only the transfer holds the write back: {took:?}");
+        transfer.abort();
+    });
+}
+
+/// Shards return to a restarted node one after the other, from ten seconds after their election on.
+#[test]
+fn shards_do_not_return_to_a_node_that_was_killed_again() {
+    simulate(async || {
+        let mut options = ClusterOptions::new(1, 3);
+        options.config.cluster.shards = 32;
+        let (cluster, client) = start(options).await;
+        cluster.run_for(15 * SECOND).await;
+        let victim = NodeId(1);
+        cluster.crash(victim);
+        cluster.run_for(SECOND).await;
+        cluster.start_node(victim);
+        cluster.run_for(10 * SECOND).await;
+        cluster.crash(victim);
+        for _ in 0..25 {
+            let took = write(&client, 200).await;
+            assert!(took < 2 * AT_ONCE, "a transfer would take 600 ms to time out: {took:?}");
+            cluster.run_for(SECOND / 10).await;
+        }
+    });
+}
+
+#[test]
 fn a_follower_with_false_alarms_causes_no_election() {
     simulate(async || {
         let (cluster, client) = start(ClusterOptions::new(1, 3)).await;

@@ -15,3 +15,4 @@ mod members;
 mod scale;
 mod simulation;
 mod support;
+mod watches;

@@ -94,6 +94,7 @@ mutants! {
     UndoneTxnEmits: "watchers receive the changes of a transaction that was undone";
     UptoOvertakes: "a reply to a watcher claims a revision whose events it does not have";
     HidesCompaction: "a watcher whose events were compacted continues after the gap";
+    ListsBehindHistory: "a watcher lists its keys again at a replica that is behind the history of the others";
     TimeFromLocalClock: "a new leader uses its own clock instead of continuing log time";
     AnswersForOthers: "a client gets the result of another command that was committed at the index of its own";
     // The client.
@@ -119,6 +120,8 @@ mutants! {
     // The actors.
     ServesStaleReads: "the KV server answers linearizable reads without asking the Raft peer";
     ServesLeaseReadsStale: "the KV server answers lease reads without asking the Raft peer";
+    HandsOverToDeadNode: "a leader ignores the alarm about a follower";
+    TransferEndsSilently: "requests keep waiting for a leadership transfer that has failed";
     // Shards.
     ServesForeignKeys: "a shard accepts keys of another shard";
     OverwritesConfigurations: "the shard controller overwrites a newer configuration";

@@ -12,7 +12,7 @@ use futures_util::stream::{Stream, StreamExt};
 use super::{Batch, Cursor, RETRY_DELAY, Running, Seat, Watch, WatchOptions, may_pass};
 use crate::client::{Client, RequestError, unexpected_response};
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Op, OpResult, Range, Record, Select};
+use crate::logic::kv::op::{Op, OpResult, Range, Record, Revision, Select};
 
 /// An item of [`ListAndWatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Client {
         let watch = self.watch(options).await?;
         let (options, seats) = (watch.options.clone(), watch.idle.clone());
         let state = if options.after.is_some() { State::Watching(Box::new(watch)) } else { State::Starting };
-        Ok(ListAndWatch { options, seats, state })
+        Ok(ListAndWatch { options, seats, state, oldest: None })
     }
 }
 
@@ -85,6 +85,8 @@ pub struct ListAndWatch {
     options: WatchOptions,
     seats: Vec<Arc<Seat>>,
     state: State,
+    /// Until the next listing is complete: the shard whose history was too short, and where that history begins.
+    oldest: Option<(ShardId, Revision)>,
 }
 
 enum State {
@@ -123,7 +125,19 @@ impl ListAndWatch {
     fn list(&self, cursor: Cursor, seat: usize, select: Option<Select>) -> State {
         let Some(of_shard) = self.seats.get(seat) else { return State::Listed(cursor) };
         let first = || Range { max_keys: 0, keys_only: false, ..self.options.range.clone() }.into();
-        State::Listing { cursor, seat, page: Box::pin(read(of_shard.clone(), select.unwrap_or_else(first))) }
+        let oldest =
+            self.oldest.filter(|(shard, _)| *shard == of_shard.shard).map_or(0, |(_, oldest)| oldest);
+        let page = Box::pin(read(of_shard.clone(), select.unwrap_or_else(first), oldest));
+        State::Listing { cursor, seat, page }
+    }
+
+    /// Returns the shard of the request that has just failed.
+    fn failed_shard(&self) -> Option<ShardId> {
+        match &self.state {
+            State::Listing { seat, .. } => Some(self.seats[*seat].shard),
+            State::Watching(watch) => watch.failed_shard,
+            _ => None,
+        }
     }
 
     /// Returns the next update, or `None` if there was only a change of the state.
@@ -142,7 +156,7 @@ impl ListAndWatch {
             }
             State::Listed(cursor) => {
                 let watch = Watch::new(self.options.clone(), self.seats.clone(), std::mem::take(cursor));
-                self.state = State::Watching(Box::new(watch));
+                (self.state, self.oldest) = (State::Watching(Box::new(watch)), None);
                 Some(Update::Synced)
             }
             State::Watching(watch) => {
@@ -154,13 +168,18 @@ impl ListAndWatch {
     }
 }
 
-/// Repeats the read of a page until it has an answer, or an error that will not pass.
-async fn read(seat: Arc<Seat>, mut select: Select) -> Result<Page, RequestError> {
+/// Repeats the read of a page until it has an answer from a replica that has reached the revision `oldest`, or an error
+/// that will not pass.
+async fn read(seat: Arc<Seat>, mut select: Select, oldest: Revision) -> Result<Page, RequestError> {
     let reply = loop {
         match seat.client.try_read(Op::Select(Box::new(select.clone()))).await {
             // With stale reads, the next page may be read from a replica that has not reached the first one.
             Err(error) if may_pass(&error) || matches!(error, RequestError::FutureRevision { .. }) => {
                 tokio::time::sleep(RETRY_DELAY).await;
+            }
+            // The other replicas could not continue from there, so the listing would begin again and again.
+            Ok(reply) if reply.revision < oldest && !mutant!(ListsBehindHistory) => {
+                tokio::time::sleep(RETRY_DELAY).await
             }
             outcome => break outcome?,
         }
@@ -187,7 +206,10 @@ impl Stream for ListAndWatch {
             match ready!(self.step(context)) {
                 Ok(Some(update)) => return Poll::Ready(Some(Ok(update))),
                 Ok(None) => {}
-                Err(RequestError::Compacted { .. }) => self.state = State::Starting,
+                Err(RequestError::Compacted { oldest, .. }) => {
+                    self.oldest = self.failed_shard().map(|shard| (shard, oldest));
+                    self.state = State::Starting;
+                }
                 Err(error) => {
                     self.state = State::Ended;
                     return Poll::Ready(Some(Err(error)));

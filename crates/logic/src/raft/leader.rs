@@ -254,8 +254,7 @@ impl Raft {
                 progress.reject(prev, retry);
             }
         }
-        progress.contact = self.now;
-        progress.has_answered = true;
+        progress.heard(self.now);
         progress.round = progress.round.max(round);
     }
 

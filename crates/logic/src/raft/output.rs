@@ -164,7 +164,7 @@ pub enum Refusal {
     },
     /// A leadership transfer is in progress; retry with the new leader.
     Transferring,
-    /// The chosen node did not become leader before the timeout.
+    /// The chosen node did not become leader before the timeout, or its process has ended.
     TransferTimedOut,
     /// The chosen node is not another voter of the shard.
     NoSuchSuccessor,

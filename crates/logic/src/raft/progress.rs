@@ -31,6 +31,8 @@ pub(super) struct Progress {
     pub contact: Duration,
     /// Whether the follower has answered this leader.
     pub has_answered: bool,
+    /// Whether the process of the follower seems to have ended since its last answer.
+    pub is_suspected: bool,
     /// While the follower needs a snapshot or entries that are no longer in memory: when it last made progress.
     pub behind: Option<Duration>,
 }
@@ -162,8 +164,14 @@ impl Progress {
             round: 0,
             contact: now,
             has_answered: false,
+            is_suspected: false,
             behind: None,
         }
+    }
+
+    /// Notes an answer of the follower.
+    pub fn heard(&mut self, now: Duration) {
+        (self.contact, self.has_answered, self.is_suspected) = (now, true, false);
     }
 
     /// The follower's log matches the leader's up to `matched` and is durable up to there.

@@ -135,8 +135,7 @@ impl Raft {
         let (now, min_pause) = (self.now, self.config.timeouts.snapshot_retry);
         let State::Leader(leading) = &mut self.state else { return };
         let Some(progress) = leading.progress.get_mut(&from) else { return };
-        progress.contact = now;
-        progress.has_answered = true;
+        progress.heard(now);
         match &mut progress.mode {
             Mode::Snapshot(transfer) if transfer.meta.last == last => {
                 // A follower that lacks only the last chunk is loading the state into memory, which takes a while.

@@ -60,9 +60,12 @@ impl Promise {
 
 impl Raft {
     /// Reports that the process of `node` seems to have ended. If it is the leader, an election follows without the
-    /// election timeout, as soon as no lease can be valid. A false or repeated report is safe. Like [`Raft::step`], it
-    /// must be followed by a tick and by [`Raft::ready`].
+    /// election timeout, as soon as no lease can be valid. If it is a follower, the leader does not hand over to it. A
+    /// false or repeated report is safe. Like [`Raft::step`], it must be followed by a tick and by [`Raft::ready`].
     pub fn suspect(&mut self, node: NodeId) {
+        if !mutant!(HandsOverToDeadNode) {
+            self.suspect_follower(node);
+        }
         if self.has_stopped || self.leader != Some(node) || !matches!(self.state, State::Follower) {
             return;
         }

@@ -55,8 +55,22 @@ impl Raft {
     /// Aborts a transfer that has reached its deadline.
     pub(super) fn expire_leadership_transfer(&mut self) {
         let now = self.now;
+        self.abort_transfer_if(|transfer| now >= transfer.deadline);
+    }
+
+    /// Stops counting on a follower whose process seems to have ended, until it answers again. A transfer to it would
+    /// block writes until its deadline.
+    pub(super) fn suspect_follower(&mut self, node: NodeId) {
         let State::Leader(leading) = &mut self.state else { return };
-        if let Some(transfer) = leading.transfer.take_if(|transfer| now >= transfer.deadline) {
+        if let Some(progress) = leading.progress.get_mut(&node) {
+            progress.is_suspected = true;
+        }
+        self.abort_transfer_if(|transfer| transfer.to == node);
+    }
+
+    fn abort_transfer_if(&mut self, is_hopeless: impl FnOnce(&mut LeadershipTransfer) -> bool) {
+        let State::Leader(leading) = &mut self.state else { return };
+        if let Some(transfer) = leading.transfer.take_if(is_hopeless) {
             self.output.refused.extend(transfer.id.map(|id| (id, Refusal::TransferTimedOut)));
         }
     }
@@ -79,17 +93,19 @@ impl Raft {
     pub fn is_unreachable(&self, node: NodeId) -> bool {
         let State::Leader(leading) = &self.state else { return false };
         let timeout = self.config.timeouts.follower_contact + self.config.timeouts.idle_grace();
-        leading
-            .progress
-            .get(&node)
-            .is_some_and(|progress| self.now.saturating_sub(progress.contact) >= timeout)
+        leading.progress.get(&node).is_some_and(|progress| {
+            progress.is_suspected || self.now.saturating_sub(progress.contact) >= timeout
+        })
     }
 
-    /// Returns the other voter with the highest match index and, among equals, the most recent contact.
+    /// Returns the other voter with the highest match index and, among equals, the most recent contact. One whose
+    /// process seems to have ended comes last.
     pub(super) fn best_successor(&self) -> Option<NodeId> {
         let State::Leader(leading) = &self.state else { return None };
         let voters = leading.progress.iter().filter(|(node, _)| is_voter(self.history.current(), **node));
-        voters.max_by_key(|(_, progress)| (progress.matched, progress.contact)).map(|(node, _)| *node)
+        voters
+            .max_by_key(|(_, progress)| (!progress.is_suspected, progress.matched, progress.contact))
+            .map(|(node, _)| *node)
     }
 
     pub(super) fn continue_leadership_transfer(&mut self) {
