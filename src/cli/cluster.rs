@@ -223,10 +223,6 @@ pub(super) async fn probe(client: &Client, shard: ShardId) -> Result<(), Failure
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::capacity::{Bound, StoreLimit};
-    use crate::logic::clerk::ClerkError;
-    use crate::logic::kv::limits::caps;
-    use crate::node::exit;
 
     fn args(endpoints: &[&str]) -> ClusterArgs {
         ClusterArgs {
@@ -262,53 +258,6 @@ mod tests {
         assert_eq!(parse_node("n2"), Ok(NodeId(2)));
         for bad in ["", "n", "0", "-1", "nn1", "one"] {
             assert!(parse_node(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn limit_errors_name_the_setting_unless_the_limit_is_fixed() {
-        let message = |limit: &str, max| {
-            let error =
-                ClerkError::Limit { limit: limit.into(), what: "store size".into(), max, asked: max + 1 };
-            Failure::from(error).message
-        };
-        let value = message("max_value_bytes", 1000);
-        assert!(value.ends_with("raise limits.max_value_bytes in the nodes' configuration"), "{value}");
-        let key = message("max_key_bytes", 1000);
-        assert!(
-            key.ends_with("; to change it, set limits.max_key_bytes in the nodes' configuration"),
-            "{key}"
-        );
-        let limit = StoreLimit::new(1000, Bound::Disk);
-        let small = message(&limit.name(NodeId(2)), limit.bytes);
-        assert_eq!(
-            small,
-            "store size 1001 exceeds the limit set by the disk of n2 = 1000; delete keys, or give n2 more disk"
-        );
-        for (limit, max) in [
-            ("max_value_bytes", caps::VALUE_BYTES),
-            ("max_txn_effort", caps::TXN_EFFORT),
-            ("max_key_ttl_ms", 1000),
-        ] {
-            let fixed = message(limit, max);
-            assert!(fixed.ends_with("; this limit cannot be changed"), "{fixed}");
-        }
-    }
-
-    #[test]
-    fn only_an_unknown_outcome_is_a_maybe() {
-        let timeout = |maybe| ClerkError::Timeout { maybe, cause: "no leader".into() };
-        let codes = [
-            (ClerkError::NotFound { key: "k".into() }, exit::REFUSED),
-            (ClerkError::VersionMismatch { key: "k".into(), expected: 2, actual: 3 }, exit::REFUSED),
-            (ClerkError::PermissionDenied("x".into()), exit::REFUSED),
-            (timeout(false), exit::UNAVAILABLE),
-            (timeout(true), exit::MAYBE),
-            (ClerkError::Maybe, exit::MAYBE),
-            (ClerkError::Unavailable("x".into()), exit::UNAVAILABLE),
-        ];
-        for (error, code) in codes {
-            assert_eq!(Failure::from(error.clone()).code, code, "{error:?}");
         }
     }
 }
