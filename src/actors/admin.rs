@@ -297,6 +297,7 @@ async fn shard_status(ports: &ShardPorts) -> ShardStatus {
         status.revision = applier.stats.revision;
         status.oldest_revision = applier.stats.oldest_revision;
         status.history_bytes = applier.stats.history_bytes;
+        status.is_closed = applier.stats.is_closed;
         status.hash = applier.hash;
         status.locks = applier.locks;
     }

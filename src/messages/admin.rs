@@ -249,6 +249,9 @@ pub struct ShardStatus {
     /// The events that this node has sent to watchers since it started.
     #[serde(default)]
     pub watch_events: u64,
+    /// Whether a restore or an import has begun and not finished, so that the shard serves no clients.
+    #[serde(default)]
+    pub is_closed: bool,
 }
 
 impl NodeStatus {

@@ -106,7 +106,7 @@ pub fn notes(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Ve
         asked.iter().filter_map(|NodeResponse { node, answer, .. }| Some((node, answer.as_ref().ok()?)));
     let of_nodes =
         of_nodes.flat_map(|(node, status)| status.notes.iter().map(move |note| format!("{node} {note}")));
-    let of_shards = nearly_full(asked).into_iter().chain(slowed_down(asked));
+    let of_shards = nearly_full(asked).into_iter().chain(slowed_down(asked)).chain(closed(asked));
     of_nodes.chain(of_shards).chain(leaving_notes(asked, map)).chain(upgrade_note(asked, map)).collect()
 }
 
@@ -174,6 +174,16 @@ fn slowed_down(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
         format!("writes to {} are slowed down: its log has {size} of at most {most}", shard.shard)
     })
     .collect()
+}
+
+/// Returns a note for each shard that is closed for a restore or an import.
+fn closed(asked: &[NodeResponse<NodeStatus>]) -> impl Iterator<Item = String> {
+    leaders(asked).into_iter().filter(|(_, (_, leader))| leader.is_closed).map(|(shard, _)| {
+        format!(
+            "{shard} serves no clients until a restore or import has finished; if that was interrupted, repeat it or \
+             run `quorate import --cancel`"
+        )
+    })
 }
 
 /// Returns the responses, problems and notes as JSON.

@@ -90,6 +90,8 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
         };
         wait_until("the shard says that it is closed", is_refused).await;
     }
+    let closed_shards = |cluster: &Cluster| run(cluster, &["status"]).1.matches("serves no clients").count();
+    assert_eq!(closed_shards(&new), 1);
 
     source.call("kv/deleterange", range("k1", "k2")).await;
     let import = start_import(&new, &url, "4s");
@@ -106,6 +108,7 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
         json!({"keys": 30, "leases": 2, "source_revision": revision, "revision": revision + 1, "warnings": []})
     );
     assert_eq!(contents(&etcd).await, contents(&source).await);
+    assert_eq!(closed_shards(&new), 0);
     // A client that has seen all changes continues its watch.
     let mut watch = etcd.watch(with(range("k2", ""), json!({"start_revision": revision + 1}))).await;
     etcd.call("kv/put", put("k2", "new")).await;

@@ -74,6 +74,9 @@ pub struct Stats {
     /// The memory for the history, in bytes. It is not part of `bytes`, because the history gives way to records.
     #[serde(default)]
     pub history_bytes: u64,
+    /// Whether a restore or an import has begun and not finished, so that the store serves no clients.
+    #[serde(default)]
+    pub is_closed: bool,
 }
 
 /// A lock that is held.
@@ -212,6 +215,7 @@ impl Machine {
             revision: self.revision,
             oldest_revision: if self.has_history { self.history.oldest() } else { 0 },
             history_bytes: self.history.bytes(),
+            is_closed: self.last_load.is_closed(),
         }
     }
 
