@@ -16,8 +16,8 @@
 # connections. The load is a closed loop: each client has one request in flight, for a random existing key. Values are
 # random bytes. The load generator uses one thread and competes with the measured system for processors; the report
 # shows how much it uses. Only one system runs at a time, in an empty directory. The systems take turns in every
-# round, so that other activity on the machine affects all of them. The report shows median, minimum and maximum of
-# the rounds.
+# round, in alternating order, so that other activity on the machine affects all of them. The report shows median,
+# minimum and maximum of the rounds.
 #
 # The rows, in the order in which they are measured:
 #
@@ -61,6 +61,7 @@ Usage: benches/compare.sh [OPTIONS]
   --only LIST        systems to measure, separated by commas ["quorate,quorate-etcd,etcd,redis"]
   --dir DIR          create the data directory in DIR, which must be on a disk [$TMPDIR or /tmp]
   --quorate FILE     measure this binary instead of building one
+  --before FILE      also measure this earlier binary, as "before" and "before-etcd"
   --raw FILE         append each measurement to FILE, one JSON object per line
   --markdown         print the report as Markdown
   --json             print the report as JSON
@@ -69,7 +70,7 @@ END
 }
 
 seconds=5 warmup=1 rounds=3 clients="1 64 512" few_conns=4 keys=100000 only=quorate,quorate-etcd,etcd,redis
-dir=${TMPDIR:-/tmp} quorate='' raw='' format=text
+dir=${TMPDIR:-/tmp} quorate='' before='' raw='' format=text
 all_rows="memory restart list watch rates failover"
 value_size=256 ops="put get txn" rows=$all_rows kills=5 scale=1
 
@@ -104,6 +105,7 @@ while (($#)); do
         --only) only=$2 ;;
         --dir) dir=$(realpath -- "$2") ;;
         --quorate) quorate=$(realpath -- "$2") ;;
+        --before) before=$(realpath -- "$2") ;;
         --raw) raw=$(realpath -- "$2") ;;
         *) wrong "unknown option: $1" ;;
     esac
@@ -358,15 +360,15 @@ measure_case() { # system round op clients conns
     fi
     if [[ -s $work/err ]]; then tail_of "$work/err"; fi
     record '{"system":"%s","round":%d,"op":"%s","warmup_s":%d,"generator_cpu_s":%s,"result":%s}' \
-        "$system" "$round" "$op" "$warmup" "$cpu_s" "$result"
+        "$label" "$round" "$op" "$warmup" "$cpu_s" "$result"
     local rate=${result#*'"operations_per_s":'}
     say "  $op, $4 clients, $5 connections: ${rate%%[.,\}]*} /s"
 }
 
-# The following functions see the variables `system` and `round` of measure_system.
+# The following functions see the variables `system`, `label` and `round` of measure_system.
 
 figure() { # name value
-    record '{"system":"%s","round":%d,"figure":"%s","value":%s}' "$system" "$round" "$1" "$2"
+    record '{"system":"%s","round":%d,"figure":"%s","value":%s}' "$label" "$round" "$1" "$2"
     say "  $1: $2"
 }
 
@@ -455,8 +457,9 @@ wait_for_member() { # id
 }
 
 measure_system() { # system round
-    local system=$1 round=$2 row ports=() etcd_endpoints=''
-    say "round $round of $rounds: $system"
+    local system=${1/before/quorate} label=$1 round=$2 quorate=$quorate row ports=() etcd_endpoints=''
+    if [[ $label == before* ]]; then quorate=$before; fi
+    say "round $round of $rounds: $label"
     start
     "fill_${system#quorate-}" || { tail_of "$work/err" "$work"/*.log; die "$system: cannot write the keys"; }
     for row in $all_rows; do
@@ -481,7 +484,7 @@ choose_systems() { # sets systems
     systems=()
     for system in ${only//,/ }; do
         case $system in
-            quorate | quorate-etcd) systems+=("$system") ;;
+            quorate | quorate-etcd) systems+=("$system" ${before:+"${system/quorate/before}"}) ;;
             etcd) if command -v etcd >/dev/null; then systems+=(etcd); else say "etcd is not installed: skipped"; fi ;;
             redis)
                 if redis=$(command -v redis-server || command -v valkey-server); then
@@ -508,6 +511,7 @@ build() { # sets quorate, built_from and peers
         quorate=$(realpath -- "${CARGO_TARGET_DIR:-target}/release/quorate")
     fi
     [[ -x $quorate ]] || die "--quorate $quorate: not an executable"
+    [[ -z $before || -x $before ]] || die "--before $before: not an executable"
 }
 
 facts() {
@@ -560,6 +564,7 @@ say "the rates take $(($(expected) / 60)) min $(($(expected) % 60)) s; the other
 
 for ((round = 1; round <= rounds; round++)); do
     for system in "${systems[@]}"; do measure_system "$system" "$round"; done
+    mapfile -t systems < <(printf '%s\n' "${systems[@]}" | tac)
 done
 say
 "$peers" report --facts "$work/facts" --format "$format" "$work/measurements"

@@ -23,9 +23,17 @@ pub struct Figures(Vec<(String, Row)>);
 
 type Row = BTreeMap<System, Vec<f64>>;
 
-/// Returns how many times the median of one system is smaller than that of etcd.
-fn advantage(row: &Row, of: System) -> Option<f64> {
-    Some(median(row.get(&System::Etcd)?) / median(row.get(&of)?))
+/// The systems that are compared, with the heads of their columns.
+const RATIOS: [(&str, System, System); 4] = [
+    ("etcd : quorate", System::Etcd, System::Quorate),
+    ("etcd : quorate-etcd", System::Etcd, System::QuorateEtcd),
+    ("before : quorate", System::Before, System::Quorate),
+    ("before-etcd : quorate-etcd", System::BeforeEtcd, System::QuorateEtcd),
+];
+
+/// Returns how many times the median of one system is smaller than that of another.
+fn advantage(row: &Row, of: System, over: System) -> Option<f64> {
+    Some(median(row.get(&over)?) / median(row.get(&of)?))
 }
 
 impl Figures {
@@ -42,7 +50,7 @@ impl Figures {
     }
 
     pub fn table(&self) -> Table {
-        let head = ["", "quorate", "quorate-etcd", "etcd", "redis", "etcd : quorate", "etcd : quorate-etcd"];
+        let head = [&[""][..], &SYSTEMS.map(System::name), &RATIOS.map(|(head, ..)| head)].concat();
         let mut table = Table::new(&head);
         let cell = |values: &Vec<f64>| {
             let ((min, max), median) = (extremes(values), median(values));
@@ -52,7 +60,7 @@ impl Figures {
         for (name, row) in &self.0 {
             let mut cells = vec![name.clone()];
             cells.extend(SYSTEMS.map(|system| row.get(&system).map_or("-".into(), cell)));
-            cells.extend([System::Quorate, System::QuorateEtcd].map(|of| ratio_cell(advantage(row, of))));
+            cells.extend(RATIOS.map(|(_, over, of)| ratio_cell(advantage(row, of, over))));
             table.row(cells);
         }
         table.without_empty_columns()

@@ -29,15 +29,21 @@ pub enum System {
     QuorateEtcd,
     Etcd,
     Redis,
+    /// An earlier binary of Quorate.
+    Before,
+    BeforeEtcd,
 }
 
-pub const SYSTEMS: [System; 4] = [System::Quorate, System::QuorateEtcd, System::Etcd, System::Redis];
+pub const SYSTEMS: [System; 6] =
+    [System::Quorate, System::QuorateEtcd, System::Etcd, System::Redis, System::Before, System::BeforeEtcd];
 
 /// The rates that are compared, with the names of the ratios in JSON.
-const RATIOS: [(&str, System, System); 3] = [
+const RATIOS: [(&str, System, System); 5] = [
     ("quorate_to_etcd", System::Quorate, System::Etcd),
     ("quorate_etcd_to_etcd", System::QuorateEtcd, System::Etcd),
     ("quorate_to_redis", System::Quorate, System::Redis),
+    ("quorate_to_before", System::Quorate, System::Before),
+    ("quorate_etcd_to_before_etcd", System::QuorateEtcd, System::BeforeEtcd),
 ];
 
 impl System {
@@ -47,6 +53,8 @@ impl System {
             System::QuorateEtcd => "quorate-etcd",
             System::Etcd => "etcd",
             System::Redis => "redis",
+            System::Before => "before",
+            System::BeforeEtcd => "before-etcd",
         }
     }
 }
@@ -255,9 +263,13 @@ impl Report {
             "quorate-etcd /s",
             "etcd /s",
             "redis /s",
+            "before /s",
+            "before-etcd /s",
             "quorate : etcd",
             "quorate-etcd : etcd",
             "quorate : redis",
+            "quorate : before",
+            "quorate-etcd : before-etcd",
         ]);
         for case in self.cases() {
             let mut cells = head(case);
@@ -416,6 +428,15 @@ mod tests {
         let text = report.text(Table::text, "");
         assert!(text.contains("200 (100–300)  50 (50–50)            4.00"), "{text}");
         assert!(text.starts_with("cpu: some\nkernel: 6.1: x\n"), "{text}");
+    }
+
+    #[test]
+    fn an_earlier_binary_is_compared_through_the_same_protocol() {
+        let rates = [("quorate", 60.0), ("before", 30.0), ("quorate-etcd", 12.0), ("before-etcd", 4.0)];
+        let report = report(&rates.map(|(system, rate)| line(system, "put", 1, 1, rate)));
+        let text = report.text(Table::markdown, "");
+        assert!(text.contains("| quorate : before | quorate-etcd : before-etcd |"), "{text}");
+        assert!(text.contains("| 30 (30–30) | 4 (4–4) | 2.00 | 3.00 |"), "{text}");
     }
 
     #[test]
