@@ -25,7 +25,7 @@ for side in 0 1; do
     "${binaries[$side]}" up --config "$dir/$side.toml" --data "$dir/$side" &> /dev/null &
     "${binaries[$side]}" put ready yes --config "$dir/$side.toml" --timeout 60s > /dev/null
     # A new cluster is slower until it has created its log files, and faster until its history is full.
-    for _ in 1 2 3 4; do rate $side put > /dev/null; done
+    for _ in 1 2 3 4 5 6; do rate $side put > /dev/null; done
 done
 
 echo "operations per second: old, new, ratio"

@@ -36,7 +36,7 @@ pub struct LogOptions {
     /// The number of segments to keep before shards are moved out of the lowest one; at least 1.
     pub keep_segments: usize,
     /// The number of spare files to keep ready, at least 1. One is reserved for the first write after a start on a full
-    /// disk. One released segment is kept in addition.
+    /// disk. One released segment is kept in addition, and more while the log has fewer than `keep_segments`.
     pub spares: usize,
     /// A shard with a larger log is not moved out of an old segment, but returned by [`Log::shards_pinning_segments`].
     pub relocate_bytes: u64,

@@ -285,8 +285,10 @@ impl Log {
         // Other programs would use the space that is freed on a full disk.
         if !self.spares.disk_is_full {
             // A spare is replaced as soon as it is used. So unless one more is kept, every released segment would be
-            // deleted, and every new one filled with zeros, which doubles the bytes written.
-            let surplus = self.spares.ready.len().saturating_sub(self.options.spares + 1);
+            // deleted, and every new one filled with zeros, which doubles the bytes written. A snapshot releases
+            // several at once, which the log soon needs again. They stay within the space that it may take anyway.
+            let unused = self.options.keep_segments.saturating_sub(self.segments.len());
+            let surplus = self.spares.ready.len().saturating_sub(self.options.spares + 1 + unused);
             self.spares.discard.extend(self.spares.ready.drain(..surplus).map(|spare| spare.name));
         }
         let discards = self.spares.discard.drain(..).map(|name| FileTask::Discard { name });

@@ -443,3 +443,25 @@ fn entries_that_a_snapshot_covers_can_stay_unread() {
         assert_eq!(shard.entries, entries[10..]);
     }
 }
+
+#[test]
+fn a_log_that_grows_and_shrinks_by_a_few_segments_reuses_its_files() {
+    const SHARD: ShardId = ShardId(1);
+    let disk = Arc::new(SimDisk::new(1));
+    let (mut log, _) = Log::open(disk.clone(), options()).expect("an empty disk");
+    let mut files = Vec::new();
+    for index in 1..=200 {
+        let mut batch = Batch { entries: vec![entry(index, 2000)], ..Batch::new(SHARD) };
+        // Three segments are released at once.
+        if index % 18 == 0 {
+            let last = batch.entries[0].position();
+            let meta = SnapshotMeta { shard: SHARD, last, membership: Membership::default() };
+            batch.snapshot = Some(SnapshotMark { meta, name: "s".to_owned(), digest: 0 });
+            batch.compact_to = Some(last);
+        }
+        log.append(&[batch]).expect("enough space");
+        log.maintain().expect("a healthy disk");
+        files.push(disk.list().expect("a healthy disk").len());
+    }
+    assert!(files.is_sorted() && files.last() <= Some(&7), "{files:?}");
+}
