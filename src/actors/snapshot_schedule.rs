@@ -79,7 +79,7 @@ impl Schedule {
     /// Returns the size of the shard's log in bytes that justifies a snapshot.
     pub(crate) fn worth(&self) -> u64 {
         // Every snapshot writes the history again, and a busy store has a full one however few its records are.
-        let for_history = self.history.saturating_mul(2).min(self.least.saturating_mul(ROUND));
+        let for_history = self.history.saturating_mul(3).min(self.least.saturating_mul(ROUND));
         (self.state / 2).max(for_history).max(self.least).min(self.most)
     }
 
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn a_history_makes_snapshots_rarer_by_at_most_a_round() {
         let mut schedule = Schedule::new(ShardId(1), 10, 1000, 40, 0);
-        for (history, worth) in [(0, 20), (30, 60), (1000, 80)] {
+        for (history, worth) in [(0, 20), (20, 60), (1000, 80)] {
             schedule.set_history(history);
             assert_eq!(schedule.worth(), worth);
         }
