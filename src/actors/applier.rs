@@ -1,6 +1,7 @@
 //! The applier of a shard: applies committed entries to the replicated store, and answers reads. `slow` has the
-//! entries and reads that run on another thread, `feed` the work for watches.
+//! entries and reads that run on another thread, `feed` the work for watches, `ahead` the decoding of commands.
 
+mod ahead;
 mod feed;
 mod slow;
 
@@ -14,8 +15,8 @@ use super::background::SharedJob;
 use super::observer::Observation;
 use super::replica::Replica;
 use crate::logic::ids::{Index, LogPosition};
-use crate::logic::kv::Machine;
 use crate::logic::kv::op::{LogCommand, Op, OpResult, Outcome, Reply};
+use crate::logic::kv::{Machine, PREFETCH_KEYS};
 use crate::logic::raft::entry::{Entry, Payload, SnapshotMeta};
 use crate::messages::shard::{
     Applied, ApplierMessage, ApplierStatus, Freeze, ObserveApplier, PeerMessage, Queries, ServerMessage,
@@ -47,6 +48,8 @@ pub struct Applier {
     replica: Replica,
     state: ShardState,
     queue: VecDeque<Entry>,
+    /// The decoded commands of the first entries in the queue.
+    ahead: VecDeque<(Index, LogCommand)>,
     /// The KV server receives the outcomes up to this index.
     report_upto: Index,
     /// Reads that wait until their index is applied.
@@ -85,6 +88,7 @@ impl Applier {
             replica,
             state,
             queue: VecDeque::new(),
+            ahead: VecDeque::new(),
             report_upto: 0,
             waiting: BTreeMap::new(),
             due: VecDeque::new(),
@@ -114,7 +118,7 @@ impl Applier {
             let position = entry.position();
             let outcome = match entry.payload {
                 Payload::Command(encoded) => {
-                    let Some(command) = self.read_or_stop(position, &encoded) else { break };
+                    let Some(command) = self.next_command(position, &encoded) else { break };
                     self.send_journal_before(&command.command);
                     if self.state.machine.is_slow(&command) {
                         slow = Some((position, command));
@@ -234,6 +238,9 @@ impl Applier {
             while bytes < ANSWER_SLICE
                 && let Some(op) = reads.next()
             {
+                if outcomes.len() % PREFETCH_KEYS == 0 {
+                    self.state.machine.prefetch(std::iter::once(&op).chain(reads.as_slice()));
+                }
                 let Some(outcome) = self.state.machine.read_quickly(&op) else {
                     let Op::Select(select) = op else { unreachable!("only selections take long") };
                     self.slow_reads.push_back((select, id, std::mem::take(&mut reads)));
@@ -339,6 +346,7 @@ impl Handler<ApplierMessage> for Applier {
             ApplierMessage::Install(state) => {
                 let outdated = (std::mem::replace(&mut self.state, state), std::mem::take(&mut self.queue));
                 self.replica.snapshot_writer.run(move || drop(outdated));
+                self.ahead.clear();
                 self.snapshot_wanted = None;
                 self.show_loaded();
                 self.apply_slice(ctx);
@@ -476,9 +484,11 @@ mod tests {
         System::new().block_on(async {
             let (applier, others) = rig();
             let applier = applier.start();
-            // More than one slice.
-            applier
-                .do_send(ApplierMessage::Committed { entries: (1..=5000).map(put).collect(), report: false });
+            // More than one slice, which ends among commands that were decoded ahead.
+            applier.do_send(ApplierMessage::Committed { entries: vec![put(1)], report: false });
+            let noop = Entry { payload: Payload::Noop, ..put(2) };
+            let entries = std::iter::once(noop).chain((3..=5000).map(put)).collect();
+            applier.do_send(ApplierMessage::Committed { entries, report: false });
             let mut machine = Machine::new(SHARD);
             (1..=6000).for_each(|index| machine.skip(index));
             let last = LogPosition { index: 6000, term: 1 };

@@ -128,7 +128,7 @@ impl Machine {
 
     /// Notes a change of the store, for [`commit`](Self::commit) or [`undo`](Self::undo).
     fn note(&mut self, old: State, new: State) {
-        self.changes.push(Change { revision: self.now(), old, new });
+        self.changes.push(Change::new(self.now(), old, new));
     }
 
     /// Ends a revision: moves its changes, if there are any, to the history.

@@ -4,14 +4,17 @@
 //! that record was changed after R, find that change in the journal, and take its old record. A checkpoint is the old
 //! record of a change, in an index by key. Most changes have none, so that a put does not pay for a second tree.
 
+use std::hint::black_box;
 use std::ops::Bound;
 
+use arrayvec::ArrayVec;
 use imbl::OrdMap;
 
 use super::journal::{Change, Journal, State};
 use super::key::Key;
 use super::op::{KvError, Record, Revision};
 use super::row::Row;
+use super::tree::PREFETCH_KEYS;
 
 /// Every version that is a multiple of this is a checkpoint, which limits the steps from a checkpoint to any version.
 const VERSIONS: u64 = 64;
@@ -108,12 +111,14 @@ impl History {
     }
 
     /// Adds a change, which has this position within its revision.
-    pub(super) fn push(&mut self, change: Change, position: usize) {
+    pub(super) fn push(&mut self, mut change: Change, position: usize) {
         self.digest = self.digest.wrapping_add(change.digest(position));
-        self.bytes += footprint(&change, position);
         if let Some(row) = checkpoint(&change, position) {
             self.checkpoints.insert((Key::new(row.key()), change.revision), row.clone());
+            change.is_checkpoint = true;
         }
+        change.bytes = footprint(&change);
+        self.bytes += u64::from(change.bytes);
         self.journal.changes.push_back(change);
     }
 
@@ -135,25 +140,39 @@ impl History {
 
     /// Forgets the oldest revisions as long as a condition holds for the next one and the size of the history.
     fn forget_while(&mut self, is_unwanted: impl Fn(Revision, u64) -> bool) {
-        let (mut forgotten, mut position) = (0, 0);
-        // The records are no longer in the cache. Their loads overlap as long as no reference count is changed.
+        let mut forgotten = 0;
         for change in &self.journal.changes {
             if change.revision > self.journal.floor {
                 if !is_unwanted(change.revision, self.bytes) {
                     break;
                 }
-                (self.journal.floor, position) = (change.revision, 0);
+                self.journal.floor = change.revision;
                 self.oldest = self.oldest.max(change.revision);
             }
-            self.digest = self.digest.wrapping_sub(change.digest(position));
-            self.bytes -= footprint(change, position);
-            if let Some(row) = checkpoint(change, position) {
-                self.checkpoints.remove(&(Key::new(row.key()), change.revision));
-            }
-            (forgotten, position) = (forgotten + 1, position + 1);
+            self.bytes -= u64::from(change.bytes);
+            forgotten += 1;
         }
-        for _ in 0..forgotten {
-            self.journal.changes.pop_front();
+        self.remove_oldest(forgotten);
+    }
+
+    /// Removes the changes of whole revisions from the journal, the digest and the checkpoints.
+    fn remove_oldest(&mut self, mut count: usize) {
+        let (mut revision, mut position) = (0, 0);
+        while count > 0 {
+            let oldest = std::iter::from_fn(|| self.journal.changes.pop_front());
+            let group: ArrayVec<Change, PREFETCH_KEYS> = oldest.take(count.min(PREFETCH_KEYS)).collect();
+            count -= group.len();
+            // The records are no longer in the cache. Their loads overlap as long as no reference count is changed.
+            let touch = |state: &State| state.head().map_or(0, Row::digest);
+            black_box(group.iter().fold(0, |sum, change| sum ^ touch(&change.old) ^ touch(&change.new)));
+            for change in group {
+                position = if change.revision == revision { position + 1 } else { 0 };
+                revision = change.revision;
+                self.digest = self.digest.wrapping_sub(change.digest(position));
+                if change.is_checkpoint {
+                    self.checkpoints.remove(&(Key::new(change.key()), revision));
+                }
+            }
         }
     }
 
@@ -162,7 +181,7 @@ impl History {
         let Some(last) = self.journal.changes.get(most) else { return false };
         let before = self.journal.from(0).take_while(|change| change.revision < last.revision);
         let mut freed = before.scan(0, |freed, change| {
-            *freed += footprint(change, 0);
+            *freed += u64::from(change.bytes);
             Some(*freed)
         });
         self.bytes > bytes && !freed.any(|freed| self.bytes - freed <= bytes)
@@ -241,8 +260,9 @@ fn checkpoint(change: &Change, position: usize) -> Option<&Row> {
 }
 
 /// Returns the memory of a change. A whole new record is counted in the store, or by the next change.
-fn footprint(change: &Change, position: usize) -> u64 {
+fn footprint(change: &Change) -> u32 {
     let old = change.old.head().map_or(0, Row::footprint);
     let new = if let State::Prefix(head, _) = &change.new { head.footprint() } else { 0 };
-    CHANGE_BYTES + old + new + checkpoint(change, position).map_or(0, |_| CHECKPOINT_BYTES)
+    let bytes = CHANGE_BYTES + old + new + if change.is_checkpoint { CHECKPOINT_BYTES } else { 0 };
+    u32::try_from(bytes).expect("a record is far smaller than 2 GiB")
 }

@@ -54,9 +54,16 @@ pub(super) struct Change {
     pub(super) revision: Revision,
     pub(super) old: State,
     pub(super) new: State,
+    /// What the history has derived from the records. When it forgets the change, they have left the cache.
+    pub(super) bytes: u32,
+    pub(super) is_checkpoint: bool,
 }
 
 impl Change {
+    pub(super) fn new(revision: Revision, old: State, new: State) -> Change {
+        Change { revision, old, new, bytes: 0, is_checkpoint: false }
+    }
+
     pub(super) fn key(&self) -> &[u8] {
         self.new.head().or(self.old.head()).expect("a change has a record").key()
     }

@@ -75,6 +75,8 @@ pub use seed::{Seed, SeedSession};
 pub use slot::Sharding;
 pub use snapshot::{Frozen, RestoreError, Restorer};
 pub use state_hash::StateHash;
+#[doc(hidden)]
+pub use tree::PREFETCH_KEYS;
 
 #[cfg(test)]
 mod tests;

@@ -40,6 +40,13 @@ impl Machine {
         self.read_within(op, QUICK_STEPS)
     }
 
+    /// Brings the records of the first [`PREFETCH_KEYS`](super::PREFETCH_KEYS) operations into the processor's cache,
+    /// which takes less time than when they are executed one by one.
+    #[doc(hidden)]
+    pub fn prefetch<'a>(&self, ops: impl IntoIterator<Item = &'a Op>) {
+        self.rows.map().prefetch(ops.into_iter().map(|op| &op.key()[..]));
+    }
+
     fn read_within(&self, op: &Op, steps: u64) -> Option<Outcome> {
         let result = match op {
             _ if self.last_load.is_closed() && !op.passes_load() => Err(KvError::Loading),

@@ -229,14 +229,17 @@ impl Row {
         u128::from_le_bytes(self.0.header.header)
     }
 
+    #[inline]
     pub(super) fn version(&self) -> Version {
         self.number(0)
     }
 
+    #[inline]
     pub(super) fn created(&self) -> Revision {
         self.number(1)
     }
 
+    #[inline]
     pub(super) fn modified(&self) -> Revision {
         self.number(2)
     }
@@ -305,6 +308,7 @@ impl Row {
     }
 
     /// Returns the approximate memory use of the record in bytes.
+    #[inline]
     pub(super) fn footprint(&self) -> u64 {
         self.payload().len() as u64 + RECORD_OVERHEAD
     }

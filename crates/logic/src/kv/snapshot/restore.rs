@@ -174,7 +174,7 @@ impl Restorer {
                 }
                 let (key, old) = body.state()?;
                 self.changed.push((key, self.changes.len()));
-                self.changes.push(Change { revision, old, new: State::Absent });
+                self.changes.push(Change::new(revision, old, State::Absent));
                 Previous::Change
             }
             (RECORD, Previous::Change) => return Err("a record after the changes".to_owned()),

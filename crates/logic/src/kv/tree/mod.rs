@@ -1,13 +1,16 @@
 //! The records in key order: a B+ tree whose nodes are shared between clones, and copied when they change.
 //!
 //! A leaf has only a pointer and four bytes for each record, since the key is in the record. `sorted` searches a node
-//! by these four bytes, so a lookup usually reads a single record. `node` keeps the tree balanced, and `scan` iterates.
+//! by these four bytes, so a lookup usually reads a single record. `node` keeps the tree balanced, `scan` iterates, and
+//! `prefetch` overlaps the cache misses of several lookups.
 
 mod node;
+mod prefetch;
 mod scan;
 mod sorted;
 
 use node::{Node, Place};
+pub use prefetch::PREFETCH_KEYS;
 use sorted::Bounds;
 
 use super::row::Row;

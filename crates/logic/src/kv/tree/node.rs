@@ -72,6 +72,14 @@ impl Node {
         }
     }
 
+    /// See [`Sorted::touch`].
+    pub(super) fn touch(&self) -> u32 {
+        match self {
+            Node::Leaf(leaf) => leaf.touch(),
+            Node::Branch(branch) => branch.separators.touch(),
+        }
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
         match self {
             Node::Leaf(leaf) => Some(&leaf.entries()[leaf.search(key).ok()?]),

@@ -40,12 +40,14 @@ pub(super) trait Keyed {
 }
 
 impl Keyed for Row {
+    #[inline]
     fn key(&self) -> &[u8] {
         Row::key(self)
     }
 }
 
 impl Keyed for Key {
+    #[inline]
     fn key(&self) -> &[u8] {
         self.as_slice()
     }
@@ -88,11 +90,23 @@ impl<T: Keyed> Sorted<T> {
         &mut self.entries[at]
     }
 
+    /// Reads the cache lines that a search begins with. The result means nothing.
+    pub(super) fn touch(&self) -> u32 {
+        self.shared ^ self.heads[CAPACITY / 2] ^ self.entries.len() as u32
+    }
+
+    /// Returns the position of the first entry that may have the key, without reading any entry.
+    #[inline]
+    pub(super) fn first_candidate(&self, key: &[u8]) -> usize {
+        let (head, heads) = (self.head(key), &self.heads[..self.entries.len()]);
+        // Counting has no branches, and loads the cache lines in parallel.
+        heads.iter().map(|other| u32::from(*other < head)).fold(0, u32::wrapping_add) as usize
+    }
+
     /// Returns the position of the key, or else where it belongs.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let (head, heads) = (self.head(key), &self.heads[..self.entries.len()]);
-        // Counting has no branches, and loads the cache lines in parallel.
-        let first = heads.iter().map(|other| u32::from(*other < head)).fold(0, u32::wrapping_add) as usize;
+        let first = self.first_candidate(key);
         let ties = heads[first..].iter().take_while(|other| **other == head).count();
         match self.entries[first..first + ties].binary_search_by(|entry| entry.key().cmp(key)) {
             Ok(at) => Ok(first + at),

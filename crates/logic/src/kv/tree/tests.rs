@@ -101,3 +101,17 @@ fn ascending_keys_fill_the_leaves() {
     }
     compare(&pushed, &model, &mut random);
 }
+
+#[test]
+fn a_prefetch_finds_the_records_of_its_keys() {
+    let (mut tree, mut random) = (Tree::default(), Rng::with_seed(1));
+    assert!(tree.candidates([&b"key"[..]; 8].into_iter()).is_empty());
+    // No two of them have the same head.
+    let mut keys: Vec<[u8; 4]> = (0..50_000_u32).map(u32::to_be_bytes).collect();
+    random.shuffle(&mut keys);
+    keys.iter().for_each(|key| drop(tree.put(key, |_| row(key, 1))));
+    for some in keys.chunks(100) {
+        let wanted = some.iter().map(|key| &key[..]);
+        assert!(tree.candidates(wanted.clone()).into_iter().map(Row::key).eq(wanted.take(PREFETCH_KEYS)));
+    }
+}
