@@ -174,8 +174,9 @@ fn an_interactive_command_reads_the_terminal_and_survives_ctrl_c() {
         (File::from_raw_fd(keyboard), File::from_raw_fd(terminal))
     };
     // SIGUSR1 is passed on after SIGINT, so it shows that no second SIGINT is on its way.
-    let script = "trap 'echo interrupted' INT; trap 'exit 7' USR1; read name </dev/tty; echo hello $name; \
-                  for i in $(seq 1200); do sleep 0.1; done";
+    // Ctrl-C would end `seq` too, and with it the loop, so it runs before the greeting.
+    let script = "trap 'echo interrupted' INT; trap 'exit 7' USR1; turns=$(seq 1200); read name </dev/tty; \
+                  echo hello $name; for i in $turns; do sleep 0.1; done";
     let mut command = quorate(&cluster, &["lock", "job", "--ttl", "60s", "--", "sh", "-c", script]);
     // SAFETY: both calls are async-signal-safe.
     unsafe {
