@@ -30,12 +30,12 @@ measure() {
 
 echo "seconds: one crate, workspace, ratio"
 while read -r crate before now; do
-    measure "$old" "$before" --lib
+    measure "$old" "src/$before" --lib
     before=$took
     measure "$new" "$now" --package "$crate"
     echo "$before $took" | awk -v crate="$crate" '{ printf "%-18s %6.1f %6.1f %6.1f\n", crate, $1, $2, $1 / $2 }'
 done << 'END'
-actix-supervision src/actors/supervision/port.rs crates/supervision/src/port.rs
-quorate-storage   src/storage/log.rs             crates/storage/src/log.rs
-quorate-mapreduce src/mapreduce/merge.rs         crates/mapreduce/src/merge.rs
+actix-supervision actors/supervision/port.rs crates/supervision/src/port.rs
+quorate-storage   storage/log.rs             crates/storage/src/log.rs
+quorate-mapreduce mapreduce/merge.rs         crates/mapreduce/src/merge.rs
 END
