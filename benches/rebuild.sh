@@ -2,30 +2,26 @@
 # Measures the time from an edit until its tests can start: benches/rebuild.sh SINGLE_CRATE
 #
 # SINGLE_CRATE is a checkout from before the workspace (7ceb3fe). For supervision, storage and MapReduce, it appends a
-# function to a file in both checkouts, and takes it out again afterwards. Here it builds all tests of the crate. There
+# function to a file in both checkouts, and takes it out again at the end. Here it builds all tests of the crate. There
 # it builds only the unit tests, so the ratio is a lower bound. The first builds are not measured.
 set -euo pipefail
 export LC_ALL=C
 [ $# -eq 1 ] || { echo "usage: $0 SINGLE_CRATE" >&2; exit 2; }
 old=$(realpath "$1")
 new=$(realpath "$(dirname "$0")/..")
-saved=$(mktemp)
-edited=''
-restore() { if [ -n "$edited" ]; then cat "$saved" > "$edited"; fi; edited=''; }
-trap 'restore; rm "$saved"' EXIT
+declare -A sizes
+trap 'for file in "${!sizes[@]}"; do truncate --size "${sizes[$file]}" "$file"; done' EXIT
 
 # Edits the file $2 of the checkout $1, and sets `took` to the seconds that a build with the other arguments needs.
 measure() {
     local build=(cargo test --quiet --locked --no-run "${@:3}") began
     cd "$1"
     "${build[@]}"
-    cp "$2" "$saved"
-    edited=$1/$2
+    sizes[$1/$2]=$(stat --format %s "$2")
     printf '\n#[allow(dead_code)]\nfn edited() -> u64 {\n    %s\n}\n' $RANDOM >> "$2"
     began=$EPOCHREALTIME
     "${build[@]}"
     took=$(echo "$began $EPOCHREALTIME" | awk '{ print $2 - $1 }')
-    restore
 }
 
 echo "seconds: one crate, workspace, ratio"
