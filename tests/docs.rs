@@ -1,10 +1,12 @@
 //! Checks that the documentation points at things that exist: links, headings, pages and source files. Also checks that
-//! its lists of pages, commands, exit codes and metrics are complete.
+//! its lists of pages, commands, exit codes, metrics, feature levels and fields of the status are complete.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use quorate::logic::features::{FIRST, Level, NEWEST};
 
 /// The directories of the project. Anything else below the root, such as the data of a cluster, is not checked.
 const DIRECTORIES: &[&str] =
@@ -226,8 +228,8 @@ fn the_commands_and_exit_codes_are_those_of_the_help() {
 }
 
 #[test]
-fn every_metric_is_on_a_page() {
-    let pages: String = files(&["md"]).iter().map(|page| read(page)).collect();
+fn every_metric_is_listed() {
+    let page = read(&root().join("docs/metrics.md"));
     let (mut problems, mut checked) = (Vec::new(), 0);
     for file in files(&["rs"]).iter().filter(|file| name(file).starts_with("src/")) {
         let text = read(file);
@@ -236,7 +238,7 @@ fn every_metric_is_on_a_page() {
         }
         let is_name = |word: &&str| word.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         for metric in text.split('"').filter(|word| word.starts_with("quorate_")).filter(is_name) {
-            if !pages.contains(&format!("`{metric}`")) {
+            if !page.contains(&format!("`{metric}`")) {
                 problems.push(format!("{}: add {metric} to docs/metrics.md", name(file)));
             }
             checked += 1;
@@ -244,6 +246,39 @@ fn every_metric_is_on_a_page() {
     }
     report(&problems);
     assert!(checked > 30, "only {checked} metrics were found");
+}
+
+/// Returns the text of a page from a heading of the second level up to the next one.
+fn section<'a>(page: &'a str, heading: &str) -> &'a str {
+    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect("the page has the heading");
+    rest.split("\n## ").next().unwrap_or(rest)
+}
+
+#[test]
+fn every_feature_level_is_listed() {
+    let page = read(&root().join("docs/upgrade.md"));
+    let listed: Vec<Level> =
+        first_cells(section(&page, "Feature levels")).filter_map(|cell| cell.parse().ok()).collect();
+    assert_eq!(listed, Vec::from_iter(FIRST..=NEWEST), "the levels in docs/upgrade.md");
+}
+
+#[test]
+fn every_field_of_the_status_is_listed() {
+    let page = read(&root().join("docs/wire-admin.md"));
+    let code = section(&page, "Status").split('`').skip(1).step_by(2);
+    let listed: BTreeSet<&str> =
+        code.flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_')).collect();
+    let source = read(&root().join("src/messages/admin.rs"));
+    let mut problems = Vec::new();
+    for status in ["NodeStatus", "ShardStatus", "ActorStatus"] {
+        let (_, rest) = source.split_once(&format!("pub struct {status} {{")).expect("the struct exists");
+        let body = rest.lines().take_while(|line| *line != "}");
+        let fields = body.filter_map(|line| line.strip_prefix("    pub ")?.split(':').next());
+        for field in fields.filter(|field| !listed.contains(field)) {
+            problems.push(format!("docs/wire-admin.md does not list `{field}` of {status}"));
+        }
+    }
+    report(&problems);
 }
 
 #[test]

@@ -28,7 +28,7 @@ const STEP: u64 = 10_000;
 /// the file is not a valid history.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "A line has the client, the start and end of the call, the command and the answer; see docs/history.md:
+    after_help = "A line has the client, the start and end of the call, the command and the answer; see docs/verify.md:
 
   {\"client\":1,\"call\":10,\"return\":25,\"command\":{\"do\":{\"put\":{\"key\":\"k\",\"value\":\"v\"}}},
    \"answer\":{\"ok\":{\"result\":{\"version\":1}}}}

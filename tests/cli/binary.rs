@@ -300,7 +300,7 @@ fn without_arguments_the_first_commands_are_shown() {
 #[test]
 fn verify_accepts_the_documented_history_and_finds_a_violation() {
     let page =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/history.md")).expect("the page");
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/verify.md")).expect("the page");
     let history: String =
         page.lines().filter(|line| line.starts_with('{')).map(|line| format!("{line}\n")).collect();
     assert_eq!(history.lines().count(), 6);

@@ -34,7 +34,7 @@ fn tested_pages() -> String {
         TUTORIAL,
         "docs/operations.md",
         "docs/backup.md",
-        "docs/fault-injection.md",
+        "docs/supervision.md",
         "docs/membership.md",
     ]
     .map(text_of)
@@ -375,7 +375,7 @@ fn rows(page: &str, first: impl Fn(&str) -> bool) -> Vec<(String, String)> {
 #[test]
 fn limits_are_correct() {
     let reference: toml::Table = text_of("config/reference.toml").parse().expect("TOML");
-    let limits = rows(&text_of("docs/limits.md"), |cell| cell.starts_with("limits."));
+    let limits = rows(&text_of("docs/capacity.md"), |cell| cell.starts_with("limits."));
     assert!(limits.len() > 5, "{limits:?}");
     for (key, value) in limits {
         let name = key.trim_start_matches("limits.");

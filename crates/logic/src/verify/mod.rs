@@ -6,7 +6,7 @@
 //!
 //! In reading order:
 //!
-//! * [`operation`]: an operation of a client with its times and answer; a line of a history file (`docs/history.md`).
+//! * [`operation`]: an operation of a client with its times and answer; a line of a history file (`docs/verify.md`).
 //! * [`model`]: the specification of the store.
 //! * `store`: the same with leases, sessions and past revisions, for checking the state machine and watches.
 //! * [`history`]: collects operations, and splits them into independent parts.

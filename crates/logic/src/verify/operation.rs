@@ -1,5 +1,5 @@
 //! Operations of a history: what a client requested, when, and the answer. As JSON, an operation is a line of a
-//! history file (`docs/history.md`).
+//! history file (`docs/verify.md`).
 
 use std::fmt;
 

@@ -204,7 +204,7 @@ fn one_stale_read_among_many_keys_is_found() {
 /// The example in the documentation is a valid history file.
 #[test]
 fn the_documented_lines_are_a_linearizable_history() {
-    // A link to `docs/history.md`, so that the package of this crate contains the page.
+    // A link to `docs/verify.md`, so that the package of this crate contains the page.
     let page = include_str!("documented.txt");
     let (_, block) = page.split_once("```json\n").expect("there is an example");
     let (lines, _) = block.split_once("```").expect("it ends");
