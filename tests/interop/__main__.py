@@ -1,6 +1,6 @@
 """Runs programs that were written for etcd on Quorate, and compares Quorate's answers with those of a real etcd.
 
-See "What was run" in docs/etcd.md. Needs Python 3.11. The programs are installed below target/interop: from
+README.md lists the parts. Needs Python 3.11. The programs are installed below target/interop: from
 Debian (etcd, Go), conda-forge (Kubernetes, PostgreSQL; needs micromamba), PyPI (Patroni, clients) and by cargo.
 """
 
