@@ -58,6 +58,24 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("src/logic/admission.rs", &["messages::admin", "messages::client"]),
 ];
 
+/// Exceptions to the rule that actors do not import each other: (importing file, actor).
+///
+/// The gateway of the etcd port is a client inside the node, and sends the messages that the clerk defines.
+const ACTOR_EXCEPTIONS: &[(&str, &str)] = &[("src/actors/etcd/mod.rs", "clerk")];
+
+/// Modules that only group others: (layer, group). They are not part of public paths or log targets.
+const GROUPS: &[(&str, &str)] = &[
+    ("actors", "cluster"),
+    ("actors", "common"),
+    ("actors", "shard"),
+    ("node", "assembly"),
+    ("node", "machine"),
+    ("node", "maintenance"),
+    ("node", "mapreduce"),
+    ("node", "monitoring"),
+    ("node", "process"),
+];
+
 /// What a pure core must not use: I/O, time, randomness, and collections without a fixed order.
 const IMPURE: &[&str] = &[
     "actix",
@@ -171,6 +189,11 @@ fn is_test_file(source: &Source) -> bool {
     file == "tests.rs" || file.ends_with("_tests.rs") || source.name.contains("/tests/")
 }
 
+/// Whether a line contains a path, and not only a longer name that begins with it.
+fn mentions(line: &str, path: &str) -> bool {
+    line.split(path).skip(1).any(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '_'))
+}
+
 /// Fails with all problems at once, so that one run shows them all.
 fn report(problems: Vec<String>) {
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
@@ -227,26 +250,71 @@ fn the_cores_of_mapreduce_do_not_import_its_engine() {
     report(problems);
 }
 
+/// Returns the path below `actors` of the module that a file belongs to, such as `clerk` or `shard/applier`.
+fn actor_module(source: &Source) -> &str {
+    let path = source.name.trim_start_matches("src/actors/").trim_end_matches(".rs");
+    let is_grouped = GROUPS.iter().any(|(layer, group)| *layer == "actors" && path.starts_with(group));
+    let end = path.match_indices('/').nth(usize::from(is_grouped));
+    &path[..end.map_or(path.len(), |(end, _)| end)]
+}
+
 #[test]
 fn no_actor_imports_another_actor() {
     let mut problems = Vec::new();
     let files = rust_files("src/actors");
-    let actors: BTreeSet<String> = files
-        .iter()
-        .filter(|s| s.code.iter().any(|line| line.contains(" Actor for ")))
-        .filter_map(|s| s.name.strip_prefix("src/actors/"))
-        .filter_map(|rest| rest.split(['/', '.']).next())
-        .filter(|module| !["mod", "supervision"].contains(module))
-        .map(str::to_string)
-        .collect();
+    let has_actor = |source: &&Source| source.code.iter().any(|line| line.contains(" Actor for "));
+    let actors: BTreeSet<&str> = files.iter().filter(has_actor).map(actor_module).collect();
+    assert!(actors.contains("clerk") && actors.contains("shard/applier"), "the actors have moved");
     for source in &files {
-        for (number, line) in source.code.iter().enumerate() {
-            for other in &actors {
-                let own = source.name.starts_with(&format!("src/actors/{other}"));
-                let imports = line.contains(&format!("super::{other}::"))
-                    || line.contains(&format!("actors::{other}::"));
-                if !own && imports && !source.name.ends_with("mod.rs") {
+        for other in actors.iter().filter(|other| **other != actor_module(source)) {
+            if ACTOR_EXCEPTIONS.contains(&(&source.name, other)) {
+                continue;
+            }
+            let name = other.rsplit('/').next().expect("a module has a name");
+            let imports = [format!("super::{name}"), format!("actors::{}", other.replace('/', "::"))];
+            for (number, line) in source.code.iter().enumerate() {
+                if imports.iter().any(|import| mentions(line, import)) {
                     problems.push(format!("{}:{}: imports the actor {other}", source.name, number + 1));
+                }
+            }
+        }
+    }
+    report(problems);
+}
+
+/// An import names the file that a reader must open.
+#[test]
+fn imports_do_not_use_the_public_aliases_of_modules() {
+    let mut aliases = BTreeSet::new();
+    for (layer, group) in GROUPS {
+        let files = rust_files(&format!("src/{layer}/{group}"));
+        let modules = files.iter().filter_map(|source| source.name.split(['/', '.']).nth(3));
+        aliases.extend(modules.map(|module| format!("crate::{layer}::{module}")));
+    }
+    let mut problems = Vec::new();
+    for source in rust_files("src") {
+        for (number, line) in source.code.iter().enumerate().filter(|(_, line)| line.contains("crate::")) {
+            for alias in aliases.iter().filter(|alias| mentions(line, alias)) {
+                problems.push(format!("{}:{}: import {alias} from where it is", source.name, number + 1));
+            }
+        }
+    }
+    report(problems);
+}
+
+/// Users filter the log by target, which is the module path unless a line names one.
+#[test]
+fn log_targets_do_not_contain_the_groups_of_modules() {
+    let mut problems = Vec::new();
+    for (layer, group) in GROUPS {
+        for source in rust_files(&format!("src/{layer}/{group}")) {
+            let path = source.name.replacen(&format!("src/{layer}/{group}/"), "", 1);
+            let target = format!("\"quorate::{layer}::{}\"", path.trim_end_matches(".rs").replace('/', "::"));
+            let code = source.code.join("\n");
+            let lines = code.split("tracing::").skip(1).filter_map(|call| call.split_once("!("));
+            for (_, arguments) in lines.filter(|(name, _)| name.chars().all(char::is_alphabetic)) {
+                if !arguments.trim_start().starts_with("target: ") || !code.contains(&target) {
+                    problems.push(format!("{}: a log line lacks the target {target}", source.name));
                 }
             }
         }

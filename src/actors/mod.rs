@@ -6,19 +6,11 @@
 //! In reading order:
 //!
 //! * [`supervision`]: supervisors and restart strategies.
-//! * [`caller`]: incoming requests, and the obligation to answer them.
-//! * [`kv_server`], [`raft_peer`], [`applier`]: the three actors of a replica, which restart together.
-//!   [`replica`]: what they share.
-//! * `watch_server`: the polls that wait at a replica. `watching`: its messages.
-//! * [`log_space`], [`store_size`]: free space in the log, which slows writers down, and the size of the store.
-//! * [`snapshots`], [`restore`], [`background`]: blocking work, on separate threads.
-//! * `snapshot_schedule`: when a shard takes a snapshot.
-//! * [`listener`]: accepted connections.
-//! * [`host`], [`host_state`]: the replicas of a node, and what it knows of its cluster.
-//! * [`admin`], [`controller`]: node status, and cluster changes. [`store`]: access to the node's own store.
+//! * `common`: what all actors use, such as requests, clocks and threads for blocking work.
+//! * `shard`: the actors of one replica of a shard.
+//! * `cluster`: the actors that manage the replicas of a node, the cluster map and the node's status.
 //! * [`clerk`]: the client. `etcd`: the gateway for clients of etcd.
 //! * [`mapreduce`]: the coordinator and the workers of MapReduce.
-//! * [`clock`]: the time source. [`timings`]: latencies. [`observer`]: hooks that let a simulation observe the actors.
 //!
 //! Invariants:
 //! 1. A message handler never blocks, and never waits for another actor. Responses arrive as messages.
@@ -30,53 +22,23 @@
 //! Actors do not open files or parse bytes (`storage` and `net` do), and do not choose limits or timeouts (`node`
 //! does).
 
-#[cfg(feature = "server")]
-pub mod admin;
-#[cfg(feature = "server")]
-pub mod applier;
-#[cfg(feature = "server")]
-pub mod background;
-#[cfg(feature = "server")]
-pub mod caller;
 pub mod clerk;
 #[cfg(feature = "server")]
-pub mod clock;
+pub(crate) mod cluster;
 #[cfg(feature = "server")]
-pub mod controller;
+pub(crate) mod common;
 #[cfg(feature = "server")]
 pub(crate) mod etcd;
 #[cfg(feature = "server")]
-pub mod host;
-#[cfg(feature = "server")]
-pub mod host_state;
-#[cfg(feature = "server")]
-pub mod kv_server;
-#[cfg(feature = "server")]
-pub mod listener;
-#[cfg(feature = "server")]
-pub mod log_space;
-#[cfg(feature = "server")]
 pub mod mapreduce;
 #[cfg(feature = "server")]
-pub mod observer;
-#[cfg(feature = "server")]
-pub mod raft_peer;
-#[cfg(feature = "server")]
-pub mod replica;
-#[cfg(feature = "server")]
-pub mod restore;
-#[cfg(feature = "server")]
-pub(crate) mod snapshot_schedule;
-#[cfg(feature = "server")]
-pub mod snapshots;
-#[cfg(feature = "server")]
-pub mod store;
-#[cfg(feature = "server")]
-pub mod store_size;
+pub(crate) mod shard;
 pub mod supervision;
+
+// The public paths. Code in this crate imports the modules from where they are.
 #[cfg(feature = "server")]
-pub mod timings;
-#[cfg(feature = "server")]
-pub(crate) mod watch_server;
-#[cfg(feature = "server")]
-pub(crate) mod watching;
+pub use self::{
+    cluster::{admin, controller, host, host_state},
+    common::{background, caller, clock, listener, store, timings},
+    shard::{applier, kv_server, log_space, observer, raft_peer, replica, restore, snapshots, store_size},
+};

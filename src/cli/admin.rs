@@ -13,10 +13,10 @@ use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
-use crate::node::cluster_status::{
+use crate::node::exit::{self, Failure};
+use crate::node::monitoring::cluster_status::{
     NodeResponse, ask_all, leaders, missing, notes, shards, status_json, step,
 };
-use crate::node::exit::{self, Failure};
 
 /// Show the nodes and shards of the cluster.
 ///
@@ -313,7 +313,7 @@ mod tests {
     use super::*;
     use crate::logic::cluster::{Member, founding_groups};
     use crate::logic::ids::GroupId;
-    use crate::node::cluster_status::tests::status;
+    use crate::node::monitoring::cluster_status::tests::status;
 
     fn actor(name: &str, children: Vec<ActorStatus>) -> ActorStatus {
         let (name, state) = (name.into(), "running".into());

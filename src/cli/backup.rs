@@ -13,9 +13,9 @@ use super::output::{self, unwritable};
 use super::progress::Progress;
 use super::signals::Signals;
 use super::text::counted;
-use crate::node::backup::{self, BackupError, Summary, Target};
-use crate::node::check::{self, Checked};
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::backup::{self, BackupError, Summary, Target};
+use crate::node::maintenance::check::{self, Checked};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {

@@ -13,9 +13,9 @@ use crate::logic::kv::op::Range;
 use crate::logic::notation;
 use crate::messages::admin::NodeStatus;
 use crate::net::transport::{TcpTransport, Transport};
-use crate::node::cluster_status::{NodeResponse, ask_all};
 use crate::node::config::Config;
 use crate::node::exit::Failure;
+use crate::node::monitoring::cluster_status::{NodeResponse, ask_all};
 use crate::node::security;
 
 /// Addresses of nodes, separated by commas. `--endpoints` overrides it.

@@ -11,8 +11,8 @@ use super::progress::Progress;
 use crate::client::Client;
 use crate::logic::cluster::{ClusterChange, ClusterMap};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
-use crate::node::cluster_status::{MOVE_COMPLETE, leaders, step, why_needed};
 use crate::node::exit::{self, Failure};
+use crate::node::monitoring::cluster_status::{MOVE_COMPLETE, leaders, step, why_needed};
 
 /// The interval at which `--wait` checks the progress of the shards.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -17,7 +17,7 @@ use crate::logic::etcd::proto::AuthenticateRequest;
 use crate::net::etcd::EtcdClient;
 use crate::net::tls::port_client;
 use crate::node::exit::Failure;
-use crate::node::import::{self, Imported, Snapshot, Stage};
+use crate::node::maintenance::import::{self, Imported, Snapshot, Stage};
 
 /// The password of `--etcd-user`. There is no flag for it, because other users of the machine can read command lines.
 const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";

@@ -18,7 +18,7 @@ use crate::logic::ids::NodeId;
 use crate::net::transport::TcpTransport;
 use crate::node::config::{Config, check_listening};
 use crate::node::exit::{self, Failure};
-use crate::node::identity::DataDir;
+use crate::node::machine::identity::DataDir;
 use crate::node::security;
 
 /// Convert the data of a stopped cluster from an earlier format.

@@ -69,7 +69,7 @@ use serde_json::json;
 
 use crate::compat::commands::{self, Translation};
 use crate::node::exit::{self, Failure};
-use crate::node::logging;
+use crate::node::process::logging;
 
 pub use batch::parse as parse_batch;
 

@@ -11,11 +11,11 @@ use super::text::aligned;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;
-use crate::node::cluster_status::{NodeResponse, is_leaving};
 use crate::node::config::{Config, check_address, check_listening};
 use crate::node::exit::{self, Failure};
-use crate::node::identity::DataDir;
-use crate::node::{logging, run};
+use crate::node::machine::identity::DataDir;
+use crate::node::monitoring::cluster_status::{NodeResponse, is_leaving};
+use crate::node::process::{logging, run};
 
 /// Run a single node, or list, drain and remove nodes.
 ///

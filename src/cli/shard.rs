@@ -10,9 +10,9 @@ use super::output;
 use super::text::aligned;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
-use crate::node::cluster_status::{leaders, step};
 use crate::node::exit::Failure;
-use crate::node::recover::Recovery;
+use crate::node::maintenance::recover::Recovery;
+use crate::node::monitoring::cluster_status::{leaders, step};
 
 /// List, move and recover shards.
 #[derive(Debug, clap::Args)]

@@ -21,7 +21,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::node::config::{Config, WARNED_VARIABLE};
 use crate::node::etcd;
 use crate::node::exit::{self, Failure};
-use crate::node::logging::{FLUSH_TIMEOUT, colours};
+use crate::node::process::logging::{FLUSH_TIMEOUT, colours};
 
 /// Run a cluster on this machine, with one process per node.
 ///

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use crate::logic::ids::NodeId;
-use crate::node::background_writer::BackgroundWriter;
+use crate::node::process::background_writer::BackgroundWriter;
 
 /// Writes lines without blocking. If the stream is stalled and too many lines are queued, lines are dropped and
 /// counted.

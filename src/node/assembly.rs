@@ -1,4 +1,12 @@
 //! Assembles a node from its parts, and stops it.
+//!
+//! `shard` builds the actors of a replica, and `server` those that accept connections. `shared` is what all actors of a
+//! node share. `handover` transfers leadership before the node stops.
+
+mod handover;
+pub(super) mod server;
+mod shard;
+pub(super) mod shared;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -7,33 +15,35 @@ use std::sync::{Arc, PoisonError};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 
-use super::check::{check_level, check_replicas};
-use super::config::{ClusterNode, Config};
-use super::disk::Storage;
-use super::environment::{CloseLog, Environment, NodeFiles, NodeIdentity, OperatingSystem};
+use self::handover::hand_over;
+use self::server::{Server, probe, reason_to_stop};
+use self::shard::Shard;
+use self::shared::Shared;
+use super::config::{ClusterNode, Config, settings};
+use super::etcd;
 use super::exit::{DAMAGED, Failure, INTERNAL, REMOVED, UNAVAILABLE, USAGE, no_thread};
-use super::handover::hand_over;
+use super::machine::disk::Storage;
+use super::machine::environment::{CloseLog, Environment, NodeFiles, NodeIdentity, OperatingSystem};
+use super::machine::sizing::Sizing;
+use super::machine::threads::Threads;
+use super::maintenance::check::{check_level, check_replicas};
 use super::mapreduce;
-use super::security::TokenFile;
-use super::server::{Server, probe, reason_to_stop};
-use super::shard::Shard;
-use super::shared::Shared;
-use super::sizing::Sizing;
-use super::threads::Threads;
-use super::worker::WorkerOptions;
-use super::{etcd, http, listen, security, settings};
-use crate::actors::admin::{Admin, AdminSpec, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts};
-use crate::actors::caller::Incoming;
-use crate::actors::controller::{Controller, ControllerSpec, FirstToken};
-use crate::actors::host::{ExitReason, Host, HostSpec, HostStateChanged};
-use crate::actors::host_state::{HostState, Presence};
+use super::mapreduce::worker::WorkerOptions;
+use super::monitoring::http;
+use super::process::listen;
+use super::security::{self, TokenFile};
+use crate::actors::cluster::admin::{Admin, AdminSpec, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts};
+use crate::actors::cluster::controller::{Controller, ControllerSpec, FirstToken};
+use crate::actors::cluster::host::{ExitReason, Host, HostSpec, HostStateChanged};
+use crate::actors::cluster::host_state::{HostState, Presence};
+use crate::actors::common::caller::Incoming;
+use crate::actors::common::store::LocalStore;
+use crate::actors::common::timings::Timings;
 use crate::actors::mapreduce::task_store::TaskStore;
-use crate::actors::raft_peer::Suspect;
-use crate::actors::store::LocalStore;
+use crate::actors::shard::raft_peer::Suspect;
 use crate::actors::supervision::{
     ActorSlot, Child, ChildSpec, FutureActor, Port, Registry, Strategy, Supervisor, SupervisorRef,
 };
-use crate::actors::timings::Timings;
 use crate::logic::cluster::{ClusterMap, all_shards, system_shard};
 use crate::logic::founding::Founding;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};

@@ -4,6 +4,7 @@
 //! keys. It also defines their types and default values; the structs below only repeat the names.
 //!
 //! To add a key, add it to the reference, a field here, and a check in `rules.rs` unless all values are valid.
+//! `settings.rs` passes it to the layer that uses it.
 //!
 //! ```toml
 #![doc = include_str!("../../config/reference.toml")]
@@ -13,6 +14,7 @@
 mod home;
 mod problems;
 mod rules;
+pub(super) mod settings;
 mod text;
 
 use std::fs::File;

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::clerks::UserClerks;
-use super::config::{Config, EtcdConfig, EtcdPortConfig};
+use super::assembly::shared::Shared;
+use super::config::{Config, EtcdConfig, EtcdPortConfig, settings};
 use super::exit::Failure;
 use super::security::is_loopback;
-use super::settings;
-use super::shared::Shared;
-use crate::actors::admin::ShardPorts;
+use crate::actors::cluster::admin::ShardPorts;
+use crate::actors::common::listener::{Serve, bind, server};
 use crate::actors::etcd::{Gateway, GatewaySpec};
-use crate::actors::listener::{Serve, bind, server};
 use crate::actors::supervision::{ChildSpec, FutureActor, Strategy, Supervisor};
 use crate::logic::etcd::auth::Policy;
 use crate::logic::etcd::keyspace::Keyspace;

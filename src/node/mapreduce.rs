@@ -9,13 +9,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use self::worker::WorkerOptions;
+use super::assembly::shared::Shared;
+use super::config::settings;
 use super::exit::{Failure, REFUSED, UNAVAILABLE, no_thread};
-use super::settings;
-use super::shared::Shared;
-use crate::actors::admin::ShardPorts;
-use crate::actors::background::Background;
-use crate::actors::caller::Incoming;
-use crate::actors::clock::WallClock;
+use crate::actors::cluster::admin::ShardPorts;
+use crate::actors::common::background::Background;
+use crate::actors::common::caller::Incoming;
+use crate::actors::common::clock::WallClock;
+use crate::actors::common::store::LocalStore;
 use crate::actors::mapreduce::attempt::AttemptContext;
 use crate::actors::mapreduce::coordinator::{CoordinatorActor, CoordinatorSpec};
 use crate::actors::mapreduce::file_cache::FileCache;
@@ -23,7 +24,6 @@ use crate::actors::mapreduce::shuffle_client::{Fetcher, ShuffleClient, ShuffleCl
 use crate::actors::mapreduce::shuffle_server::{ShuffleServer, ShuffleServerSpec};
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::mapreduce::worker::{WorkerActor, WorkerSpec};
-use crate::actors::store::LocalStore;
 use crate::actors::supervision::{ActorSlot, Child, ChildSpec, FutureActor, Strategy, Supervisor};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;

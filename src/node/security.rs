@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::config::SecurityConfig;
 use super::exit::Failure;
-use crate::actors::controller::FirstToken;
+use crate::actors::cluster::controller::FirstToken;
 use crate::logic::access::{Token, Users, user_of};
 use crate::net::tls::{CA_FILE, KEY_FILE, TlsTransport, random_secret};
 use crate::net::transport::Transport;

@@ -15,7 +15,7 @@ use super::process::ProcessTasks;
 use super::shard_view::Replica;
 use super::trace::{Kind, Who};
 use super::watch::Watch;
-use crate::actors::admin::PeerLinkFaults;
+use crate::actors::cluster::admin::PeerLinkFaults;
 use crate::actors::supervision::Registry;
 use crate::client::{Client, ClientOptions};
 use crate::logic::clerk::ClerkError;

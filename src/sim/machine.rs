@@ -14,17 +14,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::disk::{DiskLatency, run_log};
-use crate::actors::background::{Background, Job, perform};
-use crate::actors::clock::{NodeClock, Skew, WallClock};
-use crate::actors::observer::ObserverHandle;
+use crate::actors::common::background::{Background, Job, perform};
+use crate::actors::common::clock::{NodeClock, Skew, WallClock};
+use crate::actors::shard::observer::ObserverHandle;
 use crate::actors::supervision::Registry;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
-use crate::node::environment::{Disks, Environment, NodeFiles, NodeIdentity, OpenLog};
 use crate::node::exit::Failure;
-use crate::node::resources::{DiskSpace, Resources};
+use crate::node::machine::environment::{Disks, Environment, NodeFiles, NodeIdentity, OpenLog};
+use crate::node::machine::resources::{DiskSpace, Resources};
 use crate::storage::{Disk, DiskFaults, Fatal, Load, LogOptions, SimDisk, SteppedLog, StorageError};
 
 /// The maximum time that a background job waits before it runs.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::actors::observer::Observation;
+use crate::actors::shard::observer::Observation;
 use crate::logic::ids::{Index, ShardId};
 use crate::logic::kv::op::{
     Changes, Command, Event, Lifetime, LogCommand, OpResult, Record, Revision, Select,

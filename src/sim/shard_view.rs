@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::actors::observer::Observation;
+use crate::actors::shard::observer::Observation;
 use crate::logic::ids::{Index, LogPosition, NodeId, Term};
 use crate::logic::raft::entry::{Entry, HardState, Payload};
 use crate::logic::raft::membership::Membership;

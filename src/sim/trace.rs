@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash};
 use std::time::Duration;
 
-use crate::actors::observer::Observation;
+use crate::actors::shard::observer::Observation;
 use crate::logic::ids::NodeId;
 use crate::logic::raft::{Role, RoleChange};
 

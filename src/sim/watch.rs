@@ -14,7 +14,7 @@ use super::shard_view::{Replica, ShardView};
 use super::trace::{Kind, Line, Who, describe, mix};
 use super::watchers;
 use super::workload::Call;
-use crate::actors::observer::{Observation, ObserverHandle};
+use crate::actors::shard::observer::{Observation, ObserverHandle};
 use crate::logic::ids::{NodeId, ShardId};
 
 /// A violated rule.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::file_cache::FileCache;
 use super::shuffle_client::{FetchError, Fetcher, Outputs, Wanted};
 use super::task_store::TaskStore;
-use crate::actors::background::Background;
+use crate::actors::common::background::Background;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Switch;
 use crate::logic::mapreduce::job::{self, Setup, TaskId};

@@ -19,9 +19,9 @@ use actix::prelude::*;
 
 use self::active::ActiveCoordinator;
 use super::journal::Journal;
-use crate::actors::caller::{Caller, Incoming, Kind};
-use crate::actors::clock::{NodeClock, WallClock};
-use crate::actors::store::{LocalStore, StoreError};
+use crate::actors::common::caller::{Caller, Incoming, Kind};
+use crate::actors::common::clock::{NodeClock, WallClock};
+use crate::actors::common::store::{LocalStore, StoreError};
 use crate::actors::supervision::Port;
 use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobTimeouts;

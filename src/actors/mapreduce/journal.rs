@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::actors::store::{LocalStore, StoreError};
+use crate::actors::common::store::{LocalStore, StoreError};
 use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Version};

@@ -7,8 +7,8 @@ use actix::prelude::*;
 use tokio::sync::Semaphore;
 
 use super::task_store::TaskStore;
-use crate::actors::background::Background;
-use crate::actors::caller::{Caller, Incoming, Kind};
+use crate::actors::common::background::Background;
+use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::logic::mapreduce::report::Work;
 use crate::messages::client::{Answer, RequestBody, ServerError};
 use crate::messages::mapreduce::{MAX_CHUNK, MAX_OUTPUTS, MapReduceReply, MapReduceRequest, Piece};

@@ -25,8 +25,8 @@ use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
 use crate::net::opening::dial;
 use crate::net::{NetSettings, Outbound};
-use crate::node::cluster_status::{self, ask_all};
 use crate::node::exit::{self, Failure};
+use crate::node::monitoring::cluster_status::{self, ask_all};
 
 /// The interval at which shards without a leader are checked.
 const ELECTION_INTERVAL: Duration = Duration::from_millis(50);

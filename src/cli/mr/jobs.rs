@@ -16,8 +16,8 @@ use crate::logic::mapreduce::coordinator::JobState;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::mapreduce::output::OutputDirectory;
 use crate::mapreduce::shared_output::SharedOutput;
-use crate::node::collect::{CollectError, Collected, collect, shared_output};
 use crate::node::exit::{self, Failure};
+use crate::node::mapreduce::collect::{CollectError, Collected, collect, shared_output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {

@@ -13,7 +13,7 @@ use crate::logic::mapreduce::problems::FileProblems;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::mapreduce::local::JobReport;
 use crate::messages::mapreduce::JobSummary;
-use crate::node::collect::no_output;
+use crate::node::mapreduce::collect::no_output;
 
 /// Formats a name that a user or a program chose, for a part of a line.
 pub(super) fn field(name: &str) -> String {

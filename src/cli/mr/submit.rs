@@ -25,8 +25,8 @@ use crate::mapreduce::plan::{Planning, plan};
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::mapreduce::task::Control;
 use crate::messages::mapreduce::JobSummary;
-use crate::node::collect::no_output;
 use crate::node::exit::{self, Failure};
+use crate::node::mapreduce::collect::no_output;
 
 /// The minimum and maximum interval between status queries. Within these limits, it is proportional to the elapsed
 /// time, so that a small job is not delayed and a long one causes little load.

@@ -6,9 +6,9 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::text::parse_size;
 use crate::node::config::{Config, SecurityConfig};
 use crate::node::exit::{self, Failure};
-use crate::node::logging;
+use crate::node::mapreduce::worker::{self, WorkerOptions};
+use crate::node::process::logging;
 use crate::node::security::check_exposure;
-use crate::node::worker::{self, WorkerOptions};
 
 /// Run a worker as a separate process, until Ctrl-C.
 ///

@@ -11,10 +11,10 @@ use crate::logic::ids::LogPosition;
 use crate::logic::raft::entry::{HardState, SnapshotMeta};
 use crate::logic::raft::membership::Membership;
 use crate::net::memory::MemoryNetwork;
-use crate::node::check::check;
 use crate::node::config::ClusterNode;
 use crate::node::exit::DAMAGED;
-use crate::node::identity::DataDir;
+use crate::node::machine::identity::DataDir;
+use crate::node::maintenance::check::check;
 use crate::storage::{Batch, Log, LogOptions, RealDisk, SnapshotMark};
 
 const ID: NodeId = NodeId(1);

@@ -10,8 +10,8 @@ use crate::logic::access::{Token, Users};
 use crate::logic::clerk::ClerkOptions;
 use crate::logic::etcd::auth::Login;
 use crate::net::router::Router;
-use crate::node::settings;
-use crate::node::shared::Shared;
+use crate::node::assembly::shared::Shared;
+use crate::node::config::settings;
 
 pub(super) struct UserClerks {
     settings: ClerkSettings,

@@ -30,7 +30,7 @@ use crate::logic::kv::op::{Command, Lifetime, Op, Range, Revision};
 use crate::logic::kv::quoted;
 use crate::messages::admin::NodeStatus;
 use crate::messages::backup::{ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, Part, SavedKey, ShardSaver};
-use crate::node::cluster_status;
+use crate::node::monitoring::cluster_status;
 
 /// Maximum length of a body. A part has at least one record, and no record is longer.
 const MAX_PART: u32 = 64 << 20;

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::actors::restore::restore;
+use crate::actors::shard::restore::restore;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::LogCommand;
 use crate::logic::raft::entry::Payload;
 use crate::logic::raft::membership::Membership;
-use crate::node::disk::storage_failure;
-use crate::node::environment::NodeFiles;
 use crate::node::exit::{DAMAGED, Failure};
-use crate::node::identity::{DataDir, check_unused};
+use crate::node::machine::disk::storage_failure;
+use crate::node::machine::environment::NodeFiles;
+use crate::node::machine::identity::{DataDir, check_unused};
 use crate::storage::{Log, LogOptions, RealDisk, Recovered, RecoveredShard, SnapshotStore};
 
 /// The result of a check.

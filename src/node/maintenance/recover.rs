@@ -20,8 +20,8 @@ use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::op::{Command, LogCommand};
 use crate::logic::raft::entry::{Entry, HardState, Payload};
 use crate::logic::raft::membership::Membership;
-use crate::node::environment::NodeFiles;
 use crate::node::exit::{Failure, REFUSED};
+use crate::node::machine::environment::NodeFiles;
 use crate::storage::{Batch, RecoveredShard};
 
 /// A node that does not accept a connection within this time counts as lost.

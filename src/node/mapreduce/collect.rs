@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::FETCH_TIMEOUT;
-use crate::actors::background::Background;
+use crate::actors::common::background::Background;
 use crate::actors::mapreduce::shuffle_client::{
     FetchError, Fetcher, Outputs, ShuffleClient, ShuffleClientSpec, Wanted,
 };

@@ -67,12 +67,12 @@ use crate::net::NetSettings;
 use crate::net::handshake::Identity;
 use crate::net::router::Router;
 use crate::net::transport::{TcpTransport, Transport};
-use crate::node::environment::end_when_blocked;
+use crate::node::assembly::server::{Server, probe};
+use crate::node::config::settings::progress_timeout;
 use crate::node::exit::{Failure, UNAVAILABLE, no_thread};
+use crate::node::machine::environment::end_when_blocked;
 use crate::node::mapreduce;
-use crate::node::run::{STOP_TIMEOUT, stop_signal};
-use crate::node::server::{Server, probe};
-use crate::node::settings::progress_timeout;
+use crate::node::process::run::{STOP_TIMEOUT, stop_signal};
 
 /// The delay before the cluster is asked again for its name.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

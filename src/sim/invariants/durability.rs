@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{Invariant, Step};
-use crate::actors::observer::Observation;
+use crate::actors::shard::observer::Observation;
 use crate::logic::ids::NodeId;
 use crate::logic::raft::Persist;
 use crate::logic::raft::entry::Entry;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Invariant, Step};
-use crate::actors::observer::Observation;
+use crate::actors::shard::observer::Observation;
 use crate::logic::ids::{NodeId, Term};
 use crate::logic::raft::Role;
 

@@ -1,7 +1,7 @@
 //! Leader completeness: a leader has all entries that were committed in earlier terms.
 
 use super::{Invariant, Step};
-use crate::actors::observer::Observation;
+use crate::actors::shard::observer::Observation;
 use crate::logic::raft::Role;
 
 /// See the module documentation. By log matching, it is enough to check the last committed entry.

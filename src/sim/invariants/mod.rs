@@ -34,7 +34,7 @@ mod tests;
 pub(super) use self::lease_exclusion::FASTEST_CLOCK;
 use super::shard_view::ShardView;
 use super::workload::Call;
-use crate::actors::observer::Observation;
+use crate::actors::shard::observer::Observation;
 use crate::logic::ids::NodeId;
 
 /// An observed event of a replica.

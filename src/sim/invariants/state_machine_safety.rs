@@ -1,7 +1,7 @@
 //! State machine safety: no two replicas commit or apply different entries at an index.
 
 use super::{Invariant, Step};
-use crate::actors::observer::Observation;
+use crate::actors::shard::observer::Observation;
 use crate::sim::shard_view::EntryMark;
 
 /// See the module documentation.

@@ -12,11 +12,11 @@ use bytes::Bytes;
 
 use super::PendingRequest;
 use super::budget::fit_into_response;
-use crate::actors::caller::Caller;
+use crate::actors::common::caller::Caller;
+use crate::actors::common::store::StoreError;
 use crate::actors::mapreduce::journal::{
     History, JobHeader, Journal, StoredJob, Unreadable, check_counts, pieces, plan_bytes,
 };
-use crate::actors::store::StoreError;
 use crate::logic::mapreduce::coordinator::{Coordinator, Input, JobSpec, JobTimeouts, Records};
 use crate::logic::mapreduce::job::{Attempt, Phase, Plan};
 use crate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};

@@ -6,9 +6,9 @@
 use actix::prelude::*;
 
 use super::CoordinatorActor;
-use crate::actors::caller::Caller;
+use crate::actors::common::caller::Caller;
+use crate::actors::common::store::StoreError;
 use crate::actors::mapreduce::journal::Journal;
-use crate::actors::store::StoreError;
 use crate::logic::mapreduce::shipped::{CHUNK_BYTES, MAX_CHUNKS};
 use crate::messages::client::{Answer, ServerError};
 use crate::messages::mapreduce::{MapReduceReply, MapReduceRequest};

@@ -1,7 +1,7 @@
 //! Adds the users of a backup to a cluster, which may have users of its own.
 
 use super::Summary;
-use crate::actors::controller::FIRST_USER;
+use crate::actors::cluster::controller::FIRST_USER;
 use crate::client::Client;
 use crate::logic::access::{User, Users};
 use crate::logic::clerk::ClerkError;

@@ -17,8 +17,8 @@ use crate::logic::etcd::proto::KeyValue;
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::Revision;
 use crate::messages::backup::ANY_FORMAT;
-use crate::node::backup::REVISION_GAP;
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::backup::REVISION_GAP;
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredLease {

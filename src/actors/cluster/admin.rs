@@ -1,0 +1,326 @@
+//! The admin actor of a node: reports the node's status, transfers leadership and injects faults.
+
+mod copies;
+mod disk_use;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use copies::Copies;
+pub use disk_use::DiskUse;
+
+use super::host_state::{HostState, Presence};
+use crate::actors::common::caller::{Caller, Incoming, Kind};
+use crate::actors::common::clock::NodeClock;
+use crate::actors::common::timings::Timings;
+use crate::actors::supervision::{Port, Registry};
+use crate::logic::features::Level;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::Frozen;
+use crate::logic::kv::op::{Outcome, Revision};
+use crate::messages::admin::{AdminReply, AdminRequest, Chaos, NodeStatus, ShardStatus};
+use crate::messages::client::{Answer, RequestBody, ServerError};
+use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, ReplicaStatus};
+use crate::net::faults::LinkFaults;
+use crate::net::router::Ask;
+use crate::storage::DiskFaults;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::actors::admin";
+
+/// How long to wait for an actor's status. Without it, the report contains only what is known from elsewhere.
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The ports of a shard's actors.
+#[derive(Clone)]
+pub struct ShardPorts {
+    /// The shard.
+    pub shard: ShardId,
+    /// Asks the Raft peer for its status.
+    pub peer: Port<ObservePeer>,
+    /// Asks the applier for its status.
+    pub applier: Port<ObserveApplier>,
+    /// Asks the Raft peer to transfer leadership.
+    pub transfer: Port<PeerMessage>,
+    /// Asks the applier for a copy of the store.
+    pub freeze: Port<Freeze>,
+}
+
+/// The injected faults of the link to each peer. Peers are added as they join.
+pub type PeerLinkFaults = Arc<Mutex<BTreeMap<NodeId, Arc<LinkFaults>>>>;
+
+/// The controls for fault injection.
+#[derive(Clone)]
+pub struct ChaosTools {
+    /// The links to the peers.
+    pub links: PeerLinkFaults,
+    /// The disk under the log.
+    pub disk: DiskFaults,
+}
+
+/// The dependencies of an admin actor.
+#[derive(Clone)]
+pub struct AdminSpec {
+    /// The node.
+    pub node: NodeId,
+    /// The highest feature level that its program supports.
+    pub level: Level,
+    /// Time since the node started.
+    pub clock: NodeClock,
+    /// The supervision tree.
+    pub registry: Arc<Registry>,
+    /// Name of the tree's root.
+    pub root: String,
+    /// The shards.
+    pub shards: Vec<ShardPorts>,
+    /// The replicas on this node.
+    pub host_state: Arc<HostState>,
+    /// Measures the size of the data directory.
+    pub disk_use: DiskUse,
+    /// Returns the memory used by the process, in bytes.
+    pub memory_used: fn() -> u64,
+    /// Warnings for the operator.
+    pub notes: Vec<String>,
+    /// The controls for fault injection; `None` if the configuration does not allow it.
+    pub chaos: Option<ChaosTools>,
+}
+
+/// The admin actor of a node. Its only state is copies of stores, which are lost when it restarts.
+pub struct Admin {
+    spec: AdminSpec,
+    copies: Copies,
+    timings: Timings,
+}
+
+impl Admin {
+    /// Creates an admin actor.
+    pub fn new(spec: AdminSpec) -> Self {
+        Admin { spec, copies: Copies::default(), timings: Timings::default() }
+    }
+
+    /// Sets the latencies that it reports.
+    pub(crate) fn with_timings(self, timings: Timings) -> Self {
+        Admin { timings, ..self }
+    }
+
+    fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {
+        let shard = ask.request.shard;
+        // Dropped after a command, a caller must hear that it may have been carried out. A query can be repeated.
+        let kind = match &ask.request.body {
+            RequestBody::Admin(AdminRequest::TransferLeader { .. } | AdminRequest::Chaos(_)) => {
+                Kind::Stateless
+            }
+            _ => Kind::Read,
+        };
+        let caller = Caller::new(ask.reply, ask.request.id, kind);
+        let RequestBody::Admin(request) = ask.request.body else {
+            return caller.answer(Err(ServerError::Invalid("not an admin request".into())));
+        };
+        match request {
+            AdminRequest::Status => {
+                let status = status(self.spec.clone());
+                let answer = async move { caller.answer(reply(AdminReply::Status(status.await))) };
+                ctx.spawn(answer.into_actor(self));
+            }
+            AdminRequest::Tree => caller.answer(self.tree()),
+            AdminRequest::Latencies => caller.answer(reply(AdminReply::Latencies(self.timings.latencies()))),
+            AdminRequest::TransferLeader { to } => {
+                let transfer = self.transfer(shard, to);
+                ctx.spawn(async move { caller.answer(transfer.await) }.into_actor(self));
+            }
+            AdminRequest::Backup { copy, revision, range } => {
+                let read = self.read_copy(shard, copy, revision, move |store| Ok(store.range(&range)));
+                ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
+            }
+            AdminRequest::BackupLeases { copy, revision, after } => {
+                let read = self.read_copy(shard, copy, revision, move |store| store.leases_after(after));
+                ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
+            }
+            AdminRequest::Chaos(chaos) => caller.answer(self.chaos(chaos)),
+            AdminRequest::Cluster | AdminRequest::ClusterAt { .. } | AdminRequest::ChangeCluster(_) => {
+                caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));
+            }
+        }
+    }
+
+    fn read_copy<F: FnOnce(&Frozen) -> Outcome + Send + 'static>(
+        &self,
+        shard: ShardId,
+        copy: u64,
+        revision: Revision,
+        read: F,
+    ) -> impl Future<Output = Result<Answer, ServerError>> + use<F> {
+        let ports = self.spec.shards.iter().find(|ports| ports.shard == shard);
+        let (freeze, copies) = (ports.map(|ports| ports.freeze.clone()), self.copies.clone());
+        async move { copies.read(freeze.ok_or(ServerError::NoSuchShard)?, shard, copy, revision, read).await }
+    }
+
+    fn tree(&self) -> Result<Answer, ServerError> {
+        let tree = self.spec.registry.status(&self.spec.root);
+        let tree = tree.ok_or_else(|| ServerError::Invalid("the node is shutting down".into()))?;
+        reply(AdminReply::Tree(tree))
+    }
+
+    fn transfer(
+        &self,
+        shard: ShardId,
+        to: Option<NodeId>,
+    ) -> impl Future<Output = Result<Answer, ServerError>> + use<> {
+        let ports = self.spec.shards.iter().find(|ports| ports.shard == shard).cloned();
+        let me = self.spec.node;
+        async move {
+            let ports = ports.ok_or(ServerError::NoSuchShard)?;
+            let peer = ports.peer.ask(ObservePeer, TIMEOUT).await;
+            let peer = peer.map_err(|_| ServerError::NotLeader { leader: None })?;
+            if peer.status.role != "leader" {
+                return Err(ServerError::NotLeader { leader: peer.status.leader });
+            }
+            if to == Some(me) {
+                return reply(AdminReply::Done);
+            }
+            check_successor(&peer, me, to).map_err(ServerError::Invalid)?;
+            let sent = ports.transfer.tell(PeerMessage::TransferLeader { to });
+            sent.map_err(|_| ServerError::NotLeader { leader: None })?;
+            reply(AdminReply::Done)
+        }
+    }
+
+    fn chaos(&self, chaos: Chaos) -> Result<Answer, ServerError> {
+        let tools = self.spec.chaos.as_ref().ok_or_else(|| {
+            ServerError::Invalid("fault injection is off: set `[chaos] enabled = true` and restart".into())
+        })?;
+        tracing::warn!(target: LOG, ?chaos, "fault injected");
+        match chaos {
+            Chaos::Panic { actor } => {
+                let path = self.pick(actor)?;
+                self.spec.registry.crash(&path, "injected panic").map_err(|e| invalid(&e))?;
+            }
+            Chaos::Hang { actor, ms } => {
+                let path = self.pick(actor)?;
+                self.spec.registry.hang(&path, Duration::from_millis(ms)).map_err(|e| invalid(&e))?;
+            }
+            Chaos::LinkDelay { peer, ms } => link(tools, peer)?.set_delay_ms(ms),
+            Chaos::LinkDrop { peer, permille } => link(tools, peer)?.set_drop_permille(permille),
+            Chaos::DiskDelay { ms } => tools.disk.delay_writes(Duration::from_millis(ms)),
+            Chaos::DiskHang { ms } => tools.disk.hang_once(Duration::from_millis(ms)),
+            Chaos::DiskFail => tools.disk.fail_next_sync(),
+            Chaos::DiskFull { after_bytes } => tools.disk.limit_space(after_bytes),
+        }
+        reply(AdminReply::Done)
+    }
+
+    /// Returns the path itself, or the path of a random actor for `*`.
+    fn pick(&self, actor: String) -> Result<String, ServerError> {
+        if actor != "*" {
+            return Ok(actor);
+        }
+        let actors = self.spec.registry.actors();
+        let picked = fastrand::choice(actors.iter()).cloned();
+        picked.ok_or_else(|| ServerError::Invalid("no actor is running".into()))
+    }
+}
+
+/// Checks that `to`, or any other voter, can take over from the leader `me`. A transfer that cannot succeed would block
+/// writes until it times out.
+fn check_successor(leader: &ReplicaStatus, me: NodeId, to: Option<NodeId>) -> Result<(), String> {
+    let (voters, shard) = (&leader.membership.voters, leader.status.shard.0);
+    let answers = |node: &NodeId| *node != me && !leader.status.unreachable.contains(node);
+    match to {
+        Some(to) if !voters.contains(&to) => {
+            Err(format!("node {} is not another voter of shard {shard}", to.0))
+        }
+        Some(to) if !answers(&to) => {
+            Err(format!("{to} does not answer the leader of shard {shard}; start it, or choose another node"))
+        }
+        None if !voters.iter().any(answers) => {
+            Err(format!("shard {shard} has no other voter that answers; see `quorate status`"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn reply(reply: AdminReply) -> Result<Answer, ServerError> {
+    Ok(Answer::Admin(Box::new(reply)))
+}
+
+fn invalid(error: &dyn std::error::Error) -> ServerError {
+    ServerError::Invalid(error.to_string())
+}
+
+fn link(tools: &ChaosTools, peer: NodeId) -> Result<Arc<LinkFaults>, ServerError> {
+    let links = tools.links.lock().unwrap_or_else(PoisonError::into_inner);
+    links
+        .get(&peer)
+        .cloned()
+        .ok_or_else(|| ServerError::Invalid(format!("there is no link to node {}", peer.0)))
+}
+
+async fn status(spec: AdminSpec) -> NodeStatus {
+    let mut shards = Vec::with_capacity(spec.shards.len());
+    let is_here = |ports: &&ShardPorts| match spec.host_state.presence(ports.shard) {
+        Presence::Awaited | Presence::Here => true,
+        Presence::Creating | Presence::Deleting | Presence::Absent => false,
+    };
+    for ports in spec.shards.iter().filter(is_here) {
+        let mut status = shard_status(ports).await;
+        let watches = spec.host_state.watches(ports.shard);
+        status.watchers = watches.waiting.load(Ordering::Relaxed);
+        status.watch_events = watches.events.load(Ordering::Relaxed);
+        shards.push(status);
+    }
+    NodeStatus {
+        node: spec.node,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        level: spec.level,
+        uptime_ms: u64::try_from(spec.clock.now().as_millis()).unwrap_or(u64::MAX),
+        restarts: spec.registry.total_restarts(),
+        disk_bytes: spec.disk_use.bytes().await,
+        memory_bytes: (spec.memory_used)(),
+        notes: spec.notes.into_iter().chain(spec.host_state.note()).collect(),
+        shards,
+    }
+}
+
+async fn shard_status(ports: &ShardPorts) -> ShardStatus {
+    let peer = ports.peer.ask(ObservePeer, TIMEOUT).await;
+    let applier = ports.applier.ask(ObserveApplier, TIMEOUT).await;
+    let restarting =
+        || ShardStatus { shard: ports.shard, role: "restarting".to_owned(), ..ShardStatus::default() };
+    let mut status = peer.map_or_else(|_| restarting(), |peer| peer.status);
+    if let Ok(Some(applier)) = applier {
+        status.applied = applier.applied;
+        status.keys = applier.stats.keys;
+        status.bytes = applier.stats.bytes;
+        status.leases = applier.stats.leases;
+        status.time_ms = applier.stats.time_ms;
+        status.revision = applier.stats.revision;
+        status.oldest_revision = applier.stats.oldest_revision;
+        status.history_bytes = applier.stats.history_bytes;
+        status.is_closed = applier.stats.is_closed;
+        status.hash = applier.hash;
+        status.locks = applier.locks;
+    }
+    status
+}
+
+impl Actor for Admin {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.run_interval(copies::KEEP_FOR, |admin, _| admin.copies.drop_unused());
+    }
+}
+
+impl Handler<Incoming> for Admin {
+    type Result = ();
+
+    fn handle(&mut self, mut incoming: Incoming, ctx: &mut Self::Context) {
+        while let Some(ask) = incoming.take() {
+            self.handle_request(ask, ctx);
+        }
+    }
+}

@@ -1,0 +1,378 @@
+//! The shard controller: changes the cluster map, which assigns shards to replica groups.
+//!
+//! Every node has a controller, but only the one next to the leader of the system shard serves requests. It reads the
+//! newest map from the store, computes the next one ([`ClusterMap::change`]), and writes it with a compare-and-swap. It
+//! has no state of its own: if two controllers write at once, one succeeds and the other tries again, and a crash
+//! leaves either the old map or the new one. The leaders of the shards then carry out the change.
+//!
+//! It removes a node only when the replicas of all shards report that the node has left them.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
+
+use crate::actors::common::caller::{Caller, Incoming, Kind};
+use crate::actors::common::store::{LocalStore, StoreError};
+use crate::actors::supervision::Port;
+use crate::logic::access::{Access, Token, User, Users};
+use crate::logic::cluster::{ClusterChange, ClusterMap, MAP_KEY, REPLACED_KEY, Replaced};
+use crate::logic::features::USERS;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::op::{Op, Version};
+use crate::logic::messagepack;
+use crate::messages::admin::{AdminReply, AdminRequest};
+use crate::messages::client::{Answer, Request, RequestBody, ServerError};
+use crate::messages::shard::ObservePeer;
+use crate::net::router::Router;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::actors::controller";
+
+/// The name of the first administrator.
+pub(crate) const FIRST_USER: &str = "admin";
+/// The number of earlier maps to keep.
+const KEPT_MAPS: u64 = 1000;
+/// How often to try a change while other changes of the map interfere.
+const MAX_ATTEMPTS: usize = 16;
+/// How often to check whether all nodes support a higher feature level, whether this node has a new address, and
+/// whether replaced nodes have left.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for the Raft peer's status. Without it, the peer is assumed not to lead.
+const TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for the status of other nodes.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The file with the token of the first administrator. Its methods may block: they run only while a cluster is new.
+pub trait FirstToken: Send + Sync {
+    /// Returns the token, creating the file if it does not exist.
+    ///
+    /// # Errors
+    /// If the file cannot be read or written.
+    fn create(&self) -> io::Result<Token>;
+
+    /// Deletes the file, unless the token belongs to one of these users.
+    fn discard_unless_used(&self, users: &Users);
+
+    /// Returns the path of the file.
+    fn place(&self) -> String;
+}
+
+/// The dependencies of a controller.
+#[derive(Clone)]
+pub struct ControllerSpec {
+    /// The Raft peer of the system shard.
+    pub peer: Port<ObservePeer>,
+    /// The store of the system shard, which works while this node leads that shard.
+    pub store: LocalStore,
+    /// Holds the newest known map, and sends it to other nodes.
+    pub router: Arc<Router>,
+    /// The file for the first administrator's token; `None` if clients need no permissions.
+    pub first_token: Option<Arc<dyn FirstToken>>,
+}
+
+/// The shard controller of a node; see the module documentation.
+pub struct Controller {
+    spec: ControllerSpec,
+    /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
+    none_replaced_at: Arc<AtomicU64>,
+}
+
+impl Controller {
+    /// Creates a controller.
+    pub fn new(spec: ControllerSpec) -> Self {
+        Controller { spec, none_replaced_at: Arc::default() }
+    }
+}
+
+impl ControllerSpec {
+    async fn serve(self, request: AdminRequest) -> Result<Answer, ServerError> {
+        match request {
+            AdminRequest::Cluster => self.known().map(answer),
+            AdminRequest::ClusterAt { number } => {
+                self.check_leads().await?;
+                self.at(number).await.map(answer)
+            }
+            AdminRequest::ChangeCluster(ClusterChange::Raise { .. }) => Err(ServerError::Invalid(
+                "the shard controller raises the feature level by itself".to_owned(),
+            )),
+            AdminRequest::ChangeCluster(change) => {
+                self.check_leads().await?;
+                self.change(change).await.map(answer)
+            }
+            _ => Err(ServerError::Invalid("not for the shard controller".to_owned())),
+        }
+    }
+
+    /// Returns the newest map that this node knows.
+    fn known(&self) -> Result<ClusterMap, ServerError> {
+        let no_cluster = "the cluster does not exist yet: all configured nodes must be running to create it";
+        let map = self.router.map().ok_or_else(|| ServerError::Invalid(no_cluster.to_owned()))?;
+        Ok(ClusterMap::clone(&map))
+    }
+
+    async fn check_leads(&self) -> Result<(), ServerError> {
+        let peer = self.peer.ask(ObservePeer, TIMEOUT).await;
+        match peer {
+            Ok(peer) if peer.status.role == "leader" => Ok(()),
+            Ok(peer) => Err(ServerError::NotLeader { leader: peer.status.leader }),
+            // This node has no replica of the shard, or the replica is restarting.
+            Err(_) => {
+                let map = self.router.map();
+                let me = self.router.me().node;
+                let leader = map.and_then(|map| map.replicas(map.system_shard()).find(|node| *node != me));
+                Err(ServerError::NotLeader { leader })
+            }
+        }
+    }
+
+    /// Raises the feature level if every node supports a higher one.
+    async fn raise_level(self) {
+        let raised = self.router.common_level().filter(|level| *level > self.router.level());
+        if let Some(level) = raised
+            && self.check_leads().await.is_ok()
+            && let Err(error) = self.change(ClusterChange::Raise { level }).await
+        {
+            tracing::warn!(target: LOG, level, %error, "cannot raise the feature level; will retry");
+        }
+    }
+
+    /// Updates the cluster map if this node has another address than before. Only the node itself does this, so that
+    /// outdated knowledge of others cannot undo the change.
+    async fn update_address(self) {
+        let Some(map) = self.router.map() else { return };
+        let me = self.router.me();
+        let address = self.router.address(me.node);
+        if map.members().all(|(node, member)| node != me.node || member.address == address) {
+            return;
+        }
+        let change = ClusterChange::Admit { store: me.store, address, replace: None };
+        if self.check_leads().await.is_ok() {
+            if let Err(error) = self.change(change).await {
+                tracing::warn!(
+                    target: LOG,
+                    %error,
+                    "cannot change the address of this node in the cluster map; will retry"
+                );
+            }
+            return;
+        }
+        let body = RequestBody::Admin(AdminRequest::ChangeCluster(change));
+        let request = Request { id: 0, shard: map.system_shard(), body };
+        for link in self.router.connected().into_iter().filter_map(|node| self.router.outbound(node)) {
+            // Only the leader accepts it. Until the map changes, the request is repeated.
+            let _ = link.try_send(request.clone());
+        }
+    }
+
+    /// Removes the replaced nodes that have left all shards.
+    async fn remove_replaced(self, none_replaced_at: Arc<AtomicU64>) {
+        let Some(map) =
+            self.router.map().filter(|map| map.number != none_replaced_at.load(Ordering::Relaxed))
+        else {
+            return;
+        };
+        if !map.members().any(|(node, _)| map.is_unassigned(node)) || self.check_leads().await.is_err() {
+            return;
+        }
+        let Ok(mut replaced) = self.replaced().await else { return };
+        replaced.retain(|node| map.is_unassigned(*node));
+        if replaced.is_empty() {
+            none_replaced_at.store(map.number, Ordering::Relaxed);
+        }
+        for node in replaced {
+            if let Err(error) = self.change(ClusterChange::Remove { node }).await {
+                tracing::debug!(target: LOG, %node, %error, "cannot remove a replaced node yet; will retry");
+            }
+        }
+    }
+
+    /// Creates the first administrator and logs the path of the token. Only the leader does this, and only once all
+    /// nodes support users.
+    async fn add_first_user(self, first: Arc<dyn FirstToken>) {
+        if self.router.level() < USERS || self.check_leads().await.is_err() {
+            return;
+        }
+        let token = match first.create() {
+            Ok(token) => token,
+            Err(error) => {
+                tracing::warn!(target: LOG, %error, "cannot write {}; will retry", first.place());
+                return;
+            }
+        };
+        let access = Access { admin: true, ..Access::default() };
+        let user = User { token: token.digest(), access };
+        match self.change(ClusterChange::AddUser { name: FIRST_USER.to_owned(), user }).await {
+            Ok(_) => {
+                tracing::info!(target: LOG, "created the administrator {FIRST_USER}; its token is in {}", first.place())
+            }
+            // Another leader may have created the user already.
+            Err(error) => tracing::debug!(target: LOG, %error, "cannot add the first user; will retry"),
+        }
+    }
+
+    /// Returns the newest map and the version of its key. Even the leader may not have received that map yet.
+    async fn newest(&self) -> Result<(ClusterMap, Version), ServerError> {
+        let known = self.known()?;
+        let stored = self.store.get(newest_key()).await;
+        let stored = stored.map_err(|_| ServerError::Unknown)?;
+        let version = stored.as_ref().map_or(0, |record| record.version);
+        // Only a node could have written a valid map, so ignore one that cannot be decoded.
+        let stored = stored.and_then(|record| messagepack::from_slice::<ClusterMap>(&record.value).ok());
+        Ok((stored.filter(|map| map.number > known.number).unwrap_or(known), version))
+    }
+
+    /// Returns the nodes that were replaced and are not removed yet. They change only together with the map.
+    async fn replaced(&self) -> Result<Replaced, ServerError> {
+        let stored = self.store.get(replaced_key()).await.map_err(|_| ServerError::Unknown)?;
+        Ok(stored.and_then(|record| messagepack::from_slice(&record.value).ok()).unwrap_or_default())
+    }
+
+    /// Asks the nodes for their status, and returns a shard that may still need `node`.
+    async fn shard_that_needs(&self, map: &ClusterMap, node: NodeId) -> Option<ShardId> {
+        let mut responses = self.router.ask_connected(AdminRequest::Status);
+        let (mut reports, deadline) = (Vec::new(), Instant::now() + STATUS_TIMEOUT);
+        loop {
+            let shard = map.shard_that_needs(node, &reports)?;
+            let Ok(Some(response)) = timeout_at(deadline, responses.recv()).await else { return Some(shard) };
+            if let Ok(Answer::Admin(reply)) = response.result
+                && let AdminReply::Status(status) = *reply
+            {
+                reports.extend(status.committed_members());
+            }
+        }
+    }
+
+    /// Returns the nodes to which this one is not connected.
+    fn down(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
+        let (me, connected) = (self.router.me().node, self.router.connected());
+        map.members().map(|(node, _)| node).filter(|node| *node != me && !connected.contains(node)).collect()
+    }
+
+    async fn at(&self, number: u64) -> Result<ClusterMap, ServerError> {
+        let (newest, _) = self.newest().await?;
+        if number >= newest.number {
+            return Ok(newest);
+        }
+        let found = self.store.get(key_of(number)).await.map_err(|_| ServerError::Unknown)?;
+        let map = found.and_then(|record| messagepack::from_slice(&record.value).ok());
+        map.ok_or_else(|| {
+            let text = format!("cluster map {number} was deleted; the newest is {}", newest.number);
+            ServerError::Invalid(text)
+        })
+    }
+
+    /// Makes a change and returns the new map.
+    async fn change(&self, change: ClusterChange) -> Result<ClusterMap, ServerError> {
+        for _ in 0..MAX_ATTEMPTS {
+            // If leadership is lost in between, the client repeats the change.
+            let (newest, version) = self.newest().await?;
+            let replaced = self.replaced().await?;
+            let changed = newest.change_with_replaced(&change, &self.down(&newest), &replaced);
+            let (next, next_replaced) = changed.map_err(ServerError::Invalid)?;
+            if next.number > newest.number {
+                if let ClusterChange::Remove { node } = change
+                    && !mutant!(RemovesVoters)
+                    && let Some(shard) = self.shard_that_needs(&newest, node).await
+                {
+                    // Clients of all versions retry after this error, so they wait for replicas that are moving.
+                    let limit = format!("moving replicas: {node} has not left {shard} yet");
+                    return Err(ServerError::Busy { limit });
+                }
+                let mut ops = record(&newest, &next);
+                ops.extend((next_replaced != replaced).then(|| record_replaced(&next_replaced)));
+                let version =
+                    if mutant!(OverwritesConfigurations) { self.newest().await?.1 } else { version };
+                match self.store.change((newest_key(), version), ops).await {
+                    Ok(()) => {
+                        tracing::info!(target: LOG, number = next.number, ?change, "cluster map changed")
+                    }
+                    Err(StoreError::Outdated) => continue,
+                    Err(StoreError::Refused(error)) => return Err(ServerError::Refused(error)),
+                    Err(StoreError::Unavailable(_)) => return Err(ServerError::Unknown),
+                }
+            }
+            self.router.adopt(next.clone());
+            return Ok(next);
+        }
+        Err(ServerError::Busy { limit: "concurrent cluster changes".to_owned() })
+    }
+}
+
+/// Returns the operations that write the next map and keep the current one.
+fn record(before: &ClusterMap, next: &ClusterMap) -> Vec<Op> {
+    let encode = |map: &ClusterMap| rmp_serde::to_vec_named(map).expect("a map is plain data");
+    let mut ops = vec![Op::put(newest_key(), encode(next)), Op::put(key_of(before.number), encode(before))];
+    ops.extend(before.number.checked_sub(KEPT_MAPS).map(|old| Op::Delete { key: key_of(old) }));
+    ops
+}
+
+fn record_replaced(replaced: &Replaced) -> Op {
+    match replaced.is_empty() {
+        true => Op::Delete { key: replaced_key() },
+        false => Op::put(replaced_key(), rmp_serde::to_vec(replaced).expect("node IDs are plain data")),
+    }
+}
+
+fn replaced_key() -> Bytes {
+    Bytes::from_static(REPLACED_KEY.as_bytes())
+}
+
+fn newest_key() -> Bytes {
+    Bytes::from_static(MAP_KEY.as_bytes())
+}
+
+fn key_of(number: u64) -> Bytes {
+    format!("{MAP_KEY}/{number}").into()
+}
+
+fn answer(map: ClusterMap) -> Answer {
+    Answer::Admin(Box::new(AdminReply::Cluster(Box::new(map))))
+}
+
+impl Actor for Controller {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.run_interval(CHECK_INTERVAL, |controller, ctx| {
+            ctx.spawn(controller.spec.clone().raise_level().into_actor(controller));
+            ctx.spawn(controller.spec.clone().update_address().into_actor(controller));
+            let remove_replaced =
+                controller.spec.clone().remove_replaced(controller.none_replaced_at.clone());
+            ctx.spawn(remove_replaced.into_actor(controller));
+            let Some(map) = controller.spec.router.map() else { return };
+            if !map.users.is_empty() {
+                if let Some(first) = controller.spec.first_token.take() {
+                    first.discard_unless_used(&map.users);
+                }
+            } else if let Some(first) = controller.spec.first_token.clone() {
+                ctx.spawn(controller.spec.clone().add_first_user(first).into_actor(controller));
+            }
+        });
+    }
+}
+
+impl Handler<Incoming> for Controller {
+    type Result = ();
+
+    fn handle(&mut self, mut incoming: Incoming, ctx: &mut Self::Context) {
+        while let Some(ask) = incoming.take() {
+            let RequestBody::Admin(request) = ask.request.body else {
+                let reply = Caller::new(ask.reply, ask.request.id, Kind::Read);
+                reply.answer(Err(ServerError::Invalid("not for the shard controller".to_owned())));
+                continue;
+            };
+            // Dropped after a change, the caller must hear that it may have taken effect.
+            let kind =
+                if matches!(request, AdminRequest::ChangeCluster(_)) { Kind::Stateless } else { Kind::Read };
+            let caller = Caller::new(ask.reply, ask.request.id, kind);
+            let spec = self.spec.clone();
+            ctx.spawn(async move { caller.answer(spec.serve(request).await) }.into_actor(self));
+        }
+    }
+}

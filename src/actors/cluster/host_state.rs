@@ -1,0 +1,136 @@
+//! The replicas of a node, and what it has heard about its cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::actors::shard::watching::WatchCounts;
+use crate::logic::cluster::ClusterMap;
+use crate::logic::founding::Founding;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::raft::entry::Incarnation;
+use crate::messages::wire::Packet;
+use crate::net::link::LinkEvent;
+
+/// Whether this node has a replica of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// It will have one when the cluster is created.
+    Awaited,
+    /// It has one.
+    Here,
+    /// The replica is being created.
+    Creating,
+    /// The replica is being deleted.
+    Deleting,
+    /// It has none.
+    Absent,
+}
+
+/// The replicas of a node, and what it has heard about its cluster. It is shared with other components and outlives the
+/// host, so that nothing is lost while the host restarts.
+#[derive(Debug, Default)]
+pub struct HostState {
+    replicas: Mutex<BTreeMap<ShardId, (Presence, Incarnation)>>,
+    /// `None`: the cluster exists.
+    founding: Mutex<Option<Founding>>,
+    /// The newest map that other nodes have sent and the host has not processed.
+    received_map: Mutex<Option<ClusterMap>>,
+    watches: Mutex<BTreeMap<ShardId, Arc<WatchCounts>>>,
+}
+
+impl HostState {
+    /// Creates the state with these replicas. The incarnation of an absent one is that of the last replica.
+    pub fn new(
+        replicas: impl IntoIterator<Item = (ShardId, (Presence, Incarnation))>,
+        founding: Option<Founding>,
+    ) -> Self {
+        let (replicas, founding) = (Mutex::new(replicas.into_iter().collect()), Mutex::new(founding));
+        HostState { replicas, founding, ..HostState::default() }
+    }
+
+    /// Returns the statistics of the watches of a shard. They outlive its replica.
+    pub(crate) fn watches(&self, shard: ShardId) -> Arc<WatchCounts> {
+        lock(&self.watches).entry(shard).or_default().clone()
+    }
+
+    /// Records an event on the link to a node. Returns whether the host should act on it immediately.
+    pub fn handle_link_event(&self, node: NodeId, event: LinkEvent) -> bool {
+        let mut founding = lock(&self.founding);
+        match event {
+            LinkEvent::Up { store, .. } => {
+                founding.as_mut().map(|founding| founding.connected(node, store)).is_some()
+            }
+            LinkEvent::Down { .. } => founding.as_mut().map(|founding| founding.disconnected(node)).is_some(),
+            LinkEvent::Failed { .. } => false,
+            LinkEvent::Packets(packets) => {
+                for packet in packets {
+                    match (packet, &mut *founding) {
+                        (Packet::Map(map), _) => {
+                            let mut received = lock(&self.received_map);
+                            if received.as_ref().is_none_or(|known| known.number < map.number) {
+                                *received = Some(*map);
+                            }
+                        }
+                        (Packet::Founding(digest), Some(founding)) => founding.receive_digest(node, digest),
+                        _ => {}
+                    }
+                }
+                true
+            }
+        }
+    }
+
+    /// Returns whether this node has a replica of the shard.
+    pub fn presence(&self, shard: ShardId) -> Presence {
+        self.get(shard).0
+    }
+
+    /// Like [`HostState::presence`], with the incarnation of the current or last replica.
+    pub(super) fn get(&self, shard: ShardId) -> (Presence, Incarnation) {
+        lock(&self.replicas).get(&shard).copied().unwrap_or((Presence::Absent, Incarnation::default()))
+    }
+
+    pub(super) fn all(&self) -> Vec<(ShardId, (Presence, Incarnation))> {
+        lock(&self.replicas).iter().map(|(shard, known)| (*shard, *known)).collect()
+    }
+
+    /// Returns what is known about the other founders; `None` if the cluster exists.
+    pub(super) fn founding(&self) -> Option<Founding> {
+        lock(&self.founding).clone()
+    }
+
+    /// Takes the newest map that another node has sent since the last call.
+    pub(super) fn take_received_map(&self) -> Option<ClusterMap> {
+        lock(&self.received_map).take()
+    }
+
+    /// Forgets the other founders, because the cluster exists.
+    pub(super) fn end_founding(&self) {
+        *lock(&self.founding) = None;
+    }
+
+    /// Returns a note for the operator, without the subject: why the cluster does not exist yet.
+    pub fn note(&self) -> Option<String> {
+        let founding = lock(&self.founding);
+        let founding = founding.as_ref()?;
+        if founding.has_conflict() {
+            return Some("waits for all nodes to have the same configuration and program version".to_owned());
+        }
+        let missing: Vec<String> = founding.missing().iter().map(NodeId::to_string).collect();
+        (!missing.is_empty()).then(|| {
+            let names = missing.join(", ");
+            format!("waits for {names}: all configured nodes must be running to create the cluster")
+        })
+    }
+
+    pub(super) fn set(&self, shard: ShardId, presence: Presence, incarnation: Incarnation) {
+        lock(&self.replicas).insert(shard, (presence, incarnation));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Every change is a single step, so a panic elsewhere cannot leave the value inconsistent.
+    mutex.lock()
+}

@@ -1,0 +1,10 @@
+//! The actors that make a node a member of its cluster. A node has one of each.
+//!
+//! * [`host`]: creates and deletes the replicas of the node. [`host_state`]: what the node knows of its cluster.
+//! * [`controller`]: changes the cluster map.
+//! * [`admin`]: reports the status of the node, and carries out the commands of operators.
+
+pub mod admin;
+pub mod controller;
+pub mod host;
+pub mod host_state;

@@ -1,0 +1,75 @@
+//! Listeners, and the actors that serve accepted connections.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::future::LocalBoxFuture;
+
+use crate::actors::supervision::{ChildSpec, FutureActor, Place, Strategy, Supervisor};
+use crate::logic::restart::RestartPolicy;
+use crate::net::NetSettings;
+use crate::net::listener::{Accepted, Listener};
+use crate::net::transport::Transport;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::actors::listener";
+
+/// Serves an accepted connection until it ends. Dropping the future closes the connection.
+pub type Serve = Arc<dyn Fn(Accepted) -> LocalBoxFuture<'static, ()> + Send + Sync>;
+
+/// Binds an address.
+///
+/// # Errors
+/// If the address cannot be bound; the error names it.
+pub async fn bind(
+    transport: &dyn Transport,
+    address: &str,
+    settings: &NetSettings,
+) -> Result<Listener, String> {
+    let bound = Listener::bind(transport, address, settings).await;
+    let listener = bound.map_err(|error| format!("cannot listen at {address}: {error}"))?;
+    tracing::info!(target: LOG, address = listener.local_address(), "listening");
+    Ok(listener)
+}
+
+/// Returns the supervisor of a listener, which accepts connections and starts an actor for each of them. `open` returns
+/// the bound listener, and is called again when the listener restarts.
+pub fn server<F>(
+    name: &str,
+    policy: RestartPolicy,
+    open: impl Fn() -> F + Send + Sync + 'static,
+) -> Supervisor
+where
+    F: Future<Output = Result<(Listener, Serve), String>> + 'static,
+{
+    server_on(vec![Place::Here], name, policy, open)
+}
+
+/// Like [`server`], with connections that run on these threads in turn. There must be at least one.
+pub(crate) fn server_on<F>(
+    places: Vec<Place>,
+    name: &str,
+    policy: RestartPolicy,
+    open: impl Fn() -> F + Send + Sync + 'static,
+) -> Supervisor
+where
+    F: Future<Output = Result<(Listener, Serve), String>> + 'static,
+{
+    let connections = Supervisor::new("connections", Strategy::OneForOne).policy(policy.clone());
+    let (supervisor, count) = (connections.handle(), Arc::new(AtomicU64::new(1)));
+    let listener = ChildSpec::prepared("listener", move |_| {
+        let (opened, supervisor, count, places) = (open(), supervisor.clone(), count.clone(), places.clone());
+        async move {
+            let (listener, serve) = opened.await?;
+            let start = move |accepted| {
+                let (number, serve) = (count.fetch_add(1, Ordering::Relaxed), serve.clone());
+                let connection = move |_: &_| FutureActor::new(serve(accepted));
+                let place = places[number as usize % places.len()].clone();
+                supervisor
+                    .start_child(ChildSpec::once(format!("connection-{number}"), connection).place(place));
+            };
+            Ok::<_, String>(FutureActor::new(async move { match listener.run(start).await {} }))
+        }
+    });
+    Supervisor::new(name, Strategy::OneForOne).policy(policy).child(connections).child(listener)
+}

@@ -1,0 +1,529 @@
+//! The applier of a shard: applies committed entries to the replicated store, and answers reads. `slow` has the
+//! entries and reads that run on another thread, `feed` the work for watches, `ahead` the decoding of commands.
+
+mod ahead;
+mod feed;
+mod slow;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use actix::prelude::*;
+use bytes::Bytes;
+
+use super::observer::Observation;
+use super::replica::Replica;
+use crate::actors::common::background::SharedJob;
+use crate::logic::ids::{Index, LogPosition};
+use crate::logic::kv::op::{LogCommand, Op, OpResult, Outcome, Reply};
+use crate::logic::kv::{Machine, PREFETCH_KEYS};
+use crate::logic::raft::entry::{Entry, Payload, SnapshotMeta};
+use crate::messages::shard::{
+    Applied, ApplierMessage, ApplierStatus, Freeze, ObserveApplier, PeerMessage, Queries, ServerMessage,
+    ShardState, TakeSnapshot, TakenSnapshot, Work,
+};
+use crate::storage::StorageError;
+use feed::Feed;
+use slow::SlowRead;
+
+/// Entries to apply before the thread's other actors run. After a restart there may be hundreds of thousands.
+const APPLY_SLICE: usize = 1024;
+
+/// Limit for the cost of these entries, as returned by [`Machine::effort`]. At least one entry is always applied.
+/// Entries can be expensive: a batch may write megabytes, and a client may have a thousand of them in flight.
+const APPLY_EFFORT: u64 = 1 << 20;
+
+/// Bytes of answers to send before the thread's other actors run. A thousand reads of the whole store must not be
+/// answered in memory at once or block the thread, and connections must be able to drain their queues in between.
+const ANSWER_SLICE: usize = 1 << 20;
+
+/// Approximate overhead of an answer, and of each record in it, in bytes.
+const ANSWER_OVERHEAD: usize = 128;
+
+/// What a read that searches the history or a range counts for in a slice of answers, in bytes.
+const SEARCH_OVERHEAD: usize = ANSWER_SLICE / 16;
+
+/// The applier of a shard.
+pub struct Applier {
+    replica: Replica,
+    state: ShardState,
+    queue: VecDeque<Entry>,
+    /// The decoded commands of the first entries in the queue.
+    ahead: VecDeque<(Index, LogCommand)>,
+    /// The KV server receives the outcomes up to this index.
+    report_upto: Index,
+    /// Reads that wait until their index is applied.
+    waiting: BTreeMap<Index, Vec<Queries>>,
+    /// Reads whose index is applied: the ID of each batch, and its remaining operations.
+    due: VecDeque<(u64, std::vec::IntoIter<Op>)>,
+    /// Reads that take long. The first one is running.
+    slow_reads: VecDeque<SlowRead>,
+    /// Whether another slice of answers is scheduled.
+    answering: bool,
+    applying: bool,
+    /// Whether an entry could not be decoded. Nothing more is applied then.
+    is_stuck: bool,
+    /// A requested snapshot that waits until its index is applied.
+    snapshot_wanted: Option<TakeSnapshot>,
+    status: SharedJob<ApplierStatus>,
+    feed: Feed,
+}
+
+/// What the KV server learns about the entries of a slice.
+#[derive(Default)]
+struct Report {
+    outcomes: Vec<(LogPosition, Outcome)>,
+    deleted: Vec<Bytes>,
+}
+
+/// Returns the keys that the last entry has deleted.
+fn deleted(machine: &Machine) -> impl Iterator<Item = Bytes> {
+    machine.deleted().map(Bytes::copy_from_slice)
+}
+
+impl Applier {
+    /// Creates an applier with a restored state.
+    pub fn new(replica: Replica, state: ShardState) -> Self {
+        Applier {
+            replica,
+            state,
+            queue: VecDeque::new(),
+            ahead: VecDeque::new(),
+            report_upto: 0,
+            waiting: BTreeMap::new(),
+            due: VecDeque::new(),
+            slow_reads: VecDeque::new(),
+            answering: false,
+            applying: false,
+            is_stuck: false,
+            snapshot_wanted: None,
+            status: SharedJob::default(),
+            feed: Feed::default(),
+        }
+    }
+
+    /// Applies a slice of the queue, reports it, and schedules the rest after the thread's other actors.
+    fn apply_slice(&mut self, ctx: &mut Context<Self>) {
+        self.applying = false;
+        let (mut report, mut slow) = (Report::default(), None);
+        let (mut entries, mut effort) = (0, 0);
+        while entries < APPLY_SLICE
+            && effort < APPLY_EFFORT
+            && !self.is_stuck
+            && let Some(entry) = self.queue.pop_front()
+        {
+            entries += 1;
+            let expected = self.state.last.index + 1;
+            assert_eq!(entry.index, expected, "committed entries must arrive in index order, without a gap");
+            let position = entry.position();
+            let outcome = match entry.payload {
+                Payload::Command(encoded) => {
+                    let Some(command) = self.next_command(position, &encoded) else { break };
+                    self.send_journal_before(&command.command);
+                    if self.state.machine.is_slow(&command) {
+                        slow = Some((position, command));
+                        break;
+                    }
+                    self.state.machine.apply(position.index, command)
+                }
+                other => self.skip(position, other),
+            };
+            effort += self.state.machine.effort();
+            report.deleted.extend(deleted(&self.state.machine));
+            self.note_applied(position, outcome, &mut report);
+        }
+        self.report(report);
+        self.send_journal();
+        self.take_wanted_snapshot();
+        self.take_due(ctx);
+        if let Some((position, command)) = slow {
+            self.apply_slowly(position, command, ctx);
+        } else if !self.queue.is_empty() && !self.is_stuck {
+            self.continue_later(ctx);
+        }
+    }
+
+    fn continue_later(&mut self, ctx: &mut Context<Self>) {
+        if !self.applying {
+            self.applying = true;
+            let turn = tokio::task::yield_now().into_actor(self);
+            ctx.spawn(turn.map(|(), applier, ctx| applier.apply_slice(ctx)));
+        }
+    }
+
+    /// Applies an entry without a command.
+    fn skip(&mut self, position: LogPosition, payload: Payload) -> Outcome {
+        self.state.machine.skip(position.index);
+        if let Payload::Membership(membership) = payload {
+            self.state.membership = membership;
+        }
+        Ok(Reply { revision: self.state.machine.stats().revision, result: OpResult::Done })
+    }
+
+    fn note_applied(&mut self, position: LogPosition, outcome: Outcome, report: &mut Report) {
+        self.state.last = position;
+        let machine = &self.state.machine;
+        self.replica.observer.observe(self.replica.shard, || Observation::Applied { position, machine });
+        if position.index <= self.report_upto {
+            report.outcomes.push((position, outcome));
+        }
+    }
+
+    /// Decodes a command. If that fails, it stops the node.
+    fn read_or_stop(&mut self, position: LogPosition, encoded: &[u8]) -> Option<LogCommand> {
+        let why = match self.read(encoded) {
+            Ok(command) => return Some(command),
+            Err(why) => why,
+        };
+        self.is_stuck = true;
+        (self.replica.stop_node)(format!(
+            "this program (version {}) cannot read entry {position} of {}: {why}. Start {} with the version that the \
+             other nodes run; its data is unchanged",
+            env!("CARGO_PKG_VERSION"),
+            self.replica.shard,
+            self.replica.router.me().node
+        ));
+        None
+    }
+
+    fn read(&self, encoded: &[u8]) -> Result<LogCommand, String> {
+        let command = LogCommand::decode(encoded).map_err(|error| error.to_string())?;
+        let (needed, supported) = (command.level(), self.replica.router.me().level);
+        if needed > supported {
+            return Err(format!("it needs feature level {needed}, but this program supports {supported}"));
+        }
+        Ok(command)
+    }
+
+    fn show_loaded(&self) {
+        let ShardState { machine, last, .. } = &self.state;
+        self.replica.observer.observe(self.replica.shard, || Observation::Loaded { last: *last, machine });
+    }
+
+    fn report(&self, Report { outcomes, deleted }: Report) {
+        let machine = &self.state.machine;
+        self.replica.size.set(machine.stats().bytes);
+        let applied = Applied {
+            outcomes,
+            upto: self.state.last,
+            next_deadline: machine.next_deadline(),
+            stats: machine.stats(),
+            deleted,
+        };
+        let _ = self.replica.server.tell(ServerMessage::Applied(applied));
+    }
+
+    fn take_due(&mut self, ctx: &mut Context<Self>) {
+        while let Some(first) = self.waiting.first_entry() {
+            if *first.key() > self.state.last.index {
+                break;
+            }
+            for Queries { id, reads, .. } in first.remove() {
+                self.due.push_back((id, reads.into_iter()));
+            }
+        }
+        if !self.answering {
+            self.answer_slice(ctx);
+        }
+    }
+
+    /// Answers a slice of the due reads, and schedules the rest after the thread's other actors.
+    fn answer_slice(&mut self, ctx: &mut Context<Self>) {
+        self.answering = false;
+        let mut bytes = 0;
+        while bytes < ANSWER_SLICE
+            && let Some((id, mut reads)) = self.due.pop_front()
+        {
+            let mut outcomes = Vec::with_capacity(reads.len());
+            while bytes < ANSWER_SLICE
+                && let Some(op) = reads.next()
+            {
+                if outcomes.len() % PREFETCH_KEYS == 0 {
+                    self.state.machine.prefetch(std::iter::once(&op).chain(reads.as_slice()));
+                }
+                let Some(outcome) = self.state.machine.read_quickly(&op) else {
+                    let Op::Select(select) = op else { unreachable!("only selections take long") };
+                    self.slow_reads.push_back((select, id, std::mem::take(&mut reads)));
+                    if self.slow_reads.len() == 1 {
+                        self.read_slowly(ctx);
+                    }
+                    bytes = ANSWER_SLICE;
+                    break;
+                };
+                // These may have looked at far more than they return.
+                if matches!(op, Op::Select(_) | Op::Changes(_)) {
+                    bytes += SEARCH_OVERHEAD;
+                }
+                bytes += outcome.as_ref().map_or(ANSWER_OVERHEAD, |reply| {
+                    ANSWER_OVERHEAD * reply.result.parts() + reply.result.payload()
+                });
+                outcomes.push(outcome);
+            }
+            let _ = self.replica.server.tell(ServerMessage::Answers { id, outcomes });
+            if reads.len() > 0 {
+                // Small batches need not wait for large ones.
+                self.due.push_back((id, reads));
+            }
+        }
+        if !self.due.is_empty() {
+            self.answering = true;
+            let turn = tokio::task::yield_now().into_actor(self);
+            ctx.spawn(turn.map(|(), applier, ctx| applier.answer_slice(ctx)));
+        }
+    }
+
+    fn take_wanted_snapshot(&mut self) {
+        let applied = self.state.last.index;
+        if let Some(TakeSnapshot { generation, .. }) =
+            self.snapshot_wanted.take_if(|wanted| wanted.upto <= applied)
+        {
+            self.take_snapshot(generation);
+        }
+    }
+
+    /// Takes a copy-on-write copy of the store, which is cheap, and writes it on another thread.
+    fn take_snapshot(&self, generation: u64) {
+        let frozen = self.state.machine.freeze();
+        let meta = SnapshotMeta {
+            shard: self.replica.shard,
+            last: self.state.last,
+            membership: self.state.membership.clone(),
+        };
+        let Replica { snapshots, peer, log_space, chunk_bytes, .. } = self.replica.clone();
+        self.replica.snapshot_writer.run(move || {
+            let write = || -> Result<TakenSnapshot, StorageError> {
+                let mut writer = snapshots.create(meta)?;
+                let mut bytes = 0;
+                for chunk in frozen.chunks(chunk_bytes) {
+                    bytes += chunk.len() as u64;
+                    writer.set_urgency(log_space.urgency());
+                    writer.push(&chunk)?;
+                }
+                Ok(TakenSnapshot { mark: writer.finish()?, bytes })
+            };
+            // Always report a result: until then, the Raft peer requests no other snapshot.
+            let result = catch_unwind(AssertUnwindSafe(write))
+                .map_err(|_| "writing the snapshot panicked".to_owned())
+                .and_then(|result| result.map_err(|error| error.to_string()));
+            let _ = peer.tell(PeerMessage::Done { generation, work: Work::SnapshotTaken(result) });
+        });
+    }
+}
+
+impl Drop for Applier {
+    /// Drops the store on another thread, because a large one takes a while and would delay the restart.
+    fn drop(&mut self) {
+        let empty = Machine::new(self.replica.shard);
+        let machine = std::mem::replace(&mut self.state.machine, empty);
+        let queue = std::mem::take(&mut self.queue);
+        self.replica.snapshot_writer.run(move || drop((machine, queue)));
+    }
+}
+
+impl Actor for Applier {
+    type Context = Context<Self>;
+
+    fn started(&mut self, _: &mut Self::Context) {
+        self.show_loaded();
+        self.report(Report::default());
+    }
+}
+
+impl Handler<ApplierMessage> for Applier {
+    type Result = ();
+
+    fn handle(&mut self, message: ApplierMessage, ctx: &mut Self::Context) {
+        match message {
+            ApplierMessage::Committed { entries, report } => {
+                if let Some(last) = entries.last().filter(|_| report) {
+                    self.report_upto = last.index;
+                }
+                self.queue.extend(entries);
+                if !self.applying {
+                    self.apply_slice(ctx);
+                }
+            }
+            ApplierMessage::Install(state) => {
+                let outdated = (std::mem::replace(&mut self.state, state), std::mem::take(&mut self.queue));
+                self.replica.snapshot_writer.run(move || drop(outdated));
+                self.ahead.clear();
+                self.snapshot_wanted = None;
+                self.show_loaded();
+                self.apply_slice(ctx);
+            }
+            ApplierMessage::TakeSnapshot(wanted) => {
+                self.snapshot_wanted = Some(wanted);
+                self.take_wanted_snapshot();
+            }
+            ApplierMessage::Queries(queries) => {
+                self.waiting.entry(queries.index).or_default().push(queries);
+                self.take_due(ctx);
+            }
+        }
+    }
+}
+
+impl Handler<ObserveApplier> for Applier {
+    type Result = ResponseFuture<Option<ApplierStatus>>;
+
+    /// Computes the status on another thread, because hashing up to a million sessions and leases takes long.
+    fn handle(&mut self, _: ObserveApplier, _: &mut Self::Context) -> Self::Result {
+        let machine = &self.state.machine;
+        let (applied, stats, locks, frozen) =
+            (machine.applied(), machine.stats(), machine.locks(), machine.freeze());
+        let status = self.status.ask(&self.replica.background, move || {
+            let hash = frozen.hash().to_string();
+            ApplierStatus { applied, stats, hash, locks }
+        });
+        Box::pin(async { status.await.ok() })
+    }
+}
+
+impl Handler<Freeze> for Applier {
+    type Result = MessageResult<Freeze>;
+
+    fn handle(&mut self, _: Freeze, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.state.machine.freeze())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::actors::supervision::ActorSlot;
+    use crate::logic::ids::ShardId;
+    use crate::logic::kv::op::{Command, LogCommand, Range};
+    use crate::logic::raft::membership::Membership;
+
+    /// Stands in for the KV server and the Raft peer, and records their messages.
+    #[derive(Default)]
+    struct Others {
+        upto: Index,
+        answered: Vec<usize>,
+    }
+
+    impl Actor for Others {
+        type Context = Context<Self>;
+    }
+
+    impl Handler<ServerMessage> for Others {
+        type Result = ();
+        fn handle(&mut self, message: ServerMessage, _: &mut Self::Context) {
+            match message {
+                ServerMessage::Applied(applied) => self.upto = applied.upto.index,
+                ServerMessage::Answers { outcomes, .. } => self.answered.push(outcomes.len()),
+                _ => unreachable!("only the Raft peer sends this"),
+            }
+        }
+    }
+
+    #[derive(Message)]
+    #[rtype(result = "(Index, Vec<usize>)")]
+    struct Recorded;
+
+    impl Handler<Recorded> for Others {
+        type Result = MessageResult<Recorded>;
+        fn handle(&mut self, _: Recorded, _: &mut Self::Context) -> Self::Result {
+            MessageResult((self.upto, self.answered.clone()))
+        }
+    }
+
+    const SHARD: ShardId = ShardId(1);
+
+    fn put(index: Index) -> Entry {
+        let (key, value) = (Bytes::from(format!("{index:08}")), Bytes::from_static(b"v"));
+        let command = Command::Do(Op::put(key, value));
+        let command = LogCommand::new(0, None, command);
+        Entry { index, term: 1, payload: Payload::Command(command.encode()) }
+    }
+
+    fn rig() -> (Applier, Addr<Others>) {
+        let others = Others::default().start();
+        let server = ActorSlot::new("others");
+        server.set(others.clone());
+        let replica = Replica { server: server.port(), chunk_bytes: 1000, ..Replica::of_test(SHARD) };
+        let (machine, last) = (Machine::new(SHARD), LogPosition::default());
+        let state = ShardState { machine, last, membership: Membership::default() };
+        (Applier::new(replica, state), others)
+    }
+
+    /// The entry may have been written by a newer program. Skipping it would make this replica diverge.
+    #[test]
+    fn an_undecodable_entry_ends_the_node_and_later_entries_are_not_applied() {
+        let of_a_newer_program = rmp_serde::to_vec(&(1, (), BTreeMap::from([("increase", 1)])));
+        for (bytes, why) in [
+            (Bytes::from_static(b"?"), "expected struct LogCommand"),
+            (of_a_newer_program.expect("plain data").into(), "unknown variant `increase`"),
+        ] {
+            System::new().block_on(async {
+                let (mut applier, others) = rig();
+                let (sender, reported) = std::sync::mpsc::channel();
+                applier.replica.stop_node = Arc::new(move |reason| drop(sender.send(reason)));
+                let applier = applier.start();
+                let entry = Entry { index: 2, term: 1, payload: Payload::Command(bytes) };
+                applier.do_send(ApplierMessage::Committed {
+                    entries: vec![put(1), entry, put(3)],
+                    report: false,
+                });
+                applier
+                    .send(ApplierMessage::Committed { entries: vec![put(4)], report: false })
+                    .await
+                    .expect("it runs");
+                let reason = reported.try_recv().expect("the node ends");
+                assert!(reason.contains("cannot read entry 2") && reason.contains(why), "{reason}");
+                assert_eq!(others.send(Recorded).await.expect("it runs").0, 1);
+                assert!(reported.try_recv().is_err(), "it is reported once");
+            });
+        }
+    }
+
+    #[test]
+    fn an_installed_state_replaces_queued_entries() {
+        System::new().block_on(async {
+            let (applier, others) = rig();
+            let applier = applier.start();
+            // More than one slice, which ends among commands that were decoded ahead.
+            applier.do_send(ApplierMessage::Committed { entries: vec![put(1)], report: false });
+            let noop = Entry { payload: Payload::Noop, ..put(2) };
+            let entries = std::iter::once(noop).chain((3..=5000).map(put)).collect();
+            applier.do_send(ApplierMessage::Committed { entries, report: false });
+            let mut machine = Machine::new(SHARD);
+            (1..=6000).for_each(|index| machine.skip(index));
+            let last = LogPosition { index: 6000, term: 1 };
+            applier.do_send(ApplierMessage::Install(ShardState {
+                machine,
+                last,
+                membership: Membership::default(),
+            }));
+            applier.do_send(ApplierMessage::Committed { entries: vec![put(6001)], report: false });
+            while others.send(Recorded).await.expect("it runs").0 < 6001 {
+                assert!(applier.connected(), "the applier panicked");
+                tokio::task::yield_now().await;
+            }
+        });
+    }
+
+    #[test]
+    fn long_ranges_are_answered_in_slices() {
+        const KEYS: u64 = 10_000;
+        System::new().block_on(async {
+            let (applier, others) = rig();
+            let applier = applier.start();
+            applier
+                .do_send(ApplierMessage::Committed { entries: (1..=KEYS).map(put).collect(), report: false });
+            let all = Op::Range(Range { keys_only: true, ..Range::default() });
+            applier.do_send(ApplierMessage::Queries(Queries { id: 7, index: KEYS, reads: vec![all; 5] }));
+            loop {
+                let answered = others.send(Recorded).await.expect("it runs").1;
+                assert!(answered.iter().all(|count| *count <= 2), "{answered:?}");
+                if answered.iter().sum::<usize>() == 5 {
+                    break;
+                }
+                assert!(applier.connected(), "the applier panicked");
+                tokio::task::yield_now().await;
+            }
+        });
+    }
+}

@@ -1,0 +1,780 @@
+//! The KV server of a shard: receives client requests and answers them. `reading` handles reads, `waiting` reads that
+//! wait for a key to be deleted, `redirect` requests that arrive at the wrong node, `quota` the size limit of the
+//! store, and `history` that of its history.
+
+mod history;
+mod quota;
+mod reading;
+mod redirect;
+mod waiting;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use super::replica::Replica;
+use super::watching::WatchMessage;
+use crate::actors::common::caller::{Caller, Incoming, Kind};
+use crate::actors::common::timings::Timings;
+use crate::actors::supervision::Port;
+use crate::logic::admission::{self, Refusal};
+use crate::logic::features::OWNERS;
+use crate::logic::ids::{LogPosition, ShardId};
+use crate::logic::kv::op::{Command, KvError, LogCommand, Outcome, Stamp};
+use crate::logic::kv::{Limits, Sharding, Stats};
+use crate::logic::requests::batching::should_send_batch;
+use crate::logic::requests::clock::LogClock;
+use crate::logic::requests::expiry::Expiry;
+use crate::logic::requests::pacing::{Pace, Pacer, Room};
+use crate::logic::requests::pending::{Fate, Pending};
+use crate::logic::requests::retention::Retention;
+use crate::logic::requests::waits::Waits;
+use crate::messages::client::{Answer, Request, RequestBody, ServerError};
+use crate::messages::shard::{
+    Applied, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ServerMessage,
+};
+use crate::net::LogLimiter;
+use crate::net::router::Ask;
+use quota::Quota;
+use reading::ReadBatch;
+use redirect::Redirects;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::actors::kv_server";
+
+/// How often the leader checks for expired data in the store.
+const EXPIRY_TICK: Duration = Duration::from_millis(50);
+
+/// The settings of a KV server.
+#[derive(Clone)]
+pub struct KvServerSpec {
+    /// Assigns keys to shards.
+    pub sharding: Sharding,
+    /// Size limits for requests and the store.
+    pub limits: Limits,
+    /// Maximum number of commands in flight.
+    pub max_pending_requests: usize,
+    /// Maximum size of commands in flight, in bytes.
+    pub max_pending_bytes: usize,
+    /// Maximum size of commands that are proposed but not yet applied, in bytes. Further commands wait.
+    pub max_uncommitted_bytes: usize,
+    /// Measures how long requests take.
+    pub timings: Timings,
+}
+
+/// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
+pub struct KvServer {
+    replica: Replica,
+    spec: KvServerSpec,
+    leadership: Leadership,
+    log_clock: LogClock,
+    store_time_ms: u64,
+    expiry: Expiry,
+    stats: Stats,
+    quota: Quota,
+    retention: Retention,
+    pending: Pending<Caller>,
+    /// Commands that wait to be proposed.
+    proposals: Vec<Proposal>,
+    /// Their total size in bytes.
+    waiting_bytes: usize,
+    pacer: Pacer,
+    linearizable: ReadBatch,
+    leased: ReadBatch,
+    stale: ReadBatch,
+    next_batch: u64,
+    at_barrier: BTreeMap<u64, ReadBatch>,
+    /// The unanswered callers of each batch.
+    at_applier: BTreeMap<u64, std::vec::IntoIter<Caller>>,
+    reading: usize,
+    /// The number of reads that wait for a barrier.
+    confirming: usize,
+    /// Callers that wait for the deletion of a key.
+    waits: Waits<Caller>,
+    /// The watch server, which gets the polls that wait for changes.
+    watches: Option<Port<WatchMessage>>,
+    redirects: Redirects,
+    rejections: LogLimiter,
+    flushing: bool,
+    /// The time of the next check for requests that have waited too long; `None`: no request waits.
+    next_check: Option<Duration>,
+}
+
+impl KvServer {
+    /// Creates a server without requests.
+    pub fn new(replica: Replica, spec: KvServerSpec) -> Self {
+        let pending = Pending::new(spec.max_pending_requests, spec.max_pending_bytes);
+        KvServer {
+            replica,
+            spec,
+            leadership: Leadership::default(),
+            log_clock: LogClock::default(),
+            store_time_ms: 0,
+            expiry: Expiry::default(),
+            stats: Stats::default(),
+            quota: Quota::default(),
+            retention: Retention::default(),
+            pending,
+            proposals: Vec::new(),
+            waiting_bytes: 0,
+            pacer: Pacer::default(),
+            linearizable: ReadBatch::default(),
+            leased: ReadBatch::default(),
+            stale: ReadBatch::default(),
+            next_batch: 0,
+            at_barrier: BTreeMap::new(),
+            at_applier: BTreeMap::new(),
+            reading: 0,
+            confirming: 0,
+            waits: Waits::default(),
+            watches: None,
+            redirects: Redirects::default(),
+            rejections: LogLimiter::default(),
+            flushing: false,
+            next_check: None,
+        }
+    }
+
+    fn handle_request(&mut self, Ask { request, reply }: Ask) {
+        let Request { id, shard, body } = request;
+        let caller = |kind| Caller::new(reply, id, kind);
+        if shard != self.replica.shard {
+            return caller(Kind::Read).answer(Err(ServerError::NoSuchShard));
+        }
+        match body {
+            RequestBody::Write { stamp, command } => {
+                let kind = if stamp.is_some() { Kind::Stamped } else { Kind::Stateless };
+                self.handle_write(caller(kind).timed(&self.spec.timings.writes), stamp, command);
+            }
+            RequestBody::Read { op, consistency, wait_ms } => {
+                let caller = match wait_ms {
+                    0 => caller(Kind::Read).timed(&self.spec.timings.reads),
+                    _ => caller(Kind::Wait(wait_ms)),
+                };
+                self.handle_read(caller, op, consistency);
+            }
+            RequestBody::Admin(_) | RequestBody::MapReduce(_) => {
+                caller(Kind::Read).answer(Err(ServerError::Invalid("not for a shard".into())));
+            }
+        }
+    }
+
+    fn handle_write(&mut self, caller: Caller, stamp: Option<Stamp>, command: Command) {
+        if !self.leadership.leads {
+            return self.redirect(caller);
+        }
+        if matches!(command, Command::Advance) {
+            return caller.answer(Err(Refusal::Advance.into()));
+        }
+        if let Err(error) = self.check_shard(|sharding| sharding.shard_of_command(&command)) {
+            return caller.answer(Err(error));
+        }
+        let used = match self.check_level(command.level()) {
+            Ok(used) => used,
+            Err(error) => return caller.answer(Err(error)),
+        };
+        let user = (used >= OWNERS).then(|| caller.user().unwrap_or_default().to_owned());
+        match self.spec.limits.admit(command, &self.expected_stats()) {
+            Ok(command) => self.propose(caller, user, stamp, command),
+            Err(error) => self.reject(caller, error),
+        }
+    }
+
+    /// Checks that a request belongs to this shard. `home` returns the shard of its keys. The system shard accepts all
+    /// keys, because only nodes write to it.
+    fn check_shard(
+        &self,
+        home: impl FnOnce(Sharding) -> Result<Option<ShardId>, KvError>,
+    ) -> Result<(), ServerError> {
+        let here = self.replica.shard;
+        if here == ShardId::SYSTEM || mutant!(ServesForeignKeys) {
+            return Ok(());
+        }
+        let home = home(self.spec.sharding).map_err(ServerError::Refused)?;
+        Ok(admission::check_shard(home, here)?)
+    }
+
+    fn propose(&mut self, caller: Caller, user: Option<String>, stamp: Option<Stamp>, command: Command) {
+        let time_ms = self.log_clock.read(self.replica.clock.now());
+        let max_value_bytes = command.appends().then_some(self.spec.limits.max_value_bytes);
+        let encoded = LogCommand { time_ms, stamp, max_value_bytes, command, user }.encode();
+        match self.pending.admit(caller, encoded.len()) {
+            Ok(id) => {
+                self.waiting_bytes += encoded.len();
+                self.proposals.push(Proposal { id, command: encoded });
+            }
+            Err((caller, limit)) => self.refuse_caller(caller, ProposalError::Busy(limit)),
+        }
+    }
+
+    /// Answers a caller whose command was not accepted.
+    fn refuse_caller(&mut self, caller: Caller, refusal: ProposalError) {
+        // The server's own `Advance` is still due, so allow it to be proposed again.
+        if caller.is_none() {
+            self.expiry.abandon_advance();
+        }
+        match refusal {
+            ProposalError::NotLeader => self.redirect(caller),
+            ProposalError::Busy(limit) => caller.answer(Err(ServerError::Busy { limit: limit.into() })),
+        }
+    }
+
+    /// Proposes `Advance` if something in the store has expired, or if the store has long been idle.
+    fn advance(&mut self) {
+        let now = self.log_clock.read(self.replica.clock.now());
+        if self.leadership.leads && self.expiry.start_advance(now) {
+            self.propose(Caller::none(), None, None, Command::Advance);
+        }
+    }
+
+    fn flush_later(&mut self, ctx: &mut Context<Self>) {
+        if !self.flushing {
+            self.flushing = true;
+            // Let the other connections deliver requests that have already arrived, so that they join this batch.
+            // That costs a system call, which a request on an idle server is spared.
+            let is_alone = self.pending.len() + self.reading <= 1;
+            let turn = async move {
+                if !is_alone {
+                    tokio::task::yield_now().await;
+                }
+            };
+            ctx.spawn(turn.into_actor(self).map(|(), server, _| server.flush()));
+        }
+    }
+
+    /// Sends waiting requests to the Raft peer and the applier, if the batch is large enough.
+    fn flush(&mut self) {
+        self.flushing = false;
+        self.flush_writes();
+        self.flush_reads();
+        let leased = std::mem::take(&mut self.leased);
+        self.request_barrier(leased, true);
+        let stale = std::mem::take(&mut self.stale);
+        self.send_to_applier(stale, 0);
+    }
+
+    fn flush_writes(&mut self) {
+        let waiting = self.proposals.len();
+        if should_send_batch(waiting, self.waiting_bytes, self.pending.len() - waiting) {
+            self.propose_some();
+        }
+    }
+
+    /// Proposes as many commands as the log and the followers can accept now. The rest waits.
+    fn propose_some(&mut self) {
+        if self.proposals.is_empty() {
+            return;
+        }
+        let in_flight = self.pending.bytes() - self.waiting_bytes;
+        let (now, log_space) = (self.replica.clock.now(), &self.replica.log_space);
+        let uncommitted_bytes = self.spec.max_uncommitted_bytes.saturating_sub(in_flight);
+        let room = Room { log_bytes: log_space.free(), snapshot: log_space.snapshot(), uncommitted_bytes };
+        let sizes = self.proposals.iter().map(|proposal| proposal.command.len());
+        let Pace { count, is_slowed, refusal } = self.pacer.pace(now, room, sizes);
+        let rest = self.proposals.split_off(count);
+        if is_slowed && self.replica.log_space.slow_writers(now) {
+            tracing::info!(target: LOG, shard = %self.replica.shard, free_bytes = self.replica.log_space.free(),
+                "slowing down writes: the log approaches raft.max_log_bytes");
+        }
+        if let Some(limit) = refusal {
+            let (first, count) = (rest[0].id, rest.len() as u64);
+            self.waiting_bytes = 0;
+            return self.refuse((first..first + count).map(|id| (id, ProposalError::Busy(limit))));
+        }
+        self.propose_all();
+        self.waiting_bytes = rest.iter().map(|proposal| proposal.command.len()).sum();
+        self.proposals = rest;
+    }
+
+    fn propose_all(&mut self) {
+        self.waiting_bytes = 0;
+        if self.proposals.is_empty() {
+            return;
+        }
+        let proposals = std::mem::take(&mut self.proposals);
+        // The ids of proposals are consecutive.
+        let (first, count) = (proposals[0].id, proposals.len() as u64);
+        if self.replica.peer.tell(PeerMessage::Propose(proposals)).is_err() {
+            self.refuse((first..first + count).map(|id| (id, ProposalError::NotLeader)));
+        }
+    }
+
+    fn refuse(&mut self, refused: impl Iterator<Item = (u64, ProposalError)>) {
+        for (id, refusal) in refused {
+            if let Some((callers, _)) = self.at_barrier.remove(&id) {
+                self.confirming -= callers.len();
+                self.refuse_reads(callers, refusal);
+            } else if let Some(caller) = self.pending.refuse(id) {
+                self.refuse_caller(caller, refusal);
+            }
+        }
+    }
+
+    fn handle_replies(&mut self, replies: ProposalResults) {
+        for (id, position) in replies.accepted {
+            if let Some(displaced) = self.pending.place(id, position) {
+                // Its entry is gone from this log, but another node may still commit it.
+                displaced.answer(Err(ServerError::Unknown));
+            }
+        }
+        self.refuse(replies.refused.into_iter());
+        for (id, index) in replies.reads {
+            if let Some(batch) = self.at_barrier.remove(&id) {
+                self.confirming -= batch.0.len();
+                self.send_to_applier(batch, index);
+            }
+        }
+        self.flush_reads();
+    }
+
+    fn complete(&mut self, outcomes: Vec<(LogPosition, Outcome)>) {
+        for (position, outcome) in outcomes {
+            match self.pending.apply(position) {
+                Some(Fate::Applied(caller)) => self.answer_write(caller, outcome),
+                Some(Fate::Overwritten(caller)) => self.redirect(caller),
+                None => {}
+            }
+        }
+    }
+
+    fn answer_write(&self, caller: Caller, outcome: Outcome) {
+        let Err(error @ KvError::NotOwner { user, .. }) = &outcome else {
+            return caller.answer(to_result(outcome));
+        };
+        let text = error.to_string();
+        if let Some(repeats) = self.rejections.admit(&text) {
+            tracing::warn!(target: LOG, %user, repeats, "rejected request: {text}");
+        }
+        caller.answer(Err(ServerError::PermissionDenied(text)));
+    }
+
+    /// Answers callers whose entries can never be committed. Their commands were not executed.
+    fn overtake(&mut self, committed: LogPosition) {
+        for caller in self.pending.overtake(committed) {
+            self.redirect(caller);
+        }
+    }
+
+    fn change_role(&mut self, now: Leadership) {
+        let led = self.leadership.leads;
+        self.leadership = now;
+        self.expiry.abandon_advance();
+        self.propose_all();
+        self.request_barrier_for_all();
+        if now.leads && !led {
+            self.log_clock.start_leading(self.store_time_ms, self.replica.clock.now());
+        }
+        if led && !now.leads {
+            // The client of a session can retry safely, so it is answered immediately. A stateless client waits until
+            // the entry is applied or overwritten on this node, because only then the outcome is known.
+            for caller in self.pending.give_up(|caller| caller.kind() == Kind::Stamped) {
+                caller.answer(Err(ServerError::Unknown));
+            }
+            self.end_polls();
+            // The next leader will know when their keys are deleted.
+            for caller in self.waits.take_all().collect::<Vec<_>>() {
+                self.redirect(caller);
+            }
+        }
+        self.redirect_waiting();
+    }
+
+    fn note_applied(&mut self, applied: Applied, ctx: &mut Context<Self>) {
+        self.complete(applied.outcomes);
+        for caller in self.pending.skip_to(applied.upto.index) {
+            caller.answer(Err(ServerError::Unknown));
+        }
+        self.overtake(applied.upto);
+        self.store_time_ms = applied.stats.time_ms;
+        self.log_clock.observe(self.store_time_ms, self.replica.clock.now());
+        self.flush_writes();
+        self.expiry.observe(self.store_time_ms, applied.next_deadline);
+        self.stats = applied.stats;
+        self.retention.observe(self.stats, self.replica.clock.now());
+        self.note_deleted(&applied.deleted, self.stats.revision);
+        // One entry does not remove everything that has expired.
+        if self.expiry.is_due(self.store_time_ms) {
+            self.advance();
+            self.flush_later(ctx);
+        }
+    }
+
+    fn answer_reads(&mut self, id: u64, outcomes: Vec<Outcome>) {
+        let Some(mut callers) = self.at_applier.remove(&id) else {
+            return;
+        };
+        // The store knows only the time of its last entry, which may be long ago.
+        let idle_ms = match self.leadership.leads {
+            true => self.log_clock.read(self.replica.clock.now()).saturating_sub(self.store_time_ms),
+            false => 0,
+        };
+        for mut outcome in outcomes {
+            if let Ok(reply) = &mut outcome {
+                reply.result.age_by(idle_ms);
+            }
+            let caller = callers.next().expect("every read has one answer");
+            self.answer_read(caller, outcome);
+            self.reading -= 1;
+        }
+        if callers.len() > 0 {
+            self.at_applier.insert(id, callers);
+        }
+    }
+}
+
+fn to_result(outcome: Outcome) -> Result<Answer, ServerError> {
+    outcome.map(Answer::Kv).map_err(ServerError::of_store)
+}
+
+impl Actor for KvServer {
+    type Context = Context<Self>;
+}
+
+impl KvServer {
+    /// Schedules a check for waiting requests and expired data. Servers of idle shards have no timer.
+    fn schedule_check(&mut self, ctx: &mut Context<Self>) {
+        let now = self.replica.clock.now();
+        let waits = !(self.pending.is_empty() && self.waits.is_empty() && self.redirects.is_empty());
+        let pause = if waits || self.reading > 0 {
+            EXPIRY_TICK
+        } else if self.leadership.leads
+            && let Some(left) = self.expiry.time_left(self.log_clock.read(now))
+        {
+            left.max(EXPIRY_TICK)
+        } else {
+            return;
+        };
+        let at = now.saturating_add(pause);
+        if self.next_check.is_some_and(|earlier| earlier <= at) {
+            return;
+        }
+        self.next_check = Some(at);
+        ctx.run_later(pause, move |server, ctx| {
+            // Another check may have been scheduled for an earlier time.
+            server.next_check.take_if(|next| *next == at);
+            server.expire_waits();
+            server.expire_redirects();
+            server.advance();
+            server.propose_some();
+            server.request_barrier_for_all();
+            server.schedule_check(ctx);
+        });
+    }
+}
+
+impl Handler<Incoming> for KvServer {
+    type Result = ();
+
+    fn handle(&mut self, mut incoming: Incoming, ctx: &mut Self::Context) {
+        // The history starts before the first write that it can have.
+        self.limit_history(ctx);
+        while let Some(ask) = incoming.take() {
+            self.handle_request(ask);
+        }
+        self.flush_later(ctx);
+        self.schedule_check(ctx);
+    }
+}
+
+impl Handler<ServerMessage> for KvServer {
+    type Result = ();
+
+    fn handle(&mut self, message: ServerMessage, ctx: &mut Self::Context) {
+        match message {
+            ServerMessage::Results(results) => self.handle_replies(results),
+            ServerMessage::Role(now) => self.change_role(now),
+            ServerMessage::Limits(limits) => self.set_limits(limits),
+            ServerMessage::Applied(applied) => self.note_applied(applied, ctx),
+            ServerMessage::Answers { id, outcomes } => self.answer_reads(id, outcomes),
+        }
+        self.limit_history(ctx);
+        self.schedule_check(ctx);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::supervision::ActorSlot;
+    use crate::logic::ids::{Index, NodeId};
+    use crate::logic::kv::op::{Op, OpResult, Reply};
+    use crate::messages::client::Response;
+    use crate::net::router::Responder;
+    use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+    /// Stands in for the Raft peer and the applier, and records proposals.
+    #[derive(Default)]
+    struct Others {
+        proposed: Vec<u64>,
+    }
+
+    impl Actor for Others {
+        type Context = Context<Self>;
+    }
+
+    impl Handler<PeerMessage> for Others {
+        type Result = ();
+        fn handle(&mut self, message: PeerMessage, _: &mut Self::Context) {
+            if let PeerMessage::Propose(proposals) = message {
+                self.proposed.extend(proposals.iter().map(|proposal| proposal.id));
+            }
+        }
+    }
+
+    /// Takes the proposals recorded since the last call.
+    #[derive(Message)]
+    #[rtype(result = "Vec<u64>")]
+    struct Proposed;
+
+    impl Handler<Proposed> for Others {
+        type Result = MessageResult<Proposed>;
+        fn handle(&mut self, _: Proposed, _: &mut Self::Context) -> Self::Result {
+            MessageResult(std::mem::take(&mut self.proposed))
+        }
+    }
+
+    fn server(others: &Addr<Others>) -> KvServer {
+        let peer = ActorSlot::new("others");
+        peer.set(others.clone());
+        let replica = Replica { peer: peer.port(), ..Replica::of_test(ShardId(1)) };
+        replica.log_space.set(0, 1 << 30, Duration::ZERO);
+        let spec = KvServerSpec {
+            sharding: Sharding::new(1),
+            limits: Limits::default(),
+            max_pending_requests: 10,
+            max_pending_bytes: 1 << 20,
+            max_uncommitted_bytes: 1 << 20,
+            timings: Timings::default(),
+        };
+        KvServer::new(replica, spec)
+    }
+
+    fn leads() -> ServerMessage {
+        ServerMessage::Role(Leadership { leads: true, term: 1, leader: None })
+    }
+
+    fn applied(index: Index, next_deadline: Option<u64>) -> Applied {
+        let upto = LogPosition { index, term: 1 };
+        let stats = Stats { time_ms: 5, ..Stats::default() };
+        Applied { outcomes: Vec::new(), upto, next_deadline, stats, deleted: Vec::new() }
+    }
+
+    fn refused(id: u64) -> ServerMessage {
+        let refused = vec![(id, ProposalError::Busy("raft.max_log_bytes"))];
+        ServerMessage::Results(ProposalResults { refused, ..Default::default() })
+    }
+
+    fn accepted(accepted: Vec<(u64, LogPosition)>) -> ServerMessage {
+        ServerMessage::Results(ProposalResults { accepted, ..Default::default() })
+    }
+
+    fn run(test: impl Future<Output = ()>) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        tokio::task::LocalSet::new().block_on(&runtime.expect("a runtime"), test);
+    }
+
+    #[test]
+    fn a_refused_advance_is_proposed_again() {
+        run(async {
+            let others = Others::default().start();
+            let server = server(&others).start();
+            let wait = || tokio::time::sleep(3 * EXPIRY_TICK);
+            server.send(leads()).await.expect("it runs");
+            server.send(ServerMessage::Applied(applied(1, Some(5)))).await.expect("it runs");
+            wait().await;
+            let first = others.send(Proposed).await.expect("it runs");
+            assert_eq!(first.len(), 1, "proposed once while it is in flight");
+            server.send(refused(first[0])).await.expect("it runs");
+            wait().await;
+            assert_eq!(
+                others.send(Proposed).await.expect("it runs").len(),
+                1,
+                "proposed again after it was refused"
+            );
+            server.send(ServerMessage::Applied(applied(2, None))).await.expect("it runs");
+            wait().await;
+            assert!(others.send(Proposed).await.expect("it runs").is_empty(), "nothing is due");
+        });
+    }
+
+    #[test]
+    fn a_backlog_of_expired_data_does_not_wait_for_the_next_tick() {
+        run(async {
+            let others = Others::default().start();
+            let server = server(&others).start();
+            server.send(leads()).await.expect("it runs");
+            tokio::time::sleep(EXPIRY_TICK / 2).await;
+            // The log time of the store is 5.
+            for index in 1..4 {
+                server.send(ServerMessage::Applied(applied(index, Some(5)))).await.expect("it runs");
+                tokio::task::yield_now().await;
+                let proposed = others.send(Proposed).await.expect("it runs");
+                assert_eq!(proposed.len(), 1, "entry {index}");
+                let accepted = vec![(proposed[0], LogPosition { index: index + 1, term: 1 })];
+                server.send(self::accepted(accepted)).await.expect("it runs");
+            }
+            server.send(ServerMessage::Applied(applied(4, Some(6)))).await.expect("it runs");
+            tokio::task::yield_now().await;
+            assert!(others.send(Proposed).await.expect("it runs").is_empty(), "nothing is due yet");
+        });
+    }
+
+    /// Returns the responses so far, with the IDs of their requests.
+    fn received(answers: &mut UnboundedReceiver<Response>) -> Vec<(u64, Result<Answer, ServerError>)> {
+        std::iter::from_fn(|| answers.try_recv().ok())
+            .map(|response| (response.id, response.result))
+            .collect()
+    }
+
+    #[test]
+    fn a_key_that_belongs_to_another_shard_is_refused() {
+        let (client, mut answers) = unbounded_channel();
+        run(async move {
+            let others = Others::default().start();
+            let mut server = server(&others);
+            server.spec.sharding = Sharding::new(2);
+            let server = server.start();
+            let reply = Responder::Local(client);
+            let keys = (0..).map(|number: u32| bytes::Bytes::from(number.to_string()));
+            let mut foreign = keys.filter(|key| Sharding::new(2).shard_of(key) == ShardId(2));
+            let key = foreign.next().expect("there is one");
+            let write = Command::Do(Op::put(key.clone(), "v"));
+            let bodies = [
+                RequestBody::Write { stamp: None, command: write },
+                RequestBody::Read { op: Op::Get { key }, consistency: Default::default(), wait_ms: 0 },
+            ];
+            server.send(leads()).await.expect("it runs");
+            for body in bodies {
+                let request = Request { id: 1, shard: ShardId(1), body };
+                let asked = Incoming([Ask { request, reply: reply.clone() }].into());
+                server.send(asked).await.expect("it runs");
+            }
+        });
+        let refused = (1, Err(ServerError::Invalid("this request belongs to shard 2, not 1".to_owned())));
+        assert_eq!(received(&mut answers), [refused.clone(), refused]);
+    }
+
+    #[test]
+    fn an_entry_lost_from_this_log_may_survive_on_other_nodes() {
+        let (client, mut answers) = unbounded_channel();
+        run(async move {
+            let others = Others::default().start();
+            let mut server = server(&others);
+            let reply = Responder::Local(client);
+            for (id, term) in [(1, 2), (2, 5)] {
+                let caller = Caller::new(reply.clone(), id, Kind::Stateless);
+                let proposal = server.pending.admit(caller, 1).ok().expect("enough capacity");
+                let accepted = vec![(proposal, LogPosition { index: 100, term })];
+                server.handle_replies(ProposalResults { accepted, ..Default::default() });
+            }
+        });
+        assert_eq!(received(&mut answers)[0], (1, Err(ServerError::Unknown)));
+    }
+
+    #[test]
+    fn a_committed_entry_of_a_later_term_rules_out_older_entries_after_it() {
+        let (client, mut answers) = unbounded_channel();
+        run(async move {
+            let others = Others::default().start();
+            let mut server = server(&others);
+            let reply = Responder::Local(client);
+            for (id, index, term) in [(1, 100, 2), (2, 101, 3)] {
+                let caller = Caller::new(reply.clone(), id, Kind::Stateless);
+                let proposal = server.pending.admit(caller, 1).ok().expect("enough capacity");
+                let accepted = vec![(proposal, LogPosition { index, term })];
+                server.handle_replies(ProposalResults { accepted, ..Default::default() });
+            }
+            server.overtake(LogPosition { index: 50, term: 2 });
+            assert_eq!(server.pending.len(), 2, "entries of this term may follow");
+            server.overtake(LogPosition { index: 50, term: 3 });
+            assert_eq!(server.pending.len(), 1, "the entry of term 3 may follow");
+            server.overtake(LogPosition { index: 51, term: 4 });
+            assert!(server.pending.is_empty());
+        });
+        let not_leader = || Err(ServerError::NotLeader { leader: None });
+        assert_eq!(received(&mut answers), [(1, not_leader()), (2, not_leader())]);
+    }
+
+    #[test]
+    fn a_request_during_an_election_is_redirected_to_the_new_leader() {
+        let (client, mut answers) = unbounded_channel();
+        run(async move {
+            let others = Others::default().start();
+            let server = server(&others).start();
+            let reply = Responder::Local(client);
+            let read = |id| {
+                let op = Op::Get { key: "k".into() };
+                let body = RequestBody::Read { op, consistency: Default::default(), wait_ms: 0 };
+                let request = Request { id, shard: ShardId(1), body };
+                Incoming([Ask { request, reply: reply.clone() }].into())
+            };
+            let follows = |leader| ServerMessage::Role(Leadership { leads: false, term: 2, leader });
+            server.send(read(1)).await.expect("it runs");
+            server.send(follows(Some(NodeId(3)))).await.expect("it runs");
+            server.send(follows(None)).await.expect("it runs");
+            server.send(read(2)).await.expect("it runs");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            server.send(read(3)).await.expect("it runs");
+        });
+        let not_leader = |leader| Err(ServerError::NotLeader { leader });
+        let expected = [(1, not_leader(Some(NodeId(3)))), (2, not_leader(None)), (3, not_leader(None))];
+        assert_eq!(received(&mut answers), expected);
+    }
+
+    fn puts(count: u64) -> Incoming {
+        let reply = Responder::Local(unbounded_channel().0);
+        let put = |id| {
+            let body = RequestBody::Write { stamp: None, command: Command::Do(Op::put("k", "v")) };
+            Ask { request: Request { id, shard: ShardId(1), body }, reply: reply.clone() }
+        };
+        Incoming((0..count).map(put).collect())
+    }
+
+    /// Returns the number of proposals since the last call, after all other tasks have run. No time passes.
+    async fn proposed(others: &Addr<Others>) -> usize {
+        for _ in 0..9 {
+            tokio::task::yield_now().await;
+        }
+        others.send(Proposed).await.expect("it runs").len()
+    }
+
+    #[test]
+    fn a_small_batch_waits_until_proposals_in_flight_are_applied() {
+        run(async {
+            let others = Others::default().start();
+            let server = server(&others).start();
+            server.send(leads()).await.expect("it runs");
+            server.send(puts(2)).await.expect("it runs");
+            assert_eq!(proposed(&others).await, 2, "nothing is in flight");
+            server.send(puts(1)).await.expect("it runs");
+            assert_eq!(proposed(&others).await, 0, "one command waits for two in flight");
+            let position = |index| LogPosition { index, term: 1 };
+            let accepted = vec![(1, position(1)), (2, position(2))];
+            server.send(self::accepted(accepted)).await.expect("it runs");
+            let done = || Ok(Reply { revision: 1, result: OpResult::Done });
+            let outcomes = vec![(position(1), done()), (position(2), done())];
+            server
+                .send(ServerMessage::Applied(Applied { outcomes, ..applied(2, None) }))
+                .await
+                .expect("it runs");
+            assert_eq!(proposed(&others).await, 1, "the two are applied");
+            server.send(puts(1)).await.expect("it runs");
+            assert_eq!(proposed(&others).await, 1, "one command does not wait for one in flight");
+        });
+    }
+
+    #[test]
+    fn a_command_waits_at_most_one_tick_for_a_batch() {
+        run(async {
+            let others = Others::default().start();
+            let server = server(&others).start();
+            server.send(leads()).await.expect("it runs");
+            server.send(puts(2)).await.expect("it runs");
+            server.send(puts(1)).await.expect("it runs");
+            server.send(puts(1)).await.expect("it runs");
+            tokio::time::sleep(2 * EXPIRY_TICK).await;
+            assert_eq!(proposed(&others).await, 4);
+        });
+    }
+}

@@ -1,0 +1,488 @@
+//! The Raft actor of a shard. It passes inputs to the Raft core and carries out the resulting actions in order.
+//!
+//! * `snapshotting`: taking, sending and receiving snapshots.
+//! * `membership`: the placement of the replicas.
+//! * `limits`: the size limits of the log and the store.
+//! * `observing`: the status.
+//! * `timing`: timers.
+
+mod limits;
+mod membership;
+mod observing;
+mod snapshotting;
+mod timing;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use super::observer::Observation;
+use super::replica::Replica;
+use super::snapshot_schedule::Schedule;
+use super::snapshots::SnapshotIo;
+use crate::actors::supervision::Port;
+use crate::logic::capacity::{Allowance, StoreLimit, Stored};
+use crate::logic::ids::{Index, LogPosition, NodeId};
+use crate::logic::raft::entry::{Entry, SnapshotMark};
+use crate::logic::raft::message::Message as RaftMessage;
+use crate::logic::raft::{self, DataLoss, EntriesWanted, Input, Output, Persist, Raft, Role};
+use crate::messages::shard::{
+    ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ReplicaRemoved,
+    ServerMessage, ShardState, Work,
+};
+use crate::storage::{Batch, REPLACE_NODE, StorageError};
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::actors::raft_peer";
+
+/// The interval of housekeeping: membership and size limits.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The ID of requests that the actor makes itself and whose result it ignores.
+const INTERNAL_REQUEST: u64 = u64::MAX;
+
+/// What only the Raft actor of a replica needs.
+#[derive(Clone)]
+pub struct RaftPeerSpec {
+    /// Asks the host to delete this replica when the shard has removed it.
+    pub removed: Port<ReplicaRemoved>,
+    /// Reads and writes snapshot files.
+    pub snapshots: SnapshotIo,
+    /// Returns the shard's current share of the node's disk and memory.
+    pub allowance: Arc<dyn Fn(Stored) -> Allowance + Send + Sync>,
+    /// The term in which the previous incarnation of this actor was the leader when it ended; 0 if it was not.
+    pub led: Arc<AtomicU64>,
+}
+
+/// The Raft actor of a shard.
+pub struct RaftPeer {
+    replica: Replica,
+    spec: RaftPeerSpec,
+    /// Identifies this incarnation of the actor, so that late results for an earlier one can be ignored.
+    generation: u64,
+    core: Raft,
+    last_tick: Duration,
+    /// Whether the actor has sent itself a [`Flush`].
+    flushing: bool,
+    /// When the next timer fires, by the node's clock.
+    timer: Option<(Duration, SpawnHandle)>,
+    /// A role change that the KV server has not received yet.
+    unsent_leadership: Option<Leadership>,
+    /// The last entry that was proposed on this node. The KV server needs the outcomes up to this index.
+    last_accepted: Index,
+    schedule: Schedule,
+    /// Whether old log segments cannot be deleted until the log of this shard is compacted.
+    pins_segments: bool,
+    /// When to check that again.
+    check_segments_at: Duration,
+    /// The snapshot index up to which the stored log was last compacted for that reason.
+    trimmed: Index,
+    newest_snapshot: Option<SnapshotMark>,
+    /// An older snapshot that a follower is still receiving.
+    snapshot_in_use: Option<SnapshotMark>,
+    /// A snapshot that has just been received from the leader, and its state.
+    received: Option<(SnapshotMark, ShardState)>,
+    /// The latest snapshot, if it cannot be read and must be replaced.
+    unreadable: Option<LogPosition>,
+    /// The birth of this replica (the log position at which it was added), once the shard has removed it. The host is
+    /// notified until it has deleted the replica.
+    removed: Option<LogPosition>,
+    /// The node that this replica asked to take over when it left its shard, until it hears from a leader.
+    successor: Option<NodeId>,
+    /// When this leader may next transfer leadership to the preferred node.
+    rebalance_at: Duration,
+    /// The number of the last placement without this node for which it has tried to hand over leadership.
+    handed_over: u64,
+    /// How large the store may grow on other members, and when they reported it.
+    store_limits: BTreeMap<NodeId, (StoreLimit, Duration)>,
+}
+
+/// Sent by the actor to itself, and handled after the messages that are already in its mailbox.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Flush;
+
+/// The process of a node seems to have ended.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Suspect(pub NodeId);
+
+impl RaftPeer {
+    /// Creates the actor around a core that was restored from disk.
+    pub(crate) fn new(
+        replica: Replica,
+        spec: RaftPeerSpec,
+        generation: u64,
+        core: Raft,
+        newest_snapshot: Option<SnapshotMark>,
+        schedule: Schedule,
+    ) -> Self {
+        let last_tick = replica.clock.now();
+        spec.snapshots.set_in_use(None);
+        if let Some(newest) = &newest_snapshot {
+            spec.snapshots.retain(newest.clone());
+        }
+        RaftPeer {
+            replica,
+            spec,
+            generation,
+            core,
+            last_tick,
+            flushing: false,
+            timer: None,
+            unsent_leadership: None,
+            last_accepted: 0,
+            schedule,
+            pins_segments: false,
+            check_segments_at: Duration::ZERO,
+            trimmed: 0,
+            newest_snapshot,
+            snapshot_in_use: None,
+            received: None,
+            unreadable: None,
+            removed: None,
+            successor: None,
+            rebalance_at: Duration::ZERO,
+            handed_over: 0,
+            store_limits: BTreeMap::new(),
+        }
+    }
+
+    fn feed(&mut self, input: Input, ctx: &mut Context<Self>) {
+        if !self.flushing {
+            self.flushing = true;
+            // A batch begins with a tick, so that timers start when it arrived.
+            self.tick();
+            ctx.notify(Flush);
+        }
+        self.core.step(input);
+    }
+
+    /// Ends a batch: sends a tick to the core and carries out its output.
+    fn flush(&mut self, ctx: &mut Context<Self>) {
+        self.flushing = false;
+        self.tick();
+        self.limit_log();
+        let output = self.core.ready();
+        let commit = self.core.commit();
+        self.replica.observer.observe(self.replica.shard, || Observation::Output { commit, output: &output });
+        let role_changed = output.role.is_some();
+        self.perform(output);
+        if role_changed {
+            self.report_limits();
+        }
+        let (used, limit) = self.core.log_bytes();
+        self.replica.log_space.set(used as u64, limit as u64, self.schedule.snapshot_time(self.last_tick));
+        self.consider_snapshot();
+        self.set_timer(ctx);
+    }
+
+    /// Carries out the fields of an output in order.
+    fn perform(&mut self, output: Output) {
+        let Output {
+            persist,
+            send,
+            store_chunks,
+            accepted,
+            refused,
+            load,
+            committed,
+            reads,
+            entries_wanted,
+            snapshot_wanted,
+            compact,
+            garbage,
+            role,
+            successor,
+            loss,
+            removed,
+        } = output;
+        if let Some(persist) = persist {
+            self.persist(persist);
+        }
+        if !send.is_empty() {
+            // Messages may be lost if the connection is full or broken. Raft repeats them if necessary.
+            self.replica.router.send_raft(send);
+        }
+        for chunk in store_chunks {
+            self.spec.snapshots.store(self.generation, chunk);
+        }
+        if let Some((_, position)) = accepted.last() {
+            self.last_accepted = position.index;
+        }
+        if refused.iter().any(|(_, why)| *why == raft::Refusal::TransferTimedOut)
+            && !mutant!(TransferEndsSilently)
+        {
+            // The KV server holds back the requests that arrived during the transfer until it learns who leads.
+            let (term, leader) = (self.core.term(), self.core.leader());
+            self.unsent_leadership =
+                Some(Leadership { leads: self.core.role() == Role::Leader, term, leader });
+        }
+        self.report_results(accepted, refused, reads);
+        let received = self.received.take();
+        if let Some(meta) = load {
+            let received = received.filter(|(mark, _)| mark.meta == meta);
+            let (_, state) = received.expect("the core only loads a snapshot that was just received");
+            self.schedule.replaced(state.machine.stats().bytes);
+            let _ = self.replica.applier.tell(ApplierMessage::Install(state));
+        } else if received.is_some() {
+            // The log has caught up without the snapshot.
+            self.replica.background.run(move || drop(received));
+        }
+        if !committed.is_empty() {
+            let report = committed[0].index <= self.last_accepted;
+            let _ = self.replica.applier.tell(ApplierMessage::Committed { entries: committed, report });
+        }
+        for EntriesWanted { to, first, max_bytes } in entries_wanted {
+            self.read_entries(to, first, max_bytes);
+        }
+        for wanted in snapshot_wanted {
+            self.spec.snapshots.read(self.generation, wanted, self.snapshot_at(wanted.snapshot));
+        }
+        if let Some(position) = compact {
+            self.compact(position);
+        }
+        if !garbage.is_empty() {
+            self.replica.background.run(move || drop(garbage));
+        }
+        if let Some(change) = role {
+            tracing::info!(target: LOG, shard = %self.replica.shard, role = ?change.role, term = change.term,
+                leader = change.leader.map(|node| node.0), "role changed");
+            self.successor = successor.or(self.successor).filter(|_| change.leader.is_none());
+            let (leads, leader) = (change.role == Role::Leader, change.leader.or(self.successor));
+            let leadership = Leadership { leads, term: change.term, leader };
+            self.unsent_leadership = Some(leadership);
+            self.delay_rebalancing();
+        }
+        if let Some(loss) = loss {
+            (self.replica.stop_node)(self.describe(&loss));
+        }
+        if removed {
+            self.removed = Some(self.core.birth());
+            self.report_removal();
+        }
+        // The KV server starts last and may not be running yet. It needs this message to serve requests, so keep it
+        // until it is delivered.
+        if let Some(leadership) = self.unsent_leadership
+            && self.replica.server.tell(ServerMessage::Role(leadership)).is_ok()
+        {
+            self.unsent_leadership = None;
+        }
+    }
+
+    fn persist(&mut self, persist: Persist) {
+        let Persist { ticket, snapshot, hard_state, commit, entries } = persist;
+        let mut batch = Batch::new(self.replica.shard);
+        if let Some(meta) = snapshot {
+            let received = self.received.as_ref().map(|(mark, _)| mark);
+            // If none was received, this is the snapshot loaded at the start: the stored log does not match it, and is
+            // deleted.
+            let mark = received.or(self.newest_snapshot.as_ref()).filter(|mark| mark.meta == meta).cloned();
+            let mark = mark.expect("the core only installs the received snapshot or the one from the start");
+            batch.reset = Some(meta.last);
+            batch.snapshot = Some(mark.clone());
+            self.supersede(mark);
+        }
+        let installed = batch.snapshot.clone();
+        batch.hard_state = hard_state;
+        batch.commit = commit;
+        batch.entries = entries;
+        self.submit(batch, ticket, installed);
+    }
+
+    /// Submits a write. `installed` is a snapshot that it makes the current one, so that older ones can be deleted.
+    fn submit(&self, batch: Batch, ticket: u64, installed: Option<SnapshotMark>) {
+        let (peer, generation) = (self.replica.peer.clone(), self.generation);
+        let snapshots = self.spec.snapshots.clone();
+        let done = move |result: Result<(), StorageError>| {
+            if let Some(mark) = installed.filter(|_| result.is_ok()) {
+                snapshots.retain(mark);
+            }
+            // If the actor has ended, its next incarnation reads the log.
+            let result = result.map_err(|error| error.to_string());
+            let _ = peer.tell(PeerMessage::Done { generation, work: Work::Persisted { ticket, result } });
+        };
+        self.replica.wal.submit(batch, Box::new(done));
+    }
+
+    /// Reads entries that are no longer in memory.
+    fn read_entries(&self, to: NodeId, first: Index, max_bytes: usize) {
+        let (peer, generation, shard) = (self.replica.peer.clone(), self.generation, self.replica.shard);
+        let done = move |result: Result<Vec<Entry>, StorageError>| match result {
+            Ok(entries) => {
+                let work = Work::Read(Input::EntriesRead { to, entries });
+                let _ = peer.tell(PeerMessage::Done { generation, work });
+            }
+            // The log writer has failed, and the process is about to exit.
+            Err(error) => {
+                tracing::error!(target: LOG, %shard, %error, "failed to read log entries for a follower")
+            }
+        };
+        self.replica.wal.read(shard, first, max_bytes, Box::new(done));
+    }
+
+    /// Deletes the stored log up to `position`.
+    fn compact(&mut self, position: LogPosition) {
+        let mut batch = Batch::new(self.replica.shard);
+        batch.compact_to = Some(position);
+        self.replica.wal.submit(batch, Box::new(|_| {}));
+    }
+
+    fn report_results(
+        &mut self,
+        accepted: Vec<(u64, LogPosition)>,
+        refused: Vec<(u64, raft::Refusal)>,
+        reads: Vec<(u64, Index)>,
+    ) {
+        let refused: Vec<_> = refused
+            .into_iter()
+            .filter(|(id, _)| *id != INTERNAL_REQUEST)
+            .map(|(id, why)| (id, translate(why)))
+            .collect();
+        if !(accepted.is_empty() && refused.is_empty() && reads.is_empty()) {
+            let _ = self.replica.server.tell(ServerMessage::Results(ProposalResults {
+                accepted,
+                refused,
+                reads,
+            }));
+        }
+    }
+}
+
+fn translate(refusal: raft::Refusal) -> ProposalError {
+    match refusal {
+        raft::Refusal::Busy { limit } => ProposalError::Busy(limit),
+        _ => ProposalError::NotLeader,
+    }
+}
+
+impl Drop for RaftPeer {
+    /// Freeing a long log takes a while, and the next incarnation can only start after this one has ended.
+    fn drop(&mut self) {
+        let led = if self.core.role() == Role::Leader { self.core.term() } else { 0 };
+        self.spec.led.store(led, Ordering::Relaxed);
+        let log = self.core.take_log_entries();
+        self.replica.background.run(move || drop(log));
+    }
+}
+
+impl Actor for RaftPeer {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        self.check_membership();
+        // Carry out the actions of a core that already started an election, without waiting for the first timer.
+        self.flushing = true;
+        ctx.notify(Flush);
+        ctx.run_interval(HOUSEKEEPING_INTERVAL, |peer, ctx| {
+            peer.report_limits();
+            peer.check_membership();
+            peer.flush(ctx);
+        });
+    }
+}
+
+impl Handler<Flush> for RaftPeer {
+    type Result = ();
+
+    fn handle(&mut self, _: Flush, ctx: &mut Self::Context) {
+        self.flush(ctx);
+    }
+}
+
+impl Handler<Suspect> for RaftPeer {
+    type Result = ();
+
+    fn handle(&mut self, Suspect(node): Suspect, ctx: &mut Self::Context) {
+        if self.core.leader() == Some(node) || self.core.role() == Role::Leader {
+            self.tick();
+            self.core.suspect(node);
+            self.flush(ctx);
+        }
+    }
+}
+
+impl Handler<PeerMessage> for RaftPeer {
+    type Result = ();
+
+    fn handle(&mut self, message: PeerMessage, ctx: &mut Self::Context) {
+        match message {
+            PeerMessage::Envelopes(envelopes) => {
+                for envelope in envelopes {
+                    match envelope.body {
+                        RaftMessage::StoreLimit(limit) => self.note_limit(envelope.from, limit),
+                        _ => self.feed(Input::Message(envelope), ctx),
+                    }
+                }
+            }
+            PeerMessage::Propose(proposals) => {
+                for Proposal { id, command } in proposals {
+                    self.feed(Input::Propose { id, command }, ctx);
+                }
+            }
+            PeerMessage::ReadBarrier { id, lease } => self.feed(Input::Read { id, lease }, ctx),
+            PeerMessage::TransferLeader { to } => {
+                self.feed(Input::TransferLeader { id: INTERNAL_REQUEST, to }, ctx);
+            }
+            // Results for an earlier incarnation are ignored: it may have had entries that were lost when the actor
+            // restarted from the log.
+            PeerMessage::Done { generation, work } if generation == self.generation => {
+                self.work_done(work, ctx);
+            }
+            PeerMessage::Done { .. } => {}
+        }
+    }
+}
+
+impl RaftPeer {
+    fn work_done(&mut self, work: Work, ctx: &mut Context<Self>) {
+        match work {
+            Work::Persisted { ticket, result: Ok(()) } => {
+                self.replica.observer.observe(self.replica.shard, || Observation::Durable { ticket });
+                self.feed(Input::Persisted { ticket }, ctx);
+            }
+            Work::Persisted { result: Err(error), .. } => {
+                // After a fatal error the process exits. After a refused write (the disk is full) the actor restarts
+                // from what the log actually contains.
+                tracing::error!(target: LOG, shard = %self.replica.shard, error, "failed to write to the log");
+                ctx.stop();
+            }
+            Work::Read(input) => {
+                if let Input::ChunkUnavailable { snapshot, .. } = &input {
+                    self.replace_unreadable(*snapshot);
+                }
+                self.feed(input, ctx);
+            }
+            Work::ChunkStored { input, complete } => {
+                if complete.is_some() {
+                    self.received = complete;
+                }
+                self.feed(input, ctx);
+            }
+            Work::SnapshotTaken(Ok(taken)) => self.snapshot_taken(taken, ctx),
+            Work::SnapshotTaken(Err(error)) => self.snapshot_failed(&error, ctx),
+        }
+    }
+
+    /// Describes a loss of acknowledged entries, and what to do about it.
+    fn describe(&self, loss: &DataLoss) -> String {
+        let (node, shard) = (self.replica.router.me().node, self.replica.shard);
+        match loss {
+            DataLoss::Here { leader, acknowledged, last } => format!(
+                "{node} has lost acknowledged writes: it confirmed to {leader} that it has the log of {shard} up to \
+                 entry {acknowledged}, but its log ends at {last} and does not contain them. The data directory was \
+                 damaged or replaced by an older copy, so the node stops. Restore the newest data directory; if it is \
+                 lost: {REPLACE_NODE}"
+            ),
+            DataLoss::Elsewhere { leader, committed } => format!(
+                "the log of {leader}, which leads {shard}, contradicts the log of {node}, which is committed up to \
+                 {committed}: other nodes have lost acknowledged writes. {node} stops, so that its copy is not \
+                 overwritten. Keep its data directory: it may have the only copy of these writes. To continue without \
+                 them, {REPLACE_NODE}"
+            ),
+        }
+    }
+}

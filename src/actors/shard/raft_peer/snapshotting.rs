@@ -1,0 +1,163 @@
+//! Decides when to take snapshots, and handles chunks of snapshots that are sent or received.
+
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use super::{INTERNAL_REQUEST, RaftPeer};
+use crate::actors::shard::snapshot_schedule::NodeLog;
+use crate::logic::ids::LogPosition;
+use crate::logic::raft::Input;
+use crate::logic::raft::entry::SnapshotMark;
+use crate::messages::shard::{ApplierMessage, TakeSnapshot, TakenSnapshot};
+use crate::storage::Batch;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::actors::raft_peer::snapshotting";
+
+/// How often a shard checks whether it prevents the deletion of log segments. Other shards fill the log in the
+/// meantime, and the log needs a moment to act on a compaction.
+const SEGMENT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+impl RaftPeer {
+    pub(super) fn consider_snapshot(&mut self) {
+        self.release_old_snapshot();
+        let (node, log_disk_bytes) = self.node_log();
+        if self.last_tick >= self.check_segments_at {
+            self.check_segments_at = self.last_tick + SEGMENT_CHECK_INTERVAL;
+            // Logs that are kept for followers may take half of the space. The last quarter is for entries that arrive
+            // while snapshots are written.
+            self.pins_segments =
+                self.replica.wal.waits_for_snapshot(self.replica.shard, log_disk_bytes / 8 * 5);
+        }
+        if self.pins_segments {
+            self.trim();
+        }
+        // Until a later entry is committed, a new snapshot would be identical.
+        if self.unreadable.is_some_and(|last| last.index < self.core.commit()) {
+            self.schedule.demand();
+        }
+        let pinned = self.pins_segments.then(|| (self.replica.wal.disk_bytes(), log_disk_bytes / 2));
+        let upto = self.core.applied();
+        // A new replica takes no snapshot until it has received the membership of its shard.
+        let has_new_state = self.newest_snapshot.as_ref().is_none_or(|newest| newest.meta.last.index < upto)
+            && self.core.snapshot_meta(upto).is_some();
+        let wanted = TakeSnapshot { generation: self.generation, upto };
+        let log = self.core.bytes_since_snapshot() as u64;
+        if has_new_state
+            && self.schedule.is_due(self.last_tick, log, node, pinned)
+            && self.replica.applier.tell(ApplierMessage::TakeSnapshot(wanted)).is_ok()
+        {
+            self.schedule.begin(self.last_tick, log, node);
+        }
+    }
+
+    /// Returns the state of the node's log, and its maximum size on disk.
+    fn node_log(&self) -> (NodeLog, u64) {
+        let (written, state) = (self.replica.wal.entry_bytes(), self.replica.size.stored().node);
+        let log_disk_bytes = self.allowance().log_disk_bytes;
+        (NodeLog { written, state, space: log_disk_bytes / 4 * 3 }, log_disk_bytes)
+    }
+
+    /// Handles a snapshot that cannot be read. If it is the latest one, it is replaced with a new snapshot of the
+    /// state in memory.
+    pub(super) fn replace_unreadable(&mut self, last: LogPosition) {
+        if self.unreadable == Some(last) {
+            return;
+        }
+        if let Some(mark) = self.newest_snapshot.as_ref().filter(|mark| mark.meta.last == last) {
+            self.unreadable = Some(last);
+            tracing::warn!(
+                target: LOG,
+                shard = %self.replica.shard, snapshot = mark.name,
+                "latest snapshot is unreadable; taking a new one from the state in memory"
+            );
+        }
+    }
+
+    /// Compacts the log up to the latest snapshot. Usually some entries are kept for followers that were away for a
+    /// short time, but not if they alone prevent old segments from being deleted.
+    fn trim(&mut self) {
+        let newest = self.newest_snapshot.as_ref().map(|mark| mark.meta.last);
+        if let Some(position) = newest.filter(|last| last.index > self.trimmed) {
+            self.trimmed = position.index;
+            // If this is not enough, the next check finds out, and another snapshot is taken.
+            self.pins_segments = false;
+            self.core.step(Input::SnapshotTaken { position, keep_bytes: 0 });
+        }
+    }
+
+    /// Makes `newest` the snapshot that new transfers use.
+    pub(super) fn supersede(&mut self, newest: SnapshotMark) {
+        if self.newest_snapshot.as_ref() != Some(&newest) {
+            self.unreadable = None;
+            let in_use = self.core.snapshot_in_use();
+            let older = self.newest_snapshot.replace(newest).filter(|mark| Some(mark.meta.last) == in_use);
+            if older.is_some() {
+                self.snapshot_in_use = older;
+                self.publish_snapshot_in_use();
+            }
+        }
+    }
+
+    /// Releases an older snapshot once no follower is receiving it.
+    fn release_old_snapshot(&mut self) {
+        if let Some(mark) = &self.snapshot_in_use
+            && self.core.snapshot_in_use() != Some(mark.meta.last)
+        {
+            self.snapshot_in_use = None;
+            self.publish_snapshot_in_use();
+        }
+    }
+
+    fn publish_snapshot_in_use(&self) {
+        self.spec.snapshots.set_in_use(self.snapshot_in_use.as_ref().map(|mark| mark.meta.last));
+    }
+
+    /// Returns the snapshot at this position, if it is the latest or still being sent to a follower.
+    pub(super) fn snapshot_at(&self, last: LogPosition) -> Option<SnapshotMark> {
+        let kept = [&self.newest_snapshot, &self.snapshot_in_use];
+        kept.into_iter().flatten().find(|mark| mark.meta.last == last).cloned()
+    }
+
+    pub(super) fn snapshot_taken(
+        &mut self,
+        TakenSnapshot { mark, bytes }: TakenSnapshot,
+        ctx: &mut Context<Self>,
+    ) {
+        self.schedule.taken(self.last_tick, bytes);
+        self.schedule.set_history(bytes.saturating_sub(self.replica.size.stored().shard));
+        let position = mark.meta.last;
+        if self.newest_snapshot.as_ref().is_some_and(|newest| newest.meta.last.index >= position.index) {
+            // A newer snapshot has arrived from the leader in the meantime.
+            return;
+        }
+        // Comes first, because `retain` deletes the previous snapshot unless it is known to be in use.
+        self.supersede(mark.clone());
+        let mut batch = Batch::new(self.replica.shard);
+        batch.snapshot = Some(mark.clone());
+        let snapshots = self.spec.snapshots.clone();
+        self.replica.wal.submit(
+            batch,
+            Box::new(move |result| {
+                if result.is_ok() {
+                    snapshots.retain(mark);
+                }
+            }),
+        );
+        let keep_bytes = usize::try_from(self.schedule.keep(self.node_log().0)).unwrap_or(usize::MAX);
+        self.feed(Input::SnapshotTaken { position, keep_bytes }, ctx);
+    }
+
+    /// A leader whose log is full and cannot be compacted cannot accept writes, so it transfers leadership to a node
+    /// that can. If there is none, a transfer would only use up more of the log.
+    pub(super) fn snapshot_failed(&mut self, error: &str, ctx: &mut Context<Self>) {
+        self.schedule.failed(self.last_tick);
+        tracing::warn!(target: LOG, shard = %self.replica.shard, error, "failed to take a snapshot");
+        if self.replica.log_space.urgency() > 2.0
+            && let Some(successor) = self.successor_with_space()
+        {
+            self.feed(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(successor) }, ctx);
+        }
+    }
+}

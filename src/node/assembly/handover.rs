@@ -1,0 +1,64 @@
+//! Hands over leadership before a node stops, so that clients do not notice the stop.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::actors::cluster::admin::ShardPorts;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::messages::shard::{ObservePeer, PeerMessage, ReplicaStatus};
+use crate::net::router::Router;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::handover";
+
+/// After this time a node stops even if no other node has taken over.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the shards are polled. A handover takes about as long.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Hands over all shards that this node leads, and returns when other nodes lead them. Skips shards that would lack a
+/// majority without this node.
+pub(super) async fn hand_over(shards: &[ShardPorts], router: &Router) {
+    let deadline = Instant::now() + TIMEOUT;
+    // The terms in which this node led its shards when the handover began.
+    let mut terms = BTreeMap::new();
+    while !advance(shards, router, &mut terms).await {
+        if Instant::now() >= deadline {
+            tracing::warn!(target: LOG, "no other node took over leadership within {TIMEOUT:?}; stopping anyway");
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Starts the remaining handovers. Returns whether all shards are handed over.
+async fn advance(shards: &[ShardPorts], router: &Router, terms: &mut BTreeMap<ShardId, u64>) -> bool {
+    let connected = router.connected();
+    let mut is_done = true;
+    for shard in shards {
+        // A shard that does not respond is restarting its actors, so it leads nothing.
+        let Ok(peer) = shard.peer.ask(ObservePeer, TIMEOUT).await else { continue };
+        if !others_have_majority(&peer, router.me().node, &connected) {
+            continue;
+        }
+        let leads = peer.status.role == "leader";
+        if leads && *terms.entry(shard.shard).or_insert(peer.status.term) < peer.status.term {
+            // Leadership came back, because the other nodes are stopping, too.
+            continue;
+        }
+        is_done &= !leads && peer.status.leader.is_some();
+        if leads {
+            // Ignored while a handover is in progress.
+            let _ = shard.transfer.tell(PeerMessage::TransferLeader { to: None });
+        }
+    }
+    is_done
+}
+
+fn others_have_majority(peer: &ReplicaStatus, me: NodeId, connected: &[NodeId]) -> bool {
+    let voters = &peer.membership.voters;
+    let others = connected.iter().filter(|node| **node != me && voters.contains(node)).count();
+    others > voters.len() / 2
+}

@@ -1,0 +1,201 @@
+//! Accepts the connections of nodes and clients: the listener, and the accepted connections.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::Instant;
+
+use crate::actors::common::listener::{Serve, bind, server_on};
+use crate::actors::supervision::{Place, Supervisor};
+use crate::compat::protocol::FirstProtocol;
+use crate::logic::restart::RestartPolicy;
+use crate::net::handshake::HandshakeError;
+use crate::net::opening::OpenError;
+use crate::net::router::Router;
+use crate::net::serve::serve_with;
+use crate::net::transport::Transport;
+use crate::net::{LogLimiter, NetSettings};
+use crate::node::exit::{DAMAGED, Failure, OUTDATED, UNAVAILABLE};
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::server";
+
+/// How often to try an address that is in use, and the delay in between: a process that is just ending may still
+/// listen on it.
+const MAX_ATTEMPTS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How long to wait for an address that this machine does not have, or a name that does not resolve: at boot, the
+/// network may not be ready yet.
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Checks that the node can listen on an address. Without this check, the listener would be restarted again and
+/// again.
+pub(crate) async fn probe(transport: &dyn Transport, address: &str) -> Result<(), Failure> {
+    let (mut attempts, mut deadline) = (1, None);
+    loop {
+        match transport.bind(address).await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
+                let failure = bind_failure(address, &error);
+                let deadline = *deadline.get_or_insert_with(|| {
+                    tracing::warn!(target: LOG, "{failure}. Waiting up to {NETWORK_TIMEOUT:?} for the network");
+                    Instant::now() + NETWORK_TIMEOUT
+                });
+                if Instant::now() >= deadline {
+                    return Err(failure);
+                }
+            }
+            Err(error) if attempts >= MAX_ATTEMPTS => return Err(bind_failure(address, &error)),
+            Err(_) => attempts += 1,
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+fn bind_failure(address: &str, error: &io::Error) -> Failure {
+    match error.kind() {
+        ErrorKind::AddrInUse => {
+            let text =
+                format!("cannot listen on {address}: {error}; is another node running on this machine?");
+            Failure::new(UNAVAILABLE, text)
+        }
+        ErrorKind::AddrNotAvailable => Failure::new(
+            UNAVAILABLE,
+            format!(
+                "cannot listen on {address}: {error}; the address does not belong to this machine: check the node's id \
+                 and address, or pass its new address with --address; behind address translation, add --listen \
+                 0.0.0.0:PORT"
+            ),
+        ),
+        _ => Failure::new(
+            UNAVAILABLE,
+            format!("cannot listen on {address}: {error}; check the node's address"),
+        ),
+    }
+}
+
+/// Returns the failure with which this node must stop after a handshake; `None` if it can go on.
+pub(crate) fn reason_to_stop(error: &OpenError) -> Option<Failure> {
+    let OpenError::MustStop { peer, reason } = error else { return None };
+    let code = if matches!(reason, HandshakeError::Recovered { .. }) { OUTDATED } else { DAMAGED };
+    Some(Failure::new(code, format!("{peer} refuses this node: {reason}")))
+}
+
+/// The dependencies of the listener and its connections.
+pub(crate) struct Server {
+    /// The address to listen on.
+    pub(crate) address: String,
+    /// Called with the address of the listener once it is bound.
+    pub(crate) listening: Arc<dyn Fn(String) + Send + Sync>,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) net: NetSettings,
+    pub(crate) router: Arc<Router>,
+    /// Receives a failure if another node shows that this one must stop.
+    pub(crate) failures: UnboundedSender<Failure>,
+    pub(crate) policy: RestartPolicy,
+}
+
+impl Server {
+    /// Returns the supervisor of the listener and its connections.
+    pub(crate) fn supervisor(self) -> Supervisor {
+        self.supervisor_on(vec![Place::Here])
+    }
+
+    /// Like [`supervisor`](Self::supervisor), with connections on these threads.
+    pub(crate) fn supervisor_on(self, places: Vec<Place>) -> Supervisor {
+        let Server { address, listening, transport, net, router, failures, policy } = self;
+        let settings = net.clone();
+        // Keeps repeated rejections from filling the log.
+        let log = Arc::new(LogLimiter::default());
+        let serve: Serve = Arc::new(move |accepted| {
+            let (router, settings, log) = (router.clone(), settings.clone(), log.clone());
+            let failures = failures.clone();
+            Box::pin(async move {
+                let translator = Box::new(FirstProtocol::new(router.me().shards));
+                // The end of the connection was already logged.
+                if let Err(error) = serve_with(accepted, router, &settings, &log, Some(translator)).await
+                    && let Some(failure) = reason_to_stop(&error)
+                {
+                    // Only the first failure counts. Nothing receives later ones.
+                    let _ = failures.send(failure);
+                }
+            })
+        });
+        server_on(places, "server", policy, move || {
+            let (address, listening) = (address.clone(), listening.clone());
+            let (transport, net, serve) = (transport.clone(), net.clone(), serve.clone());
+            async move {
+                let listener = bind(&*transport, &address, &net).await?;
+                listening(listener.local_address());
+                Ok((listener, serve))
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc::unbounded_channel;
+    use tokio::task::LocalSet;
+
+    use super::*;
+    use crate::actors::supervision::Registry;
+    use crate::logic::ids::NodeId;
+    use crate::messages::wire::Hello;
+    use crate::net::handshake::{Identity, client_hello};
+    use crate::net::memory::MemoryNetwork;
+    use crate::net::opening::dial;
+    use crate::net::transport::TcpTransport;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_service_manager_may_retry_an_address_that_is_missing_or_in_use() {
+        // Reserved for documentation.
+        let elsewhere = probe(&TcpTransport, "203.0.113.1:7101").await.expect_err("not here");
+        assert_eq!(elsewhere.code, UNAVAILABLE, "{elsewhere}");
+        let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = taken.local_addr().expect("bound").to_string();
+        assert_eq!(probe(&TcpTransport, &address).await.expect_err("taken").code, UNAVAILABLE);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_node_can_tell_a_node_that_its_data_is_lost() {
+        let test = async {
+            let identity = |node| Identity {
+                cluster: "test".into(),
+                node: NodeId(node),
+                store: node,
+                shards: 1,
+                level: 1,
+            };
+            let router = Router::new(identity(1), [1, 2].map(|node| (NodeId(node), format!("n{node}:1"))));
+            // The node waits to create a cluster, as it would after the loss of its data.
+            router.announce_founders(0);
+            let (network, net) = (MemoryNetwork::new(1), NetSettings::default());
+            let (failures, mut received) = unbounded_channel();
+            let server = Server {
+                address: "n1:1".to_owned(),
+                listening: Arc::new(|_| {}),
+                transport: network.host("n1"),
+                net: net.clone(),
+                router,
+                failures,
+                policy: RestartPolicy::default(),
+            };
+            let server = server.supervisor().start(&Registry::new(1));
+            server.ready().await.expect("it listens");
+            let client = Hello { peer_store: 99, ..client_hello("") };
+            let opened = dial(&*network.host("client"), "n1:1", &client, None, &net).await;
+            opened.expect("the client is accepted");
+            let node = Hello { peer_store: 99, ..identity(2).hello() };
+            let refused = dial(&*network.host("n2"), "n1:1", &node, None, &net).await;
+            refused.expect_err("the node has another data directory");
+            let failure = received.recv().await.expect("the node must stop");
+            assert!(failure.message.starts_with("n2 refuses this node"), "{failure}");
+            assert_eq!(failure.code, DAMAGED);
+        };
+        LocalSet::new().run_until(test).await;
+    }
+}

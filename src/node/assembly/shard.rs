@@ -1,0 +1,370 @@
+//! Assembles the actors of one shard: applier, Raft peer, KV server and watch server under one supervisor.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::shared::Shared;
+use crate::actors::cluster::admin::ShardPorts;
+use crate::actors::cluster::host::{UnknownReplicas, replica_name};
+use crate::actors::cluster::host_state::Presence;
+use crate::actors::common::caller::Incoming;
+use crate::actors::shard::applier::Applier;
+use crate::actors::shard::kv_server::{KvServer, KvServerSpec};
+use crate::actors::shard::log_space::LogSpace;
+use crate::actors::shard::observer::Observation;
+use crate::actors::shard::raft_peer::{RaftPeer, RaftPeerSpec, Suspect};
+use crate::actors::shard::replica::Replica;
+use crate::actors::shard::restore::{RestoreError, restore};
+use crate::actors::shard::snapshot_schedule::Schedule;
+use crate::actors::shard::snapshots::SnapshotIo;
+use crate::actors::shard::store_size::StoreSize;
+use crate::actors::shard::watch_server::{WatchServer, WatchServerSpec};
+use crate::actors::supervision::{ActorSlot, ChildSpec, Place, Port, Strategy, Supervisor};
+use crate::logic::ids::{LogPosition, NodeId, ShardId};
+use crate::logic::kv::Sharding;
+use crate::logic::raft::entry::Incarnation;
+use crate::logic::raft::membership::Membership;
+use crate::logic::raft::message::Envelope;
+use crate::logic::raft::{self, Input, Raft};
+use crate::messages::client::ServerError;
+use crate::messages::shard::{PeerMessage, ShardState};
+use crate::net::router::{Ask, Service};
+use crate::node::config::settings;
+use crate::node::exit::DAMAGED;
+use crate::storage::{REPLACE_NODE, RecoveredShard, WalHandle};
+
+/// The delay before a shard retries to write to a full disk. It retries until there is space. The supervisor does not
+/// count this as a failure, because the Raft peer stops by itself.
+const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The maximum number of pending client requests of a shard on one node: 64 connections with 1024 unanswered requests
+/// each.
+const MAX_PENDING_REQUESTS: usize = 64 * 1024;
+
+/// The maximum size of these requests: 16 of the largest transactions.
+const MAX_PENDING_BYTES: usize = 256 << 20;
+
+/// The state of a shard on disk, read once per start. The applier starts first and takes the snapshot; the Raft peer
+/// starts next and takes the log.
+struct ShardDisk {
+    shard: ShardId,
+    wal: WalHandle,
+    state: Mutex<Option<RecoveredShard>>,
+    /// The size of the state that the applier restored.
+    state_bytes: AtomicU64,
+}
+
+impl ShardDisk {
+    /// Returns the state on disk. The first start uses the result of opening the log. Later starts read it again,
+    /// after all writes of the previous incarnation.
+    async fn read(&self) -> Result<RecoveredShard, String> {
+        if let Some(state) = self.take() {
+            return Ok(state);
+        }
+        if self.wal.is_full() {
+            // An immediate start would only fail again. Other nodes lead in the meantime.
+            tokio::time::sleep(FULL_DISK_RETRY_DELAY).await;
+        }
+        let (reply, answer) = oneshot::channel();
+        let done = move |result| drop(reply.send(result));
+        self.wal.reload(self.shard, Box::new(done));
+        let state = answer.await.map_err(|_| "the log has stopped".to_owned())?;
+        state.map_err(|error| error.to_string())
+    }
+
+    fn put(&self, state: RecoveredShard) {
+        *self.lock() = Some(state);
+    }
+
+    fn take(&self) -> Option<RecoveredShard> {
+        self.lock().take()
+    }
+
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<RecoveredShard>> {
+        self.state.lock()
+    }
+}
+
+/// A shard on this node. It is known to the router and has slots for its actors whether or not this node has a replica.
+pub(super) struct Shard {
+    shared: Arc<Shared>,
+    config: raft::Config,
+    place: Place,
+    applier: ActorSlot<Applier>,
+    peer: ActorSlot<RaftPeer>,
+    server: ActorSlot<KvServer>,
+    watches: ActorSlot<WatchServer>,
+    log_space: Arc<LogSpace>,
+}
+
+impl Shard {
+    /// Registers a shard with the router. `place` is the thread of its actors.
+    pub(super) fn new(shared: &Arc<Shared>, shard: ShardId, place: Place, seed: u64) -> Shard {
+        let shard = Shard {
+            shared: shared.clone(),
+            config: settings::raft(&shared.config, shard, shared.node, seed),
+            place,
+            applier: ActorSlot::vacant(format!("{shard}/applier")),
+            peer: ActorSlot::vacant(format!("{shard}/raft")),
+            server: ActorSlot::vacant(format!("{shard}/kv")),
+            watches: ActorSlot::vacant(format!("{shard}/watch/server")),
+            log_space: Arc::default(),
+        };
+        shard.register();
+        shard
+    }
+
+    pub(super) fn ports(&self) -> ShardPorts {
+        let (peer, applier) = (self.peer.port(), self.applier.port());
+        let (transfer, freeze) = (self.peer.port(), self.applier.port());
+        ShardPorts { shard: self.config.shard, peer, applier, transfer, freeze }
+    }
+
+    /// Returns the port for alarms about other nodes.
+    pub(super) fn alarms(&self) -> Port<Suspect> {
+        self.peer.port()
+    }
+
+    /// Registers the actors with the router. `Incoming` itself answers requests that they do not take.
+    fn register(&self) {
+        let (shard, me) = (self.config.shard, self.shared.node);
+        let (incoming, raft_port) = (self.server.port(), self.peer.port());
+        let unknown_replicas = self.shared.host.port();
+        // The router owns this function, so a strong reference would keep it alive after the node has stopped.
+        let (router, host) = (Arc::downgrade(&self.shared.router), self.shared.host_state.clone());
+        self.shared.router.register(
+            Service::Kv(shard),
+            Arc::new(move |asks: Vec<Ask>| {
+                if host.presence(shard) == Presence::Here {
+                    let _ = incoming.tell(Incoming(asks.into()));
+                    return;
+                }
+                let elsewhere = router.upgrade().and_then(|router| {
+                    let map = router.map()?;
+                    // If this node is about to get a replica, redirect to nodes that had one before: other new nodes
+                    // may not have it yet either.
+                    let nodes: Vec<NodeId> = match map.replicas(shard).any(|node| node == me) {
+                        true => map.replicas_before(shard).filter(|node| *node != me).collect(),
+                        false => map.replicas(shard).collect(),
+                    };
+                    let is_up =
+                        |node: &&NodeId| router.outbound(**node).is_some_and(|link| link.is_connected());
+                    nodes.iter().find(is_up).or(nodes.first()).copied()
+                });
+                asks.iter().for_each(|ask| ask.refuse(ServerError::NotLeader { leader: elsewhere }));
+            }),
+        );
+        let host = self.shared.host_state.clone();
+        self.shared.router.register_raft(
+            shard,
+            Arc::new(move |envelopes: Vec<Envelope>| {
+                let _ = match host.presence(shard) {
+                    Presence::Here => raft_port.tell(PeerMessage::Envelopes(envelopes)),
+                    _ => unknown_replicas.tell(UnknownReplicas(envelopes)),
+                };
+            }),
+        );
+    }
+
+    /// Assembles a replica. `recovered` is its state in the log.
+    pub(super) fn replica(&self, recovered: RecoveredShard) -> Supervisor {
+        let disk = Arc::new(ShardDisk {
+            shard: self.config.shard,
+            wal: self.shared.storage.wal.clone(),
+            state: Mutex::new(Some(recovered)),
+            state_bytes: AtomicU64::new(0),
+        });
+        let shared = self.shared.clone();
+        let replica = Replica {
+            shard: self.config.shard,
+            server: self.server.port(),
+            peer: self.peer.port(),
+            applier: self.applier.port(),
+            router: shared.router.clone(),
+            clock: shared.clock.clone(),
+            wal: shared.storage.wal.clone(),
+            snapshots: shared.storage.snapshots.clone(),
+            snapshot_writer: shared.snapshot_writer.clone(),
+            background: shared.background.clone(),
+            log_space: self.log_space.clone(),
+            size: Arc::new(StoreSize::new(shared.stored.clone())),
+            chunk_bytes: settings::snapshot_chunk_bytes(&shared.config),
+            observer: shared.observer.clone(),
+            stop_node: Arc::new(move |reason| shared.fail(DAMAGED, reason)),
+        };
+        Supervisor::new(replica_name(self.config.shard), Strategy::OneForAll)
+            .policy(settings::restart_policy(&self.shared.config))
+            .place(self.place.clone())
+            .child(self.applier_child(replica.clone(), disk.clone()))
+            .child(self.peer_child(replica.clone(), disk))
+            .child(self.server_child(replica.clone()))
+            .child(self.watch_child(replica))
+    }
+
+    /// The watch server has a supervisor of its own, which never gives up. So it restarts with the other actors of the
+    /// replica, but they do not restart with it.
+    fn watch_child(&self, replica: Replica) -> Supervisor {
+        let counts = self.shared.host_state.watches(replica.shard);
+        let spec = WatchServerSpec {
+            replica,
+            applier: self.applier.port(),
+            counts,
+            max_polls: MAX_PENDING_REQUESTS,
+        };
+        let server =
+            ChildSpec::new("server", move |context| WatchServer::new(spec.clone(), context.generation));
+        Supervisor::new("watch", Strategy::OneForOne)
+            .policy(settings::restart_policy(&self.shared.config))
+            .child(server.slot(&self.watches).unlimited_restarts())
+    }
+
+    fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> ChildSpec<Applier> {
+        let watches = self.watches.port();
+        let timeout = settings::applier_timeout(&self.shared.config);
+        ChildSpec::prepared("applier", move |_| {
+            let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
+            async move {
+                let state = disk.read().await?;
+                let restored = restore_newest(&replica, &state).await?;
+                disk.state_bytes.store(restored.machine.stats().bytes, Ordering::Relaxed);
+                disk.put(state);
+                Ok::<_, String>(Applier::new(replica, restored).with_watches(watches))
+            }
+        })
+        .start_timeout(timeout)
+        .hang_timeout(timeout)
+        .slot(&self.applier)
+    }
+
+    fn peer_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> ChildSpec<RaftPeer> {
+        let (shared, config) = (self.shared.clone(), self.config.clone());
+        let Replica { snapshots, background, peer, .. } = replica.clone();
+        let spec = RaftPeerSpec {
+            removed: shared.host.port(),
+            snapshots: SnapshotIo::new(snapshots, background, peer),
+            allowance: shared.allowance.clone(),
+            led: Arc::default(),
+        };
+        ChildSpec::fallible("raft", move |context| {
+            let state = disk.take().ok_or("the applier has not read the log yet")?;
+            // A quarter of the log is for entries before the snapshot, which slow followers need, a quarter for those
+            // until the next snapshot starts, and half for those that arrive while it is written.
+            let at_most = (config.max_log_bytes / 4) as u64;
+            let wanted = shared.config.storage.snapshot_after_log_bytes;
+            let state_bytes = disk.state_bytes.load(Ordering::Relaxed);
+            let schedule = Schedule::new(config.shard, wanted, at_most, state_bytes, disk.wal.entry_bytes());
+            let config = raft::Config {
+                birth: state.incarnation.birth,
+                // Each incarnation has its own sequence of election timeouts.
+                seed: config.seed ^ context.generation.rotate_left(32),
+                keep_bytes: usize::try_from(schedule.worth()).unwrap_or(usize::MAX),
+                ..config.clone()
+            };
+            build_peer((replica.clone(), spec.clone()), context.generation, config, state, schedule)
+        })
+        .slot(&self.peer)
+    }
+
+    fn server_child(&self, replica: Replica) -> ChildSpec<KvServer> {
+        let config = &self.shared.config;
+        let spec = KvServerSpec {
+            sharding: Sharding::new(config.cluster.shards),
+            limits: settings::limits_of_shard(config, self.config.shard),
+            max_pending_requests: MAX_PENDING_REQUESTS,
+            max_pending_bytes: MAX_PENDING_BYTES,
+            // The log adds a small overhead to each entry.
+            max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
+            timings: self.shared.timings.clone(),
+        };
+        let watches = self.watches.port();
+        ChildSpec::new("kv", move |_| {
+            KvServer::new(replica.clone(), spec.clone()).with_watches(watches.clone())
+        })
+        .slot(&self.server)
+    }
+}
+
+/// Returns the initial membership of a replica: the founders if it is one of them, else empty.
+fn bootstrap(replica: &Replica, incarnation: Incarnation) -> Membership {
+    match replica.router.map() {
+        Some(map) if incarnation.birth == LogPosition::default() => {
+            Membership::of_voters(map.first_voters(replica.shard))
+        }
+        _ => Membership::default(),
+    }
+}
+
+/// Reads the newest snapshot on a thread that may block.
+///
+/// If it is damaged or missing, the node stops with an error instead of retrying forever.
+async fn restore_newest(replica: &Replica, state: &RecoveredShard) -> Result<ShardState, String> {
+    let (reply, answer) = oneshot::channel();
+    let (shard, store, mark) = (replica.shard, replica.snapshots.clone(), state.snapshot.clone());
+    let bootstrap = bootstrap(replica, state.incarnation);
+    let is_new = mark.is_none();
+    let read = move || drop(reply.send(restore(shard, &store, mark.as_ref(), bootstrap)));
+    // A new replica must not wait until the thread has read large snapshots of other shards.
+    if is_new {
+        read()
+    } else {
+        replica.background.run(read)
+    }
+    let restored = answer.await.map_err(|_| "reading the snapshot was interrupted".to_owned())?;
+    restored.map_err(|error| {
+        if let Some(what) = permanent_error(shard, &error) {
+            (replica.stop_node)(what);
+        }
+        error.to_string()
+    })
+}
+
+/// Returns the message for an error that a retry cannot fix.
+fn permanent_error(shard: ShardId, error: &RestoreError) -> Option<String> {
+    match error {
+        RestoreError::Damaged(what) => Some(what.clone()),
+        // The snapshot cannot have been replaced by a newer one, because none is taken or received during a restore.
+        RestoreError::Gone(file) => Some(format!(
+            "the snapshot {file} is missing. According to the log it is the newest of {shard}, so this replica cannot \
+             start without it. Restore the file; if it is lost: {REPLACE_NODE}"
+        )),
+        RestoreError::Failed(_) => None,
+    }
+}
+
+fn build_peer(
+    (replica, spec): (Replica, RaftPeerSpec),
+    generation: u64,
+    config: raft::Config,
+    state: RecoveredShard,
+    schedule: Schedule,
+) -> Result<RaftPeer, String> {
+    let RecoveredShard { incarnation, hard_state, snapshot, commit, compacted: _, entries, unread } = state;
+    let last = snapshot.as_ref().map_or(0, |mark| mark.meta.last.index);
+    let me = config.id;
+    let restored = raft::Restored {
+        hard_state,
+        snapshot: snapshot.as_ref().map(|mark| mark.meta.clone()),
+        entries,
+        unread,
+        commit,
+        applied: last,
+        bootstrap: bootstrap(&replica, incarnation),
+        led: Some(spec.led.load(Ordering::Relaxed)).filter(|term| *term > 0),
+    };
+    replica.observer.observe(replica.shard, || Observation::PeerStarts {
+        generation,
+        birth: config.birth,
+        restored: &restored,
+    });
+    let mut core = Raft::new(config, restored).map_err(|error| error.to_string())?;
+    if hard_state.vote == Some(me) {
+        // This node was the leader or a candidate before it stopped. It may campaign immediately: the pre-vote makes
+        // this harmless if there is another leader, and the core respects the leases of others.
+        core.step(Input::Campaign);
+    }
+    Ok(RaftPeer::new(replica, spec, generation, core, snapshot, schedule))
+}

@@ -1,0 +1,282 @@
+//! The environment of a node: time, randomness, the network, disks, threads.
+//!
+//! [`OperatingSystem`] is the real one. The simulation provides another one, in which a seed determines everything.
+
+use std::any::Any;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::sync::oneshot;
+
+use super::disk::{bytes_below, closer};
+use super::identity::DataDir;
+use super::resources::{Resources, neighbours};
+use crate::actors::common::background::Background;
+use crate::actors::common::clock::{NodeClock, WallClock};
+use crate::actors::shard::observer::ObserverHandle;
+use crate::actors::supervision::{Registry, Watchdog};
+use crate::logic::cluster::ClusterMap;
+use crate::logic::ids::NodeId;
+use crate::net::transport::Transport;
+use crate::node::config::{Config, WARNED_VARIABLE, settings};
+use crate::node::exit::{Failure, INTERNAL};
+use crate::node::process::logging;
+use crate::storage::{
+    Disk, DiskFaults, Fatal, Load, LogOptions, LogWriter, RealDisk, Recovered, StorageError, WalHandle,
+};
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::environment";
+
+/// The environment of one node.
+pub trait Environment {
+    /// Returns the network of this node.
+    fn transport(&self) -> Arc<dyn Transport>;
+
+    /// Returns the same network without TLS, for a port that has certificates of its own.
+    fn plain_transport(&self) -> Arc<dyn Transport> {
+        self.transport()
+    }
+
+    /// Returns an unpredictable random number, to be used as a seed.
+    fn random(&self) -> u64;
+
+    /// Returns a clock that starts at zero.
+    fn clock(&self) -> NodeClock;
+
+    /// Returns a clock of Unix time in milliseconds.
+    fn wall_clock(&self) -> WallClock;
+
+    /// Opens the identity of the node.
+    ///
+    /// # Errors
+    /// If it belongs to another node, is in use, or is damaged.
+    fn identify(&self, config: &Config, id: NodeId) -> Result<NodeIdentity, Failure>;
+
+    /// Returns the resources that the node can use.
+    fn resources(&self, config: &Config, id: NodeId) -> Resources;
+
+    /// Returns the number of processors that the node has to itself. With more than one, it may start arbiters, which
+    /// need an actix `System`.
+    fn processors(&self, _config: &Config, _id: NodeId) -> usize {
+        1
+    }
+
+    /// Opens the disks of the log and of the snapshots.
+    ///
+    /// # Errors
+    /// If they cannot be used.
+    fn disks(&self, config: &Config, id: NodeId) -> Result<Disks, StorageError>;
+
+    /// Opens the log and starts its writer.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    fn open_log(&self, disk: Arc<dyn Disk>, how: LogOptions, fatal: Fatal) -> Result<OpenLog, StorageError>;
+
+    /// Starts a thread for work that may block.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    fn background(&self, name: &'static str) -> io::Result<Background>;
+
+    /// Ends the process when one of its threads is blocked. Stops watching when the returned value is dropped.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    fn start_watchdog(&self, config: &Config, registry: &Arc<Registry>) -> io::Result<Box<dyn Any>>;
+
+    /// Returns the observer of the shards' actors.
+    fn observer(&self) -> ObserverHandle;
+}
+
+/// The identity of a node.
+pub struct NodeIdentity {
+    /// The store id of its data directory, never 0.
+    pub store: u64,
+    /// Its files besides its log and snapshots.
+    pub files: Arc<dyn NodeFiles>,
+    /// Locks the data directory until it is dropped.
+    pub lock: Box<dyn Any>,
+}
+
+/// The files of a node besides its log and snapshots.
+pub trait NodeFiles: Send + Sync {
+    /// Reads the newest cluster map; `None` before the cluster is created.
+    ///
+    /// # Errors
+    /// If the map is damaged or cannot be read.
+    fn read_map(&self) -> Result<Option<ClusterMap>, Failure>;
+
+    /// Replaces the cluster map durably. May block.
+    ///
+    /// # Errors
+    /// If the map cannot be written.
+    fn write_map(&self, map: &ClusterMap) -> Result<(), Failure>;
+
+    /// Whether the log was created.
+    ///
+    /// # Errors
+    /// If the record cannot be read.
+    fn has_log(&self) -> Result<bool, Failure>;
+
+    /// Records durably that the log was created. Call it once the log is durable and before the node promises
+    /// anything: a crash in between leaves a log without a record, which is harmless.
+    ///
+    /// # Errors
+    /// If the record cannot be written.
+    fn record_log(&self) -> Result<(), Failure>;
+}
+
+/// The disks of a node.
+pub struct Disks {
+    /// For the log.
+    pub log: Arc<dyn Disk>,
+    /// For snapshots.
+    pub snapshots: Arc<dyn Disk>,
+    /// Controls the faults of both disks.
+    pub faults: DiskFaults,
+    /// Returns the bytes on both disks.
+    pub bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
+}
+
+/// An open log.
+pub struct OpenLog {
+    /// Closes the log.
+    pub close: CloseLog,
+    /// Sends requests to the log.
+    pub wal: WalHandle,
+    /// The recovered contents of the log.
+    pub recovered: Recovered,
+}
+
+/// Closes a log without blocking, when it is used or dropped. The sender that is passed to it reports when everything
+/// is written.
+pub type CloseLog = oneshot::Sender<oneshot::Sender<()>>;
+
+/// The real environment.
+pub struct OperatingSystem {
+    transport: Arc<dyn Transport>,
+    plain: Arc<dyn Transport>,
+    processors: usize,
+}
+
+impl OperatingSystem {
+    /// Creates an environment with this network: TCP, or one in memory.
+    pub fn new(transport: Arc<dyn Transport>) -> Self {
+        OperatingSystem { plain: transport.clone(), transport, processors: 1 }
+    }
+
+    /// Sets the number of processors that the nodes on this machine share, from which a node derives its threads unless
+    /// `runtime.arbiters` is set. The default is 1. With more, the node must be started in an actix `System`.
+    pub fn with_processors(self, processors: usize) -> Self {
+        OperatingSystem { processors, ..self }
+    }
+
+    /// Sets the network for nodes and native clients, which is the given one with TLS.
+    pub(crate) fn secured(self, transport: Arc<dyn Transport>) -> Self {
+        OperatingSystem { transport, ..self }
+    }
+}
+
+impl Environment for OperatingSystem {
+    fn transport(&self) -> Arc<dyn Transport> {
+        self.transport.clone()
+    }
+
+    fn plain_transport(&self) -> Arc<dyn Transport> {
+        self.plain.clone()
+    }
+
+    fn random(&self) -> u64 {
+        // The keys of `RandomState` come from the operating system's randomness. `fastrand` seeds itself from the
+        // clock.
+        RandomState::new().hash_one(())
+    }
+
+    fn clock(&self) -> NodeClock {
+        NodeClock::start()
+    }
+
+    fn wall_clock(&self) -> WallClock {
+        Arc::new(|| {
+            let since = SystemTime::now().duration_since(UNIX_EPOCH);
+            since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        })
+    }
+
+    fn identify(&self, config: &Config, id: NodeId) -> Result<NodeIdentity, Failure> {
+        for warning in config.warnings.iter().filter(|_| std::env::var_os(WARNED_VARIABLE).is_none()) {
+            tracing::warn!(target: LOG, "configuration: {warning}");
+        }
+        let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
+        // A node that has joined takes the number from the cluster.
+        let (configured, is_founder) = (config.cluster.shards, config.cluster_node(id).is_some());
+        if let Some(map) = data.files().read_map()?.filter(|map| is_founder && map.shards != configured) {
+            tracing::warn!(
+                target: LOG,
+                "cluster.shards = {configured} has no effect: the cluster was created with {}; to change the number, \
+                 restore a backup to a new cluster",
+                map.shards
+            );
+        }
+        Ok(NodeIdentity { store: data.store(), files: Arc::new(data.files()), lock: Box::new(data) })
+    }
+
+    fn resources(&self, config: &Config, id: NodeId) -> Resources {
+        Resources::of_machine(config, id)
+    }
+
+    fn processors(&self, config: &Config, id: NodeId) -> usize {
+        (self.processors / neighbours(config, id).count().max(1)).max(1)
+    }
+
+    fn disks(&self, config: &Config, id: NodeId) -> Result<Disks, StorageError> {
+        let dir = config.data_dir(id);
+        let faults = DiskFaults::default();
+        let open = |name| Ok(Arc::new(RealDisk::open(dir.join(name))?.with_faults(faults.clone())));
+        let (log, snapshots) = (open("log")?, open("snapshots")?);
+        Ok(Disks { log, snapshots, faults, bytes: Arc::new(move || bytes_below(&dir)) })
+    }
+
+    fn open_log(&self, disk: Arc<dyn Disk>, how: LogOptions, fatal: Fatal) -> Result<OpenLog, StorageError> {
+        let (writer, wal, recovered) = LogWriter::start_with(disk, how, Load::AfterSnapshot, fatal)?;
+        Ok(OpenLog { close: closer(writer)?, wal, recovered })
+    }
+
+    fn background(&self, name: &'static str) -> io::Result<Background> {
+        Background::start(name)
+    }
+
+    fn start_watchdog(&self, config: &Config, registry: &Arc<Registry>) -> io::Result<Box<dyn Any>> {
+        Ok(Box::new(end_when_blocked(registry, settings::hang_timeout(config))?))
+    }
+
+    fn observer(&self) -> ObserverHandle {
+        ObserverHandle::default()
+    }
+}
+
+/// Ends the process when one of its threads is blocked for `limit`. Stops watching when the returned value is
+/// dropped.
+pub(crate) fn end_when_blocked(registry: &Arc<Registry>, limit: Duration) -> io::Result<Watchdog> {
+    // A graceful stop is impossible, because it needs the blocked thread.
+    Watchdog::start(registry, limit, |actor| {
+        // Flushing the log may hang, too.
+        let end = || {
+            std::thread::sleep(logging::FLUSH_TIMEOUT * 2);
+            std::process::exit(INTERNAL.into());
+        };
+        if std::thread::Builder::new().name("end".to_owned()).spawn(end).is_ok() {
+            tracing::error!(target: LOG, %actor, "a thread is blocked; the process ends");
+            logging::flush();
+            if !tracing::dispatcher::has_been_set() {
+                // A program that contains a node may have no logger, but must not end without a message.
+                let _ = writeln!(io::stderr(), "quorate: {actor}: a thread is blocked; the process ends");
+            }
+        }
+        std::process::exit(INTERNAL.into());
+    })
+}

@@ -1,0 +1,15 @@
+//! What a node gets from the machine on which it runs.
+//!
+//! * [`environment`]: the clock, network and disks of a node, as a trait, so that the simulation can replace them.
+//! * [`identity`]: which node a data directory belongs to. `disk`: opens and closes the log and the snapshots in it.
+//! * [`resources`]: the disk, memory and file descriptors of the machine. `sizing`: the limits that follow from them.
+//! * `threads`: the threads for shards and connections.
+
+pub(super) mod disk;
+pub mod environment;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
+pub mod identity;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
+pub mod resources;
+pub(super) mod sizing;
+pub(super) mod threads;

@@ -1,0 +1,181 @@
+//! Adapts a node to its machine: lowers configured sizes to what disk, memory and file descriptors allow, and tracks
+//! how large the stores may become. [`capacity`](crate::logic::capacity) does the calculations.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::resources::{DiskSpace, Resources};
+use crate::actors::common::background::Background;
+use crate::actors::common::clock::NodeClock;
+use crate::logic::capacity::{self, Allowance, CapacityPlan, Sizes, Stored};
+use crate::node::config::Config;
+use crate::node::exit::{Failure, INTERNAL};
+use crate::storage::DiskFaults;
+
+/// How often the free disk space is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The sizes of a node, adapted to its machine.
+pub(crate) struct Sizing {
+    /// What was lowered and how to avoid that, one message each.
+    pub(crate) notes: Vec<String>,
+    plan: CapacityPlan,
+    most_disk: u64,
+    disk_bytes: u64,
+    free_bytes: u64,
+    pub(crate) resources: Resources,
+}
+
+impl Sizing {
+    /// Lowers the sizes in the configuration to what the machine allows. The data directory must exist.
+    pub(crate) fn new(config: &mut Config, resources: Resources) -> Result<Sizing, Failure> {
+        let most = |bytes| if bytes == 0 { u64::MAX } else { bytes };
+        let most_disk = most(config.node.max_disk_bytes);
+        let space = (resources.disk)().map_err(|error| {
+            Failure::new(INTERNAL, format!("cannot determine the free space for the data directory: {error}"))
+        })?;
+        let disk_bytes = node_share(space, u64::MAX).min(most_disk);
+        let peers = config.cluster.nodes.len().saturating_sub(1);
+        let available = capacity::Resources {
+            disk_bytes,
+            memory_bytes: resources.memory_bytes.min(most(config.node.max_memory_bytes)),
+            open_files: resources.open_files,
+        };
+        let plan = CapacityPlan::new(sizes(config), config.cluster.shards, peers, available);
+        let notes = notes(config, &plan, resources.open_files);
+        set_sizes(config, plan.sizes);
+        Ok(Sizing { notes, plan, most_disk, disk_bytes, free_bytes: space.free, resources })
+    }
+
+    /// Returns a function that says how much a shard may use on this node. It updates the free disk space regularly,
+    /// on `thread`.
+    pub(crate) fn watch(
+        &self,
+        clock: NodeClock,
+        thread: Background,
+        faults: DiskFaults,
+    ) -> Arc<dyn Fn(Stored) -> Allowance + Send + Sync> {
+        let (disk_bytes, free_bytes) = (self.disk_bytes, self.free_bytes);
+        let state = DiskState { disk_bytes, free_bytes, checked_at: clock.now(), is_checking: false };
+        let state = Arc::new(Mutex::new(state));
+        let (plan, most_disk, disk) = (self.plan, self.most_disk, self.resources.disk.clone());
+        Arc::new(move |stored| {
+            let mut watched = lock(&state);
+            let mut allowance = plan.allowance(watched.disk_bytes, stored);
+            if watched.free_bytes < plan.sizes.segment_bytes {
+                allowance = allowance.on_full_disk();
+            }
+            let now = clock.now();
+            if !watched.is_checking && now.saturating_sub(watched.checked_at) >= CHECK_INTERVAL {
+                (watched.is_checking, watched.checked_at) = (true, now);
+                drop(watched);
+                let (state, disk, faults) = (state.clone(), disk.clone(), faults.clone());
+                thread.run(move || {
+                    let space = disk();
+                    let mut watched = lock(&state);
+                    watched.is_checking = false;
+                    // If the check fails, the last result stays valid.
+                    if let Ok(space) = space {
+                        watched.disk_bytes = node_share(space, faults.space()).min(most_disk);
+                        watched.free_bytes = space.free.min(faults.space());
+                    }
+                });
+            }
+            allowance
+        })
+    }
+}
+
+/// The result of the last check.
+struct DiskState {
+    disk_bytes: u64,
+    free_bytes: u64,
+    checked_at: Duration,
+    is_checking: bool,
+}
+
+fn lock(state: &Mutex<DiskState>) -> MutexGuard<'_, DiskState> {
+    state.lock()
+}
+
+/// Returns the part of the disk that one node may use. `free` is an upper bound for the free space, for fault
+/// injection.
+fn node_share(space: DiskSpace, free: u64) -> u64 {
+    space.free.min(free).saturating_add(space.stored) / space.nodes
+}
+
+fn sizes(config: &Config) -> Sizes {
+    Sizes {
+        segment_bytes: config.storage.segment_bytes,
+        max_log_bytes: config.raft.max_log_bytes,
+        max_uncommitted_bytes: config.internal.max_uncommitted_bytes,
+        max_store_bytes: config.limits.max_store_bytes,
+        max_connections: config.limits.max_connections.into(),
+    }
+}
+
+fn set_sizes(config: &mut Config, sizes: Sizes) {
+    config.storage.segment_bytes = sizes.segment_bytes;
+    config.raft.max_log_bytes = sizes.max_log_bytes;
+    config.internal.max_uncommitted_bytes = sizes.max_uncommitted_bytes;
+    // Never above the configured number, which is a `u32`.
+    config.limits.max_connections = u32::try_from(sizes.max_connections).unwrap_or(u32::MAX);
+}
+
+fn notes(config: &Config, plan: &CapacityPlan, open_files: u64) -> Vec<String> {
+    let (wanted, allowed) = (u64::from(config.limits.max_connections), plan.sizes.max_connections);
+    let connections = (allowed < wanted).then(|| {
+        format!(
+            "accepts only {allowed} connections instead of limits.max_connections = {wanted}, because its process may \
+             open only {open_files} files; raise that limit (ulimit -Hn)"
+        )
+    });
+    connections.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+    use crate::logic::capacity::Bound;
+    use crate::logic::ids::{NodeId, ShardId};
+    use crate::node::config::settings;
+
+    const MIB: u64 = 1 << 20;
+
+    fn disk(free: Arc<AtomicU64>) -> Resources {
+        let disk = move || Ok(DiskSpace { free: free.load(Ordering::Relaxed), stored: 30 * MIB, nodes: 3 });
+        Resources { disk: Arc::new(disk), ..Resources::unlimited() }
+    }
+
+    #[test]
+    fn a_small_disk_lowers_sizes_to_valid_settings() {
+        for disk_mib in [1, 32, 500, 5000] {
+            let mut config = Config::local();
+            config.node.max_disk_bytes = disk_mib * MIB;
+            let configured = config.storage.segment_bytes;
+            Sizing::new(&mut config, Resources::unlimited()).expect("the disk is readable");
+            assert!(config.storage.segment_bytes < configured || disk_mib == 5000);
+            let raft = settings::raft(&config, ShardId(1), NodeId(1), 1);
+            assert_eq!(raft.validate(), Ok(()), "{disk_mib} MiB");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_of_the_store_follows_the_disk() {
+        let free = Arc::new(AtomicU64::new(1500 * MIB));
+        let sizing = Sizing::new(&mut Config::local(), disk(free.clone())).expect("the disk is readable");
+        let watched = sizing.watch(NodeClock::start(), Background::queue(|job| job()), DiskFaults::default());
+        let limit = || watched(Stored::default());
+        let before = limit().store;
+        assert!(before.by == Bound::Disk && before.bytes > 150 * MIB, "{before:?}");
+        free.store(300 * MIB, Ordering::Relaxed);
+        assert_eq!(limit().store, before, "it was checked just now");
+        tokio::time::advance(CHECK_INTERVAL).await;
+        limit();
+        assert!(limit().store.bytes < before.bytes / 10);
+    }
+}

@@ -1,0 +1,342 @@
+//! The HTTP port of a node: metrics, health checks, status and the web page.
+//!
+//! Its connections are supervised like those of the main port. Handlers query this node and the others through a
+//! client. Only the samples for the charts are kept between requests.
+
+mod connection;
+mod keys;
+mod metrics;
+mod overview;
+mod traffic;
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use axum::extract::{Path, Request, State};
+use axum::http::header::{
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, WWW_AUTHENTICATE,
+    X_CONTENT_TYPE_OPTIONS,
+};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::get;
+use axum::{Extension, Json};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use futures_util::stream::unfold;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{interval, timeout};
+
+use self::connection::Activity;
+use super::cluster_status;
+use crate::actors::common::listener::{Serve, bind, server};
+use crate::actors::supervision::{ChildSpec, FutureActor, Supervisor};
+use crate::client::{Client, ClientOptions};
+use crate::logic::access::{Token, user_of};
+use crate::logic::ids::NodeId;
+use crate::logic::kv::op::Range;
+use crate::net::listener::{Accepted, Listener};
+use crate::net::transport::Security;
+use crate::net::{LogLimiter, NetSettings};
+use crate::node::assembly::server::probe;
+use crate::node::assembly::shared::Shared;
+use crate::node::config::settings;
+use crate::node::exit::Failure;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::http";
+
+/// The web page, with its style and script.
+const PAGE: &str = include_str!("http/page.html");
+/// The content security policy: the page may only run its own script and connect to this node.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
+                      img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// A node that does not respond within this time counts as down.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often open pages receive the state of the cluster.
+const EVENT_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of connections. A few more are accepted for health checks.
+const MAX_CONNECTIONS: usize = 256;
+
+/// The shared state of the handlers.
+struct AppState {
+    shared: Arc<Shared>,
+    client: Client,
+    overview: overview::Cache,
+    traffic: Mutex<traffic::Traffic>,
+    /// Limits the listings of keys that run at a time.
+    listings: Semaphore,
+    log: LogLimiter,
+}
+
+/// Returns the supervisor of the listener and its connections. The node stops if the address is in use at the first
+/// start. Later failures do not affect the node.
+pub(crate) fn supervisor(shared: &Arc<Shared>, address: String) -> Supervisor {
+    let (policy, shared) = (settings::restart_policy(&shared.config), shared.clone());
+    let is_first = AtomicBool::new(true);
+    // Each incarnation of the listener has a state of its own.
+    let current: Arc<Mutex<Weak<AppState>>> = Arc::default();
+    let sampled = current.clone();
+    let sampler = ChildSpec::new("sampler", move |_| {
+        let current = sampled.clone();
+        FutureActor::new(traffic::sample(move || current.lock().upgrade()))
+    });
+    let server = server("http", policy, move || {
+        let (shared, address, current) = (shared.clone(), address.clone(), current.clone());
+        let is_first = is_first.swap(false, Ordering::Relaxed);
+        async move {
+            let opened = open(shared.clone(), address.clone(), &current).await;
+            // The address was free when the node checked it, but another process may have taken it since then.
+            if opened.is_err()
+                && is_first
+                && let Err(Failure { code, message }) = probe(&*shared.transport, &address).await
+            {
+                shared.fail(code, message);
+            }
+            opened
+        }
+    });
+    server.child(sampler)
+}
+
+/// Starts the client that the handlers use, and the listener.
+async fn open(
+    shared: Arc<Shared>,
+    address: String,
+    current: &Mutex<Weak<AppState>>,
+) -> Result<(Listener, Serve), String> {
+    let options = ClientOptions {
+        cluster: shared.config.cluster.id.clone(),
+        stateless: true,
+        deadline: Some(NODE_TIMEOUT),
+        transport: shared.transport.clone(),
+        ..ClientOptions::new([&*shared.address])
+    };
+    let client = Client::local(options).await.map_err(|error| error.to_string())?;
+    let settings = NetSettings { max_connections: MAX_CONNECTIONS, ..settings::net(&shared.config) };
+    let handshake_timeout = settings.handshake_timeout;
+    let listener = bind(&*shared.transport, &address, &settings).await?;
+    let state = Arc::new(AppState {
+        shared,
+        client,
+        overview: Default::default(),
+        traffic: Mutex::default(),
+        listings: Semaphore::new(keys::MAX_LISTINGS),
+        log: LogLimiter::default(),
+    });
+    *current.lock() = Arc::downgrade(&state);
+    let routes = routes(state.clone());
+    // Otherwise open pages could make a supervisor restart a healthy node.
+    let busy =
+        health().fallback(async || unavailable("all connections are in use")).with_state(state.clone());
+    let serve: Serve = Arc::new(move |accepted: Accepted| {
+        let state = state.clone();
+        let routes = if accepted.over_limit.is_some() { busy.clone() } else { routes.clone() };
+        Box::pin(async move { serve(accepted, routes, &state.log, handshake_timeout).await })
+    });
+    Ok((listener, serve))
+}
+
+/// Serves one connection until it ends.
+async fn serve(accepted: Accepted, routes: axum::Router, log: &LogLimiter, handshake_timeout: Duration) {
+    let Accepted { stream: incoming, over_limit, permit } = accepted;
+    let remote = incoming.remote;
+    let refuse = |reason: &str| {
+        if let Some(repeats) = log.admit(reason) {
+            tracing::warn!(target: LOG, %remote, reason, repeats, "refused an HTTP connection");
+        }
+    };
+    if over_limit.is_some()
+        && let Some(repeats) = log.admit("full")
+    {
+        tracing::warn!(
+            target: LOG,
+            %remote,
+            repeats,
+            "all HTTP connections are in use; new ones serve only health checks"
+        );
+    }
+    let stream = match timeout(handshake_timeout, incoming.stream).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),
+        Err(_) => return refuse("TLS handshake timed out"),
+    };
+    connection::serve(stream, routes, over_limit.is_some()).await;
+    drop(permit);
+}
+
+fn routes(state: Arc<AppState>) -> axum::Router {
+    let known = axum::Router::new()
+        .route("/", get(page))
+        .route("/metrics", get(metrics))
+        .route("/status", get(status))
+        .route("/events", get(events))
+        .route("/tree/{node}", get(tree))
+        .route("/traffic", get(traffic::samples))
+        .route("/keys", get(keys::list))
+        .layer(from_fn_with_state(state.clone(), authenticate));
+    known.merge(health()).with_state(state)
+}
+
+/// The routes for load balancers, which have no token. A response reveals only whether the node is healthy.
+fn health() -> axum::Router<Arc<AppState>> {
+    axum::Router::new().route("/health/live", get(live)).route("/health/ready", get(ready))
+}
+
+/// Returns whether a request is for a host that no web site can make its own. A site can point its name at this
+/// machine, and then read the responses through the browser of a visitor (DNS rebinding).
+fn has_local_host(request: &Request) -> bool {
+    let header = request.headers().get(HOST).map(|host| Authority::try_from(host.as_bytes()));
+    // Browsers always name a host.
+    let Some(authority) = request.uri().authority().cloned().map(Ok).or(header) else { return true };
+    authority.is_ok_and(|authority| {
+        let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
+        host.rsplit('.').next() == Some("localhost")
+            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    })
+}
+
+/// Accepts the same clients as the main port: all without TLS, else nodes and users. Every user may read everything
+/// here except keys.
+fn is_known(state: &AppState, security: Security, headers: &HeaderMap) -> bool {
+    match security {
+        Security::Plain | Security::Node => true,
+        Security::Client => token(headers)
+            .is_some_and(|token| user_of(&state.shared.router.users().borrow(), &token).is_some()),
+    }
+}
+
+async fn authenticate(
+    State(state): State<Arc<AppState>>,
+    Extension(security): Extension<Security>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // With certificates, the token protects the data. With `insecure`, the node may have any name.
+    if security == Security::Plain && !state.shared.config.security.insecure && !has_local_host(&request) {
+        let text = "Without certificates, this node answers only to localhost and IP addresses. To use another name, \
+                    set security.certificates, or security.insecure = true.\n";
+        return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
+    }
+    if is_known(&state, security, request.headers()) {
+        return next.run(request).await;
+    }
+    if let Some(repeats) = state.log.admit("token") {
+        tracing::warn!(target: LOG, repeats, "refused an HTTP request without a valid token");
+    }
+    let text =
+        "Authentication required: use a token as the password, with any user name, or as a bearer token.\n";
+    (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Basic realm=\"Quorate\"")], text).into_response()
+}
+
+/// Returns the token of a request: `Bearer TOKEN`, or `Basic` with the token as the password.
+fn token(headers: &HeaderMap) -> Option<Token> {
+    let (scheme, value) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(Token::from(value));
+    }
+    let decoded = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+    let (_, password) = decoded.split_once(':').filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    Some(Token::from(password))
+}
+
+async fn page() -> impl IntoResponse {
+    let headers =
+        [(CONTENT_SECURITY_POLICY, POLICY), (X_CONTENT_TYPE_OPTIONS, "nosniff"), (CACHE_CONTROL, "no-cache")];
+    (headers, Html(PAGE))
+}
+
+/// Succeeds if the process runs.
+async fn live() -> &'static str {
+    "ok\n"
+}
+
+/// Succeeds if a linearizable read through this node succeeds.
+async fn ready(State(state): State<Arc<AppState>>) -> Response {
+    let shard =
+        state.shared.router.map().and_then(|map| {
+            map.all_shards().find(|shard| map.replicas(*shard).any(|n| n == state.shared.node))
+        });
+    let client = shard.map_or_else(|| state.client.clone(), |shard| state.client.with_shard(shard));
+    let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
+    match client.range(any).await {
+        Ok(_) => "ok\n".into_response(),
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response(),
+    }
+}
+
+async fn metrics(State(state): State<Arc<AppState>>) -> Response {
+    match metrics::text(&state).await {
+        Ok(text) => ([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
+        Err(error) => unavailable(error),
+    }
+}
+
+/// Returns the output of `quorate status --json`.
+async fn status(State(state): State<Arc<AppState>>) -> Response {
+    match overview::ask(&state).await {
+        Ok((map, asked)) => Json(cluster_status::status_json(&asked, Some(&map))).into_response(),
+        Err(error) => unavailable(error),
+    }
+}
+
+async fn tree(State(state): State<Arc<AppState>>, Path(node): Path<u64>) -> Response {
+    match state.client.tree(NodeId(node)).await {
+        Ok(tree) => Json(tree).into_response(),
+        Err(error) => unavailable(error),
+    }
+}
+
+/// Streams the state of the cluster to an open page, until its user is removed.
+async fn events(
+    State(state): State<Arc<AppState>>,
+    Extension(security): Extension<Security>,
+    Extension(activity): Extension<Activity>,
+    headers: HeaderMap,
+) -> impl IntoResponse {
+    let page = (state, headers, activity, interval(EVENT_INTERVAL));
+    let events = unfold(page, move |(state, headers, activity, mut ticks)| async move {
+        ticks.tick().await;
+        activity.record();
+        if !is_known(&state, security, &headers) {
+            return None;
+        }
+        let event = Event::default().data(&*overview::json(&state).await);
+        Some((Ok::<_, Infallible>(event), (state, headers, activity, ticks)))
+    });
+    Sse::new(events).keep_alive(KeepAlive::default())
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_accepted_as_bearer_or_as_password() {
+        let token_of = |value: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(AUTHORIZATION, value.parse().expect("a header"));
+            token(&headers)
+        };
+        let expected = Some(Token::from("secret"));
+        assert_eq!(token_of("Bearer secret"), expected);
+        assert_eq!(token_of("bearer secret"), expected);
+        // "anybody:secret"
+        assert_eq!(token_of("Basic YW55Ym9keTpzZWNyZXQ="), expected);
+        for bad in ["secret", "Basic secret", "Basic YW55Ym9keQ==", "Digest YW55Ym9keTpzZWNyZXQ=", ""] {
+            assert_eq!(token_of(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The first keys with a prefix, for the web page. The page asks again and again: unlike a watch, that costs the same
+//! however often the keys change, and checks the permissions of the user each time.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+
+use super::{AppState, has_local_host, token, unavailable};
+use crate::client::Client;
+use crate::logic::access::user_of;
+use crate::logic::clerk::ClerkError;
+use crate::logic::hex;
+use crate::logic::kv::op::{Op, Range, Record};
+use crate::net::transport::Security;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::http::keys";
+
+/// Maximum number of listings at a time, so that open pages leave room for health checks.
+pub(super) const MAX_LISTINGS: usize = 4;
+/// Maximum number of keys in a response.
+const MAX_KEYS: usize = 100;
+/// Maximum bytes that are shown of a key or a value.
+const MAX_SHOWN_BYTES: usize = 256;
+/// After reading this many bytes, the remaining keys are listed without their values.
+const MAX_READ_BYTES: usize = 1 << 20;
+
+/// Answers `/keys?prefix=HEX`.
+pub(super) async fn list(
+    State(state): State<Arc<AppState>>,
+    Extension(security): Extension<Security>,
+    request: Request,
+) -> Response {
+    // Even with `security.insecure`: a web site cannot reach the main port, so it must not get the keys here.
+    if security == Security::Plain && !has_local_host(&request) {
+        let text = "Without certificates, keys are shown only at localhost and IP addresses.\n";
+        return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
+    }
+    let Some(prefix) = request.uri().query().and_then(|query| hex::read(query.strip_prefix("prefix=")?))
+    else {
+        return (StatusCode::BAD_REQUEST, "Use /keys?prefix=HEX, with two digits per byte.\n")
+            .into_response();
+    };
+    let range = Range::prefix(prefix);
+    if let Err(text) = check_access(&state, security, request.headers(), &range) {
+        return (StatusCode::FORBIDDEN, text).into_response();
+    }
+    let _permit = state.listings.acquire().await;
+    match read(&state.client, range).await {
+        Ok(keys) => {
+            ([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)).into_response()
+        }
+        Err(error @ ClerkError::Limit { .. }) => {
+            (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response()
+        }
+        Err(error) => unavailable(error),
+    }
+}
+
+/// Checks what the main port checks for a read of the range. The client of the handlers may read everything.
+fn check_access(
+    state: &AppState,
+    security: Security,
+    headers: &HeaderMap,
+    range: &Range,
+) -> Result<(), String> {
+    match security {
+        Security::Plain | Security::Node => return Ok(()),
+        Security::Client => {}
+    }
+    let users = state.shared.router.users().borrow().clone();
+    let (name, user) =
+        token(headers).and_then(|token| user_of(&users, &token)).ok_or("The user was removed.\n")?;
+    user.access.check_op(&Op::Range(range.clone())).map_err(|what| {
+        if let Some(repeats) = state.log.admit("keys") {
+            tracing::warn!(target: LOG, user = %name, repeats, "rejected HTTP request: the user {name} may not {what}");
+        }
+        let allowed: Vec<String> =
+            user.access.read.union(&user.access.write).map(|prefix| format!("{prefix:?}")).collect();
+        match allowed.is_empty() {
+            true => format!("The user {name} may not read keys.\n"),
+            false => {
+                format!("The user {name} may read only keys that start with {}.\n", allowed.join(" or "))
+            }
+        }
+    })
+}
+
+async fn read(client: &Client, range: Range) -> Result<Value, ClerkError> {
+    // One more tells whether there are more.
+    let range = Range { max_keys: MAX_KEYS as u32 + 1, max_bytes: MAX_READ_BYTES as u32, ..range };
+    let mut pages = client.pages(range).without_reserved_keys();
+    let (mut keys, mut bytes) = (Vec::new(), 0);
+    while keys.len() <= MAX_KEYS
+        && let Some(records) = pages.next().await?
+    {
+        keys.extend(records.iter().map(|record| entry(record, bytes < MAX_READ_BYTES)));
+        bytes += records.iter().map(Record::payload).sum::<usize>();
+        if bytes >= MAX_READ_BYTES {
+            pages.omit_values();
+        }
+    }
+    let more = keys.len() > MAX_KEYS;
+    keys.truncate(MAX_KEYS);
+    Ok(json!({"keys": keys, "more": more}))
+}
+
+fn entry(record: &Record, has_value: bool) -> Value {
+    json!({
+        "key": shown(&record.key), "value": has_value.then(|| shown(&record.value)),
+        "bytes": has_value.then_some(record.value.len()), "version": record.version, "modified": record.modified,
+        "lifetime": record.lifetime,
+    })
+}
+
+/// Returns the beginning of a key or value as text, with control characters and invalid UTF-8 escaped.
+fn shown(bytes: &[u8]) -> String {
+    let mut end = bytes.len().min(MAX_SHOWN_BYTES);
+    // A character has up to three continuation bytes, which stay with it.
+    end += bytes[end..].iter().take(3).take_while(|byte| **byte & 0xc0 == 0x80).count();
+    let mut text = String::new();
+    for chunk in bytes[..end].utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c.is_control() { text.extend(c.escape_default()) } else { text.push(c) }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    if end < bytes.len() { text + "…" } else { text }
+}

@@ -1,0 +1,152 @@
+//! The state of the cluster for the web page.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::AppState;
+use crate::client::Client;
+use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::ClusterMap;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
+use crate::messages::mapreduce::JobSummary;
+use crate::node::monitoring::cluster_status::{NodeResponse, ask_all, missing, notes, shards, step};
+
+/// All open pages share one result for this time, so that their number does not add load to the nodes.
+const CACHE_TIME: Duration = Duration::from_millis(400);
+/// Maximum number of restarted actors that are shown.
+const MAX_ACTORS: usize = 50;
+/// Maximum number of jobs that are shown, newest first.
+const MAX_JOBS: usize = 20;
+
+/// The newest result, with the time at which it was determined.
+pub(super) type Cache = Mutex<Option<(Instant, Arc<str>)>>;
+
+/// Returns the cluster map and the status of all nodes.
+pub(super) async fn ask(state: &AppState) -> Result<(ClusterMap, Vec<NodeResponse<NodeStatus>>), ClerkError> {
+    let map = state.client.cluster().await?;
+    let status = |client: Client, node| async move { client.status(node).await };
+    let asked = ask_all(&state.client.failing_fast(), &addresses(&map), status).await;
+    Ok((map, asked))
+}
+
+/// Returns the data of the page as JSON.
+pub(super) async fn json(state: &AppState) -> Arc<str> {
+    let mut last = state.overview.lock().await;
+    if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
+        return text.clone();
+    }
+    // Without MapReduce, or without a leader, there are no jobs to show.
+    let (asked, jobs) = tokio::join!(ask(state), state.client.jobs());
+    let value = match asked {
+        Ok((map, asked)) => {
+            let tree = |client: Client, node| async move { client.tree(node).await };
+            let up = asked.iter().filter(|asked| asked.answer.is_ok());
+            let up: Vec<_> = up.map(|asked| (asked.node, asked.address.clone())).collect();
+            let trees = ask_all(&state.client, &up, tree).await;
+            overview(&map, &asked, &trees, &jobs.unwrap_or_default())
+        }
+        Err(error) => json!({"error": error.to_string()}),
+    };
+    let text: Arc<str> = value.to_string().into();
+    *last = Some((Instant::now(), text.clone()));
+    text
+}
+
+fn addresses(map: &ClusterMap) -> Vec<(NodeId, String)> {
+    map.members().map(|(node, member)| (node, member.address.clone())).collect()
+}
+
+fn overview(
+    map: &ClusterMap,
+    asked: &[NodeResponse<NodeStatus>],
+    trees: &[NodeResponse<ActorStatus>],
+    jobs: &[JobSummary],
+) -> Value {
+    let nodes = asked.iter().map(|NodeResponse { node, address, answer }| match answer {
+        Ok(status) => json!({
+            "id": node, "address": address, "up": true, "version": status.version, "uptime_ms": status.uptime_ms,
+            "restarts": status.restarts, "disk_bytes": status.disk_bytes, "memory_bytes": status.memory_bytes,
+        }),
+        Err(error) => json!({"id": node, "address": address, "up": false, "error": error}),
+    });
+    let replicas = shards(asked);
+    let leader_of = |shard: ShardId| {
+        replicas.iter().find(|(_, status)| status.shard == shard && status.role == "leader").copied()
+    };
+    let locks = replicas.iter().filter(|(_, status)| status.role == "leader").flat_map(|(_, status)| {
+        status.locks.iter().map(|(name, lock)| {
+            json!({"name": name, "owner": lock.owner, "token": lock.token, "waiting": lock.waiting})
+        })
+    });
+    let moves = map.all_shards().filter_map(|shard| {
+        let (permille, text) = step(shard, leader_of(shard).map(|(_, status)| status), map)?;
+        Some(json!({"text": text, "permille": permille}))
+    });
+    json!({
+        "cluster": map.cluster,
+        "nodes": nodes.collect::<Value>(),
+        "shards": map.all_shards().map(|shard| shard_value(shard, leader_of(shard), &replicas)).collect::<Value>(),
+        "missing": missing(asked, Some(map)),
+        "notes": notes(asked, Some(map)),
+        "moves": moves.collect::<Value>(),
+        "restarted": restarted(trees),
+        "locks": locks.collect::<Value>(),
+        "jobs": jobs.iter().rev().take(MAX_JOBS).map(job_value).collect::<Value>(),
+    })
+}
+
+fn shard_value(
+    shard: ShardId,
+    leader: Option<(NodeId, &ShardStatus)>,
+    replicas: &[(NodeId, &ShardStatus)],
+) -> Value {
+    let nodes = replicas.iter().filter(|(_, status)| status.shard == shard);
+    let nodes: Vec<Value> = nodes
+        .map(|(node, status)| {
+            let behind = leader.map_or(0, |(_, leader)| leader.commit.saturating_sub(status.applied));
+            json!({"node": node, "role": status.role, "behind": behind})
+        })
+        .collect();
+    match leader {
+        Some((node, status)) => json!({
+            "id": shard.0, "leader": node, "term": status.term, "keys": status.keys, "bytes": status.bytes,
+            "limit": status.limit.map(|limit| limit.bytes), "replicas": nodes,
+        }),
+        None => json!({"id": shard.0, "leader": null, "replicas": nodes}),
+    }
+}
+
+/// Returns the actors that were restarted most often, each with its last failure.
+fn restarted(trees: &[NodeResponse<ActorStatus>]) -> Vec<Value> {
+    fn visit(node: NodeId, path: &str, actor: &ActorStatus, found: &mut Vec<(u64, Value)>) {
+        let path = if path.is_empty() { actor.name.clone() } else { format!("{path}/{}", actor.name) };
+        if actor.restarts > 0 {
+            let value = json!({
+                "node": node, "actor": path, "state": actor.state, "restarts": actor.restarts,
+                "cause": actor.last_cause,
+            });
+            found.push((actor.restarts, value));
+        }
+        actor.children.iter().for_each(|child| visit(node, &path, child, found));
+    }
+    let mut found = Vec::new();
+    for NodeResponse { node, answer, .. } in trees {
+        if let Ok(tree) = answer {
+            visit(*node, "", tree, &mut found);
+        }
+    }
+    found.sort_by_key(|(restarts, _)| std::cmp::Reverse(*restarts));
+    found.into_iter().take(MAX_ACTORS).map(|(_, value)| value).collect()
+}
+
+fn job_value(job: &JobSummary) -> Value {
+    json!({
+        "id": job.job.0, "name": job.name, "state": job.status.state.name(), "submitted_ms": job.submitted_ms,
+        "map_permille": job.status.map.permille, "reduce_permille": job.status.reduce.permille,
+    })
+}

@@ -1,0 +1,118 @@
+//! Adds a new node to a running cluster. The cluster assigns a node id, and the data directory records it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use crate::client::{Client, ClientOptions};
+use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::ClusterChange;
+use crate::logic::ids::NodeId;
+use crate::node::config::{Config, ID_PLACEHOLDER};
+use crate::node::exit::{Failure, UNAVAILABLE};
+use crate::node::machine::environment::NodeFiles;
+use crate::node::machine::identity::{DataDir, RealFiles};
+use crate::node::security;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::join";
+
+/// How long a node tries to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Without a configured address, a node listens on the first of these ports that is free.
+const PORTS: std::ops::Range<u16> = 7101..7201;
+
+/// Joins the cluster at `endpoints` and returns its name and the id of this node. The new node takes over from
+/// `replace`, if given.
+///
+/// May be repeated after a crash at any point. Does nothing if the data directory already belongs to a node.
+///
+/// # Errors
+/// If the cluster cannot be reached or rejects the node, or if the directory cannot be used.
+pub async fn join(
+    config: &Config,
+    endpoints: &[String],
+    replace: Option<NodeId>,
+) -> Result<(String, NodeId), Failure> {
+    let dir = &config.node.data_dir;
+    if let Some((cluster, node)) = DataDir::owner(dir)? {
+        if replace == Some(node) {
+            let dir = dir.display();
+            let text =
+                format!("{dir} belongs to {node}, which cannot replace itself; use an empty directory");
+            return Err(Failure::usage(text));
+        }
+        return Ok((cluster, node));
+    }
+    if dir.to_string_lossy().contains(ID_PLACEHOLDER) {
+        return Err(Failure::usage(format!(
+            "the cluster chooses the ID of a new node, so its data directory cannot be {}; choose one with --data DIR",
+            dir.display()
+        )));
+    }
+    let address = match &*config.node.address {
+        "" => own_address(endpoints).await?,
+        address => address.to_owned(),
+    };
+    security::check_exposure(&address, &config.security)?;
+    let store = DataDir::begin_to_join(dir)?;
+    let mut options = ClientOptions::new(endpoints.iter().cloned());
+    (options.deadline, options.stateless) = (Some(JOIN_TIMEOUT), true);
+    options.transport = security::node_transport(options.transport, &config.security)?;
+    let client = Client::local(options).await.map_err(|error| unavailable(endpoints, &error))?;
+    tracing::info!(target: LOG, address, "joining the cluster at {}", endpoints.join(", "));
+    let map = client.cluster().await.map_err(|error| unavailable(endpoints, &error))?;
+    if map.level > config.internal.level {
+        let (version, supported) = (env!("CARGO_PKG_VERSION"), config.internal.level);
+        let text = format!(
+            "the cluster uses feature level {}, but this program (version {version}) supports only level {supported}; \
+             use the version that the other nodes run",
+            map.level
+        );
+        return Err(Failure::usage(text));
+    }
+    let joined = client.change_cluster(ClusterChange::Admit { store, address, replace }).await;
+    let map = joined.map_err(|error| match error {
+        // Another attempt would be refused, too.
+        ClerkError::Invalid(reason) => Failure::usage(format!("the cluster refuses this node: {reason}")),
+        error => unavailable(endpoints, &error),
+    })?;
+    let node =
+        map.node_of(store).ok_or_else(|| Failure::internal("the cluster map does not list this node"))?;
+    // The map comes first: a directory with an identity but no map would be that of a founder.
+    RealFiles(dir.clone()).write_map(&map)?;
+    drop(DataDir::open(dir, &map.cluster, node)?);
+    tracing::info!(target: LOG, "joined cluster {:?} as {node}", map.cluster);
+    Ok((map.cluster, node))
+}
+
+fn unavailable(endpoints: &[String], error: &dyn std::fmt::Display) -> Failure {
+    Failure::new(UNAVAILABLE, format!("cannot join the cluster at {}: {error}", endpoints.join(", ")))
+}
+
+/// The local IP address that this machine uses to reach the cluster, with a free port.
+async fn own_address(endpoints: &[String]) -> Result<String, Failure> {
+    let mut problem = "no address given".to_owned();
+    for endpoint in endpoints {
+        match timeout(Duration::from_secs(5), TcpStream::connect(endpoint)).await {
+            Ok(Ok(stream)) => {
+                let local = stream.local_addr().map_err(|error| unavailable(endpoints, &error))?;
+                for port in PORTS {
+                    let address = SocketAddr::new(local.ip(), port);
+                    if TcpListener::bind(address).await.is_ok() {
+                        return Ok(address.to_string());
+                    }
+                }
+                return Err(Failure::new(
+                    UNAVAILABLE,
+                    "ports 7101 to 7200 are all in use; choose another with --address HOST:PORT",
+                ));
+            }
+            Ok(Err(error)) => problem = error.to_string(),
+            Err(_) => problem = "timed out".to_owned(),
+        }
+    }
+    Err(unavailable(endpoints, &problem))
+}

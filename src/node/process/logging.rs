@@ -1,0 +1,133 @@
+//! Logging: `tracing` events to standard error, as text or JSON.
+//!
+//! Logging never blocks. While standard error is stalled, lines are dropped and their number is logged later. Once it
+//! is closed, lines are lost.
+
+use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use serde_json::json;
+use tracing_subscriber::EnvFilter;
+
+use super::background_writer::BackgroundWriter;
+use crate::node::config::{LogConfig, LogFormat, check_level};
+use crate::node::exit::{Failure, no_thread};
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::logging";
+
+/// The environment variable that overrides `log.level`.
+pub const LEVEL_VARIABLE: &str = "QUORATE_LOG";
+
+/// How long a process that ends waits until its log is written.
+pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Writes the log of the process.
+static WRITER: OnceLock<BackgroundWriter> = OnceLock::new();
+
+/// Installs the logger of the process. Call it once, and call [`flush`] before the process ends.
+///
+/// # Errors
+/// If [`LEVEL_VARIABLE`] is not a valid level, or a logger is installed already.
+pub fn init(config: &LogConfig) -> Result<(), Failure> {
+    let level = match std::env::var(LEVEL_VARIABLE) {
+        Ok(level) if !level.is_empty() => {
+            check_level(&level).map_err(|why| Failure::usage(format!("{LEVEL_VARIABLE}: {why}")))?;
+            level
+        }
+        _ => config.level.clone(),
+    };
+    let filter = EnvFilter::try_new(with_supervision(&level))
+        .map_err(|why| Failure::usage(format!("log level {level:?}: {why}")))?;
+    let format = config.format;
+    let writer = BackgroundWriter::start("log", io::stderr(), move |dropped| dropped_lines(format, dropped))
+        .map_err(no_thread)?;
+    let out = writer.clone();
+    // Otherwise the subscriber reports write errors on standard error, and panics if that fails, too.
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .log_internal_errors(false)
+        .with_writer(move || Lines(out.clone()));
+    let installed = match format {
+        LogFormat::Text => builder.with_ansi(colours(&io::stderr())).try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+    };
+    installed.map_err(|error| Failure::internal(format!("cannot install the logger: {error}")))?;
+    // Cannot fail: a second `init` returns an error above.
+    let _ = WRITER.set(writer);
+    // The default hook writes to standard error directly, and would block there.
+    std::panic::set_hook(Box::new(|info| {
+        tracing::error!(target: LOG, "{info}");
+        // The process may be about to end.
+        flush();
+    }));
+    Ok(())
+}
+
+/// Extends directives such as `quorate=info` to the supervision crate, whose lines were released under another target.
+fn with_supervision(level: &str) -> String {
+    const RELEASED: &str = "quorate::actors::supervision";
+    let mut directives: Vec<_> =
+        level.split(',').filter_map(|directive| directive.trim().split_once('=')).collect();
+    // Of two directives for one target the later applies, so the more specific goes last, and the user's own after all.
+    directives.sort_by_key(|(target, _)| target.len());
+    let added = directives.into_iter().filter_map(|(target, level)| {
+        let module = target.strip_prefix(RELEASED).or(RELEASED.starts_with(target).then_some(""))?;
+        Some(format!("actix_supervision{module}={level},"))
+    });
+    added.collect::<String>() + level
+}
+
+/// Waits until the log is written, at most for [`FLUSH_TIMEOUT`].
+pub fn flush() {
+    if let Some(writer) = WRITER.get() {
+        writer.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// Returns the line that reports dropped lines.
+fn dropped_lines(format: LogFormat, dropped: u64) -> Vec<u8> {
+    let text = format!("{dropped} log lines were dropped because this output was blocked");
+    match format {
+        LogFormat::Text => format!("({text})\n").into_bytes(),
+        LogFormat::Json => format!("{}\n", json!({"level": "WARN", "message": text})).into_bytes(),
+    }
+}
+
+/// The subscriber's output. The subscriber writes whole lines.
+struct Lines(BackgroundWriter);
+
+impl Write for Lines {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.put(bytes.to_vec());
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Whether to use colours on a stream: only on a terminal, and not if `NO_COLOR` is set (no-color.org).
+pub fn colours(stream: &impl IsTerminal) -> bool {
+    let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    stream.is_terminal() && !disabled
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directives_for_the_released_target_cover_the_supervision_crate() {
+        for (level, added) in [
+            ("info,quorate::net=debug", ""),
+            ("warn, quorate=trace", "actix_supervision=trace,"),
+            ("quorate::actors=off,quorate=info", "actix_supervision=info,actix_supervision=off,"),
+            ("quorate::actors::supervision::runner=debug", "actix_supervision::runner=debug,"),
+        ] {
+            assert_eq!(with_supervision(level), format!("{added}{level}"));
+        }
+    }
+}

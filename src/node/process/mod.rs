@@ -1,0 +1,13 @@
+//! A node as a process: what happens before it is assembled, and where its log goes.
+//!
+//! * [`run`]: runs one node until a signal or a failure ends it.
+//! * [`join`]: adds a new node to a running cluster.
+//! * `listen`: the address to listen on, if others reach the node at another one.
+//! * [`logging`]: the log of the process. [`background_writer`]: output that never blocks the caller.
+
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
+pub mod background_writer;
+pub mod join;
+pub(super) mod listen;
+pub mod logging;
+pub mod run;

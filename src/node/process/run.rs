@@ -1,0 +1,183 @@
+//! Runs one node as a process.
+
+use std::pin::pin;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
+
+use actix::System;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+
+use super::join::join;
+use super::listen::avoid_loopback;
+use crate::actors::supervision::install_panic_hook;
+use crate::logic::ids::NodeId;
+use crate::mapreduce::task::{raise_open_file_limit, return_freed_memory};
+use crate::net::transport::TcpTransport;
+use crate::node::assembly::Node;
+use crate::node::config::Config;
+use crate::node::exit::{Failure, INTERRUPTED, OUTDATED, REMOVED};
+use crate::node::machine::environment::{NodeFiles, OperatingSystem};
+use crate::node::machine::identity::{DataDir, RealFiles};
+use crate::node::security::{check_exposure, node_transport};
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::run";
+
+/// How long a graceful stop may take before the process ends anyway.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the node that owns the data directory of `config`. If it has no owner yet, first joins the cluster at
+/// `cluster.join`, as a replacement for the node `replace` if given.
+///
+/// # Errors
+/// As for [`run`], and if the node cannot join.
+pub fn join_and_run(mut config: Config, replace: Option<NodeId>) -> Result<(), Failure> {
+    let endpoints = std::mem::take(&mut config.cluster.join);
+    // A node that joins and then cannot start would be a dead member.
+    crate::node::etcd::check(&config, NodeId(1))?;
+    if !config.listen.address.is_empty() && DataDir::owner(&config.node.data_dir)?.is_none() {
+        check_exposure(&config.listen.address, &config.security)?;
+        if config.node.address.is_empty() {
+            return Err(Failure::usage(
+                "with --listen or listen.address, a new node also needs the address at which others reach it: \
+                 --address HOST:PORT",
+            ));
+        }
+    }
+    let (cluster, id) = System::new().block_on(async {
+        let mut stop = pin!(stop_signal()?);
+        tokio::select! {
+            biased;
+            () = &mut stop => Err(Failure::new(INTERRUPTED, "the node was stopped before it had joined the cluster")),
+            joined = join(&config, &endpoints, replace) => joined,
+        }
+    })?;
+    config.cluster.id = cluster;
+    run(&config, id)
+}
+
+/// Runs node `id` until SIGTERM or SIGINT, or until it fails.
+///
+/// # Errors
+/// Why it did not start or had to stop, with the exit code.
+pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
+    // A node that joined the cluster may have its address only in the map.
+    let is_configured = config.cluster_node(id).is_some() || !config.node.address.is_empty();
+    let map = RealFiles(config.data_dir(id)).read_map()?;
+    let has_only_map = !is_configured && config.listen_address(id).is_none();
+    let recorded =
+        map.as_ref().filter(|_| has_only_map).and_then(|map| Some(map.nodes.get(&id)?.address.clone()));
+    for address in config.addresses(id).chain(recorded) {
+        check_exposure(&address, &config.security)?;
+    }
+    install_panic_hook();
+    raise_open_file_limit();
+    if config.mapreduce.enabled {
+        return_freed_memory();
+    }
+    let outcome = System::new().block_on(async {
+        // Installed first: without a handler, an early signal would kill the process.
+        let mut stop = pin!(stop_signal()?);
+        let starting = report_periodically(Duration::from_secs(30), || {
+            tracing::warn!(
+                target: LOG,
+                "the node is still starting; reading a large log takes a while, but the disk may also be stuck"
+            );
+        });
+        let start = async {
+            let mut config = config.clone();
+            avoid_loopback(&mut config, id, map.as_ref()).await;
+            let secured = node_transport(TcpTransport::shared(), &config.security)?;
+            let processors = std::thread::available_parallelism().map_or(1, usize::from);
+            let machine = OperatingSystem::new(TcpTransport::shared()).with_processors(processors);
+            Node::start_in(&machine.secured(secured), &config, id).await
+        };
+        let mut node = tokio::select! {
+            biased;
+            () = &mut stop => return Ok(()),
+            started = start => started?,
+        };
+        drop(starting);
+        tracing::info!(target: LOG, node = id.0, version = env!("CARGO_PKG_VERSION"), "node is up");
+        let (outcome, is_down) = tokio::select! {
+            failure = node.failed() => (Err(failure), timeout(STOP_TIMEOUT, node.stop_now()).await),
+            () = &mut stop => (Ok(()), timeout(STOP_TIMEOUT, node.stop()).await),
+        };
+        if is_down.is_err() {
+            tracing::warn!(
+                target: LOG,
+                "the node did not stop within {STOP_TIMEOUT:?}; exiting anyway, acknowledged writes are on disk"
+            );
+        }
+        outcome
+    });
+    let open = || DataDir::open(&config.data_dir(id), &config.cluster.id, id);
+    match &outcome {
+        // If this fails, the next start deletes the rest.
+        Err(failure) if failure.code == REMOVED => open()?.retire(&config.mapreduce.dir)?,
+        Err(failure) if failure.code == OUTDATED => open()?.mark_outdated(&failure.message)?,
+        _ => {}
+    }
+    outcome
+}
+
+/// Calls `report` at regular intervals until the returned value is dropped. It runs on a separate thread, because
+/// this one may be blocked.
+fn report_periodically(every: Duration, report: impl Fn() + Send + 'static) -> Option<Sender<()>> {
+    let (end, ended) = channel();
+    let calls = move || {
+        while ended.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
+            report();
+        }
+    };
+    // If no thread can be started, nothing is reported.
+    std::thread::Builder::new().name("starting".to_owned()).spawn(calls).ok().map(|_| end)
+}
+
+/// Starts to listen for SIGTERM and SIGINT. The returned future completes when one arrives.
+pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
+    let no_signals =
+        |error: std::io::Error| Failure::internal(format!("cannot install signal handlers: {error}"));
+    let mut terminate = signal(SignalKind::terminate()).map_err(no_signals)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(no_signals)?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        tracing::info!(target: LOG, "stopping");
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::cluster::{ClusterMap, Member};
+    use crate::logic::ids::GroupId;
+
+    #[test]
+    fn a_node_that_joined_is_not_restarted_without_protection() {
+        let root = tempfile::tempdir().expect("a directory");
+        let member = Member { address: "203.0.113.1:7101".to_owned(), store: 7, removed: false };
+        let groups = [(GroupId(1), [NodeId(1)].into())].into();
+        let map = ClusterMap::initial("local", 1, 1, [(NodeId(1), member)].into(), groups);
+        RealFiles(root.path().to_owned()).write_map(&map).expect("written");
+        let mut config = Config::default();
+        config.node.data_dir = root.path().to_owned();
+        let refused = run(&config, NodeId(1)).expect_err("other machines can reach it").message;
+        assert!(refused.contains("refusing to listen on 203.0.113.1:7101"), "{refused}");
+    }
+
+    #[test]
+    fn a_slow_start_is_reported_until_it_is_over() {
+        let (report, reports) = channel();
+        let starting = report_periodically(Duration::from_millis(1), move || {
+            let _ = report.send(());
+        });
+        assert_eq!((reports.recv(), reports.recv()), (Ok(()), Ok(())));
+        drop(starting);
+        // The thread ends and closes this channel.
+        reports.into_iter().for_each(drop);
+    }
+}
