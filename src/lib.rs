@@ -120,8 +120,8 @@
 //! * [`net`]: connections between processes, and message routing to actors on other nodes.
 //! * `storage`: the write-ahead log and snapshots, on a real or a simulated disk.
 //! * [`mapreduce`]: reads, sorts, merges and writes the data of MapReduce jobs, and runs their functions.
-//! * `actors`: a thin actor around each state machine, and supervision.
-//! * `compat`: the formats of earlier releases. Only `node` and `cli` import it.
+//! * `actors`: a thin actor around each state machine.
+//! * `compat`: the formats and types of earlier releases. Other layers use it only at their edges.
 //! * [`client`]: the client library.
 //! * [`node`]: configuration, and the assembly of a node.
 //! * `launcher`: runs several node processes and restarts them when they fail.
@@ -140,7 +140,6 @@ pub mod actors;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod cli;
 pub mod client;
-#[cfg(feature = "server")]
 mod compat;
 #[cfg(feature = "server")]
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]

@@ -63,6 +63,20 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
 /// The gateway of the etcd port is a client inside the node, and sends the messages that the clerk defines.
 const ACTOR_EXCEPTIONS: &[(&str, &str)] = &[("src/actors/etcd/mod.rs", "clerk")];
 
+/// The files with released signatures that name the wrappers in `compat::supervision`, or that call such a signature.
+/// They convert at once. All other code uses the supervision crate, whose `Exit` tells a hang from a kill.
+const WRAPPER_EDGES: &[&str] = &[
+    "src/actors/cluster/admin.rs",
+    "src/actors/cluster/host.rs",
+    "src/actors/common/listener.rs",
+    "src/actors/mod.rs",
+    "src/node/assembly.rs",
+    "src/node/machine/environment.rs",
+    "src/node/mapreduce/worker.rs",
+    "src/sim/cluster.rs",
+    "src/sim/machine.rs",
+];
+
 /// Modules that only group others: (layer, group). They are not part of public paths or log targets.
 const GROUPS: &[(&str, &str)] = &[
     ("actors", "cluster"),
@@ -105,7 +119,7 @@ const IMPURE: &[&str] = &[
 /// the pure restart policy.
 const PURE: &[&str] = &["std::sync::Arc", "std::io::Cursor", "fastrand::Rng", "actix_supervision::restart"];
 
-/// actix's own supervision and registries do not survive a panic; `actors::supervision` replaces them. tokio's
+/// actix's own supervision and registries do not survive a panic; `actix_supervision` replaces them. tokio's
 /// `watch::Receiver::changed` wakes tasks in random order, so simulations could not be repeated.
 const FORBIDDEN_EVERYWHERE: &[&str] = &[
     "SyncArbiter",
@@ -224,7 +238,9 @@ fn imports_run_one_way() {
                         .any(|import| line.contains(import));
                 // `logic` has the cores of MapReduce under their released path.
                 let is_exception = is_exception || line == "pub use quorate_mapreduce::logic as mapreduce;";
-                if imports && !is_exception {
+                let is_edge = WRAPPER_EDGES.contains(&&*source.name)
+                    && ["use crate::compat;", "pub use crate::compat::supervision;"].contains(&&**line);
+                if imports && !is_exception && !is_edge {
                     problems.push(format!(
                         "{}:{}: {module} must not import {other}",
                         source.name,
@@ -276,6 +292,27 @@ fn no_actor_imports_another_actor() {
                 if imports.iter().any(|import| mentions(line, import)) {
                     problems.push(format!("{}:{}: imports the actor {other}", source.name, number + 1));
                 }
+            }
+        }
+    }
+    report(problems);
+}
+
+#[test]
+fn only_released_signatures_use_the_wrappers_of_supervision() {
+    let mut problems = Vec::new();
+    for source in rust_files("src").iter().filter(|s| !s.name.starts_with("src/compat/supervision/")) {
+        let is_edge = WRAPPER_EDGES.contains(&&*source.name);
+        for (number, line) in source.code.iter().enumerate() {
+            // Even an edge spells out the path, so that a wrapper is never taken for the type of the crate.
+            let is_import = line.trim_start().starts_with("use ");
+            let line = line.replace("actix_supervision", "");
+            let imports =
+                is_import && line.split(|c: char| !c.is_alphanumeric()).any(|word| word == "supervision");
+            let names =
+                line.contains("supervision::") && !(is_edge && line.contains("compat::supervision::"));
+            if imports || names {
+                problems.push(format!("{}:{}: use actix_supervision instead", source.name, number + 1));
             }
         }
     }

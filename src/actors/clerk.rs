@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, AsyncContext, Context, Handler, Message, SpawnHandle};
+use actix_supervision::Fair;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::supervision::Fair;
 use crate::logic::access::Token;
 use crate::logic::clerk::{Action, Call, CallId, Clerk, ClerkOptions, EndpointId, Input, Outcome, Output};
 use crate::logic::ids::{NodeId, ShardId};

@@ -1,11 +1,10 @@
-//! The actors of a node, and their supervision.
+//! The actors of a node. The crate [`actix_supervision`] supervises them.
 //!
 //! An actor feeds events to a pure core and carries out its decisions. Actors do not import each other: they get
-//! [`supervision::Port`]s, so that the receiver can be restarted, or replaced by a test.
+//! [`Port`](actix_supervision::Port)s, so that the receiver can be restarted, or replaced by a test.
 //!
 //! In reading order:
 //!
-//! * [`supervision`]: supervisors and restart strategies.
 //! * `common`: what all actors use, such as requests, clocks and threads for blocking work.
 //! * `shard`: the actors of one replica of a shard.
 //! * `cluster`: the actors that manage the replicas of a node, the cluster map and the node's status.
@@ -33,7 +32,6 @@ pub(crate) mod etcd;
 pub mod mapreduce;
 #[cfg(feature = "server")]
 pub(crate) mod shard;
-pub mod supervision;
 
 // The public paths. Code in this crate imports the modules from where they are.
 #[cfg(feature = "server")]
@@ -42,3 +40,4 @@ pub use self::{
     common::{background, caller, clock, listener, store, timings},
     shard::{applier, kv_server, log_space, observer, raft_peer, replica, restore, snapshots, store_size},
 };
+pub use crate::compat::supervision;

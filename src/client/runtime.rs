@@ -3,13 +3,13 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use actix_supervision::{ActorSlot, Child, Exit, Port, Registry, Tree};
 use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::ClientOptions;
 use super::watch::Lanes;
 use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions};
-use crate::actors::supervision::{ActorSlot, ChildSpec, Exit, Port, Registry, Strategy, Supervisor};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Command;
@@ -66,13 +66,16 @@ impl ClerkRuntime {
         let settings = options.settings()?;
         let (seed, max_in_flight) = (settings.clerk.seed, settings.clerk.max_in_flight);
         let slot = ActorSlot::<ClerkActor>::new("clerk");
-        let child = ChildSpec::new("clerk", move |context| {
+        let child = Child::new("clerk", move |context| {
             let mut settings = settings.clone();
             // Each incarnation uses other delays.
             settings.clerk.seed = seed.wrapping_add(context.generation);
             ClerkActor::new(settings)
         });
-        let clerk = Supervisor::new("client", Strategy::OneForOne).child(child.slot(&slot));
+        // A client is part of another program, which may starve its thread, and whose process it must not end.
+        let root =
+            Tree::new("client").start_timeout(Duration::MAX).hang_timeout(Duration::MAX).on_give_up(|_| {});
+        let clerk = root.child(child.slot(&slot));
         let sessions = Sessions { calls: slot.port(), open: slot.port() };
         let (tasks, inbox) = mpsc::unbounded_channel();
         let (started, ready) = oneshot::channel();
@@ -121,13 +124,13 @@ impl ClerkRuntime {
 
 /// Runs a clerk until the client is dropped.
 async fn run(
-    clerk: Supervisor,
+    clerk: Tree,
     seed: u64,
     sessions: Sessions,
     mut tasks: mpsc::UnboundedReceiver<Task>,
     started: oneshot::Sender<Result<(), Exit>>,
 ) {
-    let clerk = clerk.start(&Registry::new(seed));
+    let clerk = clerk.start_in(&Registry::new(seed));
     // If the caller was dropped, so was the sender of the tasks.
     let _ = started.send(clerk.ready().await);
     while let Some(task) = tasks.recv().await {

@@ -8,15 +8,25 @@
 //! * [`protocol`]: translates the requests of its clients.
 //! * [`commands`]: translates its command lines and their input, and adds its fields to JSON output.
 //! * [`settings`]: translates its configuration files.
+//! * [`supervision`]: wraps the supervision crate in the types of `quorate::actors::supervision`.
 //!
 //! The formats that this module reads are frozen. `docs/upgrade.md` says what users get, and `tests/releases` holds
 //! data that the releases wrote.
 
+#[cfg(feature = "server")]
 mod change;
+#[cfg(feature = "server")]
 pub(crate) mod commands;
+#[cfg(feature = "server")]
 mod format1;
+#[cfg(feature = "server")]
 mod groups;
+#[cfg(feature = "server")]
 pub(crate) mod migration;
+#[cfg(feature = "server")]
 pub(crate) mod protocol;
+#[cfg(feature = "server")]
 pub(crate) mod settings;
+pub mod supervision;
+#[cfg(feature = "server")]
 mod types;

@@ -12,6 +12,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
+use actix_supervision::{ActorSlot, AnyChild, Child, FutureActor, Port, Registry, Tree, TreeRef};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 
@@ -41,9 +42,7 @@ use crate::actors::common::store::LocalStore;
 use crate::actors::common::timings::Timings;
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::shard::raft_peer::Suspect;
-use crate::actors::supervision::{
-    ActorSlot, Child, ChildSpec, FutureActor, Port, Registry, Strategy, Supervisor, SupervisorRef,
-};
+use crate::compat;
 use crate::logic::cluster::{ClusterMap, all_shards, system_shard};
 use crate::logic::founding::Founding;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
@@ -69,8 +68,9 @@ const ROOT: &str = "node";
 /// A dropped node stops in the background, as if its process had crashed. Its address and data directory are in use
 /// until then; [`stop`](Self::stop) waits for that.
 pub struct Node {
-    root: SupervisorRef,
+    root: TreeRef,
     shared: Arc<Shared>,
+    registry: Arc<compat::supervision::Registry>,
     shards: Vec<ShardPorts>,
     failures: UnboundedReceiver<Failure>,
     _watchdog: Box<dyn Any>,
@@ -145,7 +145,8 @@ impl Node {
         let (storage, close_log, recovered) =
             Storage::open(&config, id, environment, &*files, &timings, fatal_errors.clone())?;
         let registry = Registry::new(environment.random());
-        let watchdog = environment.start_watchdog(&config, &registry).map_err(no_thread)?;
+        let public_registry = compat::supervision::Registry::wrap(&registry);
+        let watchdog = environment.start_watchdog(&config, &public_registry).map_err(no_thread)?;
         let router = router(&config, id, store, map);
         let host_state = host_state(&config, &router, &recovered)?;
         let clock = environment.clock();
@@ -181,13 +182,23 @@ impl Node {
 
         let (root, shards) = assemble(environment, &shared, files, recovered).await?;
         let failing = shared.clone();
+        // With a callback, a failed root does not end the process, which may be that of another program.
         let root = root.on_give_up(move |exit| {
             failing.fail(INTERNAL, format!("the node's actors failed too often: {exit}"));
         });
-        let root = root.start(&shared.registry);
+        let root = root.start_in(&shared.registry);
         let close_log = Some(close_log);
         // If this future is dropped while it waits, so is the node, which stops its actors.
-        let mut node = Node { root, shared, shards, failures, _watchdog: watchdog, close_log, _lock: lock };
+        let mut node = Node {
+            root,
+            shared,
+            registry: public_registry,
+            shards,
+            failures,
+            _watchdog: watchdog,
+            close_log,
+            _lock: lock,
+        };
         let started = tokio::select! {
             biased;
             Some(failure) = node.failures.recv() => {
@@ -201,8 +212,8 @@ impl Node {
     }
 
     /// The registry of its actors, with their states and injected faults.
-    pub fn registry(&self) -> &Arc<Registry> {
-        &self.shared.registry
+    pub fn registry(&self) -> &Arc<compat::supervision::Registry> {
+        &self.registry
     }
 
     /// The faults that are injected into its links to other nodes. Links to nodes that join later are added.
@@ -239,7 +250,7 @@ async fn assemble(
     shared: &Arc<Shared>,
     files: Arc<dyn NodeFiles>,
     mut recovered: Recovered,
-) -> Result<(Supervisor, Vec<ShardPorts>), Failure> {
+) -> Result<(Tree, Vec<ShardPorts>), Failure> {
     let config = &shared.config;
     let policy = settings::restart_policy(config);
     let shards: BTreeMap<ShardId, Shard> = all_shards(config.cluster.shards)
@@ -253,17 +264,16 @@ async fn assemble(
     let system = system_shard(config.cluster.shards);
     let system = ports.iter().find(|ports| ports.shard == system).expect("every node knows all shards");
 
-    let replica = Arc::new(move |shard: ShardId, state| Child::from(shards[&shard].replica(state)));
-    let mut root = Supervisor::new(ROOT, Strategy::OneForOne)
-        .policy(policy.clone())
-        .progress_timeout(settings::progress_timeout(settings::hang_timeout(config)));
+    let replica = Arc::new(move |shard: ShardId, state| AnyChild::from(shards[&shard].replica(state)));
+    let timeout = settings::progress_timeout(settings::hang_timeout(config));
+    let mut root = Tree::new(ROOT).policy(policy.clone()).start_timeout(timeout).hang_timeout(timeout);
     for shard in all_shards(config.cluster.shards) {
         if shared.host_state.presence(shard) == Presence::Here {
             root = root.child(replica(shard, recovered.shards.remove(&shard).unwrap_or_default()));
         }
     }
     let seed = environment.random();
-    let mut links = Supervisor::new("links", Strategy::OneForOne).policy(policy.clone());
+    let mut links = Tree::new("links").policy(policy.clone());
     for other in config.cluster.nodes.iter().filter(|node| node.id != shared.node) {
         links = links.child(link(shared, &alarms, seed, other.id));
     }
@@ -276,23 +286,22 @@ async fn assemble(
         snapshot_writer: shared.snapshot_writer.clone(),
         disk: environment.background("cluster-map").map_err(no_thread)?,
         save: Arc::new(move |map| files.write_map(map).map_err(|error| error.to_string())),
-        replicas: root.handle(),
+        replicas: compat::supervision::SupervisorRef::wrap(root.handle()),
         assemble: replica,
-        links: links.handle(),
+        links: compat::supervision::SupervisorRef::wrap(links.handle()),
         link: {
             let shared = shared.clone();
             Arc::new(move |node| link(&shared, &alarms, seed, node))
         },
         stop_node: stop_node(shared),
     };
-    let host = ChildSpec::new("host", move |_| Host::new(host.clone())).slot(&shared.host);
+    let host = Child::new("host", move |_| Host::new(host.clone())).slot(&shared.host);
     root = root.child(host).child(controller(shared, system)).child(admin(shared, &ports));
     if config.mapreduce.enabled {
         // The coordinator and the worker have separate supervisors, so that a failing coordinator does not stop the
         // worker's attempts. A failure of MapReduce must not stop the store.
         let coordinator = mapreduce::coordinator(shared, system, environment.wall_clock());
-        let coordinator =
-            Supervisor::new("mapreduce", Strategy::OneForOne).policy(policy.clone()).child(coordinator);
+        let coordinator = Tree::new("mapreduce").policy(policy.clone()).child(coordinator);
         root = root.child(coordinator.unlimited_restarts());
         if config.mapreduce.worker
             && let Some(worker) = worker(shared).await?
@@ -362,7 +371,7 @@ fn host_state(config: &Config, router: &Router, recovered: &Recovered) -> Result
     Ok(HostState::new(replicas, founding))
 }
 
-fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> ChildSpec<Admin> {
+fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
     let admin = ActorSlot::new("admin");
     shared.router.register(Service::Admin, Incoming::sink(admin.port()));
     let (config, storage) = (&shared.config, &shared.storage);
@@ -371,7 +380,7 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> ChildSpec<Admin> {
         node: shared.node,
         level: config.internal.level,
         clock: shared.clock.clone(),
-        registry: shared.registry.clone(),
+        registry: compat::supervision::Registry::wrap(&shared.registry),
         root: ROOT.to_owned(),
         shards: ports.to_vec(),
         host_state: shared.host_state.clone(),
@@ -381,12 +390,12 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> ChildSpec<Admin> {
         chaos: config.chaos.enabled.then(chaos),
     };
     let timings = shared.timings.clone();
-    ChildSpec::new("admin", move |_| Admin::new(spec.clone()).with_timings(timings.clone()))
+    Child::new("admin", move |_| Admin::new(spec.clone()).with_timings(timings.clone()))
         .slot(&admin)
         .unlimited_restarts()
 }
 
-fn controller(shared: &Arc<Shared>, system: &ShardPorts) -> ChildSpec<Controller> {
+fn controller(shared: &Arc<Shared>, system: &ShardPorts) -> Child<Controller> {
     let controller = ActorSlot::new("controller");
     shared.router.register(Service::Controller, Incoming::sink(controller.port()));
     let config = &shared.config;
@@ -398,9 +407,7 @@ fn controller(shared: &Arc<Shared>, system: &ShardPorts) -> ChildSpec<Controller
         router: shared.router.clone(),
         first_token: has_users.then(token),
     };
-    ChildSpec::new("controller", move |_| Controller::new(spec.clone()))
-        .slot(&controller)
-        .unlimited_restarts()
+    Child::new("controller", move |_| Controller::new(spec.clone())).slot(&controller).unlimited_restarts()
 }
 
 /// Returns the function with which the host actor stops the node.
@@ -423,7 +430,7 @@ fn stop_node(shared: &Arc<Shared>) -> Arc<dyn Fn(ExitReason) + Send + Sync> {
 }
 
 /// Builds the MapReduce worker of the node. Returns `None` if the disk is too full to create its directory.
-async fn worker(shared: &Arc<Shared>) -> Result<Option<Supervisor>, Failure> {
+async fn worker(shared: &Arc<Shared>) -> Result<Option<Tree>, Failure> {
     let (config, address) = (&shared.config, shared.address.clone());
     let directory = config.data_dir(shared.node).join(&config.mapreduce.dir);
     let store = match TaskStore::open(&directory) {
@@ -449,7 +456,7 @@ async fn worker(shared: &Arc<Shared>) -> Result<Option<Supervisor>, Failure> {
 }
 
 /// Creates the link to another node. `alarms` learn when its process seems to have ended.
-fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: NodeId) -> Child {
+fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: NodeId) -> AnyChild {
     let settings = settings::net(&shared.config);
     // The queue survives a restart of the link, so senders are not affected.
     let outbound = shared.router.outbound(to).unwrap_or_else(|| Outbound::new(&settings, false));
@@ -460,7 +467,7 @@ fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: Node
     };
     let hello = Hello { address: shared.address.clone(), ..shared.router.me().hello() };
     let (shared, alarms) = (shared.clone(), alarms.clone());
-    ChildSpec::new(format!("link-{}", to.0), move |context| {
+    Child::new(format!("link-{}", to.0), move |context| {
         let link = Link {
             to,
             router: shared.router.clone(),

@@ -6,15 +6,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_supervision::{Child, FutureActor, Place, Tree};
+
 use self::clerks::UserClerks;
 use super::assembly::shared::Shared;
 use super::config::{Config, EtcdConfig, EtcdPortConfig, settings};
 use super::exit::Failure;
 use super::security::is_loopback;
 use crate::actors::cluster::admin::ShardPorts;
-use crate::actors::common::listener::{Serve, bind, server};
+use crate::actors::common::listener::{Serve, bind, server_on};
 use crate::actors::etcd::{Gateway, GatewaySpec};
-use crate::actors::supervision::{ChildSpec, FutureActor, Strategy, Supervisor};
 use crate::logic::etcd::auth::Policy;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::ids::{NodeId, ShardId};
@@ -101,7 +102,7 @@ pub(super) fn supervisor(
     port: EtcdPortConfig,
     shards: &[ShardPorts],
     seed: u64,
-) -> Result<Supervisor, Failure> {
+) -> Result<Tree, Failure> {
     let (config, keys) = (&shared.config, keyspace(&shared.config, &port));
     let EtcdPortConfig { address, name } = port;
     let is_further = config.etcd.ports.iter().any(|port| port.name == name);
@@ -136,17 +137,17 @@ pub(super) fn supervisor(
     let metrics = shared.etcd_metrics.of_port(&label);
     let port = EtcdPort::new(gateway.clone(), tls, net.handshake_timeout, max_request_bytes, metrics);
     let serve: Serve = Arc::new(move |accepted| Box::pin(port.clone().serve(accepted)));
-    let server = server("server", policy.clone(), move || {
+    let server = server_on(vec![Place::Here], "server", policy.clone(), move || {
         let (transport, address, net, serve) =
             (transport.clone(), address.clone(), net.clone(), serve.clone());
         async move { Ok((bind(&*transport, &address, &net).await?, serve)) }
     });
     let monitored = gateway.clone();
-    Ok(Supervisor::new(label, Strategy::OneForOne)
+    Ok(Tree::new(label)
         .policy(policy)
         .child(clerks_supervisor)
-        .child(ChildSpec::new("monitor", move |_| FutureActor::new(monitored.clone().run_monitor())))
-        .child(ChildSpec::new("feed", move |_| FutureActor::new(gateway.clone().run_feed())))
+        .child(Child::new("monitor", move |_| FutureActor::new(monitored.clone().run_monitor())))
+        .child(Child::new("feed", move |_| FutureActor::new(gateway.clone().run_feed())))
         .child(server))
 }
 

@@ -6,6 +6,7 @@ pub mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_supervision::{ActorSlot, AnyChild, Child, FutureActor, Tree};
 use tokio::time::sleep;
 
 use self::worker::WorkerOptions;
@@ -24,7 +25,6 @@ use crate::actors::mapreduce::shuffle_client::{Fetcher, ShuffleClient, ShuffleCl
 use crate::actors::mapreduce::shuffle_server::{ShuffleServer, ShuffleServerSpec};
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::mapreduce::worker::{WorkerActor, WorkerSpec};
-use crate::actors::supervision::{ActorSlot, Child, ChildSpec, FutureActor, Strategy, Supervisor};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
 use crate::logic::clerk::ClerkError;
@@ -44,7 +44,7 @@ const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const USERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds the coordinator of a node. It is active while the node leads the system shard, and stores jobs there.
-pub(super) fn coordinator(shared: &Shared, system: &ShardPorts, wall_clock: WallClock) -> Child {
+pub(super) fn coordinator(shared: &Shared, system: &ShardPorts, wall_clock: WallClock) -> AnyChild {
     let spec = CoordinatorSpec {
         node: shared.node,
         clock: shared.clock.clone(),
@@ -55,7 +55,7 @@ pub(super) fn coordinator(shared: &Shared, system: &ShardPorts, wall_clock: Wall
     };
     let slot = ActorSlot::new("coordinator");
     shared.router.register(Service::Coordinator, Incoming::sink(slot.port()));
-    ChildSpec::new("coordinator", move |_| CoordinatorActor::new(spec.clone())).slot(&slot).into()
+    Child::new("coordinator", move |_| CoordinatorActor::new(spec.clone())).slot(&slot).into()
 }
 
 /// Builds the supervisor of a worker, in a node or in its own process. `store` keeps its output, and `address` returns
@@ -70,7 +70,7 @@ pub(super) async fn worker(
     router: Arc<Router>,
     address: Arc<dyn Fn() -> String + Send + Sync>,
     policy: RestartPolicy,
-) -> Result<Supervisor, Failure> {
+) -> Result<Tree, Failure> {
     let slots = if options.slots == 0 { cpus() } else { options.slots };
     let memory = usize::try_from(options.memory_bytes).unwrap_or(usize::MAX);
     let client = connect(&options, &net).await?;
@@ -91,9 +91,9 @@ pub(super) async fn worker(
     // No token is needed, because the connection uses a node certificate.
     let (cluster, transport, token) = (options.cluster, options.transport, Token::default());
     let shuffle_client = ShuffleClientSpec { cluster, net, transport, token };
-    let mut supervisor = Supervisor::new("worker", Strategy::OneForOne).policy(policy);
+    let mut supervisor = Tree::new("worker").policy(policy);
     if !knows_users {
-        supervisor = supervisor.child(ChildSpec::new("users", move |_| {
+        supervisor = supervisor.child(Child::new("users", move |_| {
             FutureActor::new(update_users(client.clone(), router.clone()))
         }));
     }
@@ -101,13 +101,12 @@ pub(super) async fn worker(
         let incarnation = WorkerIncarnation { worker: store.worker(), boot: fastrand::u64(1..) };
         WorkerActor::new(tasks.clone(), incarnation, store.jobs())
     };
-    let shuffle_client =
-        ChildSpec::new("shuffle-client", move |_| ShuffleClient::new(shuffle_client.clone()));
-    let shuffle_server = ChildSpec::new("shuffle-server", move |_| ShuffleServer::new(server.clone()));
+    let shuffle_client = Child::new("shuffle-client", move |_| ShuffleClient::new(shuffle_client.clone()));
+    let shuffle_server = Child::new("shuffle-server", move |_| ShuffleServer::new(server.clone()));
     Ok(supervisor
         .child(shuffle_client.slot(&fetching))
         .child(shuffle_server.slot(&serving))
-        .child(ChildSpec::new("tasks", tasks)))
+        .child(Child::new("tasks", tasks)))
 }
 
 /// Creates the client with which a worker sends requests to the cluster.

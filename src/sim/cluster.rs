@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use actix_supervision::Registry;
 use tokio::sync::{Notify, oneshot};
 
 use super::machine::Machine;
@@ -16,8 +17,8 @@ use super::shard_view::Replica;
 use super::trace::{Kind, Who};
 use super::watch::Watch;
 use crate::actors::cluster::admin::PeerLinkFaults;
-use crate::actors::supervision::Registry;
 use crate::client::{Client, ClientOptions};
+use crate::compat;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterChange, ClusterMap, all_shards};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
@@ -273,8 +274,10 @@ impl Cluster {
             let failure = match Node::start_in(&*machine, &config, node).await {
                 Err(failure) => failure,
                 Ok(mut running) => {
-                    let handles =
-                        Handles { registry: running.registry().clone(), links: running.link_faults() };
+                    let handles = Handles {
+                        registry: running.registry().inner().clone(),
+                        links: running.link_faults(),
+                    };
                     *state.borrow_mut() = ProcessState::Up(handles);
                     tokio::select! {
                         biased;
@@ -362,7 +365,12 @@ impl Cluster {
     }
 
     /// The actor registry of a node, to inject panics and stalls; `None` while the node is not up.
-    pub fn registry(&self, node: NodeId) -> Option<Arc<Registry>> {
+    pub fn registry(&self, node: NodeId) -> Option<Arc<compat::supervision::Registry>> {
+        self.actors(node).as_ref().map(compat::supervision::Registry::wrap)
+    }
+
+    /// Like [`registry`](Self::registry), with the type of the supervision crate.
+    pub(super) fn actors(&self, node: NodeId) -> Option<Arc<Registry>> {
         self.handles(node).map(|handles| handles.registry)
     }
 
@@ -446,7 +454,7 @@ mod tests {
                 let leader = cluster.wait_for_leader(Duration::from_secs(5)).await.expect("a leader");
                 let term = || cluster.watch().replica(leader, |replica| replica.term).expect("it is up");
                 let before = term();
-                let registry = cluster.registry(leader).expect("it is up");
+                let registry = cluster.actors(leader).expect("it is up");
                 let paths = registry.actors();
                 let raft = paths.iter().find(|path| path.ends_with("/raft")).expect("there is a Raft peer");
                 registry.crash(raft, crate::sim::panics::INJECTED_PANIC).expect("the Raft peer is running");
@@ -454,6 +462,25 @@ mod tests {
                 assert_eq!((cluster.leader(), term()), (Some(leader), before + 1), "{lease_reads}");
             });
         }
+    }
+
+    #[test]
+    fn an_actor_that_hangs_is_reported_as_hung() {
+        simulate(async || {
+            let limit = Duration::from_secs(60);
+            let cluster = Cluster::start(ClusterOptions::new(1, 1));
+            let node = cluster.wait_for_leader(limit).await.expect("a leader");
+            let client = cluster.client("client", |_| {}).await.expect("the client starts");
+            let registry = cluster.actors(node).expect("it is up");
+            registry.stall("node/host", Duration::MAX).expect("the host is running");
+            cluster.run_for(2 * limit).await;
+
+            let host = registry.status("node/host").expect("the path exists");
+            assert_eq!(host.last_exit, Some(actix_supervision::Exit::Hung(limit)));
+            let tree = client.tree(node).await.expect("the node answers");
+            let host = tree.children.iter().find(|child| child.name == "host").expect("it is listed");
+            assert_eq!(host.last_cause.as_deref(), Some("hung: no progress for 60s"));
+        });
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::disk::{DiskLatency, run_log};
 use crate::actors::common::background::{Background, Job, perform};
 use crate::actors::common::clock::{NodeClock, Skew, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
-use crate::actors::supervision::Registry;
+use crate::compat;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
@@ -180,7 +180,7 @@ impl Environment for Machine {
         Ok(Background::queue(move |job| drop(jobs.send(job))))
     }
 
-    fn start_watchdog(&self, _: &Config, _: &Arc<Registry>) -> io::Result<Box<dyn Any>> {
+    fn start_watchdog(&self, _: &Config, _: &Arc<compat::supervision::Registry>) -> io::Result<Box<dyn Any>> {
         // No thread is ever blocked here: hangs are simulated as frozen processes and stalled actors.
         Ok(Box::new(()))
     }

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::sync::Once;
 
-use crate::actors::supervision::current_actor;
+use actix_supervision::current_actor;
 
 /// The message of an injected panic.
 pub const INJECTED_PANIC: &str = "injected panic";

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
+use actix_supervision::panic_text;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -20,7 +21,6 @@ use super::trace::Line;
 use super::watch::Violation;
 use super::watchers::{self, Watcher};
 use super::workload::{WorkloadClient, WorkloadOptions, check_history, read_all};
-use crate::actors::supervision::panic_text;
 use crate::client::Client;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 

@@ -5,12 +5,12 @@ pub(crate) mod fake;
 use std::future::Future;
 use std::rc::Rc;
 
+use actix_supervision::{ActorSlot, Child, Port, Registry, Tree};
 use bytes::Bytes;
 use tokio::task::LocalSet;
 
 use self::fake::FakeCluster;
 use super::*;
-use crate::actors::supervision::{ActorSlot, ChildSpec, Port, Registry, Strategy, Supervisor};
 use crate::logic::access::Token;
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::op::{Command, Op, OpResult, Record, Reply};
@@ -44,8 +44,8 @@ async fn rig(options: ClerkOptions) -> Rig {
     let settings = ClerkSettings { clerk, net, transport, token: Token::default() };
     let slot = ActorSlot::new("clerk");
     let registry = Registry::new(1);
-    let child = ChildSpec::new("clerk", move |_| ClerkActor::new(settings.clone())).slot(&slot);
-    let root = Supervisor::new("client", Strategy::OneForOne).child(child).start(&registry);
+    let child = Child::new("clerk", move |_| ClerkActor::new(settings.clone())).slot(&slot);
+    let root = Tree::new("client").on_give_up(|_| {}).child(child).start_in(&registry);
     root.ready().await.expect("it starts");
     Rig { network, cluster, registry, calls: slot.port(), _slot: slot }
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use actix::prelude::*;
+use actix_supervision::Port;
 
 use copies::Copies;
 pub use disk_use::DiskUse;
@@ -17,12 +18,12 @@ use super::host_state::{HostState, Presence};
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::NodeClock;
 use crate::actors::common::timings::Timings;
-use crate::actors::supervision::{Port, Registry};
+use crate::compat;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Frozen;
 use crate::logic::kv::op::{Outcome, Revision};
-use crate::messages::admin::{AdminReply, AdminRequest, Chaos, NodeStatus, ShardStatus};
+use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus, ShardStatus};
 use crate::messages::client::{Answer, RequestBody, ServerError};
 use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::faults::LinkFaults;
@@ -72,7 +73,7 @@ pub struct AdminSpec {
     /// Time since the node started.
     pub clock: NodeClock,
     /// The supervision tree.
-    pub registry: Arc<Registry>,
+    pub registry: Arc<compat::supervision::Registry>,
     /// Name of the tree's root.
     pub root: String,
     /// The shards.
@@ -160,9 +161,9 @@ impl Admin {
     }
 
     fn tree(&self) -> Result<Answer, ServerError> {
-        let tree = self.spec.registry.status(&self.spec.root);
+        let tree = self.spec.registry.inner().status(&self.spec.root);
         let tree = tree.ok_or_else(|| ServerError::Invalid("the node is shutting down".into()))?;
-        reply(AdminReply::Tree(tree))
+        reply(AdminReply::Tree(ActorStatus::of(tree)))
     }
 
     fn transfer(
@@ -194,14 +195,15 @@ impl Admin {
             ServerError::Invalid("fault injection is off: set `[chaos] enabled = true` and restart".into())
         })?;
         tracing::warn!(target: LOG, ?chaos, "fault injected");
+        let registry = self.spec.registry.inner();
         match chaos {
             Chaos::Panic { actor } => {
                 let path = self.pick(actor)?;
-                self.spec.registry.crash(&path, "injected panic").map_err(|e| invalid(&e))?;
+                registry.crash(&path, "injected panic").map_err(|e| invalid(&e))?;
             }
             Chaos::Hang { actor, ms } => {
                 let path = self.pick(actor)?;
-                self.spec.registry.hang(&path, Duration::from_millis(ms)).map_err(|e| invalid(&e))?;
+                registry.block(&path, Duration::from_millis(ms)).map_err(|e| invalid(&e))?;
             }
             Chaos::LinkDelay { peer, ms } => link(tools, peer)?.set_delay_ms(ms),
             Chaos::LinkDrop { peer, permille } => link(tools, peer)?.set_drop_permille(permille),
@@ -218,7 +220,7 @@ impl Admin {
         if actor != "*" {
             return Ok(actor);
         }
-        let actors = self.spec.registry.actors();
+        let actors = self.spec.registry.inner().actors();
         let picked = fastrand::choice(actors.iter()).cloned();
         picked.ok_or_else(|| ServerError::Invalid("no actor is running".into()))
     }
@@ -277,7 +279,7 @@ async fn status(spec: AdminSpec) -> NodeStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: spec.level,
         uptime_ms: u64::try_from(spec.clock.now().as_millis()).unwrap_or(u64::MAX),
-        restarts: spec.registry.total_restarts(),
+        restarts: spec.registry.inner().total_restarts(),
         disk_bytes: spec.disk_use.bytes().await,
         memory_bytes: (spec.memory_used)(),
         notes: spec.notes.into_iter().chain(spec.host_state.note()).collect(),

@@ -14,12 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::prelude::*;
+use actix_supervision::Port;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::store::{LocalStore, StoreError};
-use crate::actors::supervision::Port;
 use crate::logic::access::{Access, Token, User, Users};
 use crate::logic::cluster::{ClusterChange, ClusterMap, MAP_KEY, REPLACED_KEY, Replaced};
 use crate::logic::features::USERS;

@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use actix_supervision::{AnyChild, ChildError};
 use tokio::sync::oneshot;
 
 use super::host_state::{HostState, Presence};
 use crate::actors::common::background::Background;
-use crate::actors::supervision::{Child, ChildError, SupervisorRef};
+use crate::compat;
 use crate::logic::cluster::{ClusterMap, Groups, Member};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::raft::entry::Incarnation;
@@ -53,13 +54,13 @@ pub struct HostSpec {
     /// Writes the map.
     pub save: SaveMap,
     /// The supervisor of the replicas.
-    pub replicas: SupervisorRef,
+    pub replicas: compat::supervision::SupervisorRef,
     /// Builds a replica with this initial state.
-    pub assemble: Arc<dyn Fn(ShardId, RecoveredShard) -> Child + Send + Sync>,
+    pub assemble: Arc<dyn Fn(ShardId, RecoveredShard) -> AnyChild + Send + Sync>,
     /// The supervisor of the links.
-    pub links: SupervisorRef,
+    pub links: compat::supervision::SupervisorRef,
     /// Builds the link to a node.
-    pub link: Arc<dyn Fn(NodeId) -> Child + Send + Sync>,
+    pub link: Arc<dyn Fn(NodeId) -> AnyChild + Send + Sync>,
     /// Stops the node, for the given reason.
     pub stop_node: Arc<dyn Fn(ExitReason) + Send + Sync>,
 }
@@ -155,7 +156,7 @@ impl Host {
     fn launch(&self, shard: ShardId, state: RecoveredShard) {
         self.spec.host_state.set(shard, Presence::Here, state.incarnation);
         // If it does not start, its supervisor restarts it or ends the node.
-        self.spec.replicas.start_child((self.spec.assemble)(shard, state));
+        self.spec.replicas.inner().start_child((self.spec.assemble)(shard, state));
     }
 
     fn save(&self, map: ClusterMap) -> impl Future<Output = Result<(), String>> + use<> {
@@ -173,7 +174,7 @@ impl Host {
         let connected = self.spec.router.connected();
         for node in self.spec.router.peers().into_iter().filter(|node| !connected.contains(node)) {
             // If the link exists already, nothing happens.
-            self.spec.links.start_child((self.spec.link)(node));
+            self.spec.links.inner().start_child((self.spec.link)(node));
         }
         if map.number > self.saved {
             let before = std::mem::replace(&mut self.saved, map.number);
@@ -226,7 +227,8 @@ impl Host {
         self.spec.host_state.set(shard, Presence::Deleting, incarnation);
         let spec = self.spec.clone();
         let gone = async move {
-            if spec.replicas.stop_child(replica_name(shard)).await == Err(ChildError::SupervisorGone) {
+            let stopped = spec.replicas.inner().stop_child(replica_name(shard)).await;
+            if stopped == Err(ChildError::SupervisorGone) {
                 return Err("the node is stopping".to_owned());
             }
             replace(spec.wal, shard, incarnation).await?;

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use actix::Message;
+use actix_supervision::Port;
 use prometheus::{Histogram, HistogramTimer};
 
-use crate::actors::supervision::Port;
 use crate::logic::access::Users;
 use crate::logic::kv::op::Op;
 use crate::messages::client::{Answer, Response, ServerError};

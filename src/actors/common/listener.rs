@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use actix_supervision::{Child, FutureActor, Place, Tree};
 use futures_util::future::LocalBoxFuture;
 
-use crate::actors::supervision::{ChildSpec, FutureActor, Place, Strategy, Supervisor};
+use crate::compat;
 use crate::logic::restart::RestartPolicy;
 use crate::net::NetSettings;
 use crate::net::listener::{Accepted, Listener};
@@ -38,11 +39,11 @@ pub fn server<F>(
     name: &str,
     policy: RestartPolicy,
     open: impl Fn() -> F + Send + Sync + 'static,
-) -> Supervisor
+) -> compat::supervision::Supervisor
 where
     F: Future<Output = Result<(Listener, Serve), String>> + 'static,
 {
-    server_on(vec![Place::Here], name, policy, open)
+    compat::supervision::Supervisor::wrap(server_on(vec![Place::Here], name, policy, open))
 }
 
 /// Like [`server`], with connections that run on these threads in turn. There must be at least one.
@@ -51,13 +52,13 @@ pub(crate) fn server_on<F>(
     name: &str,
     policy: RestartPolicy,
     open: impl Fn() -> F + Send + Sync + 'static,
-) -> Supervisor
+) -> Tree
 where
     F: Future<Output = Result<(Listener, Serve), String>> + 'static,
 {
-    let connections = Supervisor::new("connections", Strategy::OneForOne).policy(policy.clone());
+    let connections = Tree::new("connections").policy(policy.clone());
     let (supervisor, count) = (connections.handle(), Arc::new(AtomicU64::new(1)));
-    let listener = ChildSpec::prepared("listener", move |_| {
+    let listener = Child::prepared("listener", move |_| {
         let (opened, supervisor, count, places) = (open(), supervisor.clone(), count.clone(), places.clone());
         async move {
             let (listener, serve) = opened.await?;
@@ -65,11 +66,10 @@ where
                 let (number, serve) = (count.fetch_add(1, Ordering::Relaxed), serve.clone());
                 let connection = move |_: &_| FutureActor::new(serve(accepted));
                 let place = places[number as usize % places.len()].clone();
-                supervisor
-                    .start_child(ChildSpec::once(format!("connection-{number}"), connection).place(place));
+                supervisor.start_child(Child::once(format!("connection-{number}"), connection).place(place));
             };
             Ok::<_, String>(FutureActor::new(async move { match listener.run(start).await {} }))
         }
     });
-    Supervisor::new(name, Strategy::OneForOne).policy(policy).child(connections).child(listener)
+    Tree::new(name).policy(policy).child(connections).child(listener)
 }

@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use actix_supervision::Port;
 use futures_util::future::LocalBoxFuture;
 use prometheus::IntGauge;
 use prost::Message;
@@ -34,7 +35,6 @@ use self::feed::Feed;
 use self::monitor::Monitor;
 use self::restores::Restores;
 use super::clerk::Invoke;
-use super::supervision::Port;
 use crate::logic::access::Users;
 use crate::logic::clerk::{Action, Outcome};
 use crate::logic::etcd::auth::{Login, Policy};

@@ -16,13 +16,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::prelude::*;
+use actix_supervision::Port;
 
 use self::active::ActiveCoordinator;
 use super::journal::Journal;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::common::store::{LocalStore, StoreError};
-use crate::actors::supervision::Port;
 use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobTimeouts;
 use crate::messages::client::{RequestBody, ServerError};

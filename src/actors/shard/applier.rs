@@ -391,8 +391,9 @@ impl Handler<Freeze> for Applier {
 mod tests {
     use std::sync::Arc;
 
+    use actix_supervision::ActorSlot;
+
     use super::*;
-    use crate::actors::supervision::ActorSlot;
     use crate::logic::ids::ShardId;
     use crate::logic::kv::op::{Command, LogCommand, Range};
     use crate::logic::raft::membership::Membership;

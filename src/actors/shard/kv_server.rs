@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::prelude::*;
+use actix_supervision::Port;
 
 use super::replica::Replica;
 use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::timings::Timings;
-use crate::actors::supervision::Port;
 use crate::logic::admission::{self, Refusal};
 use crate::logic::features::OWNERS;
 use crate::logic::ids::{LogPosition, ShardId};
@@ -495,8 +495,9 @@ impl Handler<ServerMessage> for KvServer {
 
 #[cfg(test)]
 mod tests {
+    use actix_supervision::ActorSlot;
+
     use super::*;
-    use crate::actors::supervision::ActorSlot;
     use crate::logic::ids::{Index, NodeId};
     use crate::logic::kv::op::{Op, OpResult, Reply};
     use crate::messages::client::Response;

@@ -18,12 +18,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::prelude::*;
+use actix_supervision::Port;
 
 use super::observer::Observation;
 use super::replica::Replica;
 use super::snapshot_schedule::Schedule;
 use super::snapshots::SnapshotIo;
-use crate::actors::supervision::Port;
 use crate::logic::capacity::{Allowance, StoreLimit, Stored};
 use crate::logic::ids::{Index, LogPosition, NodeId};
 use crate::logic::raft::entry::{Entry, SnapshotMark};

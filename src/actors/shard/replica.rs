@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use actix_supervision::Port;
+
 use super::log_space::LogSpace;
 use super::observer::ObserverHandle;
 use super::store_size::StoreSize;
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
-use crate::actors::supervision::Port;
 use crate::logic::ids::ShardId;
 use crate::messages::shard::{ApplierMessage, PeerMessage, ServerMessage};
 use crate::net::router::Router;
@@ -61,7 +62,7 @@ impl Replica {
         let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::new(me.node) };
         let log = LogWriter::start(Arc::new(SimDisk::new(1)), options, Box::new(|_| {}));
         let (_, wal, _) = log.expect("an empty disk");
-        let nobody = crate::actors::supervision::ActorSlot::<tests::Nobody>::new("nobody");
+        let nobody = actix_supervision::ActorSlot::<tests::Nobody>::new("nobody");
         let thread = || Background::start("test").expect("a thread");
         Replica {
             shard,

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use actix_supervision::Port;
 use parking_lot::Mutex;
 
 use super::restore::restore;
 use crate::actors::common::background::Background;
-use crate::actors::supervision::Port;
 use crate::logic::ids::LogPosition;
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Chunk;
@@ -184,9 +184,9 @@ impl SnapshotIo {
 #[cfg(test)]
 mod tests {
     use actix::{Actor, Context, Handler};
+    use actix_supervision::ActorSlot;
 
     use super::*;
-    use crate::actors::supervision::ActorSlot;
     use crate::logic::ids::{NodeId, ShardId};
     use crate::logic::raft::entry::SnapshotMeta;
     use crate::logic::raft::membership::Membership;

@@ -9,10 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
+use actix_supervision::Port;
 
 use super::replica::Replica;
 use super::watching::{FeedMessage, WatchCounts, WatchMessage, Watcher};
-use crate::actors::supervision::Port;
 use crate::logic::kv::Journal;
 use crate::logic::kv::op::{Changes, Op, OpResult, Outcome, Reply};
 use crate::logic::watch::{Ended, Watchers};

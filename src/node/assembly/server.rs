@@ -4,11 +4,11 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_supervision::{Place, Tree};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
 use crate::actors::common::listener::{Serve, bind, server_on};
-use crate::actors::supervision::{Place, Supervisor};
 use crate::compat::protocol::FirstProtocol;
 use crate::logic::restart::RestartPolicy;
 use crate::net::handshake::HandshakeError;
@@ -100,12 +100,12 @@ pub(crate) struct Server {
 
 impl Server {
     /// Returns the supervisor of the listener and its connections.
-    pub(crate) fn supervisor(self) -> Supervisor {
+    pub(crate) fn supervisor(self) -> Tree {
         self.supervisor_on(vec![Place::Here])
     }
 
     /// Like [`supervisor`](Self::supervisor), with connections on these threads.
-    pub(crate) fn supervisor_on(self, places: Vec<Place>) -> Supervisor {
+    pub(crate) fn supervisor_on(self, places: Vec<Place>) -> Tree {
         let Server { address, listening, transport, net, router, failures, policy } = self;
         let settings = net.clone();
         // Keeps repeated rejections from filling the log.
@@ -138,11 +138,11 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
+    use actix_supervision::Registry;
     use tokio::sync::mpsc::unbounded_channel;
     use tokio::task::LocalSet;
 
     use super::*;
-    use crate::actors::supervision::Registry;
     use crate::logic::ids::NodeId;
     use crate::messages::wire::Hello;
     use crate::net::handshake::{Identity, client_hello};
@@ -184,7 +184,7 @@ mod tests {
                 failures,
                 policy: RestartPolicy::default(),
             };
-            let server = server.supervisor().start(&Registry::new(1));
+            let server = server.supervisor().on_give_up(|_| {}).start_in(&Registry::new(1));
             server.ready().await.expect("it listens");
             let client = Hello { peer_store: 99, ..client_hello("") };
             let opened = dial(&*network.host("client"), "n1:1", &client, None, &net).await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use actix_supervision::{ActorSlot, Child, Place, Port, Strategy, Tree};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -23,7 +24,6 @@ use crate::actors::shard::snapshot_schedule::Schedule;
 use crate::actors::shard::snapshots::SnapshotIo;
 use crate::actors::shard::store_size::StoreSize;
 use crate::actors::shard::watch_server::{WatchServer, WatchServerSpec};
-use crate::actors::supervision::{ActorSlot, ChildSpec, Place, Port, Strategy, Supervisor};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::raft::entry::Incarnation;
@@ -171,7 +171,7 @@ impl Shard {
     }
 
     /// Assembles a replica. `recovered` is its state in the log.
-    pub(super) fn replica(&self, recovered: RecoveredShard) -> Supervisor {
+    pub(super) fn replica(&self, recovered: RecoveredShard) -> Tree {
         let disk = Arc::new(ShardDisk {
             shard: self.config.shard,
             wal: self.shared.storage.wal.clone(),
@@ -196,7 +196,8 @@ impl Shard {
             observer: shared.observer.clone(),
             stop_node: Arc::new(move |reason| shared.fail(DAMAGED, reason)),
         };
-        Supervisor::new(replica_name(self.config.shard), Strategy::OneForAll)
+        Tree::new(replica_name(self.config.shard))
+            .strategy(Strategy::OneForAll)
             .policy(settings::restart_policy(&self.shared.config))
             .place(self.place.clone())
             .child(self.applier_child(replica.clone(), disk.clone()))
@@ -207,7 +208,7 @@ impl Shard {
 
     /// The watch server has a supervisor of its own, which never gives up. So it restarts with the other actors of the
     /// replica, but they do not restart with it.
-    fn watch_child(&self, replica: Replica) -> Supervisor {
+    fn watch_child(&self, replica: Replica) -> Tree {
         let counts = self.shared.host_state.watches(replica.shard);
         let spec = WatchServerSpec {
             replica,
@@ -215,17 +216,16 @@ impl Shard {
             counts,
             max_polls: MAX_PENDING_REQUESTS,
         };
-        let server =
-            ChildSpec::new("server", move |context| WatchServer::new(spec.clone(), context.generation));
-        Supervisor::new("watch", Strategy::OneForOne)
+        let server = Child::new("server", move |context| WatchServer::new(spec.clone(), context.generation));
+        Tree::new("watch")
             .policy(settings::restart_policy(&self.shared.config))
             .child(server.slot(&self.watches).unlimited_restarts())
     }
 
-    fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> ChildSpec<Applier> {
+    fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> Child<Applier> {
         let watches = self.watches.port();
         let timeout = settings::applier_timeout(&self.shared.config);
-        ChildSpec::prepared("applier", move |_| {
+        Child::prepared("applier", move |_| {
             let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
             async move {
                 let state = disk.read().await?;
@@ -240,7 +240,7 @@ impl Shard {
         .slot(&self.applier)
     }
 
-    fn peer_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> ChildSpec<RaftPeer> {
+    fn peer_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> Child<RaftPeer> {
         let (shared, config) = (self.shared.clone(), self.config.clone());
         let Replica { snapshots, background, peer, .. } = replica.clone();
         let spec = RaftPeerSpec {
@@ -249,7 +249,7 @@ impl Shard {
             allowance: shared.allowance.clone(),
             led: Arc::default(),
         };
-        ChildSpec::fallible("raft", move |context| {
+        Child::fallible("raft", move |context| {
             let state = disk.take().ok_or("the applier has not read the log yet")?;
             // A quarter of the log is for entries before the snapshot, which slow followers need, a quarter for those
             // until the next snapshot starts, and half for those that arrive while it is written.
@@ -269,7 +269,7 @@ impl Shard {
         .slot(&self.peer)
     }
 
-    fn server_child(&self, replica: Replica) -> ChildSpec<KvServer> {
+    fn server_child(&self, replica: Replica) -> Child<KvServer> {
         let config = &self.shared.config;
         let spec = KvServerSpec {
             sharding: Sharding::new(config.cluster.shards),
@@ -281,10 +281,8 @@ impl Shard {
             timings: self.shared.timings.clone(),
         };
         let watches = self.watches.port();
-        ChildSpec::new("kv", move |_| {
-            KvServer::new(replica.clone(), spec.clone()).with_watches(watches.clone())
-        })
-        .slot(&self.server)
+        Child::new("kv", move |_| KvServer::new(replica.clone(), spec.clone()).with_watches(watches.clone()))
+            .slot(&self.server)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use actix_supervision::{ActorSlot, Registry};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::actors::cluster::admin::PeerLinkFaults;
@@ -12,7 +13,6 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::observer::ObserverHandle;
-use crate::actors::supervision::{ActorSlot, Registry};
 use crate::logic::capacity::{Allowance, Stored};
 use crate::logic::ids::NodeId;
 use crate::net::etcd::EtcdMetrics;

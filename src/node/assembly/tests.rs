@@ -1,11 +1,11 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use actix_supervision::Place;
 use futures_util::FutureExt;
 use tokio::task::LocalSet;
 
 use super::*;
-use crate::actors::supervision::Place;
 use crate::logic::cluster::Member;
 use crate::logic::ids::LogPosition;
 use crate::logic::raft::entry::{HardState, SnapshotMeta};

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use actix_supervision::{ActorSlot, Child, Port, Tree, TreeRef};
+
 use crate::actors::clerk::{ClerkActor, ClerkSettings, Invoke};
 use crate::actors::etcd::Clerks;
-use crate::actors::supervision::{ActorSlot, ChildSpec, Port, Strategy, Supervisor, SupervisorRef};
 use crate::logic::access::{Token, Users};
 use crate::logic::clerk::ClerkOptions;
 use crate::logic::etcd::auth::Login;
@@ -16,7 +17,7 @@ use crate::node::config::settings;
 pub(super) struct UserClerks {
     settings: ClerkSettings,
     router: Arc<Router>,
-    supervisor: SupervisorRef,
+    supervisor: TreeRef,
     own: ActorSlot<ClerkActor>,
     users: Mutex<Table>,
 }
@@ -36,7 +37,7 @@ struct UserClerk {
 
 impl UserClerks {
     /// Also returns the supervisor of the clerks.
-    pub(super) fn new(shared: &Shared, seed: u64) -> (Arc<UserClerks>, Supervisor) {
+    pub(super) fn new(shared: &Shared, seed: u64) -> (Arc<UserClerks>, Tree) {
         let net = settings::net(&shared.config);
         let clerk = ClerkOptions {
             endpoints: vec![shared.address.clone()],
@@ -45,8 +46,7 @@ impl UserClerks {
             seed,
             ..ClerkOptions::default()
         };
-        let supervisor =
-            Supervisor::new("clerks", Strategy::OneForOne).policy(settings::restart_policy(&shared.config));
+        let supervisor = Tree::new("clerks").policy(settings::restart_policy(&shared.config));
         let clerks = Arc::new(UserClerks {
             settings: ClerkSettings {
                 clerk,
@@ -63,14 +63,14 @@ impl UserClerks {
         (clerks, supervisor.child(own))
     }
 
-    fn child(&self, name: &str, login: Option<&Login>) -> ChildSpec<ClerkActor> {
+    fn child(&self, name: &str, login: Option<&Login>) -> Child<ClerkActor> {
         let (mut settings, router) = (self.settings.clone(), self.router.clone());
         if let Some(Login { user, .. }) = login {
             settings.token = Token::on_behalf_of(user);
             // Only writers may open a session, and transactions that only read need none.
             settings.clerk.stateless = user.access.write.is_empty();
         }
-        ChildSpec::new(name, move |_| ClerkActor::new(settings.clone()).within_node(router.clone()))
+        Child::new(name, move |_| ClerkActor::new(settings.clone()).within_node(router.clone()))
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use actix_supervision::{Registry, Watchdog};
 use tokio::sync::oneshot;
 
 use super::disk::{bytes_below, closer};
@@ -16,7 +17,7 @@ use super::resources::{Resources, neighbours};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
-use crate::actors::supervision::{Registry, Watchdog};
+use crate::compat;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
@@ -86,7 +87,11 @@ pub trait Environment {
     ///
     /// # Errors
     /// If no thread can be started.
-    fn start_watchdog(&self, config: &Config, registry: &Arc<Registry>) -> io::Result<Box<dyn Any>>;
+    fn start_watchdog(
+        &self,
+        config: &Config,
+        registry: &Arc<compat::supervision::Registry>,
+    ) -> io::Result<Box<dyn Any>>;
 
     /// Returns the observer of the shards' actors.
     fn observer(&self) -> ObserverHandle;
@@ -250,8 +255,12 @@ impl Environment for OperatingSystem {
         Background::start(name)
     }
 
-    fn start_watchdog(&self, config: &Config, registry: &Arc<Registry>) -> io::Result<Box<dyn Any>> {
-        Ok(Box::new(end_when_blocked(registry, settings::hang_timeout(config))?))
+    fn start_watchdog(
+        &self,
+        config: &Config,
+        registry: &Arc<compat::supervision::Registry>,
+    ) -> io::Result<Box<dyn Any>> {
+        Ok(Box::new(end_when_blocked(registry.inner(), settings::hang_timeout(config))?))
     }
 
     fn observer(&self) -> ObserverHandle {

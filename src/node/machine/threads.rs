@@ -3,7 +3,7 @@
 //! A message to another thread costs a wake-up, which is more than processing it. So work is spread only over
 //! processors that the node has to itself, and never over more threads than that.
 
-use crate::actors::supervision::Place;
+use actix_supervision::Place;
 
 /// The maximum number of threads by default. All shards share one log, which more threads would only wait for.
 const MAX_THREADS: usize = 16;

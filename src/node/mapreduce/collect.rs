@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_supervision::{ActorSlot, Child, Registry, Tree};
 use tokio::sync::oneshot;
 
 use super::FETCH_TIMEOUT;
@@ -16,7 +17,6 @@ use crate::actors::common::background::Background;
 use crate::actors::mapreduce::shuffle_client::{
     FetchError, Fetcher, Outputs, ShuffleClient, ShuffleClientSpec, Wanted,
 };
-use crate::actors::supervision::{ActorSlot, ChildSpec, Registry, Strategy, Supervisor};
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::mapreduce::coordinator::{JobState, JobStatus};
@@ -88,9 +88,11 @@ pub async fn collect(
     let slot = ActorSlot::<ShuffleClient>::new("shuffle-client");
     let (net, token) = (NetSettings::default(), client.token.clone());
     let spec = ShuffleClientSpec { cluster: String::new(), net, transport, token };
-    let child = ChildSpec::new("shuffle-client", move |_| ShuffleClient::new(spec.clone())).slot(&slot);
+    let child = Child::new("shuffle-client", move |_| ShuffleClient::new(spec.clone())).slot(&slot);
+    // The caller may be another program, which may starve this thread, and whose process must not end.
     let root =
-        Supervisor::new("collect", Strategy::OneForOne).child(child).start(&Registry::new(fastrand::u64(..)));
+        Tree::new("collect").start_timeout(Duration::MAX).hang_timeout(Duration::MAX).on_give_up(|_| {});
+    let root = root.child(child).start_in(&Registry::new(fastrand::u64(..)));
     let fetcher = Fetcher { port: slot.port(), retry_timeout: FETCH_TIMEOUT };
     let cancel = CancelOnDrop(Arc::default());
     let result = collect_with(&fetcher, client, job, output, &cancel.0).await;

@@ -49,14 +49,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::System;
+use actix_supervision::{Registry, Tree, TreeRef, Watchdog, install_panic_hook};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
 use crate::actors::mapreduce::task_store::TaskStore;
-use crate::actors::supervision::{
-    Registry, Strategy, Supervisor, SupervisorRef, Watchdog, install_panic_hook,
-};
+use crate::compat;
 use crate::logic::clerk::ClerkError;
 use crate::logic::features::NEWEST;
 use crate::logic::ids::NodeId;
@@ -122,8 +121,8 @@ impl WorkerOptions {
 
 /// A running worker, on the current thread's `LocalSet`. A dropped worker stops in the background.
 pub struct Worker {
-    root: SupervisorRef,
-    registry: Arc<Registry>,
+    root: TreeRef,
+    registry: Arc<compat::supervision::Registry>,
     _watchdog: Watchdog,
     endings: UnboundedReceiver<Failure>,
 }
@@ -185,8 +184,9 @@ impl Worker {
         let address = Arc::new(move || address.lock().clone());
         let (net, policy) = (NetSettings::default(), RestartPolicy::default());
         let worker = mapreduce::worker(options, store, net, router, address, policy).await?;
-        let root = Supervisor::new("process", Strategy::OneForOne)
-            .progress_timeout(progress_timeout(hang_timeout))
+        let root = Tree::new("process")
+            .start_timeout(progress_timeout(hang_timeout))
+            .hang_timeout(progress_timeout(hang_timeout))
             .child(server.supervisor())
             .child(worker)
             .on_give_up(move |exit| {
@@ -195,7 +195,8 @@ impl Worker {
             });
         let registry = Registry::new(fastrand::u64(..));
         let watchdog = end_when_blocked(&registry, hang_timeout).map_err(no_thread)?;
-        let root = root.start(&registry);
+        let root = root.start_in(&registry);
+        let registry = compat::supervision::Registry::wrap(&registry);
         let worker = Worker { root, registry, _watchdog: watchdog, endings };
         match worker.root.ready().await {
             Ok(()) => Ok(worker),
@@ -204,7 +205,7 @@ impl Worker {
     }
 
     /// Returns the registry of its actors, for their states and for fault injection.
-    pub fn registry(&self) -> &Arc<Registry> {
+    pub fn registry(&self) -> &Arc<compat::supervision::Registry> {
         &self.registry
     }
 
@@ -339,7 +340,8 @@ mod tests {
             let worker = Worker::start(options).await.expect("starting requires no cluster");
             worker
                 .registry()
-                .hang("process/worker/tasks", Duration::from_secs(30))
+                .inner()
+                .block("process/worker/tasks", Duration::from_secs(30))
                 .expect("the actor is running");
             worker.stop().await;
         });

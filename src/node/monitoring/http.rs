@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use actix_supervision::{Child, FutureActor, Place, Tree};
 use axum::extract::{Path, Request, State};
 use axum::http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, WWW_AUTHENTICATE,
@@ -36,8 +37,7 @@ use tokio::time::{interval, timeout};
 
 use self::connection::Activity;
 use super::cluster_status;
-use crate::actors::common::listener::{Serve, bind, server};
-use crate::actors::supervision::{ChildSpec, FutureActor, Supervisor};
+use crate::actors::common::listener::{Serve, bind, server_on};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::{Token, user_of};
 use crate::logic::ids::NodeId;
@@ -79,17 +79,17 @@ struct AppState {
 
 /// Returns the supervisor of the listener and its connections. The node stops if the address is in use at the first
 /// start. Later failures do not affect the node.
-pub(crate) fn supervisor(shared: &Arc<Shared>, address: String) -> Supervisor {
+pub(crate) fn supervisor(shared: &Arc<Shared>, address: String) -> Tree {
     let (policy, shared) = (settings::restart_policy(&shared.config), shared.clone());
     let is_first = AtomicBool::new(true);
     // Each incarnation of the listener has a state of its own.
     let current: Arc<Mutex<Weak<AppState>>> = Arc::default();
     let sampled = current.clone();
-    let sampler = ChildSpec::new("sampler", move |_| {
+    let sampler = Child::new("sampler", move |_| {
         let current = sampled.clone();
         FutureActor::new(traffic::sample(move || current.lock().upgrade()))
     });
-    let server = server("http", policy, move || {
+    let server = server_on(vec![Place::Here], "http", policy, move || {
         let (shared, address, current) = (shared.clone(), address.clone(), current.clone());
         let is_first = is_first.swap(false, Ordering::Relaxed);
         async move {

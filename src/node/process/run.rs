@@ -5,12 +5,12 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use actix::System;
+use actix_supervision::install_panic_hook;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use super::join::join;
 use super::listen::avoid_loopback;
-use crate::actors::supervision::install_panic_hook;
 use crate::logic::ids::NodeId;
 use crate::mapreduce::task::{raise_open_file_limit, return_freed_memory};
 use crate::net::transport::TcpTransport;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_supervision::Registry;
 use tokio::time::sleep;
 
 use super::{ALL_NODES_CHANCE, LONGEST_HANG, Nemesis};
-use crate::actors::supervision::Registry;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::net::faults::LinkFaults;
 use crate::sim::faults::Fault;
@@ -125,7 +125,7 @@ impl Nemesis {
 
     /// A random actor of a node; `None` if it has none.
     fn random_actor(&self, node: NodeId) -> Option<(Arc<Registry>, String)> {
-        let registry = self.cluster().registry(node)?;
+        let registry = self.cluster().actors(node)?;
         let mut actors = registry.actors();
         (!actors.is_empty()).then(|| (registry, actors.swap_remove(self.draw(actors.len()))))
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_supervision::Port;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::TIMEOUT;
-use crate::actors::supervision::Port;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Frozen;
 use crate::logic::kv::op::{OpResult, Outcome, Revision};

@@ -7,8 +7,9 @@ use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
+use actix_supervision::Port;
+
 use super::{AskWorker, Reply, ReplyTo};
-use crate::actors::supervision::Port;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Attempt;
 use crate::logic::mapreduce::record::JobId;

@@ -1,10 +1,10 @@
 //! What the applier does for the watch server: it sends the journal while a client watches, and reads changes.
 
 use actix::prelude::*;
+use actix_supervision::Port;
 
 use super::{ANSWER_OVERHEAD, ANSWER_SLICE, Applier, SEARCH_OVERHEAD};
 use crate::actors::shard::watching::{FeedMessage, WatchMessage};
-use crate::actors::supervision::Port;
 use crate::logic::kv::op::{Changes, Command, Op, Outcome, Revision};
 
 /// What each change that a read may look at counts for in a slice of answers, in bytes.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use actix_supervision::Port;
 use bytes::Bytes;
 
 use super::{KvServer, to_result};
 use crate::actors::common::caller::{Caller, Kind};
 use crate::actors::shard::watching::{WatchMessage, Watcher};
-use crate::actors::supervision::Port;
 use crate::logic::kv::op::{Op, OpResult, Outcome, Reply, Revision};
 use crate::messages::client::Consistency;
 use crate::messages::shard::ProposalError;

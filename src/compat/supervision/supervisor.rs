@@ -21,8 +21,13 @@ pub struct Supervisor {
 impl Supervisor {
     /// Creates a supervisor without children and with the default [`RestartPolicy`].
     pub fn new(name: impl Into<Arc<str>>, strategy: Strategy) -> Self {
-        // A client or a node may be part of another program, whose process a failed root must not end.
-        Self { tree: Tree::new(name).strategy(strategy).on_give_up(|_| {}), has_timeouts: false }
+        Self::wrap(Tree::new(name).strategy(strategy))
+    }
+
+    /// Wraps a tree without timeouts and callback for a released signature.
+    pub(crate) fn wrap(tree: Tree) -> Self {
+        // Without a callback, a failed root would end the process.
+        Self { tree: tree.on_give_up(|_| {}), has_timeouts: false }
     }
 
     /// Sets how often, and after which delays, children are restarted.
@@ -71,7 +76,7 @@ impl Supervisor {
     /// If there is no tokio runtime with a `LocalSet`, or if the registry has a running root of this name.
     pub fn start(self, registry: &Arc<Registry>) -> SupervisorRef {
         let root = if self.has_timeouts { self } else { self.progress_timeout(Duration::MAX) };
-        SupervisorRef(root.tree.start_in(&registry.0))
+        SupervisorRef(root.tree.start_in(registry.inner()))
     }
 }
 
@@ -86,6 +91,16 @@ impl From<Supervisor> for Child {
 pub struct SupervisorRef(TreeRef);
 
 impl SupervisorRef {
+    /// Wraps a reference for a released signature.
+    pub(crate) fn wrap(tree: TreeRef) -> Self {
+        Self(tree)
+    }
+
+    /// Returns the reference that a released signature has passed.
+    pub(crate) fn inner(&self) -> &TreeRef {
+        &self.0
+    }
+
     /// Adds a child to the running supervisor and starts it. The future returns the child's generation once it is up.
     pub fn start_child(&self, child: impl Into<Child>) -> Pending<u64> {
         Pending::new(self.0.start_child(child), |generation| generation)

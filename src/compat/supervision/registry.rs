@@ -4,18 +4,28 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_supervision::{self as engine, NoSuchActor, Status};
+use actix_supervision::{self as engine, NoSuchActor};
 
 use crate::messages::admin::ActorStatus;
 
 /// The registry of one or more supervision trees. It is not global, so that every simulated node has its own.
 #[derive(Debug)]
-pub struct Registry(pub(super) Arc<engine::Registry>);
+pub struct Registry(Arc<engine::Registry>);
 
 impl Registry {
     /// Creates an empty registry. `seed` determines the jitter of all restart delays.
     pub fn new(seed: u64) -> Arc<Self> {
         Arc::new(Self(engine::Registry::new(seed)))
+    }
+
+    /// Wraps a registry for a released signature.
+    pub(crate) fn wrap(registry: &Arc<engine::Registry>) -> Arc<Self> {
+        Arc::new(Self(registry.clone()))
+    }
+
+    /// Returns the registry that a released signature has passed.
+    pub(crate) fn inner(&self) -> &Arc<engine::Registry> {
+        &self.0
     }
 
     /// The number of restarts of all actors.
@@ -30,7 +40,7 @@ impl Registry {
 
     /// Returns the status of the subtree at a path, or `None` if there is none.
     pub fn status(&self, path: &str) -> Option<ActorStatus> {
-        self.0.status(path).map(actor_status)
+        self.0.status(path).map(ActorStatus::of)
     }
 
     /// Makes an actor panic with this message, as if in a handler. If it is a supervisor, its children are killed.
@@ -55,17 +65,6 @@ impl Registry {
     /// If no actor is running at this path.
     pub fn stall(&self, path: &str, duration: Duration) -> Result<(), NoSuchActor> {
         self.0.stall(path, duration)
-    }
-}
-
-fn actor_status(status: Status) -> ActorStatus {
-    ActorStatus {
-        name: status.name,
-        state: status.state.to_string(),
-        generation: status.generation,
-        restarts: status.restarts,
-        last_cause: status.last_exit.map(|exit| exit.to_string()),
-        children: status.children.into_iter().map(actor_status).collect(),
     }
 }
 

@@ -27,7 +27,6 @@
 //! });
 //! ```
 
-pub(crate) use actix_supervision::panic_text;
 pub use actix_supervision::{
     ActorId, ActorSlot, AnyChild as Child, AskError, Child as ChildSpec, Fair, FutureActor, Gone,
     NoSuchActor, Place, Port, Restart, Strategy, current_actor, install_panic_hook,
