@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// The faults injected into the packets sent over a link. Changes take effect immediately and persist across
 /// reconnections. Keep-alives are exempt, so that a lossy link stays connected.
@@ -28,45 +28,45 @@ impl LinkFaults {
 
     /// Delays every packet by this many milliseconds and preserves the order; 0 turns the delay off.
     pub fn set_delay_ms(&self, ms: u64) {
-        self.lock().delay_ms = ms;
+        self.0.lock().delay_ms = ms;
     }
 
     /// Drops this fraction of the packets, in thousandths (at most 1000); 0 drops none.
     pub fn set_drop_permille(&self, permille: u16) {
-        self.lock().drop_permille = permille;
+        self.0.lock().drop_permille = permille;
     }
 
     /// Delays each packet by a further random time of up to this many milliseconds, so that packets are reordered; 0
     /// turns this off.
     pub fn set_jitter_ms(&self, ms: u64) {
-        self.lock().jitter_ms = ms;
+        self.0.lock().jitter_ms = ms;
     }
 
     /// Sends this fraction of the packets twice, in thousandths (at most 1000); 0 duplicates none.
     pub fn set_duplicate_permille(&self, permille: u16) {
-        self.lock().duplicate_permille = permille;
+        self.0.lock().duplicate_permille = permille;
     }
 
     /// Removes all faults.
     pub fn heal(&self) {
-        let mut faults = self.lock();
+        let mut faults = self.0.lock();
         (faults.delay_ms, faults.jitter_ms, faults.drop_permille, faults.duplicate_permille) = (0, 0, 0, 0);
     }
 
     /// Returns whether any fault is active.
     pub(super) fn any(&self) -> bool {
-        let Faults { delay_ms, jitter_ms, drop_permille, duplicate_permille, .. } = *self.lock();
+        let Faults { delay_ms, jitter_ms, drop_permille, duplicate_permille, .. } = *self.0.lock();
         delay_ms > 0 || jitter_ms > 0 || drop_permille > 0 || duplicate_permille > 0
     }
 
     /// Returns whether packets are reordered.
     pub(super) fn reorders(&self) -> bool {
-        self.lock().jitter_ms > 0
+        self.0.lock().jitter_ms > 0
     }
 
     /// Draws the delay for the next packet.
     pub(super) fn delay(&self) -> Duration {
-        let mut faults = self.lock();
+        let mut faults = self.0.lock();
         let jitter = match faults.jitter_ms {
             0 => 0,
             max => faults.random.u64(0..=max),
@@ -76,20 +76,16 @@ impl LinkFaults {
 
     /// Draws whether the next packet is dropped.
     pub(super) fn drops_next(&self) -> bool {
-        let mut faults = self.lock();
+        let mut faults = self.0.lock();
         let permille = faults.drop_permille;
         faults.draw(permille)
     }
 
     /// Draws whether the next packet is sent twice.
     pub(super) fn duplicates_next(&self) -> bool {
-        let mut faults = self.lock();
+        let mut faults = self.0.lock();
         let permille = faults.duplicate_permille;
         faults.draw(permille)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Faults> {
-        self.0.lock()
     }
 }
 

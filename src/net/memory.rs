@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -132,7 +132,7 @@ impl MemoryNetwork {
     fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Rule)) {
         let key = (from.to_owned(), to.to_owned());
         let rule = {
-            let mut state = self.shared.lock();
+            let mut state = self.shared.state.lock();
             let rule = state.rules.entry(key).or_default();
             let before = rule.clone();
             change(rule);
@@ -151,16 +151,10 @@ impl MemoryNetwork {
 
     fn each_pipe(&self, from: &str, to: &str, mut act: impl FnMut(&mut Pipe)) {
         let direction = (from.to_owned(), to.to_owned());
-        let pipes = self.shared.lock().pipes.get(&direction).cloned().unwrap_or_default();
+        let pipes = self.shared.state.lock().pipes.get(&direction).cloned().unwrap_or_default();
         for pipe in pipes.iter().filter_map(Weak::upgrade) {
-            act(&mut lock_pipe(&pipe));
+            act(&mut pipe.lock());
         }
-    }
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 
@@ -196,7 +190,7 @@ struct Host {
 impl Host {
     /// Tries to connect; returns `None` while either direction is cut.
     fn connect(&self, address: &str) -> io::Result<Option<Stream>> {
-        let mut state = self.network.shared.lock();
+        let mut state = self.network.shared.state.lock();
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let listening = state.listeners.get(address).ok_or_else(refused)?;
         let (host, arrivals) = (listening.host.clone(), listening.arrivals.clone());
@@ -239,7 +233,7 @@ impl Transport for Host {
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
         Box::pin(async move {
-            let mut state = self.network.shared.lock();
+            let mut state = self.network.shared.state.lock();
             let mut local = address.to_owned();
             if let Some(name) = address.strip_suffix(":0") {
                 state.next_port += 1;
@@ -277,7 +271,7 @@ impl Acceptor for MemoryAcceptor {
 
 impl Drop for MemoryAcceptor {
     fn drop(&mut self) {
-        self.network.shared.lock().listeners.remove(&self.local);
+        self.network.shared.state.lock().listeners.remove(&self.local);
     }
 }
 
@@ -310,10 +304,6 @@ impl Pipe {
     }
 }
 
-fn lock_pipe(pipe: &Mutex<Pipe>) -> MutexGuard<'_, Pipe> {
-    pipe.lock()
-}
-
 struct PipeReader {
     pipe: Arc<Mutex<Pipe>>,
     timer: Option<Pin<Box<Sleep>>>,
@@ -326,7 +316,7 @@ impl AsyncRead for PipeReader {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        let mut pipe = lock_pipe(&this.pipe);
+        let mut pipe = this.pipe.lock();
         if pipe.broken {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
@@ -357,7 +347,7 @@ impl AsyncRead for PipeReader {
 
 impl Drop for PipeReader {
     fn drop(&mut self) {
-        let mut pipe = lock_pipe(&self.pipe);
+        let mut pipe = self.pipe.lock();
         pipe.abandoned = true;
         pipe.wake_writer();
     }
@@ -369,7 +359,7 @@ struct PipeWriter {
 
 impl AsyncWrite for PipeWriter {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        let mut pipe = lock_pipe(&self.pipe);
+        let mut pipe = self.pipe.lock();
         if pipe.broken || pipe.finished || (pipe.abandoned && !pipe.rule.cut) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
@@ -391,7 +381,7 @@ impl AsyncWrite for PipeWriter {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut pipe = lock_pipe(&self.pipe);
+        let mut pipe = self.pipe.lock();
         pipe.finished = true;
         pipe.wake_reader();
         Poll::Ready(Ok(()))
@@ -400,7 +390,7 @@ impl AsyncWrite for PipeWriter {
 
 impl Drop for PipeWriter {
     fn drop(&mut self) {
-        let mut pipe = lock_pipe(&self.pipe);
+        let mut pipe = self.pipe.lock();
         pipe.finished = true;
         pipe.wake_reader();
     }

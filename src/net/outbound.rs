@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;
 
@@ -142,7 +142,7 @@ impl Outbound {
             packet = Packet::Response(too_large(response, self.shared.max_frame));
             cost = packet.cost();
         }
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         let taken = state.push(packet, cost, self.shared.max_packets, self.shared.max_bytes);
         let wake = taken.is_ok() && std::mem::take(&mut state.sleeping);
         let overrun = state.overrun;
@@ -158,7 +158,7 @@ impl Outbound {
 
     /// Closes the queue: drops queued packets, and refuses later ones with [`SendError::Closed`].
     pub fn close(&self) {
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         state.closed = true;
         state.packets.clear();
         state.stats.waiting = 0;
@@ -169,17 +169,17 @@ impl Outbound {
 
     /// Returns whether the queue is closed.
     pub fn is_closed(&self) -> bool {
-        self.lock().closed
+        self.shared.state.lock().closed
     }
 
     /// Returns whether the peer is connected.
     pub fn is_connected(&self) -> bool {
-        self.lock().connected
+        self.shared.state.lock().connected
     }
 
     /// Returns the statistics of the queue.
     pub fn stats(&self) -> OutboundStats {
-        self.lock().stats
+        self.shared.state.lock().stats
     }
 
     /// Sends a ping ahead of the queued packets. Replaces an earlier ping that was not written yet.
@@ -193,7 +193,7 @@ impl Outbound {
     }
 
     fn control(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         change(&mut state);
         state.sleeping = false;
         drop(state);
@@ -202,7 +202,7 @@ impl Outbound {
 
     /// Sets whether the peer is connected, and drops queued Raft packets because they are stale.
     pub(super) fn set_connected(&self, connected: bool) {
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         state.connected = connected;
         (state.ping, state.pong) = (None, None);
         let State { packets, stats, .. } = &mut *state;
@@ -221,7 +221,7 @@ impl Outbound {
     pub(super) async fn ended(&self) -> Disconnect {
         loop {
             {
-                let state = self.lock();
+                let state = self.shared.state.lock();
                 if state.closed {
                     return Disconnect::Stopped;
                 }
@@ -246,7 +246,7 @@ impl Outbound {
     }
 
     fn take_batch(&self, batch: &mut VecDeque<(Packet, usize)>) -> bool {
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         std::mem::swap(&mut state.packets, batch);
         if let Some(number) = state.ping.take() {
             batch.push_front((Packet::Ping(number), 0));
@@ -260,24 +260,19 @@ impl Outbound {
 
     /// Frees the queue space of packets that were written or dropped.
     pub(super) fn written(&self, packets: usize, bytes: usize) {
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         state.stats.waiting = state.stats.waiting.saturating_sub(packets);
         state.stats.waiting_bytes = state.stats.waiting_bytes.saturating_sub(bytes);
     }
 
     /// Puts the unwritten rest of a batch back at the front of the queue, for the next connection.
     pub(super) fn requeue(&self, mut rest: VecDeque<(Packet, usize)>) {
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         rest.retain(|(_, cost)| *cost > 0);
         if !state.closed {
             rest.append(&mut state.packets);
             state.packets = rest;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // After a panic under this lock, the counters are off by at most one packet, and the queue stays usable.
-        self.shared.state.lock()
     }
 }
 

@@ -148,7 +148,7 @@ impl Control {
     }
 
     pub(super) fn remarks(&self) -> MutexGuard<'_, Remarks> {
-        lock(&self.remarks)
+        self.remarks.lock()
     }
 
     /// Returns an error if the task was asked to stop.
@@ -184,14 +184,14 @@ impl Control {
     /// Registers the process group of a command, which is killed when the task is cancelled, or at once if it already
     /// is. Call [`remove_group`](Self::remove_group) before reaping its leader, because the id may be reused then.
     pub(super) fn add_group(&self, group: i32) {
-        lock(&self.groups).push(group);
+        self.groups.lock().push(group);
         if self.is_cancelled() {
             self.start_killing();
         }
     }
 
     pub(super) fn remove_group(&self, group: i32) {
-        lock(&self.groups).retain(|other| *other != group);
+        self.groups.lock().retain(|other| *other != group);
     }
 
     /// Returns the value of [`PROCESS_MARK`] for the task's commands.
@@ -217,7 +217,7 @@ impl Control {
 
     /// Kills the process groups of the running commands. Returns false if there are none.
     fn kill_groups(&self) -> bool {
-        let groups = lock(&self.groups);
+        let groups = self.groups.lock();
         groups.iter().for_each(|group| kill_group(*group));
         !groups.is_empty()
     }
@@ -247,11 +247,6 @@ pub fn catch_panics<T, E: From<TaskFailure>>(attempt: impl FnOnce() -> Result<T,
 pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic cannot leave this data half changed.
-    mutex.lock()
 }
 
 /// Kills all processes of a group, if any are left.

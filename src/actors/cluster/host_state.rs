@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::actors::shard::watching::WatchCounts;
 use crate::logic::cluster::ClusterMap;
@@ -52,12 +52,12 @@ impl HostState {
 
     /// Returns the statistics of the watches of a shard. They outlive its replica.
     pub(crate) fn watches(&self, shard: ShardId) -> Arc<WatchCounts> {
-        lock(&self.watches).entry(shard).or_default().clone()
+        self.watches.lock().entry(shard).or_default().clone()
     }
 
     /// Records an event on the link to a node. Returns whether the host should act on it immediately.
     pub fn handle_link_event(&self, node: NodeId, event: LinkEvent) -> bool {
-        let mut founding = lock(&self.founding);
+        let mut founding = self.founding.lock();
         match event {
             LinkEvent::Up { store, .. } => {
                 founding.as_mut().map(|founding| founding.connected(node, store)).is_some()
@@ -68,7 +68,7 @@ impl HostState {
                 for packet in packets {
                     match (packet, &mut *founding) {
                         (Packet::Map(map), _) => {
-                            let mut received = lock(&self.received_map);
+                            let mut received = self.received_map.lock();
                             if received.as_ref().is_none_or(|known| known.number < map.number) {
                                 *received = Some(*map);
                             }
@@ -89,31 +89,31 @@ impl HostState {
 
     /// Like [`HostState::presence`], with the incarnation of the current or last replica.
     pub(super) fn get(&self, shard: ShardId) -> (Presence, Incarnation) {
-        lock(&self.replicas).get(&shard).copied().unwrap_or((Presence::Absent, Incarnation::default()))
+        self.replicas.lock().get(&shard).copied().unwrap_or((Presence::Absent, Incarnation::default()))
     }
 
     pub(super) fn all(&self) -> Vec<(ShardId, (Presence, Incarnation))> {
-        lock(&self.replicas).iter().map(|(shard, known)| (*shard, *known)).collect()
+        self.replicas.lock().iter().map(|(shard, known)| (*shard, *known)).collect()
     }
 
     /// Returns what is known about the other founders; `None` if the cluster exists.
     pub(super) fn founding(&self) -> Option<Founding> {
-        lock(&self.founding).clone()
+        self.founding.lock().clone()
     }
 
     /// Takes the newest map that another node has sent since the last call.
     pub(super) fn take_received_map(&self) -> Option<ClusterMap> {
-        lock(&self.received_map).take()
+        self.received_map.lock().take()
     }
 
     /// Forgets the other founders, because the cluster exists.
     pub(super) fn end_founding(&self) {
-        *lock(&self.founding) = None;
+        *self.founding.lock() = None;
     }
 
     /// Returns a note for the operator, without the subject: why the cluster does not exist yet.
     pub fn note(&self) -> Option<String> {
-        let founding = lock(&self.founding);
+        let founding = self.founding.lock();
         let founding = founding.as_ref()?;
         if founding.has_conflict() {
             return Some("waits for all nodes to have the same configuration and program version".to_owned());
@@ -126,11 +126,6 @@ impl HostState {
     }
 
     pub(super) fn set(&self, shard: ShardId, presence: Presence, incarnation: Incarnation) {
-        lock(&self.replicas).insert(shard, (presence, incarnation));
+        self.replicas.lock().insert(shard, (presence, incarnation));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every change is a single step, so a panic elsewhere cannot leave the value inconsistent.
-    mutex.lock()
 }

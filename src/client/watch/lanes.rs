@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -49,10 +49,6 @@ struct Seats {
     numbered: u64,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Seats {
     fn forget_ended(&mut self) {
         while self.abandoned.first().is_some_and(|(end, _)| *end <= Instant::now()) {
@@ -69,7 +65,7 @@ impl Lane {
     }
 
     fn take_seat(&self) -> bool {
-        let mut seats = lock(&self.seats);
+        let mut seats = self.seats.lock();
         seats.forget_ended();
         let has_one = seats.free > 0;
         seats.free -= isize::from(has_one);
@@ -93,13 +89,13 @@ impl Lanes {
         if self.first.take_seat() {
             return self.first.clone();
         }
-        let mut others = lock(&self.others);
+        let mut others = self.others.lock();
         others.retain(|lane| lane.strong_count() > 0);
         others.iter().filter_map(Weak::upgrade).find(|lane| lane.take_seat()).unwrap_or_else(|| {
             // The rest is for polls that the clerk repeats while the server still has them.
             let lane = Lane::new((self.max_in_flight / 4 * 3).saturating_sub(1));
             others.push(Arc::downgrade(&lane));
-            *lock(&self.newest) = Some(lane.clone());
+            *self.newest.lock() = Some(lane.clone());
             lane
         })
     }
@@ -144,7 +140,7 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        lock(&self.lane.seats).free += 1;
+        self.lane.seats.lock().free += 1;
     }
 }
 
@@ -158,7 +154,7 @@ struct Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let Some(end) = self.end else { return };
-        let mut seats = lock(&self.lane.seats);
+        let mut seats = self.lane.seats.lock();
         seats.forget_ended();
         seats.numbered += 1;
         let entry = (end, seats.numbered);

@@ -103,7 +103,7 @@ impl Exchange {
     }
 
     pub fn served(&self) -> MutexGuard<'_, Served> {
-        lock(&self.served)
+        self.served.lock()
     }
 
     /// Exchanges offers with the migration at `address`.
@@ -162,12 +162,12 @@ async fn answer(incoming: Incoming, served: Arc<Mutex<Served>>) -> io::Result<()
     }
     let request = within(REQUEST_TIMEOUT, receive(&mut stream, MAX_REQUEST)).await?;
     let (own, old, snapshots) = {
-        let served = lock(&served);
+        let served = served.lock();
         (served.offer.clone(), served.old.clone(), served.snapshots.clone())
     };
     if let Request::Offer(other) = request {
         within(REQUEST_TIMEOUT, send(&mut stream, &Reply::Offer(Box::new(own.clone())))).await?;
-        lock(&served).exchanged(&own, &other);
+        served.lock().exchanged(&own, &other);
         return Ok(());
     }
     let (sender, mut replies) = mpsc::channel(4);
@@ -213,9 +213,4 @@ async fn receive<T: DeserializeOwned>(stream: &mut Stream, limit: u32) -> io::Re
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout(limit, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-}
-
-fn lock(served: &Mutex<Served>) -> MutexGuard<'_, Served> {
-    // Every change is a single step, so a panic elsewhere cannot leave the value inconsistent.
-    served.lock()
 }

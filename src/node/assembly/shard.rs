@@ -77,15 +77,11 @@ impl ShardDisk {
     }
 
     fn put(&self, state: RecoveredShard) {
-        *self.lock() = Some(state);
+        *self.state.lock() = Some(state);
     }
 
     fn take(&self) -> Option<RecoveredShard> {
-        self.lock().take()
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<RecoveredShard>> {
-        self.state.lock()
+        self.state.lock().take()
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::resources::{DiskSpace, Resources};
 use crate::actors::common::background::Background;
@@ -62,7 +62,7 @@ impl Sizing {
         let state = Arc::new(Mutex::new(state));
         let (plan, most_disk, disk) = (self.plan, self.most_disk, self.resources.disk.clone());
         Arc::new(move |stored| {
-            let mut watched = lock(&state);
+            let mut watched = state.lock();
             let mut allowance = plan.allowance(watched.disk_bytes, stored);
             if watched.free_bytes < plan.sizes.segment_bytes {
                 allowance = allowance.on_full_disk();
@@ -74,7 +74,7 @@ impl Sizing {
                 let (state, disk, faults) = (state.clone(), disk.clone(), faults.clone());
                 thread.run(move || {
                     let space = disk();
-                    let mut watched = lock(&state);
+                    let mut watched = state.lock();
                     watched.is_checking = false;
                     // If the check fails, the last result stays valid.
                     if let Ok(space) = space {
@@ -94,10 +94,6 @@ struct DiskState {
     free_bytes: u64,
     checked_at: Duration,
     is_checking: bool,
-}
-
-fn lock(state: &Mutex<DiskState>) -> MutexGuard<'_, DiskState> {
-    state.lock()
 }
 
 /// Returns the part of the disk that one node may use. `free` is an upper bound for the free space, for fault

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_supervision::Port;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -54,7 +54,7 @@ impl Copies {
             read.map_err(|error| ServerError::Invalid(format!("the copy cannot be read: {error}")))?;
         let reply = reply.map_err(ServerError::of_store)?;
         if matches!(&reply.result, OpResult::Records { next, .. } if next.is_empty())
-            && let Some(read) = self.lock().get_mut(&copy)
+            && let Some(read) = self.0.lock().get_mut(&copy)
         {
             read.is_complete = true;
         }
@@ -70,7 +70,7 @@ impl Copies {
         // A backup of many shards takes one copy after the other.
         self.drop_unused();
         let busy = |limit: &str| ServerError::Busy { limit: limit.to_owned() };
-        if self.lock().len() >= MAX_COPIES {
+        if self.0.lock().len() >= MAX_COPIES {
             return Err(busy("concurrent backups"));
         }
         let frozen =
@@ -80,12 +80,12 @@ impl Copies {
         }
         let (number, store) = (fastrand::u64(1..), Arc::new(frozen));
         let copy = Copy { shard, store: store.clone(), read_at: Instant::now(), is_complete: false };
-        self.lock().insert(number, copy);
+        self.0.lock().insert(number, copy);
         Ok((number, store))
     }
 
     fn find(&self, shard: ShardId, number: u64) -> Result<Arc<Frozen>, ServerError> {
-        let mut copies = self.lock();
+        let mut copies = self.0.lock();
         let known = copies.get_mut(&number).filter(|copy| copy.shard == shard);
         let gone = "the copy no longer exists: the node was restarted, or the backup paused for a minute";
         let copy = known.ok_or_else(|| ServerError::Invalid(gone.to_owned()))?;
@@ -95,6 +95,7 @@ impl Copies {
 
     pub(super) fn drop_unused(&self) {
         let old: Vec<Copy> = self
+            .0
             .lock()
             .extract_if(.., |_, copy| copy.is_complete || copy.read_at.elapsed() >= KEEP_FOR)
             .map(|(_, copy)| copy)
@@ -103,10 +104,5 @@ impl Copies {
             // Dropping a large copy takes a while.
             drop(spawn_blocking(move || drop(old)));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Copy>> {
-        // The map is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
-        self.0.lock()
     }
 }
