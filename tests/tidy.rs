@@ -120,7 +120,7 @@ const IMPURE: &[&str] = &[
 const PURE: &[&str] = &["std::sync::Arc", "std::io::Cursor", "fastrand::Rng", "actix_supervision::restart"];
 
 /// actix's own supervision and registries do not survive a panic; `actix_supervision` replaces them. tokio's
-/// `watch::Receiver::changed` wakes tasks in random order, so simulations could not be repeated.
+/// `watch::Receiver::changed` wakes tasks in random order, so simulations could not be repeated; `net::wait` does not.
 const FORBIDDEN_EVERYWHERE: &[&str] = &[
     "SyncArbiter",
     "SystemRegistry",
@@ -353,6 +353,20 @@ fn log_targets_do_not_contain_the_groups_of_modules() {
                 if !arguments.trim_start().starts_with("target: ") || !code.contains(&target) {
                     problems.push(format!("{}: a log line lacks the target {target}", source.name));
                 }
+            }
+        }
+    }
+    report(problems);
+}
+
+/// Like `changed`, `watch::Receiver::wait_for` wakes tasks in random order.
+#[test]
+fn nothing_waits_for_a_watch_channel() {
+    let mut problems = Vec::new();
+    for source in rust_files("src") {
+        for (number, line) in source.code.iter().enumerate() {
+            if line.contains(".wait_for(|") {
+                problems.push(format!("{}:{}: use net::wait::wait_until", source.name, number + 1));
             }
         }
     }

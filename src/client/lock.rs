@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use self::clock::LeaseClock;
 pub use self::election::{Election, Leader, Leadership, Observer};
-use self::keeper::{Keeper, State};
+use self::keeper::{Keeper, SharedState, State};
 use super::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Compare, LeaseId, Op, Range, Record, Relation, Revision, Target};
@@ -188,17 +188,12 @@ impl Lock {
 
     async fn claim(&self, wait: bool) -> Result<Option<LockGuard>, ClerkError> {
         let prefix = self.prefix().await?;
-        let (state, mut seen) = watch::channel(State::Waiting);
+        let state = Arc::new(SharedState::default());
         let (release, ended) = oneshot::channel();
-        let keeper = Keeper { lock: self.clone(), prefix, wait, state };
+        let keeper = Keeper { lock: self.clone(), prefix, wait, state: state.clone() };
         self.client.runtime.run_keeper(keeper.run(ended))?;
-        let fence = match seen.wait_for(|state| !matches!(state, State::Waiting)).await.as_deref() {
-            Ok(State::Held { fence, .. }) => fence.clone(),
-            // Without an error, another client holds the lock.
-            Ok(State::Ended(outcome)) => return outcome.clone().map(|()| None),
-            Ok(State::Waiting) | Err(_) => return Err(client_closed()),
-        };
-        Ok(Some(LockGuard { fence, seen, release, clock: self.clock }))
+        let fence = state.acquired().await?;
+        Ok(fence.map(|fence| LockGuard { fence, state, release, clock: self.clock }))
     }
 
     /// Returns the common prefix of all keys in the queue. With several shards, these keys must share a slot: if the
@@ -234,7 +229,7 @@ fn client_closed() -> ClerkError {
 #[derive(Debug)]
 pub struct LockGuard {
     fence: Fence,
-    seen: watch::Receiver<State>,
+    state: Arc<SharedState>,
     /// Dropping it signals the keeper to release the lock.
     release: oneshot::Sender<()>,
     clock: LeaseClock,
@@ -260,7 +255,7 @@ impl LockGuard {
 
     /// Returns for how long the lock stays held without another renewal, or `None` if it is lost.
     pub(crate) fn time_left(&self) -> Option<Duration> {
-        match *self.seen.borrow() {
+        match *self.state.current.lock() {
             State::Held { until, .. } => self.clock.until(until),
             State::Waiting | State::Ended(_) => None,
         }
@@ -279,9 +274,7 @@ impl LockGuard {
 
     /// Waits until the lock is lost because it was revoked or could not be renewed in time.
     pub async fn lost(&self) {
-        let mut seen = self.seen.clone();
-        // If the keeper is gone, the lease is no longer renewed, and the lock is lost soon.
-        let _ = seen.wait_for(|state| matches!(state, State::Ended(_))).await;
+        let _ = self.state.ended().await;
     }
 
     /// Releases the lock.
@@ -290,11 +283,7 @@ impl LockGuard {
     /// See [`ClerkError`]; [`LockLost`](ClerkError::LockLost) if it was already lost. In any case, the lock is no
     /// longer held or will not be renewed.
     pub async fn release(self) -> Result<(), ClerkError> {
-        let LockGuard { mut seen, release, .. } = self;
-        drop(release);
-        match seen.wait_for(|state| matches!(state, State::Ended(_))).await.as_deref() {
-            Ok(State::Ended(outcome)) => outcome.clone(),
-            _ => Err(client_closed()),
-        }
+        drop(self.release);
+        self.state.ended().await
     }
 }

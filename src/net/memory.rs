@@ -19,6 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::transport::{Acceptor, BoxFuture, Incoming, Security, Stream, Transport};
+use super::wait::wait_until;
 
 /// The buffer size of each direction of a connection, in bytes.
 const CAPACITY: usize = 256 << 10;
@@ -220,15 +221,7 @@ fn stream(from: Arc<Mutex<Pipe>>, to: Arc<Mutex<Pipe>>, remote: &str) -> Stream 
 
 impl Transport for Host {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        Box::pin(async move {
-            loop {
-                let changed = self.network.shared.changed.notified();
-                if let Some(stream) = self.connect(address)? {
-                    return Ok(stream);
-                }
-                changed.await;
-            }
-        })
+        Box::pin(wait_until(&self.network.shared.changed, move || self.connect(address).transpose()))
     }
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {

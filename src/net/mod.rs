@@ -5,7 +5,7 @@
 //!
 //! In reading order:
 //!
-//! * `settings`: limits and timeouts. `log_limiter`: limits repeated log messages.
+//! * `settings`: limits and timeouts. `log_limiter`: limits repeated log messages. `wait`: waits for a change.
 //! * [`codec`]: encodes and decodes frames.
 //! * [`handshake`]: the rules for accepting a peer, as pure functions; [`opening`] performs the handshake on a stream.
 //! * [`transport`]: the byte streams: TCP, or the in-memory network of [`memory`] for tests and simulations. [`tls`]
@@ -59,6 +59,7 @@ mod settings;
 pub mod tls;
 pub(crate) mod translator;
 pub mod transport;
+pub(crate) mod wait;
 mod writer;
 
 pub use log_limiter::LogLimiter;

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use super::connection::Disconnect;
 use super::settings::NetSettings;
+use super::wait::wait_until;
 use crate::logic::kv::op::KvError;
 use crate::messages::client::{Answer, Response, ServerError};
 use crate::messages::wire::Packet;
@@ -219,18 +220,15 @@ impl Outbound {
 
     /// Waits until the connection must end, and returns the reason.
     pub(super) async fn ended(&self) -> Disconnect {
-        loop {
-            {
-                let state = self.shared.state.lock();
-                if state.closed {
-                    return Disconnect::Stopped;
-                }
-                if state.overrun {
-                    return Disconnect::Overrun;
-                }
+        let reason = || {
+            let state = self.shared.state.lock();
+            if state.closed {
+                Some(Disconnect::Stopped)
+            } else {
+                state.overrun.then_some(Disconnect::Overrun)
             }
-            self.shared.ended.notified().await;
-        }
+        };
+        wait_until(&self.shared.ended, reason).await
     }
 
     /// Waits for packets and moves all of them into `batch`. They count as waiting until [`Outbound::written`].
@@ -240,9 +238,7 @@ impl Outbound {
     /// If `batch` is not empty.
     pub(super) async fn next_batch(&self, batch: &mut VecDeque<(Packet, usize)>) {
         assert!(batch.is_empty(), "the previous batch is unfinished");
-        while !self.take_batch(batch) {
-            self.shared.wake.notified().await;
-        }
+        wait_until(&self.shared.wake, || self.take_batch(batch).then_some(())).await;
     }
 
     fn take_batch(&self, batch: &mut VecDeque<(Packet, usize)>) -> bool {

@@ -1,15 +1,18 @@
 //! Maintains an entry in the queue of a lock, and the lock itself once it is acquired.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::{Fence, Lock};
+use super::{Fence, Lock, client_closed};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::op::{Command, Compare, LeaseId, Lifetime, Op, OpResult, Record, Target, Txn};
 use crate::messages::client::Consistency;
+use crate::net::wait::wait_until;
 
 /// How long the server waits for the previous entry to be deleted before the request is repeated.
 const SERVER_WAIT_MS: u32 = 10_000;
@@ -25,8 +28,9 @@ fn valid_until(sent: Instant, ttl: Duration) -> Instant {
 }
 
 /// The state of the lock.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) enum State {
+    #[default]
     Waiting,
     Held {
         fence: Fence,
@@ -37,6 +41,39 @@ pub(super) enum State {
     Ended(Result<(), ClerkError>),
 }
 
+/// The state that a keeper shares with its caller.
+#[derive(Debug, Default)]
+pub(super) struct SharedState {
+    pub current: Mutex<State>,
+    changed: Notify,
+}
+
+impl SharedState {
+    fn set(&self, state: State) {
+        *self.current.lock() = state;
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the lock is held. Returns `None` if the caller did not want to wait for another holder.
+    pub async fn acquired(&self) -> Result<Option<Fence>, ClerkError> {
+        let outcome = || match &*self.current.lock() {
+            State::Waiting => None,
+            State::Held { fence, .. } => Some(Ok(Some(fence.clone()))),
+            State::Ended(outcome) => Some(outcome.clone().map(|()| None)),
+        };
+        wait_until(&self.changed, outcome).await
+    }
+
+    /// Waits until the lock is released or lost.
+    pub async fn ended(&self) -> Result<(), ClerkError> {
+        let outcome = || match &*self.current.lock() {
+            State::Waiting | State::Held { .. } => None,
+            State::Ended(outcome) => Some(outcome.clone()),
+        };
+        wait_until(&self.changed, outcome).await
+    }
+}
+
 /// Enters the queue, keeps the entry alive, and leaves the queue at the end. Runs in the runtime of the client, so
 /// that a caller keeps its lock even if its own runtime is busy.
 pub(super) struct Keeper {
@@ -45,7 +82,16 @@ pub(super) struct Keeper {
     pub prefix: Bytes,
     /// Whether to wait if another client holds the lock.
     pub wait: bool,
-    pub state: watch::Sender<State>,
+    pub state: Arc<SharedState>,
+}
+
+impl Drop for Keeper {
+    /// Without its keeper, the lease is no longer renewed, and the lock is lost soon.
+    fn drop(&mut self) {
+        if !matches!(*self.state.current.lock(), State::Ended(_)) {
+            self.end(Err(client_closed()));
+        }
+    }
 }
 
 /// An entry in the queue, with its lease.
@@ -113,7 +159,7 @@ impl Keeper {
                     // yet.
                     return true;
                 }
-                self.state.send_replace(State::Held { fence: fence.clone(), until: entry.until });
+                self.state.set(State::Held { fence: fence.clone(), until: entry.until });
             }
             tokio::select! {
                 biased;
@@ -145,7 +191,7 @@ impl Keeper {
 
     /// Whether the caller still waits for the lock.
     fn is_caller_waiting(&self) -> bool {
-        matches!(*self.state.borrow(), State::Waiting)
+        matches!(*self.state.current.lock(), State::Waiting)
     }
 
     /// Waits for a third of the time to live, and renews the lease. Returns `None` if the lease has ended or may have
@@ -229,7 +275,7 @@ impl Keeper {
     }
 
     fn end(&self, outcome: Result<(), ClerkError>) {
-        self.state.send_replace(State::Ended(outcome));
+        self.state.set(State::Ended(outcome));
     }
 
     /// Leaves the queue and releases the lock.

@@ -10,6 +10,7 @@ use crate::logic::cluster::ClusterMap;
 use crate::logic::features::{FIRST, Level};
 use crate::messages::wire::Packet;
 use crate::net::handshake::Peer;
+use crate::net::wait::wait_until;
 
 /// The cluster state that a node sends to all connected peers whenever it changes.
 #[derive(Clone, Debug, Default)]
@@ -28,8 +29,7 @@ pub enum Announcement {
 #[derive(Default)]
 pub(super) struct ClusterState {
     announcements: watch::Sender<Announcement>,
-    /// Notified when `announcements` changes. It wakes waiting connections in order; the channel would wake them in
-    /// random order, and simulations could not be reproduced.
+    /// Notified when `announcements` changes. Connections do not wait for the channel itself; see [`wait_until`].
     announced: Notify,
     users: watch::Sender<Arc<Users>>,
 }
@@ -110,13 +110,8 @@ impl Router {
 
     /// Waits until there is an announcement that the receiver has not seen.
     pub(in crate::net) async fn announced(&self, receiver: &watch::Receiver<Announcement>) {
-        loop {
-            let announced = self.cluster.announced.notified();
-            if receiver.has_changed().expect("the router holds the sender") {
-                return;
-            }
-            announced.await;
-        }
+        let is_new = || receiver.has_changed().expect("the router holds the sender").then_some(());
+        wait_until(&self.cluster.announced, is_new).await;
     }
 
     /// Returns the packet that carries an announcement to `peer`; `None` if it is not meant for that peer.
