@@ -4,12 +4,14 @@
 //! The others are:
 //!
 //! * `admission`: which requests a user may make, and why others are refused.
+//! * `backoff`: the pauses between the attempts of a client or a link.
 //! * [`clerk`]: the client. It finds the leader, retries, and classifies failures.
 //! * `etcd`: translates etcd's API to the operations of the store.
 //! * [`mapreduce`]: the MapReduce coordinator: which worker runs which task.
 //! * [`restart`]: restart intensity and back-off.
 
 pub(crate) mod admission;
+pub(crate) mod backoff;
 pub mod clerk;
 #[cfg(feature = "server")]
 pub(crate) mod etcd;

@@ -15,6 +15,7 @@ use super::outbound::Outbound;
 use super::router::Router;
 use super::settings::NetSettings;
 use super::transport::Transport;
+use crate::logic::backoff;
 use crate::logic::ids::NodeId;
 use crate::messages::wire::{Hello, Packet};
 
@@ -224,27 +225,28 @@ impl Drop for Connected<'_> {
 pub struct Backoff {
     first: Duration,
     cap: Duration,
-    bound: Duration,
+    /// The number of pauses since the last success.
+    pauses: u32,
     random: fastrand::Rng,
 }
 
 impl Backoff {
     /// Creates a backoff whose first pause is at most `first`, and whose later pauses are at most `cap`.
     pub fn new(first: Duration, cap: Duration, seed: u64) -> Self {
-        Backoff { first, cap, bound: first, random: fastrand::Rng::with_seed(seed) }
+        Backoff { first, cap, pauses: 0, random: fastrand::Rng::with_seed(seed) }
     }
 
     /// Returns the next pause, at least a millisecond.
     #[expect(clippy::should_implement_trait, reason = "not an iterator")]
     pub fn next(&mut self) -> Duration {
-        let pause = self.bound.mul_f64(self.random.f64());
-        self.bound = (self.bound * 2).min(self.cap);
+        let pause = backoff::pause(self.first, self.cap, self.pauses, &mut self.random);
+        self.pauses = self.pauses.saturating_add(1);
         // A link whose attempts fail immediately must not keep the thread busy.
         pause.max(Duration::from_millis(1))
     }
 
     /// Resets the bound after a success.
     pub fn reset(&mut self) {
-        self.bound = self.first;
+        self.pauses = 0;
     }
 }

@@ -1,6 +1,8 @@
-//! Exponential back-off with full jitter, so that clients do not retry in lockstep.
+//! The pauses of a client between its attempts.
 
 use std::time::Duration;
+
+use crate::logic::backoff;
 
 /// Minimum pause.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
@@ -16,9 +18,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// Returns the pause after `failures` earlier failures in a row: at first 10 to 50 ms, then with up to twice the
 /// jitter each time, up to the maximum.
 pub(super) fn pause(failures: u32, rng: &mut fastrand::Rng) -> Duration {
-    let doublings = failures.saturating_sub(SHORT_PAUSES - 1).min(16);
-    let jitter = (INITIAL_JITTER * (1 << doublings)).min(MAX_PAUSE - MIN_PAUSE);
-    MIN_PAUSE + Duration::from_micros(rng.u64(0..=jitter.as_micros() as u64))
+    let doublings = failures.saturating_sub(SHORT_PAUSES - 1);
+    MIN_PAUSE + backoff::pause(INITIAL_JITTER, MAX_PAUSE - MIN_PAUSE, doublings, rng)
 }
 
 #[cfg(test)]
