@@ -3,7 +3,7 @@
 use super::entry::Entry;
 use super::message::{AppendOutcome, Message};
 use super::output::DataLoss;
-use super::read::can_extend_lease;
+use super::read::Round;
 use super::replica::{LIMIT, Raft, State};
 use crate::ids::{Index, LogPosition, NodeId, Term};
 
@@ -52,7 +52,7 @@ impl Raft {
         if !is_valid || !self.follow(from) {
             return;
         }
-        if can_extend_lease(round).unwrap_or(self.config.lease_reads) {
+        if Round::from_id(round).extends_lease.unwrap_or(self.config.lease_reads) {
             self.promise.give(self.now);
         }
         if self.contradicts_commit(prev, &entries) {

@@ -22,7 +22,7 @@
 //!   election after the process of the leader has ended.
 //! * `placement`: moving the replicas of a shard to other nodes, and removed replicas.
 //! * `log`, `progress`, `quorum`, `read`, `membership_change`: small components with unit tests of their own.
-//! * [`status`]: a summary for operators.
+//! * [`status`]: a summary for operators. `compat`: how messages encode a heartbeat round.
 //!
 //! # Invariants
 //! * Nothing blocks on the disk, and no message that promises durability is sent before the disk write it depends on:
@@ -43,6 +43,7 @@
 //! It keeps no client sessions, does not retry proposals, does not forward requests to the leader, does not read or
 //! write snapshot files, and treats commands as opaque bytes.
 
+mod compat;
 pub mod config;
 mod durability;
 mod election;

@@ -3,7 +3,7 @@
 //! without waiting for the previous one. Each confirmed round also extends the leader's lease.
 //!
 //! A lease delays the election after the leader's process has ended, so a leader keeps one only while clients use it.
-//! The number of a round tells the followers whether it does: earlier releases return any number unchanged.
+//! Each round tells the followers whether it does.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use std::time::Duration;
 use super::timeouts::Timeouts;
 use crate::ids::Index;
 
-/// A leader with lease reads numbers its rounds from here on: with odd numbers those that can extend its lease, and
-/// with even numbers the others.
-const MARKED_ROUNDS: u64 = 1 << 62;
-
 /// A leader gives up its lease after this many election timeouts without a lease read.
 const UNUSED_LEASE_TIMEOUTS: u32 = 10;
 
-/// Whether confirming this round can extend the lease of the leader; `None` if the number does not tell, because the
-/// leader has no lease reads or is of an earlier release.
-pub(super) fn can_extend_lease(round: u64) -> Option<bool> {
-    (round >= MARKED_ROUNDS).then_some(round % 2 == 1)
+/// A heartbeat round. Messages carry its [ID](Self::id).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Round {
+    /// Counted from 0 in each term.
+    pub number: u64,
+    /// Whether confirming the round can extend the lease of the leader; `None` if the leader does not tell, because it
+    /// has no lease reads or is of an earlier release.
+    pub extends_lease: Option<bool>,
 }
 
 /// The pending reads of a leader, and the heartbeat rounds that will confirm them.
@@ -32,21 +32,21 @@ pub(super) struct Reads {
     /// Reads that may be answered under the lease.
     lease_reads: Vec<u64>,
     /// Rounds that are not yet confirmed, in ascending order.
-    rounds: VecDeque<Round>,
-    started: u64,
+    rounds: VecDeque<PendingRound>,
+    latest: Round,
     lease_until: Duration,
     /// How long the lease is kept without a lease read.
     keep_unused: Duration,
     /// The start of the first round after the last lease read; `None` until that round.
     lease_used_at: Option<Duration>,
-    /// The latest round that cannot extend the lease. Earlier ones cannot either, because an answer to this one
-    /// confirms them without a promise.
+    /// The ID of the latest round that cannot extend the lease. Earlier ones cannot either, because an answer to this
+    /// one confirms them without a promise.
     without_lease: u64,
 }
 
 #[derive(Debug)]
-struct Round {
-    number: u64,
+struct PendingRound {
+    id: u64,
     sent_at: Duration,
     index: Index,
     reads: Vec<u64>,
@@ -56,7 +56,7 @@ impl Reads {
     /// Creates the state of a leader with lease reads. It begins with a lease, in case that clients use it.
     pub fn with_leases(timeouts: &Timeouts) -> Self {
         let keep_unused = timeouts.election.start.saturating_mul(UNUSED_LEASE_TIMEOUTS);
-        Reads { started: MARKED_ROUNDS + 1, keep_unused, ..Reads::default() }
+        Reads { latest: Round { number: 0, extends_lease: Some(true) }, keep_unused, ..Reads::default() }
     }
 
     /// The number of reads without an answer.
@@ -70,9 +70,9 @@ impl Reads {
         self.lease_used_at.take_if(|_| lease);
     }
 
-    /// The number of the latest round. Every append carries it.
+    /// The ID of the latest round. Every append carries it.
     pub fn round(&self) -> u64 {
-        self.started
+        self.latest.id()
     }
 
     /// Whether reads are waiting for a new round.
@@ -88,23 +88,23 @@ impl Reads {
         {
             return round.reads.append(&mut self.waiting);
         }
-        if self.started < MARKED_ROUNDS {
-            self.started += 1;
-        } else if now.saturating_sub(*self.lease_used_at.get_or_insert(now)) < self.keep_unused {
-            self.started = (self.started | 1) + 2;
-        } else {
-            self.started = (self.started | 1) + 1;
-            self.without_lease = self.started;
+        self.latest.number += 1;
+        if let Some(extends_lease) = &mut self.latest.extends_lease {
+            *extends_lease = now.saturating_sub(*self.lease_used_at.get_or_insert(now)) < self.keep_unused;
+        }
+        let id = self.latest.id();
+        if self.latest.extends_lease == Some(false) {
+            self.without_lease = id;
         }
         let reads = std::mem::take(&mut self.waiting);
-        self.rounds.push_back(Round { number: self.started, sent_at: now, index, reads });
+        self.rounds.push_back(PendingRound { id, sent_at: now, index, reads });
     }
 
-    /// A quorum has acknowledged `round`: answers its reads and those of all earlier rounds.
+    /// A quorum has acknowledged the round with this ID: answers its reads and those of all earlier rounds.
     pub fn confirm(&mut self, round: u64, lease: Option<Duration>, answers: &mut Vec<(u64, Index)>) {
-        let round = if mutant!(ReadsWithoutConfirmation) { self.started } else { round };
-        while let Some(first) = self.rounds.pop_front_if(|first| first.number <= round) {
-            let is_promised = first.number > self.without_lease || mutant!(LeaseWithoutPromise);
+        let round = if mutant!(ReadsWithoutConfirmation) { self.round() } else { round };
+        while let Some(first) = self.rounds.pop_front_if(|first| first.id <= round) {
+            let is_promised = first.id > self.without_lease || mutant!(LeaseWithoutPromise);
             if let Some(lease) = lease.filter(|_| is_promised) {
                 let lease = if mutant!(LeaseTooLong) { lease * 2 } else { lease };
                 self.lease_until = self.lease_until.max(first.sent_at.saturating_add(lease));
@@ -165,6 +165,22 @@ mod tests {
         reads.confirm(2, None, &mut answers);
         assert_eq!(answers, [(1, 5), (2, 5), (3, 6)]);
         assert_eq!(reads.unanswered(), 0);
+    }
+
+    #[test]
+    fn a_leader_with_leases_sends_the_released_ids() {
+        let timeouts = Timeouts::new(at(100));
+        let unused = timeouts.election.start * UNUSED_LEASE_TIMEOUTS;
+        let mut reads = Reads::with_leases(&timeouts);
+        let mut ids = vec![reads.round()];
+        for (now, has_lease_read) in [(at(0), false), (unused, false), (unused, false), (unused, true)] {
+            if has_lease_read {
+                reads.add(1, true);
+            }
+            reads.start_round(now, 0);
+            ids.push(reads.round());
+        }
+        assert_eq!(ids, [1, 3, 4, 6, 9].map(|id| (1 << 62) + id));
     }
 
     #[test]
