@@ -2,10 +2,16 @@
 //!
 //! Other encodings cannot be told apart, so they are reported with their line instead of being guessed.
 
-use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
+use std::io::{self, Read};
+use std::ops::Range;
+
+use crate::logic::mapreduce::text::Encoding;
 
 /// The longest line, in bytes of UTF-8 or units of UTF-16.
 pub(crate) const MAX_LINE: usize = 64 << 20;
+
+/// The size of one read.
+const READ_BYTES: usize = 64 << 10;
 
 /// Why text cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -26,21 +32,17 @@ pub(crate) struct Line {
     pub(crate) ends_with_cr: bool,
 }
 
-#[derive(Clone, Copy)]
-enum Encoding {
-    Utf8,
-    /// With the function that reads a unit.
-    Utf16(fn([u8; 2]) -> u16),
-}
-
 /// The lines of a text. They continue after one that cannot be decoded, and end after any other error.
 pub(crate) struct Lines<R> {
-    input: BufReader<Chain<Cursor<Vec<u8>>, R>>,
+    input: R,
+    /// What was read of the input. The next line begins at `start`.
+    buffer: Vec<u8>,
+    start: usize,
+    /// Whether the input ends with the buffer.
+    is_last: bool,
     /// `None` after the end.
     encoding: Option<Encoding>,
     number: usize,
-    /// The unit of UTF-16 that was read to see whether a line feed follows a carriage return.
-    peeked: Option<u16>,
 }
 
 /// Returns a whole text with line feeds as line ends.
@@ -51,110 +53,84 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, TextError> {
 impl<R: Read> Lines<R> {
     /// Waits for the first bytes, which show the encoding.
     pub(crate) fn new(mut input: R) -> Result<Self, TextError> {
-        let mut head = Vec::new();
-        input.by_ref().take(4).read_to_end(&mut head)?;
-        // Without a byte order mark, UTF-16 shows by the zeros in its first characters, which are ASCII.
-        let encoding = match head[..] {
-            [0xff, 0xfe, 0, 0] | [0, 0, 0xfe, 0xff] => {
+        let mut buffer = Vec::new();
+        input.by_ref().take(4).read_to_end(&mut buffer)?;
+        let encoding = match (Encoding::of_mark(&buffer), &buffer[..]) {
+            (Some((Encoding::Utf32Le | Encoding::Utf32Be, _)), _) => {
                 let cause = "the text is in UTF-32; save it as UTF-8".to_owned();
                 return Err(TextError::Line { number: 1, cause });
             }
-            [0xff, 0xfe, ..] | [1..=255, 0, 1..=255, 0] => Encoding::Utf16(u16::from_le_bytes),
-            [0xfe, 0xff, ..] | [0, 1..=255, 0, 1..=255] => Encoding::Utf16(u16::from_be_bytes),
-            _ => Encoding::Utf8,
+            (Some((encoding, _)), _) => encoding,
+            // Without a byte order mark, UTF-16 shows by the zeros in its first characters, which are ASCII.
+            (None, [1..=255, 0, 1..=255, 0]) => Encoding::Utf16Le,
+            (None, [0, 1..=255, 0, 1..=255]) => Encoding::Utf16Be,
+            (None, _) => Encoding::Utf8,
         };
-        let input = BufReader::with_capacity(1 << 16, Cursor::new(head).chain(input));
-        Ok(Lines { input, encoding: Some(encoding), number: 0, peeked: None })
+        Ok(Lines { input, buffer, start: 0, is_last: false, encoding: Some(encoding), number: 0 })
     }
 
     fn problem(&self, cause: impl Into<String>) -> TextError {
         TextError::Line { number: self.number, cause: cause.into() }
     }
 
-    fn check_length(&self, length: usize) -> Result<(), TextError> {
-        if length < MAX_LINE { Ok(()) } else { Err(self.problem(format!("longer than {MAX_LINE} bytes"))) }
-    }
-
-    /// Returns the next bytes without consuming them; none at the end.
-    fn available(&mut self) -> io::Result<&[u8]> {
-        while let Err(error) = self.input.fill_buf() {
-            if error.kind() != io::ErrorKind::Interrupted {
-                return Err(error);
-            }
-        }
-        Ok(self.input.buffer())
-    }
-
-    /// Reads a line of UTF-8, and the last character of its end if it has one.
-    fn utf8_line(&mut self) -> Result<(Result<String, String>, Option<u8>), TextError> {
-        let mut bytes = Vec::new();
-        let mut end = loop {
-            let available = self.available()?;
-            let length = memchr::memchr2(b'\n', b'\r', available).unwrap_or(available.len());
-            let (end, is_last) = (available.get(length).copied(), available.is_empty());
-            bytes.extend_from_slice(&available[..length]);
-            self.input.consume(length + usize::from(end.is_some()));
-            self.check_length(bytes.len())?;
-            if end.is_some() || is_last {
-                break end;
+    /// Drops the lines that were returned, and waits for more bytes.
+    fn read_more(&mut self) -> io::Result<()> {
+        self.buffer.drain(..std::mem::take(&mut self.start));
+        let filled = self.buffer.len();
+        self.buffer.resize(filled + READ_BYTES, 0);
+        let read = loop {
+            match self.input.read(&mut self.buffer[filled..]) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                read => break read?,
             }
         };
-        if end == Some(b'\r') && self.available()?.starts_with(b"\n") {
-            self.input.consume(1);
-            end = Some(b'\n');
-        }
-        let text = String::from_utf8(bytes).or_else(|error| {
-            let lossy = String::from_utf8_lossy(error.as_bytes());
-            // In all formats this is a comment, whose encoding does not matter.
-            if lossy.trim_start().starts_with('#') {
-                return Ok(lossy.into_owned());
-            }
-            let byte = error.as_bytes()[error.utf8_error().valid_up_to()];
-            Err(format!(
-                "invalid UTF-8 (the byte {byte:#04x}); if the text is in Latin-1 or Windows-1252, save it as UTF-8, \
-                 or convert it with `iconv -f windows-1252 -t utf-8`"
-            ))
-        });
-        Ok((text, end))
+        self.buffer.truncate(filled + read);
+        self.is_last = read == 0;
+        Ok(())
     }
 
-    fn utf16_unit(&mut self, unit: fn([u8; 2]) -> u16) -> Result<Option<u16>, TextError> {
-        if self.peeked.is_some() || self.available()?.is_empty() {
-            return Ok(self.peeked.take());
-        }
-        let mut bytes = [0; 2];
-        match self.input.read_exact(&mut bytes) {
-            Ok(()) => Ok(Some(unit(bytes))),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.problem("the text is in UTF-16, but ends in the middle of a character"))
+    /// Reads up to the end of the next line, and returns that end, counted from `start`. It is empty if the text ends
+    /// without one.
+    fn find_line_end(&mut self, encoding: Encoding) -> Result<Range<usize>, TextError> {
+        let mut from = 0;
+        loop {
+            let rest = &self.buffer[self.start..];
+            let found = encoding.find_line_end(rest, from, true, self.is_last);
+            let (Ok(Range { start: length, .. }) | Err(length)) = found;
+            if length / encoding.width() >= MAX_LINE {
+                return Err(self.problem(format!("longer than {MAX_LINE} bytes")));
             }
-            Err(error) => Err(error.into()),
+            match found {
+                Ok(end) => return Ok(end),
+                Err(_) if !self.is_last => self.read_more()?,
+                Err(_) if length == rest.len() => return Ok(length..length),
+                Err(_) => {
+                    return Err(self.problem("the text is in UTF-16, but ends in the middle of a character"));
+                }
+            }
+            from = length;
         }
     }
+}
 
-    /// Like [`utf8_line`](Self::utf8_line), for UTF-16.
-    fn utf16_line(
-        &mut self,
-        unit: fn([u8; 2]) -> u16,
-    ) -> Result<(Result<String, String>, Option<u8>), TextError> {
-        let mut units = Vec::new();
-        let end = loop {
-            match self.utf16_unit(unit)? {
-                None => break None,
-                Some(0x0a) => break Some(b'\n'),
-                Some(0x0d) => match self.utf16_unit(unit)? {
-                    Some(0x0a) => break Some(b'\n'),
-                    next => {
-                        self.peeked = next;
-                        break Some(b'\r');
-                    }
-                },
-                Some(other) => units.push(other),
-            }
-            self.check_length(units.len())?;
-        };
-        Ok((String::from_utf16(&units).map_err(|_| "invalid UTF-16; save the text as UTF-8".to_owned()), end))
+/// Returns the text of a line, or why it is invalid.
+fn decode_line(encoding: Encoding, line: &[u8]) -> Result<String, String> {
+    let mut bytes = Vec::with_capacity(line.len());
+    if !encoding.decode(line, &mut bytes) {
+        return Err("invalid UTF-16; save the text as UTF-8".to_owned());
     }
+    String::from_utf8(bytes).or_else(|error| {
+        let lossy = String::from_utf8_lossy(error.as_bytes());
+        // In all formats this is a comment, whose encoding does not matter.
+        if lossy.trim_start().starts_with('#') {
+            return Ok(lossy.into_owned());
+        }
+        let byte = error.as_bytes()[error.utf8_error().valid_up_to()];
+        Err(format!(
+            "invalid UTF-8 (the byte {byte:#04x}); if the text is in Latin-1 or Windows-1252, save it as UTF-8, or \
+             convert it with `iconv -f windows-1252 -t utf-8`"
+        ))
+    })
 }
 
 impl<R: Read> Iterator for Lines<R> {
@@ -163,20 +139,19 @@ impl<R: Read> Iterator for Lines<R> {
     fn next(&mut self) -> Option<Self::Item> {
         let encoding = self.encoding.take()?;
         self.number += 1;
-        let read = match encoding {
-            Encoding::Utf8 => self.utf8_line(),
-            Encoding::Utf16(unit) => self.utf16_line(unit),
-        };
-        let (text, end) = match read {
-            Ok((Ok(text), None)) if text.is_empty() => return None,
-            Ok(line) => line,
+        let end = match self.find_line_end(encoding) {
+            Ok(end) if end.end == 0 => return None,
+            Ok(end) => end,
             Err(error) => return Some(Err(error)),
         };
-        self.encoding = end.map(|_| encoding);
-        Some(text.map_err(|cause| self.problem(cause)).map(|mut text| {
+        let (line, line_end) = self.buffer[self.start..][..end.end].split_at(end.start);
+        self.start += end.end;
+        self.encoding = (!line_end.is_empty()).then_some(encoding);
+        let ends_with_cr = !line_end.is_empty() && !line_end.contains(&b'\n');
+        Some(decode_line(encoding, line).map_err(|cause| self.problem(cause)).map(|mut text| {
             // Files that were joined have byte order marks in the middle.
             text.drain(..text.len() - text.trim_start_matches('\u{feff}').len());
-            Line { number: self.number, text, ends_with_cr: end == Some(b'\r') }
+            Line { number: self.number, text, ends_with_cr }
         }))
     }
 }

@@ -60,13 +60,15 @@ impl Encoding {
     }
 
     /// Returns the encoding that the byte order mark of a file names, and the length of the mark.
-    pub(crate) fn of_mark(head: &[u8]) -> Option<(Self, usize)> {
+    #[doc(hidden)]
+    pub fn of_mark(head: &[u8]) -> Option<(Self, usize)> {
         let found = MARKS.into_iter().find(|(mark, _)| head.starts_with(mark));
         found.map(|(mark, encoding)| (encoding, mark.len()))
     }
 
     /// Returns the size of a code unit in bytes.
-    pub(crate) fn width(self) -> usize {
+    #[doc(hidden)]
+    pub fn width(self) -> usize {
         match self {
             Self::Utf8 | Self::Latin1 => 1,
             Self::Utf16Le | Self::Utf16Be => 2,
@@ -86,7 +88,8 @@ impl Encoding {
 
     /// Finds the first line end at or after `from`. `bytes` begin with a code unit; `is_last` tells whether the file
     /// ends with them. Without a line end, returns where to continue when there are more bytes.
-    pub(crate) fn find_line_end(
+    #[doc(hidden)]
+    pub fn find_line_end(
         self,
         bytes: &[u8],
         mut from: usize,
@@ -118,7 +121,8 @@ impl Encoding {
     }
 
     /// Appends a line in UTF-8. Returns whether it is valid; U+FFFD replaces what is not.
-    pub(crate) fn decode(self, line: &[u8], out: &mut Vec<u8>) -> bool {
+    #[doc(hidden)]
+    pub fn decode(self, line: &[u8], out: &mut Vec<u8>) -> bool {
         let units = (0..line.len()).step_by(self.width()).filter_map(|at| self.unit(line, at));
         let mut is_valid = true;
         let mut push = |character: Option<char>| {
