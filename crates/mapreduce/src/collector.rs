@@ -10,10 +10,10 @@ use super::merge::{Merge, merge_to_fit};
 use super::run_file::{Index, RunWriter, Source};
 use super::sink::Sink;
 use super::sorter::Sorter;
-use super::task::{Control, Env, Task, TaskOutput};
+use super::task::{Control, Env, RunningTask, TaskOutput};
 use crate::logic::counters::{self, Counters};
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::Function;
+use crate::logic::job::{Function, Role};
 use crate::logic::key_fields::Order;
 use crate::logic::partition::Partitions;
 use crate::logic::record::TaskResult;
@@ -29,7 +29,7 @@ const BUFFERS: usize = 1 << 20;
 
 /// Collects the pairs of one map task.
 pub(super) struct Collector<'a> {
-    task: &'a Task,
+    task: &'a RunningTask,
     env: &'a Env,
     control: &'a Control,
     memory: usize,
@@ -47,7 +47,7 @@ pub(super) struct Collector<'a> {
 impl<'a> Collector<'a> {
     /// Creates an empty collector that uses about `memory` bytes.
     pub(super) fn new(
-        task: &'a Task,
+        task: &'a RunningTask,
         env: &'a Env,
         memory: usize,
         control: &'a Control,
@@ -61,8 +61,8 @@ impl<'a> Collector<'a> {
         let memory = memory.saturating_sub(BUFFERS);
         let is_sorted = task.setup.job.combiner.is_some() && fold.is_none();
         let for_combined = if is_sorted { memory / COMBINED_SHARE } else { 0 };
-        let combined = is_sorted
-            .then(|| ExternalSort::new(&task.setup.job, env.scratch.join("combined"), for_combined, control));
+        let combined =
+            is_sorted.then(|| ExternalSort::new(task, env.scratch.join("combined"), for_combined, control));
         let memory = memory - for_combined;
         let for_aggregator = if fold.is_some() { memory / AGGREGATOR_SHARE } else { 0 };
         Ok(Self {
@@ -71,8 +71,8 @@ impl<'a> Collector<'a> {
             control,
             memory,
             aggregator: fold.map(|fold| Aggregator::new(fold, for_aggregator)),
-            partitions: Partitions::of(&task.setup),
-            sorter: Sorter::new(memory - for_aggregator, Order::of(&task.setup.job)),
+            partitions: task.partitions(),
+            sorter: Sorter::new(memory - for_aggregator, task.order.clone()),
             combined,
             runs: Vec::new(),
             pairs: 0,
@@ -92,7 +92,7 @@ impl<'a> Collector<'a> {
     /// Aggregates a key for which there is no room. Writes the other keys to disk first.
     #[cold]
     fn aggregate_after_spill(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
-        check_length(&self.task.setup, "mapper", key.len())?;
+        check_length(&self.task.setup, Role::Mapper, key.len())?;
         self.flush_aggregator()?;
         self.spill()?;
         self.aggregator.as_mut().expect("numbers are aggregated").add(key, number);
@@ -157,7 +157,8 @@ impl<'a> Collector<'a> {
 
     fn merge_runs(&mut self) -> Result<(PathBuf, Index), TaskFailure> {
         let (setup, scratch) = (&self.task.setup, &self.env.scratch);
-        let (order, compress) = (&Order::of(&setup.job), setup.job.compress);
+        let order = &self.task.order;
+        let compress = setup.job.compress;
         let mut writer = RunWriter::create(scratch.join("output"), setup.reducers, compress)?;
         for partition in 0..setup.reducers {
             writer.advance_to(partition)?;
@@ -183,7 +184,7 @@ impl Sink for Collector<'_> {
     #[inline]
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
         self.pairs += 1;
-        check_length(&self.task.setup, "mapper", key.len() + value.len())?;
+        check_length(&self.task.setup, Role::Mapper, key.len() + value.len())?;
         let Some(aggregator) = &mut self.aggregator else { return self.sort_pair(key, value) };
         let number = number(value).ok_or_else(|| {
             let value = quoted(value);

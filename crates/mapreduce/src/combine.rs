@@ -6,10 +6,10 @@ use super::groups::Pairs;
 use super::reduce::run_function;
 use super::run_file::RunWriter;
 use super::sink::Sink;
-use super::task::{Control, Task};
+use super::task::{Control, RunningTask};
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::Setup;
+use crate::logic::job::{Role, Setup};
 use crate::logic::key_fields::Order;
 use crate::logic::partition::Partitions;
 use quorate_logic::kv::quoted;
@@ -17,7 +17,7 @@ use quorate_logic::kv::quoted;
 /// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one. `sort` sorts
 /// what the combiner emits. Without it, the combiner must keep the order of the keys.
 pub(super) fn combine<P: Pairs + Send>(
-    task: &Task,
+    task: &RunningTask,
     functions: &Functions,
     pairs: &mut P,
     control: &Control,
@@ -27,17 +27,16 @@ pub(super) fn combine<P: Pairs + Send>(
 ) -> Result<(), TaskFailure> {
     match &task.setup.job.combiner {
         Some(combiner) if pairs.peek().is_some() => {
-            let (order, partitions) = (Order::of(&task.setup.job), Partitions::of(&task.setup));
             let mut out = CombinerOutput {
                 setup: &task.setup,
-                order,
-                partitions,
+                order: &task.order,
+                partitions: task.partitions(),
                 writer,
                 counters,
                 sort,
                 last_key: None,
             };
-            run_function(("combiner", combiner), task, functions, pairs, control, &mut out)?;
+            run_function((Role::Combiner, combiner), task, functions, pairs, control, &mut out)?;
             out.sort.map_or(Ok(()), |sort| sort.drain_into(out.writer))
         }
         _ => writer.push_all(pairs),
@@ -47,7 +46,7 @@ pub(super) fn combine<P: Pairs + Send>(
 /// Writes the pairs that a combiner emits. It may change values, but the keys must keep their partition.
 struct CombinerOutput<'a, 'b> {
     setup: &'a Setup,
-    order: Order,
+    order: &'a Order,
     partitions: Partitions<'a>,
     writer: &'a mut RunWriter,
     counters: &'a mut Counters,
@@ -74,7 +73,7 @@ impl Sink for CombinerOutput<'_, '_> {
                 quoted(key)
             )));
         }
-        check_length(self.setup, "combiner", key.len() + value.len())?;
+        check_length(self.setup, Role::Combiner, key.len() + value.len())?;
         if let Some(sort) = &mut self.sort {
             return sort.push(key, value);
         }
@@ -90,7 +89,7 @@ impl Sink for CombinerOutput<'_, '_> {
 }
 
 /// Returns an error if a pair is longer than the maximum record size.
-pub(super) fn check_length(setup: &Setup, role: &str, length: usize) -> Result<(), TaskFailure> {
+pub(super) fn check_length(setup: &Setup, role: Role, length: usize) -> Result<(), TaskFailure> {
     let max = setup.job.limits.max_record_bytes as usize;
     if length <= max {
         return Ok(());
@@ -110,6 +109,7 @@ mod tests {
     use crate::logic::job::{Attempt, Function, Job, TaskId};
     use crate::merge::Merge;
     use crate::run_file::Source;
+    use crate::task::Task;
 
     /// Counts the values of each key, and emits the count only when the next key or the end is reached.
     #[derive(Default)]
@@ -156,6 +156,7 @@ mod tests {
         job.combiner = Some(delayed());
         let attempt = Attempt { task: TaskId::map(0), number: 1 };
         let task = Task { setup: Arc::new(Setup::new("1".into(), job, 1, 1)), attempt, worker: None };
+        let task = RunningTask::new(&task).expect("a valid job");
         // Run it twice: the state of the first run must not leak into the second.
         for keys in [["a", "a", "b"], ["a", "c", "c"]] {
             let mut run = RunWriter::create(dir.path().join("run"), 1, false).expect("created");

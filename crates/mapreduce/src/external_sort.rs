@@ -6,14 +6,12 @@ use std::path::PathBuf;
 use super::merge::{Merge, merge_to_fit};
 use super::run_file::{RunWriter, Source, cannot_write};
 use super::sorter::Sorter;
-use super::task::Control;
+use super::task::{Control, RunningTask};
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::Job;
-use crate::logic::key_fields::Order;
 
 /// Pairs in memory, and sorted runs of those that did not fit. Pairs with equal keys keep their order.
 pub(super) struct ExternalSort<'a> {
-    job: &'a Job,
+    task: &'a RunningTask,
     control: &'a Control,
     /// The directory for the runs, which exists only while there are some.
     directory: PathBuf,
@@ -23,13 +21,18 @@ pub(super) struct ExternalSort<'a> {
 }
 
 impl<'a> ExternalSort<'a> {
-    pub(super) fn new(job: &'a Job, directory: PathBuf, memory: usize, control: &'a Control) -> Self {
+    pub(super) fn new(
+        task: &'a RunningTask,
+        directory: PathBuf,
+        memory: usize,
+        control: &'a Control,
+    ) -> Self {
         Self {
-            job,
+            task,
             control,
             directory,
             memory,
-            sorter: Sorter::new(memory, Order::of(job)),
+            sorter: Sorter::new(memory, task.order.clone()),
             runs: Vec::new(),
         }
     }
@@ -48,10 +51,18 @@ impl<'a> ExternalSort<'a> {
             return self.write_memory(writer);
         }
         self.spill()?;
-        let (order, runs) = (&Order::of(self.job), std::mem::take(&mut self.runs));
+        let order = &self.task.order;
+        let runs = std::mem::take(&mut self.runs);
         // Frees the memory for the merge.
         self.sorter = Sorter::new(self.memory, order.clone());
-        let runs = merge_to_fit(runs, order, self.memory, self.job.compress, &self.directory, self.control)?;
+        let runs = merge_to_fit(
+            runs,
+            order,
+            self.memory,
+            self.task.setup.job.compress,
+            &self.directory,
+            self.control,
+        )?;
         writer.push_all(&mut Merge::open(&runs, order, self.control)?)?;
         // What is left is removed with the scratch directory of the attempt.
         let _ = fs::remove_dir_all(&self.directory);
@@ -61,7 +72,7 @@ impl<'a> ExternalSort<'a> {
     fn spill(&mut self) -> Result<(), TaskFailure> {
         fs::create_dir_all(&self.directory).map_err(|error| cannot_write(&self.directory, &error))?;
         let path = self.directory.join(format!("run-{}", self.runs.len()));
-        let mut writer = RunWriter::create(path, 1, self.job.compress)?;
+        let mut writer = RunWriter::create(path, 1, self.task.setup.job.compress)?;
         self.write_memory(&mut writer)?;
         let (path, index) = writer.finish()?;
         self.runs.push(Source { map: None, path, extent: index.0[0] });

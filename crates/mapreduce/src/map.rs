@@ -9,10 +9,10 @@ use super::line_reader::LineReader;
 use super::part_writer::PartWriter;
 use super::sink::{Emitter, Sink};
 use super::stream::Command;
-use super::task::{Control, Env, Task, TaskOutput, panic_text};
+use super::task::{Control, Env, RunningTask, Task, TaskOutput, panic_text};
 use crate::logic::counters::{MAP_INPUT_BYTES, MAP_INPUT_RECORDS, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
-use crate::logic::job::Function;
+use crate::logic::job::{Function, Role};
 use crate::logic::problems::FileProblems;
 use crate::logic::split::{FileRange, Split};
 
@@ -22,16 +22,20 @@ use crate::logic::split::{FileRange, Split};
 /// # Errors
 /// If the task failed. The cause tells the coordinator what to do.
 pub fn run_map(task: &Task, split: &Split, env: &Env, control: &Control) -> Result<TaskOutput, TaskFailure> {
+    let task = &RunningTask::new(task)?;
+    let locate = |failure| locate(task, split, failure);
     control.expect_bytes(split.length);
     let (mut output, damaged) = if task.setup.is_map_only() {
-        let mut out = PartWriter::create(task, &env.attempts)?;
+        let sink = PartWriter::create(task, &env.attempts).map_err(locate)?;
+        let mut out = MapOutput { sink, task, split };
         let damaged = run_mapper(task, split, &env.functions, control, &mut out, u64::MAX)?;
-        (out.finish(control)?, damaged)
+        (out.sink.finish(control).map_err(locate)?, damaged)
     } else {
         let memory = env.memory_bytes.saturating_sub(input::memory(split));
-        let mut collector = Collector::new(task, env, memory, control)?;
-        let damaged = run_mapper(task, split, &env.functions, control, &mut collector, u64::MAX)?;
-        (collector.finish()?, damaged)
+        let sink = Collector::new(task, env, memory, control).map_err(locate)?;
+        let mut out = MapOutput { sink, task, split };
+        let damaged = run_mapper(task, split, &env.functions, control, &mut out, u64::MAX)?;
+        (out.sink.finish().map_err(locate)?, damaged)
     };
     control.set_done(split.length);
     output.result.damaged = damaged;
@@ -39,10 +43,41 @@ pub fn run_map(task: &Task, split: &Split, env: &Env, control: &Control) -> Resu
     Ok(output)
 }
 
+/// Adds the input to the failures of a sink, which does not know it. Readers and mappers name it themselves.
+struct MapOutput<'a, S> {
+    sink: S,
+    task: &'a RunningTask,
+    split: &'a Split,
+}
+
+impl<S: Sink> Sink for MapOutput<'_, S> {
+    #[inline]
+    fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
+        self.sink.push(key, value).map_err(|failure| locate(self.task, self.split, failure))
+    }
+
+    #[inline]
+    fn push_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
+        self.sink.push_number(key, number).map_err(|failure| locate(self.task, self.split, failure))
+    }
+
+    fn counter(&mut self, group: &str, name: &str, amount: u64) {
+        self.sink.counter(group, name, amount);
+    }
+}
+
+#[cold]
+fn locate(task: &RunningTask, split: &Split, failure: TaskFailure) -> TaskFailure {
+    match failure.cause {
+        Cause::Cancelled => failure,
+        cause => TaskFailure::new(cause, task.setup.with_input(&failure.message, split)),
+    }
+}
+
 /// Runs the mapper of a task on each file of its split, or on the first `max_bytes` bytes of the split. Returns the
 /// damaged files that were read up to the damage.
 pub(super) fn run_mapper(
-    task: &Task,
+    task: &RunningTask,
     split: &Split,
     functions: &Functions,
     control: &Control,
@@ -66,7 +101,7 @@ pub(super) fn run_mapper(
                 run_function(mapper, task, &range, &mut records, control, out)?;
             }
             Function::Command { line } => {
-                let command = Command { role: "mapper", line, task, range: Some(&range) };
+                let command = Command { role: Role::Mapper, line, task, range: Some(&range) };
                 command.map(&mut records, control, out)?;
             }
         }
@@ -91,8 +126,12 @@ pub(super) fn run_mapper(
 }
 
 /// Opens an input. If this worker cannot open it, another worker may.
-fn open<'a>(task: &Task, range: &'a FileRange, control: &'a Control) -> Result<LineReader<'a>, TaskFailure> {
-    let reading = task.setup.job.reading().map_err(TaskFailure::permanent)?;
+fn open<'a>(
+    task: &RunningTask,
+    range: &'a FileRange,
+    control: &'a Control,
+) -> Result<LineReader<'a>, TaskFailure> {
+    let reading = task.options.reading();
     let records = LineReader::open(range, reading, task.setup.job.limits.max_record_bytes, control);
     let mut records = records.map_err(|failure| match task.worker {
         Some(worker) if failure.cause != Cause::Cancelled => {
@@ -108,7 +147,7 @@ fn open<'a>(task: &Task, range: &'a FileRange, control: &'a Control) -> Result<L
 
 fn run_function(
     mut mapper: Box<dyn Mapper>,
-    task: &Task,
+    task: &RunningTask,
     range: &FileRange,
     records: &mut LineReader<'_>,
     control: &Control,
@@ -138,7 +177,7 @@ fn run_function(
 }
 
 fn mapper_failure(
-    task: &Task,
+    task: &RunningTask,
     range: &FileRange,
     at: Option<u64>,
     error: &impl std::fmt::Display,

@@ -8,12 +8,11 @@ use super::checksum::ChecksumWriter;
 use super::encoder::Encoder;
 use super::run_file::{Index, cannot_write};
 use super::sink::Sink;
-use super::task::{Control, Task, TaskOutput};
+use super::task::{Control, RunningTask, TaskOutput};
 use crate::logic::counters::{self, Counters};
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::EMPTY_VALUE;
 use crate::logic::record::TaskResult;
-use crate::logic::streaming::Streaming;
 
 /// The size of the write buffer in bytes.
 pub(super) const OUTPUT_BUFFER: usize = 1 << 20;
@@ -39,15 +38,15 @@ pub(super) struct PartWriter {
 
 impl PartWriter {
     /// Creates the file of an attempt in the directory for attempts.
-    pub(super) fn create(task: &Task, attempts: &Path) -> Result<Self, TaskFailure> {
+    pub(super) fn create(task: &RunningTask, attempts: &Path) -> Result<Self, TaskFailure> {
         let path = attempts.join(task.setup.attempt_file(task.attempt));
-        let encode = |file| Encoder::new(ChecksumWriter::new(file), task.setup.job.naming().codec);
+        let encode = |file| Encoder::new(ChecksumWriter::new(file), task.options.codec);
         let file = File::create(&path).and_then(encode).map_err(|error| cannot_write(&path, &error))?;
         Ok(Self {
             file: BufWriter::with_capacity(OUTPUT_BUFFER, file),
             path,
             separator: task.setup.job.output_separator(),
-            streaming: Streaming::of(&task.setup.job).map(|rules| rules.output),
+            streaming: task.options.streaming.as_ref().map(|rules| rules.output.clone()),
             counters: Counters::default(),
             lines: 0,
             bytes: 0,
@@ -197,6 +196,7 @@ mod tests {
 
     use super::*;
     use crate::logic::job::{Attempt, Function, Job, Setup, TaskId};
+    use crate::task::Task;
 
     #[test]
     fn a_finished_part_has_a_checksum_and_its_sync_shows_progress() {
@@ -205,6 +205,7 @@ mod tests {
         let job = Job::new("t", vec!["in".into()], function(), function(), "out");
         let attempt = Attempt { task: TaskId::reduce(0), number: 1 };
         let task = Task { setup: Arc::new(Setup::new("1".into(), job, 1, 1)), attempt, worker: None };
+        let task = RunningTask::new(&task).expect("a valid job");
         let mut writer = PartWriter::create(&task, dir.path()).expect("created");
         let value = vec![b'x'; 1 << 20];
         (0..40).for_each(|key: u32| writer.push(key.to_string().as_bytes(), &value).expect("written"));

@@ -10,10 +10,11 @@ use super::job_files::JobFiles;
 use super::line_reader::LineReader;
 use super::map::run_mapper;
 use super::sink::Sink;
-use super::task::{Control, Task};
+use super::task::{Control, RunningTask, Task};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Function, Job, Plan, Setup, TaskId};
 use crate::logic::key_fields::Order;
+use crate::logic::options::JobOptions;
 use crate::logic::partition::{Partitioner, Partitioning, boundaries_in};
 use crate::logic::reading::Reading;
 use crate::logic::split::{self, Compression, FileRange, InputFile, Split};
@@ -54,13 +55,12 @@ pub fn plan(
     let split_bytes = job.limits.split_bytes.unwrap_or_else(|| split::split_bytes(bytes, slots));
     found.inspect_objects(if job.limits.lines_per_task.is_some() { 0 } else { split_bytes }, control)?;
     let Found { files, skipped, has_new_formats } = found;
-    if has_new_formats {
-        job.note_new_formats();
-    }
-    let reading = job.reading()?;
+    job.add_options(JobOptions { has_new_formats, ..JobOptions::default() });
+    let options = job.options()?;
+    let reading = options.reading();
     // Without reducers, Hadoop writes an output file for each input file, so small files share no task.
-    let for_slots = if job.is_streaming() && job.reducers == Some(0) { u32::MAX } else { slots };
-    let splits = match (job.limits.lines_per_task, job.keeps_files_whole()) {
+    let for_slots = if options.streaming.is_some() && job.reducers == Some(0) { u32::MAX } else { slots };
+    let splits = match (job.limits.lines_per_task, options.whole_files) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
         (Some(lines), false) => cut_by_lines(&files, lines, reading, job.limits.max_record_bytes, control)?,
         (None, true) => split::cut_between_files(&files, split_bytes, for_slots),
@@ -86,7 +86,8 @@ pub fn plan(
                 1 => Vec::new(),
                 _ => sample_with_files(&setup, &splits, functions, control)?,
             };
-            Partitioner::Range { boundaries: boundaries_in(keys, reducers, &Order::of(&setup.job)), order }
+            let boundaries = boundaries_in(keys, reducers, &Order::of(&setup.job, &options));
+            Partitioner::Range { boundaries, order }
         }
     };
     Ok(Plan { setup, splits, skipped })
@@ -263,7 +264,7 @@ fn collect_samples(
         let earlier_keys = sample.keys.len();
         for number in 1.. {
             let attempt = Attempt { task: TaskId::map(index), number };
-            let task = Task { setup: setup.clone(), attempt, worker: None };
+            let task = RunningTask::new(&Task { setup: setup.clone(), attempt, worker: None })?;
             sample.keys.truncate(earlier_keys);
             sample.remaining_bytes = SAMPLE_KEY_BYTES;
             match run_mapper(&task, split, functions, control, sample, SAMPLE_BYTES) {

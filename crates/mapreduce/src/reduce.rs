@@ -11,11 +11,10 @@ use super::part_writer::{OUTPUT_BUFFER, PartWriter};
 use super::run_file::Source;
 use super::sink::{Emitter, Sink};
 use super::stream::Command;
-use super::task::{Control, Env, Task, TaskOutput, panic_text};
+use super::task::{Control, Env, RunningTask, Task, TaskOutput, panic_text};
 use crate::logic::counters::{REDUCE_INPUT_KEYS, REDUCE_INPUT_RECORDS, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
-use crate::logic::job::Function;
-use crate::logic::key_fields::Order;
+use crate::logic::job::{Function, Role};
 use quorate_logic::kv::quoted;
 
 /// Runs a reduce task, and blocks the current thread. `sources` are its partition of every map output, in the order of
@@ -30,7 +29,7 @@ pub fn run_reduce(
     env: &Env,
     control: &Control,
 ) -> Result<TaskOutput, TaskFailure> {
-    reduce(task, sources, env, control).map_err(|mut failure| {
+    reduce(&RunningTask::new(task)?, sources, env, control).map_err(|mut failure| {
         // Checks the other sources, too. If each lost output were reported by a separate attempt, the job could fail
         // because the task lost too many attempts. If the check fails, the next attempt will find the others.
         if let Cause::Lost { maps } = &mut failure.cause
@@ -46,17 +45,22 @@ pub fn run_reduce(
     })
 }
 
-fn reduce(task: &Task, sources: &[Source], env: &Env, control: &Control) -> Result<TaskOutput, TaskFailure> {
+fn reduce(
+    task: &RunningTask,
+    sources: &[Source],
+    env: &Env,
+    control: &Control,
+) -> Result<TaskOutput, TaskFailure> {
     let job = &task.setup.job;
-    let order = &Order::of(job);
-    let for_output = OUTPUT_BUFFER + job.naming().codec.map_or(0, |_| ENCODER_MEMORY);
+    let order = &task.order;
+    let for_output = OUTPUT_BUFFER + task.options.codec.map_or(0, |_| ENCODER_MEMORY);
     let memory = env.memory_bytes.saturating_sub(for_output);
     let sources = merge_to_fit(sources.to_vec(), order, memory, job.compress, &env.scratch, control)?;
     control.expect_bytes(sources.iter().map(|source| source.extent.length).sum());
     let mut out = PartWriter::create(task, &env.attempts)?;
     if !sources.is_empty() {
         let mut pairs = Merge::open(&sources, order, control)?;
-        run_function(("reducer", &job.reducer), task, &env.functions, &mut pairs, control, &mut out)?;
+        run_function((Role::Reducer, &job.reducer), task, &env.functions, &mut pairs, control, &mut out)?;
         out.counter(TASK, REDUCE_INPUT_RECORDS, pairs.pairs);
     }
     let mut output = out.finish(control)?;
@@ -66,8 +70,8 @@ fn reduce(task: &Task, sources: &[Source], env: &Env, control: &Control) -> Resu
 
 /// Runs a combiner or a reducer on all keys.
 pub(super) fn run_function<P: Pairs + Send>(
-    (role, function): (&'static str, &Function),
-    task: &Task,
+    (role, function): (Role, &Function),
+    task: &RunningTask,
     functions: &Functions,
     pairs: &mut P,
     control: &Control,
@@ -111,7 +115,7 @@ pub(super) fn run_function<P: Pairs + Send>(
         Ok(result) => result?,
         Err(panic) => return Err(function_failure(&key, &format!("panicked: {}", panic_text(&*panic)))),
     }
-    if role == "reducer" {
+    if role == Role::Reducer {
         out.counter(TASK, REDUCE_INPUT_KEYS, keys);
     }
     Ok(())

@@ -97,11 +97,12 @@ impl SharedOutput {
         self.check(worker)?;
         control.expect_bytes(accepted.len() as u64);
         let phase = if setup.is_map_only() { Phase::Map } else { Phase::Reduce };
+        let naming = setup.job.naming();
         let mut missing = Vec::new();
         for (number, index) in accepted.iter().zip(0..) {
             control.check()?;
             let attempt = Attempt { task: TaskId { phase, index }, number: *number };
-            let name = setup.job.naming().file_name(attempt.task);
+            let name = naming.file_name(attempt.task);
             if !self.publish(&setup.attempt_file(attempt), &name)? {
                 missing.push(attempt);
             }

@@ -16,6 +16,9 @@ use super::run_file::Index;
 use super::stream::Remarks;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Attempt, Setup};
+use crate::logic::key_fields::Order;
+use crate::logic::options::JobOptions;
+use crate::logic::partition::Partitions;
 use crate::logic::record::{TaskResult, WorkerId};
 use crate::logic::report::Progress;
 
@@ -29,6 +32,32 @@ pub struct Task {
     /// The worker that runs the task. `None` on the machine that planned the job. Mounts, copies, network routes and
     /// credentials differ between workers, so another worker may be able to open an input that this one cannot open.
     pub worker: Option<WorkerId>,
+}
+
+/// A [`Task`] as the engine runs it, with the options of its job.
+#[derive(Debug)]
+pub(crate) struct RunningTask {
+    pub(crate) setup: Arc<Setup>,
+    pub(crate) attempt: Attempt,
+    /// See [`Task::worker`].
+    pub(crate) worker: Option<WorkerId>,
+    pub(crate) options: JobOptions,
+    /// The order of keys.
+    pub(crate) order: Order,
+}
+
+impl RunningTask {
+    /// Fails if the job has an invalid option.
+    pub(crate) fn new(task: &Task) -> Result<Self, TaskFailure> {
+        let Task { setup, attempt, worker } = task.clone();
+        let options = setup.job.options().map_err(TaskFailure::permanent)?;
+        let order = Order::of(&setup.job, &options);
+        Ok(Self { setup, attempt, worker, options, order })
+    }
+
+    pub(crate) fn partitions(&self) -> Partitions<'_> {
+        Partitions::of(&self.setup, &self.options, &self.order)
+    }
 }
 
 /// The environment of an attempt.

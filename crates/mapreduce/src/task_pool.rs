@@ -23,7 +23,6 @@ use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Attempt, Phase, Plan, Setup};
 use crate::logic::record::{JobId, WorkerId, WorkerIncarnation};
 use crate::logic::report::{Ending, Report, Work};
-use crate::logic::split::Split;
 
 /// The interval at which progress is reported to the coordinator and the observer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,7 +47,7 @@ pub(super) struct TaskPool<'a> {
     started_at: Instant,
     slots: u32,
     setup: Arc<Setup>,
-    splits: Vec<Split>,
+    plan: Arc<Plan>,
     options: &'a LocalOptions,
     /// The directory for map output, and for the scratch directories of attempts.
     scratch: PathBuf,
@@ -76,13 +75,15 @@ impl<'a> TaskPool<'a> {
         let mut coordinator = Coordinator::new(NO_TIMEOUTS);
         let input = Input::Job { job: JOB, spec, records: Vec::new() };
         coordinator.receive(Duration::ZERO, input, &mut Vec::new());
+        let plan = Arc::new(plan);
+        coordinator.name_inputs(JOB, plan.clone());
         let (sender, ended) = channel();
         Self {
             coordinator,
             started_at: Instant::now(),
             slots,
-            setup: Arc::new(plan.setup),
-            splits: plan.splits,
+            setup: Arc::new(plan.setup.clone()),
+            plan,
             options,
             scratch,
             files: files.map(Arc::new),
@@ -117,12 +118,7 @@ impl<'a> TaskPool<'a> {
                 match status.state {
                     JobState::Running | JobState::Unreadable { .. } => {}
                     JobState::Succeeded | JobState::Collected => return Ok(status),
-                    JobState::Failed { attempt, why } => {
-                        return Err(JobFailure::Failed {
-                            attempt,
-                            why: self.setup.locate(&self.splits, attempt, why),
-                        });
-                    }
+                    JobState::Failed { attempt, why } => return Err(JobFailure::Failed { attempt, why }),
                     JobState::Cancelled => return Err(JobFailure::Cancelled),
                 }
             }
@@ -195,7 +191,7 @@ impl<'a> TaskPool<'a> {
             functions: self.options.functions.clone(),
         };
         let index = attempt.task.index as usize;
-        let split = (attempt.task.phase == Phase::Map).then(|| self.splits[index].clone());
+        let split = (attempt.task.phase == Phase::Map).then(|| self.plan.splits[index].clone());
         let source = |(map, (_, output)): (&u32, &(Attempt, TaskOutput))| Source {
             map: Some(*map),
             path: output.path.clone(),

@@ -578,6 +578,25 @@ fn a_function_that_always_fails_fails_the_job() {
 }
 
 #[test]
+fn a_pair_that_is_too_long_is_reported_with_its_input() {
+    let dir = TestDir::new();
+    dir.write("in.txt", "line\n");
+    let options = custom_functions(
+        1,
+        |_, out| {
+            out.emit(b"k", &[b'v'; 1024]);
+            Ok(())
+        },
+        |_, _, _| Ok(()),
+    );
+    let mut job = dir.custom_job("in.txt", 1);
+    job.limits.max_record_bytes = 1024;
+    let failure = dir.run(job, &options).expect_err("it fails").to_string();
+    let end = format!("--max-record\n  function: custom\n  input: {}, bytes 0 to 5", dir.text("in.txt"));
+    assert!(failure.ends_with(&end), "{failure}");
+}
+
+#[test]
 fn a_cancelled_job_removes_its_output() {
     let dir = TestDir::new();
     dir.write("in.txt", "line\n".repeat(100_000));

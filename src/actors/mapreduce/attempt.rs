@@ -12,7 +12,6 @@ use super::shuffle_client::{FetchError, Fetcher, Outputs, Wanted};
 use super::task_store::TaskStore;
 use crate::actors::common::background::Background;
 use crate::logic::mapreduce::failure::TaskFailure;
-use crate::logic::mapreduce::job::Switch;
 use crate::logic::mapreduce::job::{self, Setup, TaskId};
 use crate::logic::mapreduce::record::TaskResult;
 use crate::logic::mapreduce::report::{Ending, Work, WorkerOutputs};
@@ -100,7 +99,8 @@ impl Attempt {
         }
         shared.iter().try_for_each(|shared| shared.check(store.worker()))?;
         let scratch = store.create_scratch_dir(self.work).map_err(|error| disk_failure(&error))?;
-        if setup.job.runs_commands() && !setup.job.has(Switch::WorkerDirectory) {
+        let options = setup.job.options().map_err(TaskFailure::permanent)?;
+        if setup.job.runs_commands() && !options.worker_directory {
             let files = files.get(self.work.job, &setup.shipped, &store.files_dir(self.work.job), control)?;
             files.create_directory(&scratch.join("work"), control)?;
         }

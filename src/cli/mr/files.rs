@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::logic::mapreduce::job::{Function, Job};
+use crate::logic::mapreduce::job::{Function, Job, Role};
 use crate::node::exit::Failure;
 
 /// Words before a command, or after it.
@@ -12,18 +12,19 @@ const KEYWORDS: [&str; 16] = [
 ];
 
 /// Rejects a job if one of its commands names a file on this machine that is not shipped with the job.
-pub(super) fn check_commands(job: &Job) -> Result<(), Failure> {
+/// `dashes` begin the options that the error names.
+pub(super) fn check_commands(job: &Job, dashes: &str) -> Result<(), Failure> {
     let functions = [
-        ("--mapper", Some(&job.mapper)),
-        ("--combiner", job.combiner.as_ref()),
-        ("--reducer", Some(&job.reducer)),
+        (Role::Mapper, Some(&job.mapper)),
+        (Role::Combiner, job.combiner.as_ref()),
+        (Role::Reducer, Some(&job.reducer)),
     ];
-    for (option, function) in functions {
+    for (role, function) in functions {
         let Some(Function::Command { line }) = function else { continue };
         for word in possible_files(line) {
             if Path::new(&word).is_relative() && Path::new(&word).is_file() && !is_shipped(&word, &job.files)
             {
-                return Err(Failure::usage(remedy(option, &word, &job.files)));
+                return Err(Failure::usage(remedy(dashes, role, &word, &job.files)));
             }
         }
     }
@@ -73,7 +74,7 @@ fn is_shipped(word: &str, files: &[String]) -> bool {
 }
 
 /// Returns what the user has to do so that the workers find a file.
-fn remedy(option: &str, word: &str, files: &[String]) -> String {
+fn remedy(dashes: &str, role: Role, word: &str, files: &[String]) -> String {
     let name = Path::new(word).file_name().unwrap_or_default().display();
     let shipped = files.iter().find_map(|file| {
         let rest = word_below(word, file)?;
@@ -82,14 +83,14 @@ fn remedy(option: &str, word: &str, files: &[String]) -> String {
     match shipped {
         Some((file, name)) => {
             format!(
-                "{word} will be {name} on the workers, because of --file {file}; write ./{name} in {option}"
+                "{word} will be {name} on the workers, because of {dashes}file {file}; write ./{name} in {dashes}{role}"
             )
         }
         None if is_shipped(word, &[word.to_owned()]) => {
-            format!("{word} is a file on this machine; ship it with --file {word}")
+            format!("{word} is a file on this machine; ship it with {dashes}file {word}")
         }
         None => format!(
-            "{word} is a file on this machine; ship it with --file {word}, and write ./{name} in {option}"
+            "{word} is a file on this machine; ship it with {dashes}file {word}, and write ./{name} in {dashes}{role}"
         ),
     }
 }

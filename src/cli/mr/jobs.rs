@@ -117,10 +117,12 @@ fn logs(JobArgs { job, cluster }: &JobArgs, failures: bool) -> Result<u8, Failur
     let mut out = Output::new(cluster.json);
     let first = history.first().map_or(0, |(at, _)| *at);
     for (at, record) in &history {
-        let (what, mut text) = show::record(record);
-        if failures && !["failed", "lost", "reopened"].contains(&what) {
+        let is_failure =
+            matches!(record, JobEvent::Failed { .. } | JobEvent::Lost { .. } | JobEvent::Reopened { .. });
+        if failures && !is_failure {
             continue;
         }
+        let (what, mut text) = show::record(record);
         let attempt = record.attempt().map(|attempt| attempt.to_string()).unwrap_or_default();
         let seconds = at.saturating_sub(first) as f64 / 1000.0;
         let mut value = json!({"unix_ms": at, "attempt": attempt, "what": what, "text": text});
@@ -141,11 +143,12 @@ fn cancel(JobArgs { job, cluster }: &JobArgs) -> Result<u8, Failure> {
     })?;
     // A job that has already failed or been collected keeps its state.
     let state = summary.status.state.name();
-    if summary.status.state == JobState::Cancelled {
+    let is_cancelled = summary.status.state == JobState::Cancelled;
+    if is_cancelled {
         // Workers do this, too, but only if they have run tasks of the job.
         let _ = SharedOutput::new(&summary.output).map(|output| output.remove_unfinished());
     }
-    print(cluster.json, state, &json!({"job": job.0, "state": state, "cancelled": state == "cancelled"}))
+    print(cluster.json, state, &json!({"job": job.0, "state": state, "cancelled": is_cancelled}))
 }
 
 fn collect_job(JobArgs { job, cluster }: &JobArgs, output: Option<PathBuf>) -> Result<u8, Failure> {

@@ -11,8 +11,9 @@ use super::{files, local, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{print, warn};
 use crate::cli::text::parse_size;
-use crate::logic::mapreduce::job::{Fields, Function, Job, Switch};
+use crate::logic::mapreduce::job::{Fields, Function, Job};
 use crate::logic::mapreduce::key_fields::KeyField;
+use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::partition::Partitioning;
 use crate::logic::mapreduce::split::is_url;
 use crate::mapreduce::builtin::{self, APPLICATIONS};
@@ -179,7 +180,7 @@ impl Args {
                 *path = absolute(path)?;
             }
             if !self.worker_directory {
-                files::check_commands(&job)?;
+                files::check_commands(&job, "--")?;
             }
         }
         let (finished, report) = if self.on_cluster {
@@ -260,12 +261,8 @@ impl Args {
             Job::new("stream", self.input.clone(), Function::command(mapper), reducer, &self.output);
         job.combiner = self.combiner.as_ref().map(Function::command);
         job.environment.clone_from(&self.env);
-        if self.always_separator {
-            job.set(Switch::AlwaysSeparator);
-        }
-        if self.worker_directory {
-            job.set(Switch::WorkerDirectory);
-        }
+        let &Self { always_separator, worker_directory, .. } = self;
+        job.add_options(JobOptions { always_separator, worker_directory, ..JobOptions::default() });
         job.files.clone_from(&self.file);
         job.fields = Fields { separator: self.separator, key_fields: self.key_fields };
         job.partitioning = match self.partition_fields {

@@ -9,16 +9,12 @@ use super::partition::{Partitioner, Partitioning};
 use super::problems::FileProblems;
 use super::shipped::ShippedFiles;
 use super::split::{Split, is_url};
-use quorate_logic::features::{FIRST, JOB_OPTIONS, Level};
 
 /// The maximum number of reducers. Each map output has an index entry for every reducer.
 pub const MAX_REDUCERS: u32 = 10_000;
 
 /// The empty file that marks the output as complete.
 pub const SUCCESS: &str = "_SUCCESS";
-
-/// The start of the variables in [`Job::environment`] that are options of the job.
-const OPTION_PREFIX: &str = "QUORATE_MR_OPTION_";
 
 /// A job as the user describes it. Serializable, so that it can be stored and sent to workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,63 +91,6 @@ impl Job {
         self.commands().next().is_some()
     }
 
-    /// Turns a switch on.
-    #[doc(hidden)]
-    pub fn set(&mut self, switch: Switch) {
-        self.environment.push((switch.variable().to_owned(), "1".to_owned()));
-    }
-
-    /// Returns whether a switch is on.
-    #[doc(hidden)]
-    pub fn has(&self, switch: Switch) -> bool {
-        self.environment.iter().any(|(name, _)| name == switch.variable())
-    }
-
-    /// Sets an option that has no field, because released programs build a job from its fields.
-    pub(crate) fn set_option(&mut self, name: &str, value: impl Into<String>) {
-        let variable = format!("{OPTION_PREFIX}{name}");
-        self.environment.retain(|(other, _)| *other != variable);
-        self.environment.push((variable, value.into()));
-    }
-
-    /// Returns the value of an option from [`set_option`](Self::set_option).
-    pub(crate) fn option(&self, name: &str) -> Option<&str> {
-        let is_it = |variable: &str| variable.strip_prefix(OPTION_PREFIX) == Some(name);
-        self.environment.iter().find(|(variable, _)| is_it(variable)).map(|(_, value)| value.as_str())
-    }
-
-    /// Whether the job has options that nodes and workers below [`JOB_OPTIONS`] would ignore.
-    #[doc(hidden)]
-    pub fn has_options(&self) -> bool {
-        self.environment.iter().any(|(variable, _)| variable.starts_with(OPTION_PREFIX))
-    }
-
-    /// Returns the variables for commands, without the options.
-    pub(crate) fn variables(&self) -> impl Iterator<Item = &(String, String)> {
-        self.environment.iter().filter(|(variable, _)| !variable.starts_with(OPTION_PREFIX))
-    }
-
-    /// Returns the feature level that the cluster and the workers of the job need.
-    #[doc(hidden)]
-    pub fn level(&self) -> Level {
-        if self.has_options() { JOB_OPTIONS } else { FIRST }
-    }
-
-    /// Checks that a cluster that uses this feature level runs the job correctly. The error is for the user.
-    #[doc(hidden)]
-    pub fn check_level(&self, used: Level) -> Result<(), String> {
-        if used >= self.level() {
-            return Ok(());
-        }
-        let names = self.environment.iter().filter_map(|(variable, _)| variable.strip_prefix(OPTION_PREFIX));
-        let names = names.collect::<Vec<_>>().join(", ").to_lowercase().replace('_', " ");
-        Err(format!(
-            "the job has options that nodes of earlier releases would ignore ({names}): it needs feature level {}, but \
-             the cluster uses {used}; upgrade all nodes, or run the job on this machine",
-            self.level()
-        ))
-    }
-
     fn commands(&self) -> impl Iterator<Item = &str> {
         let functions = [&self.mapper, &self.reducer].into_iter().chain(&self.combiner);
         functions.filter_map(|function| match function {
@@ -190,15 +129,13 @@ impl Job {
         {
             return Err(format!("{reducers} reducers are not possible; choose at most {MAX_REDUCERS}"));
         }
-        self.codec()?;
-        self.streaming()?;
-        let (sort_fields, partition_fields) = (self.sort_fields()?, self.partition_fields()?);
-        if partition_fields.is_some() && self.partitioning != Partitioning::Hash {
+        let options = self.options()?;
+        if options.partition_keys.is_some() && self.partitioning != Partitioning::Hash {
             return Err("the job has two ways to select the reducer of a key; leave out one".into());
         }
         let uses_keys = self.combiner.is_some()
-            || sort_fields.is_some()
-            || partition_fields.is_some()
+            || options.sort_keys.is_some()
+            || options.partition_keys.is_some()
             || matches!(self.reducer, Function::Command { .. })
             || self.partitioning != Partitioning::Hash
             || self.order != KeyOrder::default();
@@ -264,6 +201,25 @@ impl fmt::Display for Function {
     }
 }
 
+/// What a [`Function`] is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Role {
+    Mapper,
+    Combiner,
+    Reducer,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Mapper => "mapper",
+            Self::Combiner => "combiner",
+            Self::Reducer => "reducer",
+        })
+    }
+}
+
 /// The output directory and format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Output {
@@ -325,26 +281,6 @@ impl Fields {
             Some((end, _)) if end + 1 == line.len() => (&line[..end], EMPTY_VALUE),
             Some((end, _)) => (&line[..end], &line[end + 1..]),
             None => (line, &[]),
-        }
-    }
-}
-
-/// An option for the commands of a job. It is stored as a variable of [`Job::environment`], which nodes of all releases
-/// keep and pass on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
-pub enum Switch {
-    /// Combiners and reducers read the separator after each key, also after one without a value.
-    AlwaysSeparator,
-    /// On a cluster, commands run in the working directory of the worker instead of a new one.
-    WorkerDirectory,
-}
-
-impl Switch {
-    fn variable(self) -> &'static str {
-        match self {
-            Switch::AlwaysSeparator => "QUORATE_MR_ALWAYS_SEPARATOR",
-            Switch::WorkerDirectory => "QUORATE_MR_WORKER_DIRECTORY",
         }
     }
 }
@@ -457,21 +393,10 @@ impl Setup {
         format!("{}-{attempt}", self.id)
     }
 
-    /// Adds the input to the error of a failed map task, unless the error mentions it. A task that hung could not add
-    /// it.
-    pub fn locate(&self, splits: &[Split], attempt: Attempt, why: String) -> String {
-        match splits.get(attempt.task.index as usize) {
-            Some(split) if attempt.task.phase == Phase::Map && !names_input(&why, split) => {
-                format!("{why}\n  function: {}\n  input: {split}", self.job.mapper)
-            }
-            _ => why,
-        }
+    /// Adds the mapper and its input to an error of a map task that was raised where neither is known.
+    pub(crate) fn with_input(&self, why: &str, split: &Split) -> String {
+        format!("{why}\n  function: {}\n  input: {split}", self.job.mapper)
     }
-}
-
-/// Returns whether an error message names the file at which a map task failed.
-fn names_input(why: &str, split: &Split) -> bool {
-    why.contains("\n  input: ") || split.ranges().flatten().any(|range| why.contains(&range.file))
 }
 
 /// A phase of a job.

@@ -6,12 +6,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use super::job::Job;
+use super::options::JobOptions;
 use super::order::KeyOrder;
-
-/// The option of a job with the fields that its keys are sorted by.
-const SORT_OPTION: &str = "SORT_KEYS";
-/// The option of a job with the fields that select the reducer.
-const PARTITION_OPTION: &str = "PARTITION_KEYS";
 
 /// A part of a key, and its order. It is written like the argument of `sort -k`: `START[,END]`, where a position is
 /// `FIELD[.BYTE]`, optionally followed by `n` (numeric) and `r` (reverse). Both numbers count from 1.
@@ -133,31 +129,20 @@ impl fmt::Display for KeyField {
 
 /// Several parts of keys, with the separator between fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyFields {
-    fields: Vec<KeyField>,
-    separator: Vec<u8>,
+#[doc(hidden)]
+pub struct KeyFields {
+    pub(super) fields: Vec<KeyField>,
+    pub(super) separator: String,
 }
 
 impl KeyFields {
-    /// Returns the value of an option, such as `1,1 2,2nr:TAB`.
-    fn option(separator: &str, fields: &[KeyField]) -> String {
-        let fields: Vec<String> = fields.iter().map(ToString::to_string).collect();
-        format!("{}:{separator}", fields.join(" "))
-    }
-
-    fn of(job: &Job, option: &str) -> Result<Option<Self>, String> {
-        let Some(text) = job.option(option) else { return Ok(None) };
-        let Some((fields, separator)) = text.split_once(':').filter(|(_, separator)| !separator.is_empty())
-        else {
-            return Err("the separator of key fields is empty".into());
-        };
-        let fields = fields.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
-        Ok(Some(Self { fields, separator: separator.into() }))
+    fn new(separator: &str, fields: &[KeyField]) -> Self {
+        Self { fields: fields.to_vec(), separator: separator.to_owned() }
     }
 
     /// Returns the parts of a key.
     pub(super) fn select<'a>(&self, key: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-        self.fields.iter().map(move |field| field.select(key, &self.separator))
+        self.fields.iter().map(move |field| field.select(key, self.separator.as_bytes()))
     }
 }
 
@@ -165,20 +150,14 @@ impl Job {
     /// Sorts keys by these parts, like `LC_ALL=C sort -t SEPARATOR -k FIELD...`. A part without an order of its own has
     /// that of [`Job::order`]. Keys with equal parts are in the order of their bytes, which `order.reverse` reverses.
     pub fn sort_by_fields(&mut self, separator: &str, fields: &[KeyField]) {
-        self.set_option(SORT_OPTION, KeyFields::option(separator, fields));
+        let sort_keys = Some(KeyFields::new(separator, fields));
+        self.add_options(JobOptions { sort_keys, ..JobOptions::default() });
     }
 
     /// Sends keys in which these parts are equal to the same reducer. [`Job::partitioning`] must be the default.
     pub fn partition_by_fields(&mut self, separator: &str, fields: &[KeyField]) {
-        self.set_option(PARTITION_OPTION, KeyFields::option(separator, fields));
-    }
-
-    pub(super) fn sort_fields(&self) -> Result<Option<KeyFields>, String> {
-        KeyFields::of(self, SORT_OPTION)
-    }
-
-    pub(super) fn partition_fields(&self) -> Result<Option<KeyFields>, String> {
-        KeyFields::of(self, PARTITION_OPTION)
+        let partition_keys = Some(KeyFields::new(separator, fields));
+        self.add_options(JobOptions { partition_keys, ..JobOptions::default() });
     }
 }
 
@@ -195,9 +174,9 @@ pub(crate) enum Order {
 }
 
 impl Order {
-    /// Returns the order of a job that has passed [`Job::check`].
-    pub(crate) fn of(job: &Job) -> Self {
-        let Ok(Some(mut keys)) = job.sort_fields() else { return job.order.into() };
+    /// Returns the order of a job with these options.
+    pub(crate) fn of(job: &Job, options: &JobOptions) -> Self {
+        let Some(mut keys) = options.sort_keys.clone() else { return job.order.into() };
         if keys.fields.is_empty() {
             return job.order.into();
         }
@@ -224,9 +203,10 @@ impl Order {
             Self::Whole(order) => order.compare(a, b),
             Self::Fields(keys) => {
                 let compare = |field: &KeyField| {
-                    field
-                        .order
-                        .compare_values(field.select(a, &keys.separator), field.select(b, &keys.separator))
+                    field.order.compare_values(
+                        field.select(a, keys.separator.as_bytes()),
+                        field.select(b, keys.separator.as_bytes()),
+                    )
                 };
                 keys.fields.iter().map(compare).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
             }
@@ -247,7 +227,9 @@ impl Order {
         match self {
             Self::Bytes => KeyOrder::default().prefix(key),
             Self::Whole(order) => order.prefix(key),
-            Self::Fields(keys) => keys.fields[0].order.prefix(keys.fields[0].select(key, &keys.separator)),
+            Self::Fields(keys) => {
+                keys.fields[0].order.prefix(keys.fields[0].select(key, keys.separator.as_bytes()))
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! In reading order:
 //!
-//! * `job`: jobs with their functions and limits; tasks and attempts.
+//! * `job`: jobs with their functions and limits; tasks and attempts. `options`: their further options.
 //! * `split`: divides inputs into splits, and chooses the number of reducers.
 //! * `reading`: the options of a job for its input. `text`: encodings and line ends.
 //! * `order`: the order of keys. `key_fields`: parts of keys. `partition`: distributes keys over reducers.
@@ -18,6 +18,7 @@
 //! * `record`: the recorded events in the life cycle of a job. `table`: the tasks of a job, computed from its events.
 //! * `report`: the messages between workers and the coordinator. `coordinator`: scheduling and failure handling.
 //! * `shuffle`: how a reducer fetches its input from all workers. `extent`: where it is in their files.
+//! * `compat`: how the released types carry the options of a job and the feature level of a worker.
 //!
 //! Invariants:
 //! 1. Every line of input belongs to exactly one split, and every key to exactly one partition.
@@ -29,6 +30,7 @@
 //!
 //! This module does not read files or run functions; the rest of this crate does.
 
+mod compat;
 pub mod coordinator;
 pub mod counters;
 pub mod extent;
@@ -37,6 +39,8 @@ pub mod job;
 pub mod key_fields;
 pub mod loser_tree;
 pub mod naming;
+#[doc(hidden)]
+pub mod options;
 pub mod order;
 pub mod partition;
 pub mod problems;

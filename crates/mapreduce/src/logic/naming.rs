@@ -5,9 +5,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::job::{Form, Job, Phase, TaskId};
-
-/// The option of a job with the compression of its output.
-const OPTION: &str = "COMPRESS_OUTPUT";
+use super::options::JobOptions;
 
 /// A format for compressed output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +24,7 @@ pub enum Codec {
 impl Codec {
     const ALL: [Self; 4] = [Self::Gzip, Self::Deflate, Self::Bzip2, Self::Zstd];
 
-    fn name_and_suffix(self) -> (&'static str, &'static str) {
+    pub(super) fn name_and_suffix(self) -> (&'static str, &'static str) {
         match self {
             Self::Gzip => ("gzip", ".gz"),
             Self::Deflate => ("deflate", ".deflate"),
@@ -80,15 +78,19 @@ impl From<Form> for Naming {
 impl Job {
     /// Compresses the files of the output. Their names get the suffix of the format.
     pub fn compress_output(&mut self, codec: Codec) {
-        self.set_option(OPTION, codec.name_and_suffix().0);
+        self.add_options(JobOptions { codec: Some(codec), ..JobOptions::default() });
     }
 
     /// Returns how the files of the output are named.
     pub fn naming(&self) -> Naming {
-        Naming { form: self.output.form, streaming: self.is_streaming(), codec: self.codec().ok().flatten() }
+        // A job with invalid options has no output.
+        self.options().unwrap_or_default().naming(self.output.form)
     }
+}
 
-    pub(super) fn codec(&self) -> Result<Option<Codec>, String> {
-        self.option(OPTION).map(str::parse).transpose()
+impl JobOptions {
+    /// Returns how the files of an output with this format are named.
+    pub(crate) fn naming(&self, form: Form) -> Naming {
+        Naming { form, streaming: self.streaming.is_some(), codec: self.codec }
     }
 }

@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::job::{Fields, Setup};
 use super::key_fields::{KeyFields, Order};
+use super::options::JobOptions;
 use super::order::KeyOrder;
-use super::streaming::{Hash, Streaming, hash_bytes};
+use super::streaming::{Hash, hash_bytes};
 
 /// How the user wants keys to be distributed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,19 +86,20 @@ pub(crate) struct Partitions<'a> {
 enum Rule<'a> {
     Planned(&'a Partitioner),
     /// Ranges in an order by fields.
-    Range(&'a [Vec<u8>], Order),
+    Range(&'a [Vec<u8>], &'a Order),
     /// The hash of Hadoop's `KeyFieldBasedPartitioner`.
-    Fields(KeyFields),
+    Fields(&'a KeyFields),
     Java(Hash),
 }
 
 impl<'a> Partitions<'a> {
-    pub(crate) fn of(Setup { job, partitioner, reducers, .. }: &'a Setup) -> Self {
-        let rule = match (partitioner, Order::of(job), job.partition_fields(), Streaming::of(job)) {
+    pub(crate) fn of(setup: &'a Setup, options: &'a JobOptions, order: &'a Order) -> Self {
+        let Setup { partitioner, reducers, .. } = setup;
+        let rule = match (partitioner, order, &options.partition_keys, &options.streaming) {
             (Partitioner::Range { boundaries, .. }, order @ Order::Fields(_), ..) => {
                 Rule::Range(boundaries, order)
             }
-            (_, _, Ok(Some(fields)), _) => Rule::Fields(fields),
+            (_, _, Some(fields), _) => Rule::Fields(fields),
             (.., Some(streaming)) => Rule::Java(streaming.hash),
             _ => Rule::Planned(partitioner),
         };

@@ -1,14 +1,8 @@
 //! The options of a job for reading its input, and the counters of input that it may have misread.
 
 use super::job::Job;
+use super::options::JobOptions;
 use super::text::Encoding;
-
-const HEADER: &str = "HEADER";
-const WHOLE_FILES: &str = "WHOLE_FILES";
-const CR_ENDS_LINES: &str = "CR_ENDS_LINES";
-const ENCODING: &str = "ENCODING";
-/// Set by the planner, so that older workers do not get the job.
-const NEW_FORMATS: &str = "NEW_FORMATS";
 
 /// Counts the lines in which a built-in mapper found bytes that are not UTF-8.
 pub const LINES_NOT_UTF8: &str = "input lines that are not UTF-8";
@@ -34,48 +28,21 @@ pub struct Reading {
 impl Job {
     /// Gives the mapper of each part of a divided file the first line of the file before its own lines.
     pub fn repeat_header(&mut self) {
-        self.set_option(HEADER, "1");
+        self.add_options(JobOptions { header: true, ..JobOptions::default() });
     }
 
     /// Lets one mapper read each file from its start to its end, for records that span lines.
     pub fn keep_files_whole(&mut self) {
-        self.set_option(WHOLE_FILES, "1");
+        self.add_options(JobOptions { whole_files: true, ..JobOptions::default() });
     }
 
     /// Lets a CR end a line also if no LF follows, in the input and in the output of commands.
     pub fn end_lines_at_cr(&mut self) {
-        self.set_option(CR_ENDS_LINES, "1");
+        self.add_options(JobOptions { cr_ends_lines: true, ..JobOptions::default() });
     }
 
     /// Sets the encoding of the input files that have no byte order mark. Mappers get their lines in UTF-8.
     pub fn set_input_encoding(&mut self, encoding: Encoding) {
-        self.set_option(ENCODING, encoding.name());
-    }
-
-    /// Records that the input has a compression or a byte order mark that workers below feature level 6 misread.
-    #[doc(hidden)]
-    pub fn note_new_formats(&mut self) {
-        self.set_option(NEW_FORMATS, "1");
-    }
-
-    #[doc(hidden)]
-    pub fn keeps_files_whole(&self) -> bool {
-        self.option(WHOLE_FILES) == Some("1")
-    }
-
-    #[doc(hidden)]
-    pub fn cr_ends_lines(&self) -> bool {
-        self.option(CR_ENDS_LINES) == Some("1")
-    }
-
-    /// Returns an error if the encoding is unknown, as one of a later release may be.
-    #[doc(hidden)]
-    pub fn reading(&self) -> Result<Reading, String> {
-        Ok(Reading {
-            header: self.option(HEADER) == Some("1"),
-            cr_ends_lines: self.cr_ends_lines(),
-            encoding: self.option(ENCODING).map_or(Ok(Encoding::Utf8), str::parse)?,
-            has_new_formats: self.option(NEW_FORMATS) == Some("1"),
-        })
+        self.add_options(JobOptions { encoding: Some(encoding), ..JobOptions::default() });
     }
 }

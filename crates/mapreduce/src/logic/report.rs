@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::failure::{Cause, TaskFailure};
 use super::job::{Attempt, TaskId};
 use super::record::{JobId, TaskResult, WorkerId, WorkerIncarnation};
-use quorate_logic::features::{FIRST, Level};
+use quorate_logic::features::Level;
 
 /// Identifies an attempt among those of all jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -96,23 +96,14 @@ pub struct Report {
     pub knows: Vec<JobId>,
 }
 
-/// Marks the feature level in [`Report::knows`]. The level has no field, because released programs build a report from
-/// its fields.
-const LEVEL_MARK: u64 = 1 << 63;
-
-impl Report {
-    /// Adds the feature level of the worker's program.
-    #[doc(hidden)]
-    pub fn with_level(mut self, level: Level) -> Self {
-        self.knows.push(JobId(LEVEL_MARK + u64::from(level)));
-        self
-    }
-
-    /// Returns the feature level of the worker's program, or the first level if it is too old to report one.
-    pub(crate) fn level(&self) -> Level {
-        let level = |job: &JobId| Level::try_from(job.0.checked_sub(LEVEL_MARK)?).ok();
-        self.knows.iter().find_map(level).unwrap_or(FIRST)
-    }
+/// A report as workers and the coordinator use it. Programs build a [`Report`] from its fields, so new ones go here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct WorkerReport {
+    /// The state of the worker. Its `knows` has only jobs.
+    pub state: Report,
+    /// The feature level of the worker's program.
+    pub level: Level,
 }
 
 /// The location of a task's output.

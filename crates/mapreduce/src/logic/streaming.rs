@@ -5,11 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::job::Job;
 use super::key_fields::find;
-
-/// The option of a job with its [`Streaming`], as JSON.
-const OPTION: &str = "STREAMING";
 
 /// The lines, partitions and variables of a job of Hadoop Streaming.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,11 +91,6 @@ fn hash_step(hash: u32, next: u32) -> u32 {
 }
 
 impl Streaming {
-    /// Returns the rules of a job that has passed [`Job::check`], if it has any.
-    pub fn of(job: &Job) -> Option<Self> {
-        job.streaming().ok().flatten()
-    }
-
     /// Returns how the lines of a combiner are divided.
     ///
     /// Hadoop divides them like those of the reducer. That shortens keys of several fields, and so ruins a secondary
@@ -117,23 +108,5 @@ impl Streaming {
             _ if path.starts_with('/') => format!("file:{path}"),
             _ => path.to_owned(),
         }
-    }
-}
-
-impl Job {
-    #[doc(hidden)]
-    pub fn set_streaming(&mut self, streaming: &Streaming) {
-        self.set_option(OPTION, serde_json::to_string(streaming).expect("plain data can be written"));
-    }
-
-    /// Whether the job follows the rules of Hadoop Streaming.
-    #[doc(hidden)]
-    pub fn is_streaming(&self) -> bool {
-        self.option(OPTION).is_some()
-    }
-
-    pub(super) fn streaming(&self) -> Result<Option<Streaming>, String> {
-        let parsed = self.option(OPTION).map(serde_json::from_str).transpose();
-        parsed.map_err(|error| format!("the job has invalid rules for Hadoop Streaming: {error}"))
     }
 }

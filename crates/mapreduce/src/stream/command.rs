@@ -7,20 +7,18 @@ use crate::groups::Pairs;
 use crate::input;
 use crate::line_reader::LineReader;
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::{Attempt, EMPTY_VALUE, Phase, Setup, Switch};
+use crate::logic::job::{Attempt, EMPTY_VALUE, Phase, Role, Setup};
 use crate::logic::split::FileRange;
-use crate::logic::streaming::Streaming;
 use crate::part_writer::{write_joined, write_pair};
 use crate::sink::Sink;
-use crate::task::{Control, Task};
+use crate::task::{Control, RunningTask};
 
 /// A command that runs for a task.
 #[derive(Debug)]
 pub(crate) struct Command<'a> {
-    /// Mapper, combiner or reducer, for error messages.
-    pub(crate) role: &'static str,
+    pub(crate) role: Role,
     pub(crate) line: &'a str,
-    pub(crate) task: &'a Task,
+    pub(crate) task: &'a RunningTask,
     /// The input of a mapper.
     pub(crate) range: Option<&'a FileRange>,
 }
@@ -65,7 +63,7 @@ impl Command<'_> {
                 ("map_input_length", range.length.to_string()),
             ]);
         }
-        hadoop::adapt_variables(&self.task.setup, &mut variables);
+        hadoop::adapt_variables(self.task, &mut variables);
         let job_variables = job.variables().cloned();
         variables.into_iter().map(|(name, value)| (name.to_string(), value)).chain(job_variables).collect()
     }
@@ -77,10 +75,10 @@ impl Command<'_> {
         control: &Control,
         out: &mut impl Sink,
     ) -> Result<(), TaskFailure> {
-        let rules = Streaming::of(&self.task.setup.job);
+        let rules = &self.task.options.streaming;
         let feed = |stdin: &mut dyn Write| -> io::Result<()> {
             while let Some((offset, line)) = records.next().map_err(io::Error::other)? {
-                if let Some(rules) = &rules {
+                if let Some(rules) = rules {
                     hadoop::write_record(stdin, rules, offset, line)?;
                     continue;
                 }
@@ -100,11 +98,11 @@ impl Command<'_> {
         out: &mut impl Sink,
     ) -> Result<(), TaskFailure> {
         let separator = self.task.setup.job.fields.separator;
-        let no_value = if self.task.setup.job.has(Switch::AlwaysSeparator) { EMPTY_VALUE } else { &[] };
-        let rules = Streaming::of(&self.task.setup.job);
+        let no_value = if self.task.options.always_separator { EMPTY_VALUE } else { &[] };
+        let rules = &self.task.options.streaming;
         let feed = |stdin: &mut dyn Write| -> io::Result<()> {
             while let Some((key, value)) = pairs.peek() {
-                match &rules {
+                match rules {
                     Some(rules) => write_joined(stdin, key, rules.reduce_input.as_bytes(), value)?,
                     None => {
                         write_pair(stdin, key, separator, if value.is_empty() { no_value } else { value })?
@@ -126,9 +124,8 @@ impl Command<'_> {
         out: &mut impl Sink,
     ) -> Result<(), TaskFailure> {
         let setup = &self.task.setup;
-        let is_output = self.role == "reducer" || setup.is_map_only();
-        let rules = Streaming::of(&setup.job);
-        let cut = rules.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
+        let is_output = self.role == Role::Reducer || setup.is_map_only();
+        let cut = self.task.options.streaming.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
         let mut is_first = true;
         let add_line = |line: &[u8]| {
             let line = if is_output { line } else { line_ends::trim(line, std::mem::take(&mut is_first)) };

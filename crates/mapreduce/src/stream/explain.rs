@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::command::Command;
 use crate::input;
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::Job;
+use crate::logic::job::Role;
 use crate::logic::reading::Reading;
 use crate::logic::split::{Compression, FileRange};
 use crate::logic::text::Encoding;
@@ -31,12 +31,15 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
         } else {
             " in a directory with the files of --file"
         };
-        let command_line =
-            format!("{} | {}", read_range(&command.task.setup.job, range), shell_command(command, range));
+        let command_line = format!(
+            "{} | {}",
+            read_range(command.task.options.reading(), range),
+            shell_command(command, range)
+        );
         let _ = write!(text, "\n  to reproduce it{place}: {command_line}");
-    } else if command.role == "reducer" {
+    } else if command.role == Role::Reducer {
         let setup = &command.task.setup;
-        let file = setup.job.naming().file_name(command.task.attempt.task);
+        let file = command.task.options.naming(setup.job.output.form).file_name(command.task.attempt.task);
         let _ = write!(
             text,
             "\n  to get its input, run the job with --reducer cat --reducers {}; it is then in {file}",
@@ -46,12 +49,12 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
     TaskFailure::function(text)
 }
 
-fn read_range(job: &Job, range: &FileRange) -> String {
+fn read_range(reading: Reading, range: &FileRange) -> String {
     let bytes = match range.compression {
         Compression::Plain => format!(" --bytes {}-{}", range.offset, range.offset + range.length),
         _ => String::new(),
     };
-    let Reading { header, cr_ends_lines, encoding, .. } = job.reading().unwrap_or_default();
+    let Reading { header, cr_ends_lines, encoding, .. } = reading;
     let options = [
         (header, " --header".to_owned()),
         (cr_ends_lines, " --cr-ends-lines".to_owned()),

@@ -3,9 +3,10 @@
 use std::io::{self, Write};
 
 use crate::function::Decimal;
-use crate::logic::job::Setup;
+use crate::logic::job::Role;
 use crate::logic::streaming::{Cut, RecordKey, Streaming, cut};
 use crate::part_writer::write_joined;
+use crate::task::RunningTask;
 
 /// Writes a line of input for a mapper. `offset` is its position in the file.
 pub(super) fn write_record(
@@ -26,22 +27,22 @@ pub(super) fn write_record(
 }
 
 /// Returns how the output lines of a mapper, combiner or reducer are divided.
-pub(super) fn output_cut<'a>(rules: &'a Streaming, role: &str) -> &'a Cut {
+pub(super) fn output_cut(rules: &Streaming, role: Role) -> &Cut {
     match role {
-        "mapper" => &rules.map_output,
-        "combiner" => rules.combine_output(),
-        _ => &rules.reduce_output,
+        Role::Mapper => &rules.map_output,
+        Role::Combiner => rules.combine_output(),
+        Role::Reducer => &rules.reduce_output,
     }
 }
 
 /// Gives the variables of a command the form that they have in Hadoop. Scripts take IDs and URLs apart.
-pub(super) fn adapt_variables(setup: &Setup, variables: &mut [(&str, String)]) {
-    let Some(rules) = Streaming::of(&setup.job) else { return };
+pub(super) fn adapt_variables(task: &RunningTask, variables: &mut [(&str, String)]) {
+    let Some(rules) = &task.options.streaming else { return };
     for (name, value) in variables {
         match *name {
             "mapreduce_job_id" | "mapred_job_id" => *value = format!("job_{}", rules.id),
             "mapreduce_task_id" | "mapreduce_task_attempt_id" | "mapred_tip_id" | "mapred_task_id" => {
-                *value = value.replacen(&format!("_{}_", setup.id), &format!("_{}_", rules.id), 1);
+                *value = value.replacen(&format!("_{}_", task.setup.id), &format!("_{}_", rules.id), 1);
             }
             "mapreduce_map_input_file" | "map_input_file" => *value = rules.url(value),
             _ => {}

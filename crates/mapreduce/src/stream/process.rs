@@ -160,7 +160,7 @@ fn read_lines(
     mut each: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<(), TaskFailure> {
     let limit = u64::from(command.task.setup.job.limits.max_record_bytes) + 1;
-    let stdout = LineEnds::new(stdout, command.task.setup.job.cr_ends_lines());
+    let stdout = LineEnds::new(stdout, command.task.options.cr_ends_lines);
     let mut stdout = BufReader::with_capacity(BUFFER, stdout);
     let mut line = Vec::new();
     loop {

@@ -18,9 +18,9 @@ use crate::actors::mapreduce::journal::{
     History, JobHeader, Journal, StoredJob, Unreadable, check_counts, pieces, plan_bytes,
 };
 use crate::logic::mapreduce::coordinator::{Coordinator, Input, JobSpec, JobTimeouts, Records};
-use crate::logic::mapreduce::job::{Attempt, Phase, Plan};
+use crate::logic::mapreduce::job::{Phase, Plan};
 use crate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
-use crate::logic::mapreduce::report::{Report, Work, WorkerOutputs};
+use crate::logic::mapreduce::report::{Work, WorkerOutputs, WorkerReport};
 use crate::logic::mapreduce::uploads::Uploads;
 use crate::messages::client::{Answer, ServerError};
 use crate::messages::mapreduce::{MapReduceReply, MapReduceRequest, Order, TaskInput, TaskOrders};
@@ -62,13 +62,6 @@ pub(super) struct JobEntry {
 }
 
 impl JobEntry {
-    pub(super) fn locate(&self, attempt: Attempt, why: String) -> String {
-        match &self.plan {
-            Some(plan) => plan.setup.locate(&plan.splits, attempt, why),
-            None => why,
-        }
-    }
-
     fn stored_bytes(&self) -> usize {
         plan_bytes(&self.head) + self.history.bytes()
     }
@@ -158,6 +151,7 @@ impl ActiveCoordinator {
             core.receive(now, input, &mut Records::new());
             if let Some(plan) = &plan {
                 core.require_level(job, plan.setup.job.level());
+                core.name_inputs(job, plan.clone());
             }
             jobs.insert(job, JobEntry { head, plan, history });
         }
@@ -200,7 +194,9 @@ impl ActiveCoordinator {
         let mut jobs: Vec<NewJob> = Vec::new();
         while let Some((caller, request)) = self.queue.pop_front() {
             match request {
-                MapReduceRequest::Report(report) => self.handle_report(now, caller, *report, &mut records),
+                MapReduceRequest::Report(report) => {
+                    self.handle_report(now, caller, WorkerReport::decode(*report), &mut records)
+                }
                 MapReduceRequest::Submit { token, plan } => {
                     self.handle_submission((now, wall), caller, token, *plan, &mut jobs);
                 }
@@ -231,12 +227,8 @@ impl ActiveCoordinator {
 
     fn group_by_job(&self, records: Records, wall: u64) -> BTreeMap<JobId, (u64, Vec<(u64, JobEvent)>)> {
         let mut jobs: BTreeMap<JobId, (u64, Vec<(u64, JobEvent)>)> = BTreeMap::new();
-        for (job, mut record) in records {
-            let entry = self.jobs.get(&job);
-            if let (Some(entry), JobEvent::Failed { attempt, failure }) = (entry, &mut record) {
-                failure.message = entry.locate(*attempt, std::mem::take(&mut failure.message));
-            }
-            let next = entry.map_or(0, |entry| entry.history.values());
+        for (job, record) in records {
+            let next = self.jobs.get(&job).map_or(0, |entry| entry.history.values());
             jobs.entry(job).or_insert((next, Vec::new())).1.push((wall, record));
         }
         jobs
@@ -252,20 +244,22 @@ impl ActiveCoordinator {
         }
         self.respond(now);
         for NewJob { job, head, plan, callers, .. } in written.jobs {
-            let (spec, level) = (JobSpec::from(&*plan), plan.setup.job.level());
-            self.jobs.insert(job, JobEntry { head, plan: Some(plan), history: History::default() });
+            let spec = JobSpec::from(&*plan);
             self.core.receive(now, Input::Job { job, spec, records: Vec::new() }, &mut Records::new());
-            self.core.require_level(job, level);
+            self.core.require_level(job, plan.setup.job.level());
+            self.core.name_inputs(job, plan.clone());
+            self.jobs.insert(job, JobEntry { head, plan: Some(plan), history: History::default() });
             for caller in callers {
                 answer(caller, MapReduceReply::Submitted { job });
             }
         }
     }
 
-    fn handle_report(&mut self, now: Duration, caller: Caller, report: Report, records: &mut Records) {
-        let worker = report.incarnation.worker;
-        let (has_results, knows) = (!report.ended.is_empty(), report.knows.clone());
-        self.core.receive(now, Input::Report(report), records);
+    fn handle_report(&mut self, now: Duration, caller: Caller, report: WorkerReport, records: &mut Records) {
+        let worker = report.state.incarnation.worker;
+        let has_results = !report.state.ended.is_empty();
+        let knows = report.state.knows.clone();
+        self.core.receive_report(now, report, records);
         let pending = PendingReport { caller, since: now, has_results, knows };
         if let Some(earlier) = self.reports.insert(worker, pending) {
             answer(earlier.caller, MapReduceReply::Orders(Box::default()));

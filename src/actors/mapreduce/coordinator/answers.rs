@@ -1,7 +1,6 @@
 //! Responses to queries about jobs and workers.
 
 use super::active::{ActiveCoordinator, MAX_ENDED};
-use crate::logic::mapreduce::coordinator::JobState;
 use crate::logic::mapreduce::job::{Form, Output};
 use crate::logic::mapreduce::record::{JobId, WorkerId};
 use crate::messages::client::ServerError;
@@ -65,10 +64,7 @@ impl ActiveCoordinator {
 
     fn summary(&self, job: JobId) -> Option<JobSummary> {
         let entry = self.jobs.get(&job)?;
-        let mut status = self.core.status(job)?;
-        if let JobState::Failed { attempt, why } = &mut status.state {
-            *why = entry.locate(*attempt, std::mem::take(why));
-        }
+        let status = self.core.status(job)?;
         let plan = entry.plan.as_deref();
         let unknown = || Output { directory: "?".to_owned(), form: Form::Parts, shared: None };
         Some(JobSummary {

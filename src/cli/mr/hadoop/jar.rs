@@ -105,7 +105,7 @@ fn stage_files(translation: &mut Translation, on_cluster: bool) -> Result<Option
     }
     if on_cluster || stage.is_some() {
         // The options have the same names here, with one dash.
-        files::check_commands(job).map_err(|failure| failure.message.replace(" --", " -"))?;
+        files::check_commands(job, "-").map_err(|failure| failure.message)?;
     }
     Ok(stage)
 }

@@ -6,9 +6,10 @@ use super::command::Commands;
 use super::options::{Options, Shipped};
 use super::paths::{FileSystem, utf8};
 use super::properties::Properties;
-use crate::logic::mapreduce::job::{Function, Job, Limits};
+use crate::logic::mapreduce::job::{Function, Job, Limits, Role};
 use crate::logic::mapreduce::key_fields::KeyField;
 use crate::logic::mapreduce::naming::Codec;
+use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::order::KeyOrder;
 use crate::logic::mapreduce::streaming::{Cut, Hash, RecordKey, Streaming};
 use crate::mapreduce::hadoop_classes::{AGGREGATE, AGGREGATE_COMBINER, IDENTITY};
@@ -95,7 +96,7 @@ pub(super) fn translate(
     translator.environment(&file_system.user)?;
 
     let Translator { mut properties, mut job, rules, mut notes, .. } = translator;
-    job.set_streaming(&rules);
+    job.add_options(JobOptions { streaming: Some(rules), ..JobOptions::default() });
     job.end_lines_at_cr();
     job.check()?;
     let maps = properties.number("mapreduce.job.maps")?.unwrap_or(1);
@@ -253,13 +254,13 @@ impl Translator<'_> {
                 (self.job.combiner, self.job.reducer) =
                     (Some(builtin(AGGREGATE_COMBINER)), builtin(AGGREGATE));
             } else {
-                self.job.combiner = self.function("combiner", options.combiner.as_deref(), &commands)?;
-                let reducer = self.function("reducer", options.reducer.as_deref(), &commands)?;
+                self.job.combiner = self.function(Role::Combiner, options.combiner.as_deref(), &commands)?;
+                let reducer = self.function(Role::Reducer, options.reducer.as_deref(), &commands)?;
                 self.job.reducer = reducer.unwrap_or_else(|| builtin("pairs"));
             }
         }
         let key_class = self.properties.word(KEY_CLASS);
-        match (self.function("mapper", options.mapper.as_deref(), &commands)?, &self.rules.record) {
+        match (self.function(Role::Mapper, options.mapper.as_deref(), &commands)?, &self.rules.record) {
             (Some(mapper), _) => self.job.mapper = mapper,
             (None, RecordKey::Before(separator)) => {
                 self.job.mapper = Function::builtin(IDENTITY, vec![separator.clone()]);
@@ -283,7 +284,7 @@ impl Translator<'_> {
     /// Returns the function for an option, or `None` for the identity.
     fn function(
         &mut self,
-        role: &str,
+        role: Role,
         text: Option<&str>,
         commands: &Commands<'_>,
     ) -> Result<Option<Function>, String> {
@@ -291,13 +292,15 @@ impl Translator<'_> {
         let is_shipped = |shipped: &Shipped| shipped.name.as_ref().unwrap_or(&shipped.path).ends_with(text);
         if is_class(text) && !commands.shipped.iter().any(is_shipped) {
             return match (role, class(text)) {
-                ("mapper", "IdentityMapper") | ("combiner" | "reducer", "IdentityReducer") => Ok(None),
-                ("combiner", "ValueAggregatorCombiner") => Ok(Some(builtin(AGGREGATE_COMBINER))),
-                ("reducer", "ValueAggregatorReducer") => Ok(Some(builtin(AGGREGATE))),
+                (Role::Mapper, "IdentityMapper") | (Role::Combiner | Role::Reducer, "IdentityReducer") => {
+                    Ok(None)
+                }
+                (Role::Combiner, "ValueAggregatorCombiner") => Ok(Some(builtin(AGGREGATE_COMBINER))),
+                (Role::Reducer, "ValueAggregatorReducer") => Ok(Some(builtin(AGGREGATE))),
                 _ => Err(format!("-{role} {text} is a Java class, which is not supported; use a command")),
             };
         }
-        let own = self.properties.text(if role == "reducer" {
+        let own = self.properties.text(if role == Role::Reducer {
             "mapreduce.reduce.env"
         } else {
             "mapreduce.map.env"

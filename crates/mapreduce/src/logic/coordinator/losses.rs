@@ -180,12 +180,14 @@ impl Coordinator {
         }
         let mut stalled = Vec::new();
         for (job, entry) in &self.jobs {
-            let attempts = entry.tracker.stalled(self.now, entry.spec.task_timeout);
-            stalled.extend(attempts.map(|attempt| (Work { job: *job, attempt }, entry.spec.task_timeout)));
+            let timeout = entry.spec.task_timeout;
+            for attempt in entry.tracker.stalled(self.now, timeout) {
+                let why = format!("no progress for {timeout:?}; if this is normal, increase --task-timeout");
+                let failure = TaskFailure::function(entry.with_input(attempt.task, &why));
+                stalled.push((Work { job: *job, attempt }, failure));
+            }
         }
-        for (work, timeout) in stalled {
-            let message = format!("no progress for {timeout:?}; if this is normal, increase --task-timeout");
-            let failure = TaskFailure::function(message);
+        for (work, failure) in stalled {
             let _ = self.apply(work.job, JobEvent::Failed { attempt: work.attempt, failure }, records);
         }
     }

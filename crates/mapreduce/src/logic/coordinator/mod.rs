@@ -29,6 +29,7 @@ mod tests;
 use std::cell::OnceCell;
 use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use self::losses::FetchFailures;
@@ -37,9 +38,9 @@ pub use self::status::{JobState, JobStatus, PhaseProgress, StandardError, Stragg
 use self::tracker::ProgressTracker;
 pub use self::waits::Wait;
 use super::failure::Cause;
-use super::job::{Attempt, Phase, Plan};
+use super::job::{Attempt, Phase, Plan, TaskId};
 use super::record::{InvalidEvent, JobEvent, JobId, STDERR_BYTES, WorkerId, WorkerIncarnation, keep_end};
-use super::report::{Ending, Orders, OutputLocation, OutputPart, Report, Work, WorkerOutputs};
+use super::report::{Ending, Orders, OutputLocation, OutputPart, Report, Work, WorkerOutputs, WorkerReport};
 use super::table::{Done, Table};
 use quorate_logic::features::{FIRST, Level};
 
@@ -167,6 +168,8 @@ pub struct Coordinator {
 struct Entry {
     table: Table,
     spec: JobSpec,
+    /// See [`Coordinator::name_inputs`].
+    plan: Option<Arc<Plan>>,
     tracker: ProgressTracker,
     /// When an attempt was last started, or when this coordinator took over the job.
     last_start: Duration,
@@ -232,15 +235,14 @@ impl Coordinator {
 
     /// Records what has happened. Does not time out workers or attempts, and does not assign tasks.
     pub fn receive(&mut self, now: Duration, input: Input, records: &mut Records) {
-        self.now = self.now.max(now);
-        self.started.get_or_insert(self.now);
+        self.advance(now);
         match input {
             Input::Job { job, spec, records } => self.add_job(job, spec, &records),
             Input::Unreadable { job, why, cancelled } => {
                 let state = if cancelled { JobState::Cancelled } else { JobState::Unreadable { why } };
                 self.unreadable.insert(job, state);
             }
-            Input::Report(report) => self.handle_report(report, records),
+            Input::Report(report) => self.receive_report(now, WorkerReport::decode(report), records),
             Input::Cancel(job) => self.cancel(job, records),
             Input::Collected(job) => drop(self.apply(job, JobEvent::Collected, records)),
             Input::Missing { work, mut why } => {
@@ -248,6 +250,19 @@ impl Coordinator {
                 self.reopen(work.job, work.attempt, &why, records);
             }
             Input::Tick => {}
+        }
+    }
+
+    fn advance(&mut self, now: Duration) {
+        self.now = self.now.max(now);
+        self.started.get_or_insert(self.now);
+    }
+
+    /// Lets the failures that the coordinator detects itself name the input of their task, as those of workers do.
+    #[doc(hidden)]
+    pub fn name_inputs(&mut self, job: JobId, plan: Arc<Plan>) {
+        if let Some(entry) = self.jobs.get_mut(&job) {
+            entry.plan = Some(plan);
         }
     }
 
@@ -408,6 +423,7 @@ impl Coordinator {
         let entry = Entry {
             table,
             spec,
+            plan: None,
             tracker,
             last_start: self.now,
             last_setback: self.now,
@@ -473,9 +489,12 @@ impl Coordinator {
         Ok(())
     }
 
-    fn handle_report(&mut self, report: Report, records: &mut Records) {
-        let level = report.level();
-        let Report { incarnation, address, slots, running, waiting, ended, keeps, knows: _ } = report;
+    /// Like [`receive`](Self::receive), for a report that is already decoded.
+    #[doc(hidden)]
+    pub fn receive_report(&mut self, now: Duration, report: WorkerReport, records: &mut Records) {
+        self.advance(now);
+        let WorkerReport { state, level } = report;
+        let Report { incarnation, address, slots, running, waiting, ended, keeps, knows: _ } = state;
         let known = self.workers.get(&incarnation.worker);
         if known.is_none_or(|known| known.boot != incarnation.boot) {
             self.lose_attempts(
@@ -562,6 +581,16 @@ fn shorten(text: &mut String) {
 
 fn stderr_bytes(record: &JobEvent) -> usize {
     if let JobEvent::Done { result, .. } = record { result.stderr.len() } else { 0 }
+}
+
+impl Entry {
+    /// Adds the input to an error, if the task is a map task.
+    fn with_input(&self, task: TaskId, why: &str) -> String {
+        let plan = self.plan.as_ref().filter(|_| task.phase == Phase::Map);
+        let located =
+            |plan: &Arc<Plan>| Some(plan.setup.with_input(why, plan.splits.get(task.index as usize)?));
+        plan.and_then(located).unwrap_or_else(|| why.to_owned())
+    }
 }
 
 impl Worker {

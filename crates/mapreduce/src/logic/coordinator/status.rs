@@ -7,7 +7,7 @@ use crate::logic::counters::Counters;
 use crate::logic::job::{Attempt, Phase};
 use crate::logic::problems::FileProblems;
 use crate::logic::record::{JobId, WorkerId};
-use crate::logic::table::{Outcome, Table};
+use crate::logic::table::{MAX_LOSSES, Outcome, Table};
 
 /// The state of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,7 +177,7 @@ impl Coordinator {
             let state = self.unreadable.get(&job)?.clone();
             return Some(JobStatus { state, ..JobStatus::default() });
         };
-        let state = state(&entry.table);
+        let state = state(entry);
         let Totals { counters, negative_counters, damaged, stderr } = match state {
             JobState::Running => Totals::default(),
             _ => entry.totals.get_or_init(|| sum(&entry.table)).clone(),
@@ -246,8 +246,14 @@ fn sum(table: &Table) -> Totals {
     totals
 }
 
-fn state(table: &Table) -> JobState {
+fn state(entry: &Entry) -> JobState {
+    let table = &entry.table;
+    let was_lost = |task| table.task(task).is_some_and(|task| task.losses >= MAX_LOSSES);
     match table.outcome() {
+        // Unlike a failure, a loss does not name the input.
+        Some(Outcome::Failed { attempt, why }) if was_lost(attempt.task) => {
+            JobState::Failed { attempt: *attempt, why: entry.with_input(attempt.task, why) }
+        }
         Some(Outcome::Failed { attempt, why }) => JobState::Failed { attempt: *attempt, why: why.clone() },
         Some(Outcome::Cancelled) => JobState::Cancelled,
         Some(Outcome::Collected) => JobState::Collected,

@@ -1,6 +1,8 @@
 //! Jobs end although workers never return, and the status says why tasks wait.
 
 use super::*;
+use crate::logic::job::{Function, Job, Setup};
+use crate::logic::split::{Compression, FileVersion, InputFile, Split};
 use crate::logic::table::MAX_LOSSES;
 use quorate_logic::features::JOB_OPTIONS;
 
@@ -149,13 +151,14 @@ fn a_worker_that_keeps_losing_a_task_does_not_fail_the_job_while_another_is_busy
 
 #[test]
 fn a_job_with_options_runs_only_on_workers_that_understand_them() {
+    let of_new_worker = |state| Input::Report(WorkerReport { state, level: JOB_OPTIONS }.encode());
     let mut test = TestCoordinator::new(2, 0);
     test.core.require_level(JOB, JOB_OPTIONS);
     assert_eq!(test.waits(), ["2 from map-0: no_worker"]);
     assert_eq!(test.report(1, &[], &[]), []);
     assert_eq!(test.waits(), ["2 from map-0: old_workers"]);
     test.step(Input::Job { job: JobId(2), spec: spec(1, 0), records: Vec::new() });
-    test.step(Input::Report(report(incarnation(2, 1), 1).with_level(JOB_OPTIONS)));
+    test.step(of_new_worker(report(incarnation(2, 1), 1)));
     assert_eq!(test.core.orders(WorkerId(1)).start, [other_work(0)], "it runs other jobs");
     assert_eq!(test.to_start(2), [map(0, 1)]);
     assert_eq!(test.waits(), ["1 from map-1: no_slot"]);
@@ -164,8 +167,45 @@ fn a_job_with_options_runs_only_on_workers_that_understand_them() {
     test.now += timeouts().worker;
     let ended = vec![(work(map(0, 1)), Ending::Failed(TaskFailure::new(Cause::Unsuitable, "no directory")))];
     test.core.receive(test.now, Input::Report(report(incarnation(1, 1), 1)), &mut test.log);
-    test.step(Input::Report(Report { ended, ..report(incarnation(2, 1), 1) }.with_level(JOB_OPTIONS)));
+    test.step(of_new_worker(Report { ended, ..report(incarnation(2, 1), 1) }));
     assert!(matches!(test.table().outcome(), Some(Outcome::Failed { .. })));
+}
+
+/// The name of the file is part of the errors by chance.
+#[test]
+fn a_map_task_that_hangs_or_is_always_lost_names_its_input_once() {
+    let job = Job::new("t", vec!["s".into()], Function::command("m"), Function::command("r"), "out");
+    let version = FileVersion { size: 5, fingerprint: 0 };
+    let file = InputFile { path: "s".into(), compression: Compression::Plain, version };
+    let splits = vec![Split::new(&[file.into()])];
+    let plan =
+        Arc::new(Plan { setup: Setup::new("1".into(), job, 1, 0), splits, skipped: Default::default() });
+    for hangs in [true, false] {
+        let spec = JobSpec { max_failures: 1, task_timeout: Duration::from_secs(2), ..spec(1, 0) };
+        let mut test = TestCoordinator::with_job(spec);
+        test.core.name_inputs(JOB, plan.clone());
+        for boot in 1..=u64::from(MAX_LOSSES) + 1 {
+            let report = match hangs {
+                true => Report {
+                    running: vec![(work(map(0, 1)), Progress::default())],
+                    ..report(incarnation(1, 1), 1)
+                },
+                false => report(incarnation(1, boot), 1),
+            };
+            test.step_after(Duration::from_secs(1), Input::Report(report));
+        }
+        let mut next = test.fail_over(spec);
+        next.core.name_inputs(JOB, plan.clone());
+        let cause = match hangs {
+            true => "no progress for 2s; if this is normal, increase --task-timeout",
+            false => "lost 40 times, the last time: its worker was restarted",
+        };
+        for core in [test.core, next.core] {
+            let state = core.status(JOB).expect("the job is known").state;
+            let JobState::Failed { why, .. } = state else { panic!("{state:?}") };
+            assert_eq!(why, format!("{cause}\n  function: m\n  input: s, bytes 0 to 5"));
+        }
+    }
 }
 
 #[test]

@@ -1,0 +1,280 @@
+//! Converts between the released types, which cannot get new fields, and the types that the engine uses.
+//!
+//! A [`Job`] carries its [`JobOptions`] as variables of its environment, and a [`Report`] carries the feature level of
+//! a worker among its job IDs. Nodes of all releases store and pass on both. No other module knows these encodings.
+
+use super::job::{Attempt, Job, Phase, Setup};
+use super::key_fields::KeyFields;
+use super::options::JobOptions;
+use super::record::JobId;
+use super::report::{Report, WorkerReport};
+use super::split::Split;
+use quorate_logic::features::{FIRST, JOB_OPTIONS, Level};
+
+/// The start of the variables that need the feature level [`JOB_OPTIONS`]. Commands do not get them.
+const OPTION_PREFIX: &str = "QUORATE_MR_OPTION_";
+
+const ALWAYS_SEPARATOR: &str = "QUORATE_MR_ALWAYS_SEPARATOR";
+const WORKER_DIRECTORY: &str = "QUORATE_MR_WORKER_DIRECTORY";
+const HEADER: &str = "QUORATE_MR_OPTION_HEADER";
+const CR_ENDS_LINES: &str = "QUORATE_MR_OPTION_CR_ENDS_LINES";
+const ENCODING: &str = "QUORATE_MR_OPTION_ENCODING";
+const SORT_KEYS: &str = "QUORATE_MR_OPTION_SORT_KEYS";
+const PARTITION_KEYS: &str = "QUORATE_MR_OPTION_PARTITION_KEYS";
+const COMPRESS_OUTPUT: &str = "QUORATE_MR_OPTION_COMPRESS_OUTPUT";
+const WHOLE_FILES: &str = "QUORATE_MR_OPTION_WHOLE_FILES";
+const STREAMING: &str = "QUORATE_MR_OPTION_STREAMING";
+const NEW_FORMATS: &str = "QUORATE_MR_OPTION_NEW_FORMATS";
+
+/// The value of a variable for an option that is on.
+const ON: &str = "1";
+
+/// In [`Report::knows`], this number plus the feature level. No job has such an ID.
+const LEVEL_MARK: u64 = 1 << 63;
+
+impl Job {
+    /// Returns the options of the job, or an error for the user if one is invalid, as that of a later release may be.
+    #[doc(hidden)]
+    pub fn options(&self) -> Result<JobOptions, String> {
+        let value = |name: &str| {
+            self.environment.iter().find(|(variable, _)| variable == name).map(|(_, value)| value.as_str())
+        };
+        let streaming = value(STREAMING).map(serde_json::from_str).transpose();
+        Ok(JobOptions {
+            always_separator: value(ALWAYS_SEPARATOR).is_some(),
+            worker_directory: value(WORKER_DIRECTORY).is_some(),
+            header: value(HEADER) == Some(ON),
+            cr_ends_lines: value(CR_ENDS_LINES) == Some(ON),
+            encoding: value(ENCODING).map(str::parse).transpose()?,
+            sort_keys: value(SORT_KEYS).map(decode_key_fields).transpose()?,
+            partition_keys: value(PARTITION_KEYS).map(decode_key_fields).transpose()?,
+            codec: value(COMPRESS_OUTPUT).map(str::parse).transpose()?,
+            whole_files: value(WHOLE_FILES) == Some(ON),
+            streaming: streaming
+                .map_err(|error| format!("the job has invalid rules for Hadoop Streaming: {error}"))?,
+            has_new_formats: value(NEW_FORMATS) == Some(ON),
+        })
+    }
+
+    /// Sets the options that differ from their defaults. The job keeps its other options.
+    #[doc(hidden)]
+    pub fn add_options(&mut self, options: JobOptions) {
+        // A new field does not compile until it is encoded.
+        let JobOptions {
+            always_separator,
+            worker_directory,
+            header,
+            cr_ends_lines,
+            encoding,
+            sort_keys,
+            partition_keys,
+            codec,
+            whole_files,
+            streaming,
+            has_new_formats,
+        } = options;
+        let flag = |is_on: bool| is_on.then(|| ON.to_owned());
+        let json = |rules| serde_json::to_string(&rules).expect("plain data can be written");
+        for (name, value) in [
+            (ALWAYS_SEPARATOR, flag(always_separator)),
+            (WORKER_DIRECTORY, flag(worker_directory)),
+            (HEADER, flag(header)),
+            (CR_ENDS_LINES, flag(cr_ends_lines)),
+            (ENCODING, encoding.map(|encoding| encoding.name().to_owned())),
+            (SORT_KEYS, sort_keys.map(encode_key_fields)),
+            (PARTITION_KEYS, partition_keys.map(encode_key_fields)),
+            (COMPRESS_OUTPUT, codec.map(|codec| codec.name_and_suffix().0.to_owned())),
+            (WHOLE_FILES, flag(whole_files)),
+            (STREAMING, streaming.map(json)),
+            (NEW_FORMATS, flag(has_new_formats)),
+        ] {
+            if let Some(value) = value {
+                self.environment.retain(|(variable, _)| variable != name);
+                self.environment.push((name.to_owned(), value));
+            }
+        }
+    }
+
+    /// Returns the variables for commands.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = &(String, String)> {
+        self.environment.iter().filter(|(variable, _)| !variable.starts_with(OPTION_PREFIX))
+    }
+
+    /// Returns the names of the options that need [`JOB_OPTIONS`], including those that this release does not know.
+    fn option_names(&self) -> impl Iterator<Item = &str> {
+        self.environment.iter().filter_map(|(variable, _)| variable.strip_prefix(OPTION_PREFIX))
+    }
+
+    /// Returns the feature level that the cluster and the workers of the job need.
+    #[doc(hidden)]
+    pub fn level(&self) -> Level {
+        if self.option_names().next().is_some() { JOB_OPTIONS } else { FIRST }
+    }
+
+    /// Checks that a cluster that uses this feature level runs the job correctly. The error is for the user.
+    #[doc(hidden)]
+    pub fn check_level(&self, used: Level) -> Result<(), String> {
+        if used >= self.level() {
+            return Ok(());
+        }
+        let names = self.option_names().collect::<Vec<_>>().join(", ").to_lowercase().replace('_', " ");
+        Err(format!(
+            "the job has options that nodes of earlier releases would ignore ({names}): it needs feature level {}, but \
+             the cluster uses {used}; upgrade all nodes, or run the job on this machine",
+            self.level()
+        ))
+    }
+}
+
+/// Returns a text such as `1,1 2,2nr:TAB`.
+fn encode_key_fields(KeyFields { fields, separator }: KeyFields) -> String {
+    let fields: Vec<String> = fields.iter().map(ToString::to_string).collect();
+    format!("{}:{separator}", fields.join(" "))
+}
+
+fn decode_key_fields(text: &str) -> Result<KeyFields, String> {
+    let Some((fields, separator)) = text.split_once(':').filter(|(_, separator)| !separator.is_empty())
+    else {
+        return Err("the separator of key fields is empty".into());
+    };
+    let fields = fields.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+    Ok(KeyFields { fields, separator: separator.to_owned() })
+}
+
+impl WorkerReport {
+    /// Returns the report as it is sent.
+    pub fn encode(self) -> Report {
+        let WorkerReport { mut state, level } = self;
+        state.knows.push(JobId(LEVEL_MARK + u64::from(level)));
+        state
+    }
+
+    /// Reads a report that was sent. A worker that is too old to report a level has the first one.
+    pub fn decode(mut state: Report) -> Self {
+        let level = |job: &JobId| Level::try_from(job.0.checked_sub(LEVEL_MARK)?).ok();
+        let level = state.knows.iter().find_map(level).unwrap_or(FIRST);
+        state.knows.retain(|job| job.0 < LEVEL_MARK);
+        WorkerReport { state, level }
+    }
+}
+
+impl Setup {
+    /// Adds the input to the error of a failed map task, unless the error has the name of one of its files.
+    ///
+    /// The errors of Quorate's tasks and coordinators do not need this: they name the input where it matters.
+    pub fn locate(&self, splits: &[Split], attempt: Attempt, why: String) -> String {
+        let is_named = |split: &Split| split.ranges().flatten().any(|range| why.contains(&range.file));
+        match splits.get(attempt.task.index as usize) {
+            Some(split) if attempt.task.phase == Phase::Map && !is_named(split) => {
+                self.with_input(&why, split)
+            }
+            _ => why,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::job::Function;
+    use crate::logic::naming::Codec;
+    use crate::logic::record::{WorkerId, WorkerIncarnation};
+    use crate::logic::streaming::{Cut, Hash, RecordKey, Streaming};
+    use crate::logic::text::Encoding;
+
+    fn job(environment: &[(&str, &str)]) -> Job {
+        let mut job = Job::new("t", vec!["in".into()], Function::command("a"), Function::command("b"), "out");
+        job.environment.extend(environment.iter().map(|(name, value)| (name.to_string(), value.to_string())));
+        job
+    }
+
+    #[test]
+    fn options_are_the_released_variables() {
+        let keys = |separator: &str, fields: &[&str]| KeyFields {
+            fields: fields.iter().map(|field| field.parse().expect("a field")).collect(),
+            separator: separator.to_owned(),
+        };
+        let streaming = Streaming {
+            id: "17_1".into(),
+            root: None,
+            record: RecordKey::Before("=".into()),
+            map_input: Some("\t".into()),
+            map_output: Cut { separator: ".".into(), key_fields: 2 },
+            reduce_input: ",".into(),
+            reduce_output: Cut { separator: ";".into(), key_fields: 1 },
+            output: " ".into(),
+            hash: Hash::Text,
+        };
+        let json = concat!(
+            r#"{"id":"17_1","root":null,"record":{"Before":"="},"map_input":"\t","#,
+            r#""map_output":{"separator":".","key_fields":2},"reduce_input":",","#,
+            r#""reduce_output":{"separator":";","key_fields":1},"output":" ","hash":"Text"}"#
+        );
+        let none = JobOptions::default;
+        for (options, name, value) in [
+            (JobOptions { always_separator: true, ..none() }, "ALWAYS_SEPARATOR", "1"),
+            (JobOptions { worker_directory: true, ..none() }, "WORKER_DIRECTORY", "1"),
+            (JobOptions { header: true, ..none() }, "OPTION_HEADER", "1"),
+            (JobOptions { cr_ends_lines: true, ..none() }, "OPTION_CR_ENDS_LINES", "1"),
+            (JobOptions { encoding: Some(Encoding::Utf16Le), ..none() }, "OPTION_ENCODING", "utf-16le"),
+            (
+                JobOptions { sort_keys: Some(keys("\t", &["1,1", "2.3,2nr"])), ..none() },
+                "OPTION_SORT_KEYS",
+                "1,1 2.3,2nr:\t",
+            ),
+            (
+                JobOptions { partition_keys: Some(keys("::", &["2"])), ..none() },
+                "OPTION_PARTITION_KEYS",
+                "2:::",
+            ),
+            (JobOptions { codec: Some(Codec::Zstd), ..none() }, "OPTION_COMPRESS_OUTPUT", "zstd"),
+            (JobOptions { whole_files: true, ..none() }, "OPTION_WHOLE_FILES", "1"),
+            (JobOptions { streaming: Some(streaming), ..none() }, "OPTION_STREAMING", json),
+            (JobOptions { has_new_formats: true, ..none() }, "OPTION_NEW_FORMATS", "1"),
+        ] {
+            let released = job(&[("A", "b"), (&format!("QUORATE_MR_{name}"), value)]);
+            assert_eq!(released.options().as_ref(), Ok(&options));
+            let mut built = job(&[("A", "b")]);
+            built.add_options(options.clone());
+            built.add_options(options);
+            assert_eq!(built, released);
+            let expected = if name.starts_with("OPTION_") { (JOB_OPTIONS, 1) } else { (FIRST, 2) };
+            assert_eq!((built.level(), built.variables().count()), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn unknown_options_are_kept_and_invalid_ones_are_refused() {
+        let mut later = job(&[("QUORATE_MR_OPTION_LATER", "x")]);
+        assert_eq!((later.options(), later.level()), (Ok(JobOptions::default()), JOB_OPTIONS));
+        later.repeat_header();
+        assert!(later.check_level(FIRST).is_err_and(|error| error.contains("(later, header)")));
+        for name in [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING] {
+            assert!(job(&[(name, "later")]).check().is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_level_of_a_worker_is_the_released_job_id() {
+        let report = |knows: &[u64]| Report {
+            incarnation: WorkerIncarnation { worker: WorkerId(1), boot: 1 },
+            address: "worker:1".into(),
+            slots: 1,
+            running: Vec::new(),
+            waiting: Vec::new(),
+            ended: Vec::new(),
+            keeps: Vec::new(),
+            knows: knows.iter().copied().map(JobId).collect(),
+        };
+        let released = report(&[3, 0x8000_0000_0000_0006]);
+        let decoded = WorkerReport { state: report(&[3]), level: 6 };
+        assert_eq!(WorkerReport::decode(released.clone()), decoded);
+        assert_eq!(decoded.encode(), released);
+        for knows in [&[3][..], &[3, u64::MAX]] {
+            assert_eq!(
+                WorkerReport::decode(report(knows)),
+                WorkerReport { state: report(&[3]), level: FIRST }
+            );
+        }
+    }
+}
