@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# Smoke test of `quorate up`: starts a cluster, writes and reads a key, stops the cluster, and checks that no process or
-# listening port is left. Needs bash and coreutils, and cargo unless the first argument is the path of the program.
+# Smoke test of `quorate up`: starts a cluster, writes and reads a key, counts words on the cluster, stops it, and checks
+# that no process or listening port is left. Needs bash and coreutils, and cargo unless PROGRAM is given.
+#
+# Usage: tests/smoke.sh [PROGRAM [HOST]]. HOST is a name of this machine for the addresses of the nodes.
 set -euo pipefail
 program=${1:+$(realpath "$1")}
+host=${2:-127.0.0.1}
 cd "$(dirname "$0")/.."
 
 dir=$(mktemp -d)
@@ -27,7 +30,7 @@ fail() {
 }
 
 # Succeeds if a process listens on this port.
-is_listening() { (: <>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
+is_listening() { (: <>"/dev/tcp/$host/$1") 2>/dev/null; }
 
 # These ports are below the ephemeral range, so the kernel does not give them to other programs.
 ports=()
@@ -40,10 +43,10 @@ done
 
 config="$dir/cluster.toml"
 endpoints=
-printf '[cluster]\nid = "smoke"\n' >"$config"
+printf '[cluster]\nid = "smoke"\n[mapreduce]\nenabled = true\n' >"$config"
 for i in 0 1 2; do
-    printf '[[cluster.nodes]]\nid = %d\naddress = "127.0.0.1:%d"\n' "$((i + 1))" "${ports[i]}" >>"$config"
-    endpoints+="${endpoints:+,}127.0.0.1:${ports[i]}"
+    printf '[[cluster.nodes]]\nid = %d\naddress = "%s:%d"\n' "$((i + 1))" "$host" "${ports[i]}" >>"$config"
+    endpoints+="${endpoints:+,}$host:${ports[i]}"
 done
 
 if [[ -z $program ]]; then
@@ -70,6 +73,12 @@ output=$(quorate put greeting hello)
 output=$(quorate get greeting)
 [[ $output == "hello" ]] || fail "get printed: $output"
 quorate status >"$dir/status" || fail "status failed: $(cat "$dir/status")"
+
+echo 'to be or not to be' >"$dir/words"
+quorate mr run wc --input "$dir/words" --output "$dir/counts" --cluster >"$dir/job" 2>&1 ||
+    fail "the word count failed: $(cat "$dir/job")"
+output=$(sort "$dir"/counts/part-*)
+[[ $output == $'be\t2\nnot\t1\nor\t1\nto\t2' ]] || fail "the word count wrote: $output"
 
 kill -TERM "$up"
 code=0
