@@ -1,29 +1,66 @@
-# Runs the checks that every change must pass.
+# Runs the default steps of .ci/run for each change, and all its steps once a week.
 name: CI
 
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+  workflow_dispatch:
+    inputs:
+      steps:
+        description: The steps to run; `.ci/run --help` lists them
+        default: all
+  workflow_call:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
+    container:
+      # Debian 12 has the versions of Python, etcd and Chromium that the checks expect.
+      image: rust:1.95-bookworm
+      # Tests create namespaces, and expect that orphans are reaped.
+      options: --privileged --init
+    env:
+      CARGO_INCREMENTAL: "0"
+      STEPS: ${{ inputs.steps || (github.event_name == 'schedule' && 'all') || 'default' }}
+    defaults:
+      run:
+        shell: bash
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
           # The releases are built from the history.
           fetch-depth: 0
+      - name: Trust the checkout, which belongs to the user outside the container
+        run: git config --global --add safe.directory '*'
       - name: Install the toolchain that rust-toolchain.toml names
         run: rustup toolchain install
-      - name: Run all checks, as root because tests create namespaces
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - name: Install micromamba, which brings cargo-deny, Kubernetes and PostgreSQL
+        uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
+          generate-run-shell: false
+      - name: Cache the dependencies and the programs of the releases
+        uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        with:
+          # A run of a few steps must not leave a partial cache for the others.
+          key: ${{ env.STEPS }}-${{ hashFiles('rust-toolchain.toml', 'Cargo.*', 'crates/*/Cargo.toml', 'tests/releases/*/release.json') }}
+          path: |
+            /usr/local/cargo/registry
+            target/debug
+            target/releases/*/quick
+      - name: Run the checks
+        run: xargs .ci/run <<<"$STEPS"
+      - name: Keep the crates of the workspace out of the cache, because each run compiles them again
+        run: cargo clean --workspace

@@ -27,6 +27,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 PARTS: dict[str, Callable[[Context], str]] = {
     "etcdctl": check_etcdctl.run,
+    "perf": check_etcdctl.run_perf,
     "differential": check_differential.run,
     "import": check_import.run,
     "clients": check_clients.run_python,

@@ -103,8 +103,9 @@ def move_leader(context: Context, cluster: Cluster) -> None:
     wait_for("move-leader", is_moved)
 
 
-def check_perf(context: Context, process: subprocess.Popen[bytes]) -> str:
-    """Waits for `check perf`. Its judgement of the speed counts only in a full run, which has the machine to itself."""
+def run_perf(context: Context) -> str:
+    """Runs `check perf`, which takes a minute. Its judgement of the speed counts only in a full run."""
+    process = context.start("perf", [*Etcdctl(context, *Cluster(context).etcd.values()).command, "check", "perf"])
     wait_for("the end of check perf", lambda: process.poll() is not None, 600)
     output = context.log("perf")
     verdicts = [line for line in output.splitlines() if "Throughput" in line or "Slowest" in line or "Stddev" in line]
@@ -126,13 +127,10 @@ def mirror(context: Context, ctl: Etcdctl, other: str) -> None:
 def run(context: Context) -> str:
     cluster = Cluster(context)
     ctl = Etcdctl(context, *cluster.etcd.values())
-    # It takes a minute, and would change the revisions that the other checks expect.
-    other = Cluster(context, "other")
-    perf = context.start("perf", [*Etcdctl(context, *other.etcd.values()).command, "check", "perf"])
     keys(context, cluster, ctl)
     leases(ctl)
     queues(context, ctl)
     members(cluster, ctl)
-    mirror(context, ctl, other.etcd[1])
+    mirror(context, ctl, Cluster(context, "other").etcd[1])
     move_leader(context, cluster)
-    return f"{' '.join(ctl('version')[:3])}; check perf: {check_perf(context, perf)}"
+    return " ".join(ctl("version")[:3])
