@@ -2,7 +2,7 @@
 # Smoke test of `quorate up`: starts a cluster, writes and reads a key, counts words on the cluster, stops it, and checks
 # that no process or listening port is left. Needs bash and coreutils, and cargo unless PROGRAM is given.
 #
-# Usage: tests/smoke.sh [PROGRAM [HOST]]. HOST is a name of this machine for the addresses of the nodes.
+# Usage: tests/smoke.sh [PROGRAM [HOST]]. HOST is `localhost` or a loopback address, for the addresses of the nodes.
 set -euo pipefail
 program=${1:+$(realpath "$1")}
 host=${2:-127.0.0.1}
