@@ -285,17 +285,3 @@ pub struct ActorStatus {
     /// The children of a supervisor, in start order.
     pub children: Vec<ActorStatus>,
 }
-
-impl ActorStatus {
-    /// Converts the status of a subtree into the form that nodes send.
-    pub(crate) fn of(status: actix_supervision::Status) -> Self {
-        ActorStatus {
-            name: status.name,
-            state: status.state.to_string(),
-            generation: status.generation,
-            restarts: status.restarts,
-            last_cause: status.last_exit.map(|exit| exit.to_string()),
-            children: status.children.into_iter().map(ActorStatus::of).collect(),
-        }
-    }
-}

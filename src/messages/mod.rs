@@ -9,6 +9,7 @@
 //! * [`wire`]: the packets that nodes and clients exchange: the handshake, requests, responses and Raft messages.
 //! * [`encoding`]: the MessagePack encoding, and the size of a packet without encoding it.
 //! * `backup`: the parts of a backup, which the command line and the etcd port write.
+//! * `tree`: converts the status of a supervision tree into its message.
 //!
 //! Raft messages are defined in [`logic::raft::message`], commands in [`logic::kv::op`].
 //!
@@ -32,5 +33,6 @@ pub mod encoding;
 pub mod mapreduce;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod shard;
+mod tree;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod wire;
