@@ -17,6 +17,9 @@ const TRANSIENT: &[&str] = &["kinds", "missing", "moves", "notes", "receiving"];
 pub enum Compare {
     /// The lines, or the values of their JSON fields.
     Values,
+    /// The JSON of each line, except for Raft's term. etcd's API leaves out fields that are false, 0 or empty, so a
+    /// further field is no addition.
+    Etcd,
     /// The names and types of JSON fields.
     Types,
     /// The names and types of metrics, and the names of their labels.
@@ -29,10 +32,11 @@ impl Compare {
     pub fn check(self, old: &[String], new: &str) -> Result<(), String> {
         let (old, new) = (old.iter().map(String::as_str), new.lines());
         match self {
-            Self::Values if old.len() != new.clone().count() => {
+            Self::Values | Self::Etcd if old.len() != new.clone().count() => {
                 Err(format!("expected {} lines:\n{}", old.len(), old.collect::<Vec<_>>().join("\n")))
             }
             Self::Values => old.zip(new).try_for_each(|(old, new)| same_line(old, new)),
+            Self::Etcd => old.zip(new).try_for_each(|(old, new)| same_answer(old, new)),
             Self::Types => is_subset(&field_types(old)?, &field_types(new)?),
             Self::Metrics => is_subset(&metrics(old), &metrics(new)),
             Self::Nothing => Ok(()),
@@ -52,6 +56,24 @@ fn same_line(old: &str, new: &str) -> Result<(), String> {
         }
         _ if old == new => Ok(()),
         _ => Err(format!("{old:?} has become {new:?}")),
+    }
+}
+
+fn same_answer(old: &str, new: &str) -> Result<(), String> {
+    let parse = |line| serde_json::from_str(line).ok().map(without_terms);
+    let is_same = parse(new).is_some_and(|new| Some(new) == parse(old));
+    if is_same { Ok(()) } else { Err(format!("{old} has become {new}")) }
+}
+
+/// A term depends on the number of elections since the start.
+fn without_terms(value: Value) -> Value {
+    match value {
+        Value::Array(elements) => elements.into_iter().map(without_terms).collect(),
+        Value::Object(mut fields) => {
+            fields.remove("raft_term");
+            Value::Object(fields.into_iter().map(|(name, field)| (name, without_terms(field))).collect())
+        }
+        other => other,
     }
 }
 
@@ -153,6 +175,11 @@ fn additions_are_allowed_and_all_other_changes_are_found() {
     let ttl = r#"{"lifetime":{"ttl_ms":36000000}}"#;
     assert!(accepts(Compare::Values, ttl, r#"{"lifetime":{"ttl_ms":35990000}}"#));
     assert!(!accepts(Compare::Values, ttl, r#"{"lifetime":{"ttl_ms":32400000}}"#));
+    let answer = r#"{"header":{"revision":"5","raft_term":"2"}}"#;
+    assert!(accepts(Compare::Etcd, answer, r#"{"header":{"raft_term":"3","revision":"5"}}"#));
+    assert!(!accepts(Compare::Etcd, answer, r#"{"header":{"revision":"6","raft_term":"2"}}"#));
+    assert!(!accepts(Compare::Etcd, answer, r#"{"header":{"revision":"5"},"succeeded":true}"#));
+    assert!(!accepts(Compare::Etcd, answer, ""));
     let metric = r#"m{a="1",b="2"} 3"#;
     assert!(accepts(Compare::Metrics, metric, r#"m{a="4",b="5",new="6"} 7"#));
     assert!(!accepts(Compare::Metrics, metric, r#"m{a="1",renamed="2"} 3"#));

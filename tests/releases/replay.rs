@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,8 @@ use quorate::net::transport::{Stream, TcpTransport};
 use quorate::node::launcher::end_with_parent;
 use quorate::node::security::client_transport;
 use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Lines};
 use tokio::time::{sleep, timeout};
 
 use crate::archive::unpack;
@@ -67,6 +68,13 @@ enum Action {
         path: String,
         token: String,
     },
+    /// Calls etcd's API in JSON. The output has the first messages of the answer.
+    Post {
+        address: String,
+        path: String,
+        body: String,
+        lines: usize,
+    },
     /// Sends frames, which are hexadecimal. Without a request, the output is the answer to the hello.
     Send {
         hello: String,
@@ -82,9 +90,28 @@ struct Outcome {
     errors: String,
 }
 
+/// An HTTP response whose body has not been read yet.
+struct Response {
+    code: i32,
+    lines: Lines<BufReader<Box<dyn AsyncRead + Send + Unpin>>>,
+    /// A server may end a stream when the client closes its half of the connection.
+    _writer: Box<dyn AsyncWrite + Send + Unpin>,
+}
+
 /// Repeats the recording with this name of every release.
 pub async fn replay_all(name: &str) {
-    for release in releases() {
+    replay(name, releases()).await;
+}
+
+/// Repeats a recording that the releases have from feature level 6 on.
+pub async fn replay_from_level_6(name: &str) {
+    let later: Vec<_> = releases().into_iter().filter(|release| !release.ends_with("d425237")).collect();
+    assert!(!later.is_empty(), "no release has feature level 6");
+    replay(name, later).await;
+}
+
+async fn replay(name: &str, releases: Vec<PathBuf>) {
+    for release in releases {
         let path = release.join(name).with_extension("json");
         let recording: Recording = read_json(&path);
         let mut replay = Replay::prepare(&recording, &path).await;
@@ -172,6 +199,7 @@ impl<'a> Replay<'a> {
                 }
                 Ok(outcome)
             }
+            Action::Post { address, path, body, lines } => self.post(address, path, body, *lines).await,
             Action::Send { hello, request } => self.send(&from_hex(hello), &from_hex(request)).await,
         }
     }
@@ -224,26 +252,49 @@ impl<'a> Replay<'a> {
         transport.dial(address).await
     }
 
-    /// Returns the status and the body of an HTTP response. The body of an event stream is its first event.
-    async fn get(&self, address: &str, path: &str, token: &str) -> io::Result<(i32, String)> {
+    /// Sends an HTTP request, and reads the head of the response.
+    async fn request(&self, address: &str, request: &str) -> io::Result<Response> {
         let Stream { reader, mut writer, .. } = self.connect(address).await?;
-        writer
-            .write_all(format!("GET {path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n").as_bytes())
-            .await?;
+        writer.write_all(request.as_bytes()).await?;
         writer.flush().await?;
         let mut lines = BufReader::new(reader).lines();
         let status = lines.next_line().await?.unwrap_or_default();
         let code = status.split(' ').nth(1).and_then(|code| code.parse().ok());
         let code = code.ok_or_else(|| io::Error::other(format!("{status:?} is not a status line")))?;
         while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
+        Ok(Response { code, lines, _writer: writer })
+    }
+
+    /// Returns the status and the body of an HTTP response. The body of an event stream is its first event.
+    async fn get(&self, address: &str, path: &str, token: &str) -> io::Result<(i32, String)> {
+        let request = format!("GET {path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n");
+        let mut response = self.request(address, &request).await?;
         let mut body = String::new();
-        while let Some(line) = lines.next_line().await? {
+        while let Some(line) = response.lines.next_line().await? {
             if let Some(event) = line.strip_prefix("data: ") {
-                return Ok((code, event.to_owned()));
+                return Ok((response.code, event.to_owned()));
             }
             body += &format!("{line}\n");
         }
-        Ok((code, body))
+        Ok((response.code, body))
+    }
+
+    /// Reads `count` messages of the answer. Each event counts as one, because a node may group them at will.
+    async fn post(&self, address: &str, path: &str, body: &str, count: usize) -> io::Result<Outcome> {
+        let request = format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let mut response = self.request(address, &request).await?;
+        let mut messages = Vec::new();
+        while messages.len() < count
+            && let Some(line) = response.lines.next_line().await?
+        {
+            let message: Value = serde_json::from_str(&line)?;
+            match message["result"]["events"].as_array() {
+                Some(events) => messages.extend(events.iter().map(Value::to_string)),
+                None => messages.push(line),
+            }
+        }
+        messages.truncate(count);
+        Ok(Outcome { code: response.code, output: messages.join("\n"), ..Outcome::default() })
     }
 
     /// Sends the frames to one node after the other, until the answer is final.

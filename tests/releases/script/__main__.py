@@ -14,13 +14,21 @@ from pathlib import Path
 import beside
 import build
 import commands
+import etcd
 import fixtures
+import jobs
 import paths
 import tour
 from cluster import Failure
 from recording import write_json
 
 RELEASES = build.ROOT / "tests/releases"
+
+
+def recorded() -> list[str]:
+    """Returns the releases, from the first to the last."""
+    known = [path.name for path in RELEASES.iterdir() if re.fullmatch("[0-9a-f]{7}", path.name)]
+    return sorted(known, key=build.position)
 
 
 def record(commit: str, binary: Path | None) -> None:
@@ -30,9 +38,13 @@ def record(commit: str, binary: Path | None) -> None:
         shutil.copytree(program.source / "config", directory / "config")
         with_json = commands.record(program, directory)
         fixtures.record_all(program, directory)
+        etcd.record_ports(program, directory)
+        jobs.record_waiting_jobs(program, directory)
         tour.record_tour(program, directory, with_json)
         tour.record_wire(program, directory)
-        paths.record(program.name, build.describe_libraries(program.source), directory / "paths.rs")
+        earlier = [name for name in recorded() if build.position(name) < build.position(commit)]
+        held = [file for name in earlier for file in (RELEASES / name).glob("paths.rs")]
+        paths.record(program.name, build.describe_libraries(program.source), directory / "paths.rs", held)
         # The tests take a directory with this file for a release.
         write_json(directory / "release.json", {"commit": build.resolve(commit)})
         shutil.copytree(directory, RELEASES / program.name, dirs_exist_ok=True)
@@ -41,13 +53,11 @@ def record(commit: str, binary: Path | None) -> None:
 
 
 def check(commits: list[str], binaries: dict[str, Path]) -> None:
-    known = sorted(path.name for path in RELEASES.iterdir() if re.fullmatch("[0-9a-f]{7}", path.name))
+    known = recorded()
     if unknown := {*commits, *binaries} - {*known, "present"}:
         raise Failure(f"{', '.join(sorted(unknown))} is not a release; the releases are {', '.join(known)}")
     if not known:
         raise Failure(f"{RELEASES} has no release")
-    for commit in commits or known:
-        build.resolve(commit)
     new = build.present(binaries.get("present"))
     for commit in commits or known:
         # A release that cannot share a cluster with the present program has scenarios of its own.
@@ -68,7 +78,10 @@ def main() -> None:
     mode.add_argument("commit", metavar="COMMIT")
     mode.add_argument("--binary", type=Path, metavar="FILE", help="use this binary instead of building the commit")
     mode = modes.add_parser("check", help="run releases beside the present program")
-    mode.add_argument("commits", nargs="*", metavar="COMMIT", help="default: all releases")
+    which = mode.add_mutually_exclusive_group()
+    which.add_argument("commits", nargs="*", default=[], metavar="COMMIT", help="default: all releases")
+    which.add_argument("--last", action="store_true", help="only the last release")
+    which.add_argument("--older", action="store_true", help="all releases except the last")
     mode.add_argument(
         "--binary",
         action="append",
@@ -82,7 +95,8 @@ def main() -> None:
         if options.mode == "record":
             record(options.commit, options.binary)
         else:
-            check(options.commits, dict(options.binary))
+            commits = recorded()[-1:] if options.last else recorded()[:-1] if options.older else options.commits
+            check(commits, dict(options.binary))
     except Failure as failure:
         sys.exit(f"error: {failure}")
 

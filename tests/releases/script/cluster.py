@@ -50,6 +50,11 @@ class Program:
     binary: Path
     source: Path
 
+    @property
+    def has_level_6(self) -> bool:
+        """Whether it has the history, the etcd port and the options of jobs that came with them."""
+        return "[etcd]" in (self.source / "config/reference.toml").read_text()
+
 
 class Cluster:
     """The directory, configuration and processes of a cluster. Use it in a `with` statement.
@@ -101,14 +106,22 @@ class Cluster:
         self._reserved.append(reserved)
         return f"127.0.0.1:{reserved.getsockname()[1]}"
 
+    def add_etcd_port(self, name: str) -> list[str]:
+        """Adds a port for clients of etcd to the configuration. Returns its address on each node."""
+        port = self._reserve_address().partition(":")[2]
+        with self.config.open("a") as config:
+            config.write(f'[etcd]\naddress = "127.0.0.{{id}}:{port}"\nname = "{name}"\n')
+        return [f"127.0.0.{node}:{port}" for node in self.nodes]
+
     def data_dir(self, node: int) -> Path:
         return self.directory / "data" / f"node-{node}"
 
-    def start(self, program: Program, *nodes: int) -> None:
+    def start(self, program: Program, *nodes: int, options: Sequence[str] = ()) -> None:
         """Starts these nodes, or all. Does not wait for them."""
         for node in nodes or self.nodes:
             assert node not in self._processes, f"n{node} is already running"
             command = [str(program.binary), "node", "--id", str(node), "--config", "cluster.toml", "--data", "data"]
+            command += options
             with (self.directory / f"n{node}.log").open("ab") as log:
                 self._processes[node] = subprocess.Popen(
                     command, cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log

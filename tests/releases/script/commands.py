@@ -31,6 +31,8 @@ SAMPLES = {
     "NAME=VALUE": ["A=b"],
     "C": [","],
     "FIELDS": ["2", "1,1", "2.3,2.5nr"],
+    "ENCODING": ["utf-8", "latin1", "utf-16le", "utf-16be", "utf-32le", "utf-32be"],
+    "SOURCE": ["http://127.0.0.1:2379", "etcd.db"],
     "KINDS": ["all", "none", "power,torn,partition"],
     "APPLICATION": ["wc", "indexer", "grep", "sort"],
 }
@@ -89,7 +91,8 @@ def describe(program: Program, words: list[str]) -> list[dict[str, Any]]:
         if long and (found := re.findall(r"\[default: [^ \]]+\]|\[env: \w+", block)):
             notes[long] = found
     examples = [shlex.split(line)[1:] for line in re.findall(r"^  (quorate .*?)(?:  .*| [|<>] .*)?$", text, re.M)]
-    listed = re.search(r"^Commands:\n(.*?)\n\n", text, re.MULTILINE | re.DOTALL)
+    # The help of `hadoop` has such a list, too, but its words are arguments.
+    listed = re.search(r"^Usage: [^\n]*COMMAND.*?^Commands:\n(.*?)\n\n", text, re.MULTILINE | re.DOTALL)
     subcommands = [
         name for name in re.findall(r"^  (\S+)", listed[1] if listed else "", re.MULTILINE) if name != "help"
     ]

@@ -35,6 +35,8 @@ class Written:
     # The commands of the session that the client has not acknowledged, with their answers.
     unacknowledged: list[tuple[bytes, Any]]
     job: int
+    # The revision of the first put.
+    revision: int
 
 
 def shard_of(tag: str, shards: int) -> int:
@@ -116,7 +118,7 @@ def write(r: Recording, tag: str, shards: int) -> Written:
     r.quorate(f"{run} --name {tag}-collected --output {tag}-collected")
     job = r.quorate(f"{run} --name {tag}-detached --output {tag}-detached --detach")["job"]
     wait_for("the end of the job", lambda: r.quorate(f"mr status {job}")["state"] != "running")
-    return Written(tag, shard, token, lease, fence, session, answered[1:], job)
+    return Written(tag, shard, token, lease, fence, session, answered[1:], job, r.quorate(f"get {key}plain")["created"])
 
 
 def as_user(token: str, words: str) -> str:
@@ -149,9 +151,19 @@ def list_keys(r: Recording) -> list[Any]:
     return records
 
 
+def read_history(r: Recording, written: Written) -> None:
+    """Records past revisions, and the events since the first put."""
+    key, first = f"{{{written.tag}}}", written.revision
+    changed = r.quorate(f"get {key}changed")
+    r.quorate(f"get {key}changed --at {changed['created']}")
+    r.quorate(f"range --prefix {key} --at {changed['modified'] + 1} --shard {written.shard}")
+    r.quorate(f"watch --prefix {key} --shard {written.shard} --from {written.shard}:{first} --previous --count 25")
+
+
 def read(r: Recording, written: Written, records: list[Any]) -> None:
     """Records everything about `written` that a list of the keys does not show."""
     key, token = f"{{{written.tag}}}", written.token
+    read_history(r, written)
     for request, answer in written.unacknowledged:
         expect(r.send(hello(token), request), answer, "the answer to a repeated command")
     # The first command was acknowledged, so it is neither executed nor answered. The fifth is new.
@@ -187,7 +199,7 @@ def expect_greater_token(r: Recording, key: str, records: list[Any]) -> None:
     r.quorate(f"lock {key} --ttl 1h -- sh -c 'test $QUORATE_FENCING_TOKEN -gt {newest}'")
 
 
-def record_data(r: Recording, shards: int, backup: tuple[Path, int] | None = None) -> None:
+def record_data(r: Recording, shards: int, backups: Path | None = None) -> None:
     """Writes data before and after a snapshot, kills the nodes, and reads the data after a restart."""
     r.start()
     outsider = removed = ""
@@ -196,6 +208,10 @@ def record_data(r: Recording, shards: int, backup: tuple[Path, int] | None = Non
         outsider = r.quorate("user add outsider --write '' --jobs")["token"]
         removed = r.quorate("user add removed --admin")["token"]
         r.quorate("user remove removed")
+    r.quorate("put {snapshot}compacted one")
+    r.quorate("put {snapshot}compacted two")
+    compacted = r.quorate("get {snapshot}compacted")
+    r.quorate(f"compact {compacted['modified']} --shard {shard_of('snapshot', shards)}")
     written = [write(r, "snapshot", shards)]
     if shards > 1:
         # A replica that has moved is stored in another way than one of a founder.
@@ -207,9 +223,9 @@ def record_data(r: Recording, shards: int, backup: tuple[Path, int] | None = Non
     before = snapshots(r)
     written.append(write(r, "log", shards))
     records = list_keys(r)
-    if backup:
+    if backups:
         r.quorate("backup keys.backup")
-        record_backup(r.program, *backup, r.cluster.directory, records)
+        record_backups(r, backups, written[-1], records)
     expect(snapshots(r), before, "the snapshots, which must not have the later writes")
     r.quorate("put expires value --ttl 2s")
     r.kill()
@@ -224,6 +240,8 @@ def record_data(r: Recording, shards: int, backup: tuple[Path, int] | None = Non
     expect(list_keys(r), records, "the keys after the restart")
     r.shell(f'quorate shard list --json {TIMEOUT} | sed \'s/"leader":[0-9a-z]*,//g; s/"map":[0-9]*,//\'', wait=True)
     r.quorate("user list")
+    r.quorate(f"get {{snapshot}}compacted --at {compacted['modified']}")
+    r.quorate(f"get {{snapshot}}compacted --at {compacted['created']}", "types", code=1)
     for job in r.quorate("mr list", wait=True):
         # `text` is a sentence, which may change.
         r.shell(f'quorate mr logs {job["job"]} --json {TIMEOUT} | sed \'s/"text":"[^"]*",//\'')
@@ -245,22 +263,59 @@ def record_data(r: Recording, shards: int, backup: tuple[Path, int] | None = Non
     r.shell(list_all())
 
 
-def record_backup(program: Program, path: Path, number: int, directory: Path, records: list[Any]) -> None:
-    with record(program, path, number, groups=[1], shards=2) as r:
-        r.begin_with(directory, "keys.backup")
-        r.start()
-        r.quorate("restore keys.backup")
-        # Revisions in a restored cluster depend on the clock.
-        without_revisions = """sed -e 's/"created":[0-9]*/"created":0/' -e 's/"modified":[0-9]*/"modified":0/'"""
-        listed = r.shell(f"quorate range --json {TIMEOUT} | {without_revisions}")
-        saved = [(found["key"], found["value"]) for found in records if "lease" not in found.get("lifetime", {})]
-        restored = [(found["key"], found["value"]) for found in map(json.loads, listed.splitlines())]
-        expect(restored, saved, "the restored keys")
-        expect_greater_token(r, "{log}", records)
+def record_backups(source: Recording, directory: Path, written: Written, records: list[Any]) -> None:
+    """Restores the backup of `source` to a cluster with the same number of shards, and to one with another."""
+    key = f"{{{written.tag}}}"
+    with record(source.program, directory / "backup", 3, groups=[1], shards=3, secure=True) as r:
+        restore(r, source)
+        expect(list_keys(r), records, "the restored keys")
+        r.quorate("user list")
+        r.shell(as_user(written.token, f"lease renew {written.lease} --json"), wait=True)
+        r.shell(as_user(written.token, f"lease revoke {written.lease}"))
+        r.shell(f"quorate range --prefix {key} --keys-only {TIMEOUT}")
+        for _ in ("holder", "waiter"):
+            r.quorate(f"lease revoke {r.quorate(f'lock {key} --status', wait=True)['holder']['lease']}")
+        expect_greater_token(r, key, records)
+    with record(source.program, directory / "backup-to-other-shards", 8, groups=[1], shards=2) as r:
+        restore(r, source)
+        # Leases get new IDs.
+        listed = r.shell(f"""quorate range --json {TIMEOUT} | sed 's/"lease":"[0-9:]*"/"lease":""/'""")
+        expect(len(listed.splitlines()), len(records), "the number of restored keys")
+
+
+def restore(r: Recording, source: Recording) -> None:
+    r.begin_with(source.cluster.directory, "keys.backup")
+    r.start()
+    if r.secure:
+        # A restore renames the saved `admin` only if the new cluster has created its own.
+        r.shell(as_user("$(cat data/*/admin-token)", "user list"), "nothing", wait=True)
+    r.quorate("restore keys.backup", "types")
+
+
+def record_backup_of_level_5(program: Program, directory: Path) -> None:
+    """A cluster that has users, and is not fully upgraded, writes format 2."""
+    with record(program, None, 9, groups=[1], secure=True) as source:
+        source.start("--level", "5")
+        source.shell(as_user("$(cat data/*/admin-token)", "user list"), wait=True)
+        token = source.quorate("user add ann --write own/ --read shared/")["token"]
+        for words in ["put shared/a one", "append shared/a +two", "put ttl value --ttl 10h", "put --hex 00ff ff00"]:
+            source.quorate(words)
+        source.quorate("backup keys.backup")
+        expect(source.shell("head -n 1 keys.backup"), "quorate backup 2\n", "the format of the backup")
+        with record(program, directory / "backup-2", 10, groups=[1], shards=2, secure=True) as r:
+            restore(r, source)
+            # Revisions in a cluster that is restored from this format depend on the clock.
+            without_revisions = """sed -e 's/"created":[0-9]*/"created":0/' -e 's/"modified":[0-9]*/"modified":0/'"""
+            r.shell(f"quorate range --json {TIMEOUT} | {without_revisions}")
+            r.quorate("user list")
+            r.shell(as_user(token, "get shared/a"), wait=True)
+            r.shell(as_user(token, "put own/a value"))
+            r.shell(as_user(token, "put shared/a other"), code=1)
 
 
 def record_all(program: Program, directory: Path) -> None:
     with record(program, directory / "one-shard", 1, groups=[1, 1, 1], extra=CONFIG) as r:
         record_data(r, shards=1)
     with record(program, directory / "shards", 2, groups=[1, 1, 1, 2], shards=3, extra=CONFIG, secure=True) as r:
-        record_data(r, shards=3, backup=(directory / "backup", 3))
+        record_data(r, shards=3, backups=directory)
+    record_backup_of_level_5(program, directory)

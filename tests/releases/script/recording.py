@@ -23,8 +23,8 @@ import msgpack
 from cluster import DEADLINE_S, SMALL_FILES, Cluster, Failure, Program, expect, wait_for
 
 # What a test compares besides the exit code or HTTP status: the values of the output, the names and types of its JSON
-# fields, the names, types and labels of its metrics, or nothing.
-Compare = Literal["values", "types", "metrics", "nothing"]
+# fields, the names, types and labels of its metrics, or nothing. With "etcd", no field may be added either.
+Compare = Literal["values", "etcd", "types", "metrics", "nothing"]
 
 TIMEOUT = f"--timeout {DEADLINE_S}s"
 # The command that creates the certificates of a secure cluster. They would expire if they were part of a recording.
@@ -70,9 +70,9 @@ class Recording:
         (programs / "quorate").symlink_to(program.binary)
         cluster.environment |= self.environment | {"PATH": f"{programs}:{os.environ['PATH']}", "LC_ALL": "C"}
 
-    def start(self) -> None:
-        """Starts all nodes, and waits until they are healthy."""
-        self.cluster.start(self.program)
+    def start(self, *options: str) -> None:
+        """Starts all nodes, and waits until they are healthy. The options are not recorded."""
+        self.cluster.start(self.program, options=options)
         self._add({"action": "start"}, "nothing", 0, "", wait=False)
         self.shell("quorate status", "nothing", wait=True)
 
@@ -101,10 +101,15 @@ class Recording:
         lines = self.shell(f"quorate {words} --json {TIMEOUT}{separator}{command}", compare, code, wait).splitlines()
         return json.loads(lines[-1]) if lines else None
 
-    def get(self, path: str, compare: Compare, code: int = 200, token: str = "") -> None:
-        """Requests a path from the HTTP port of n1. Metrics differ between nodes, so all are asked for them."""
-        nodes = self.cluster.nodes if compare == "metrics" else [1]
-        addresses = [f"{self.host}:{HTTP_PORTS + node}" for node in nodes]
+    def get(
+        self, path: str, compare: Compare, code: int = 200, token: str = "", port: int = HTTP_PORTS + 1, only: str = ""
+    ) -> None:
+        """Requests a path from a port of n1. Metrics differ between nodes, so all are asked for them.
+
+        Of the metrics, those with `only` in their name are recorded.
+        """
+        ports = [HTTP_PORTS + node for node in self.cluster.nodes] if compare == "metrics" else [port]
+        addresses = [f"{self.host}:{each}" for each in ports]
         lines: list[str] = []
         for address in addresses:
             with self._connect(address) as stream:
@@ -117,10 +122,64 @@ class Recording:
             lines += body.decode().splitlines()
         if compare == "metrics":
             # The type and a single sample of each name are enough.
-            lines = [line for line in lines if not line.startswith("# HELP")]
+            lines = [line for line in lines if only in line and not line.startswith("# HELP")]
             lines = list({line.split("{")[0].rsplit(" ", 1)[0]: line for line in lines}.values())
         action = {"get": {"addresses": addresses, "path": path, "token": token}}
         self._add({"action": action}, compare, code, "\n".join(lines), wait=True)
+
+    def post(
+        self,
+        port: int,
+        path: str,
+        request: object,
+        compare: Compare = "etcd",
+        code: int = 200,
+        wait: bool = False,
+        without: str = "",
+    ) -> Any:
+        """Makes a call of etcd's API, and returns its answer. With "values", the field `without` may change."""
+        return self.stream(port, path, request, 1, compare, code, wait, without)[0]
+
+    def stream(
+        self,
+        port: int,
+        path: str,
+        request: object,
+        lines: int,
+        compare: Compare = "etcd",
+        code: int = 200,
+        wait: bool = False,
+        without: str = "",
+    ) -> list[Any]:
+        """Returns the first messages of a call. Each event counts as one, because a node may group them at will."""
+        address = f"{self.host}:{port}"
+        path = path if path.startswith("/") else f"/v3/{path}"
+        body = json.dumps(request, separators=(",", ":"))
+
+        def attempt() -> list[Any] | None:
+            try:
+                with self._connect(address) as stream:
+                    stream.sendall(f"POST {path} HTTP/1.0\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
+                    response = http.client.HTTPResponse(stream)
+                    response.begin()
+                    messages: list[Any] = []
+                    while len(messages) < lines:
+                        message = json.loads(response.readline())
+                        messages += message.get("result", {}).get("events", [message])
+                expect(response.status, code, f"status of {path} {body} ({messages})")
+            except (ConnectionRefusedError, Failure):
+                if wait:
+                    return None
+                raise
+            return messages[:lines]
+
+        messages = wait_for(f"an answer to {path}", attempt)
+        if without:
+            del messages[0][without], messages[0]["header"]["raft_term"]
+        action = {"post": {"address": address, "path": path, "body": body, "lines": lines}}
+        output = "\n".join(json.dumps(message, separators=(",", ":")) for message in messages)
+        self._add({"action": action}, compare, code, output, wait)
+        return messages
 
     def send(self, hello: bytes, request: bytes, compare: Compare = "values", wait: bool = False) -> Any:
         """Sends two frames to one node after the other, until the answer is final. Returns the answer.
@@ -161,15 +220,17 @@ class Recording:
             raise Failure(f"{step} has no output to compare")
         self.steps.append(step | {"wait": wait, "code": code, "compare": compare, "output": lines})
 
-    def begin_with(self, directory: Path, name: str) -> None:
-        """Forgets the steps so far. The recording begins with a copy of this file or directory, as it is now."""
+    def begin_with(self, directory: Path, *names: str) -> None:
+        """Forgets the steps so far. The recording begins with copies of these files or directories, as they are now."""
         archive = io.BytesIO()
         with tarfile.open(fileobj=archive, mode="w", format=tarfile.USTAR_FORMAT) as tar:
-            tar.add(directory / name, name, filter=anonymous)
+            for name in names:
+                tar.add(directory / name, name, filter=anonymous)
         self.archive = gzip.compress(archive.getvalue(), mtime=0)
         self.steps = []
         if directory != self.cluster.directory:
-            shutil.copy(directory / name, self.cluster.directory)
+            for name in names:
+                shutil.copy(directory / name, self.cluster.directory)
         if self.secure:
             shutil.rmtree(self.cluster.directory / "certs")
             self.shell(CREATE_CERTIFICATES, "nothing")
@@ -202,18 +263,21 @@ def write_json(path: Path, value: object) -> None:
 @contextlib.contextmanager
 def record(
     program: Program,
-    path: Path,
+    path: Path | None,
     number: int,
     groups: Sequence[int],
     shards: int = 1,
     extra: str = "",
     secure: bool = False,
 ) -> Iterator[Recording]:
-    """Provides a recording, and saves it at the end. `number` tells the recordings of a release apart."""
+    """Provides a recording, and saves it at `path` in the end. `number` tells the recordings of a release apart.
+
+    In `extra`, `{host}` stands for the loopback address of the recording.
+    """
     first, second = bytes.fromhex(program.name[:4])
     host = f"127.{first}.{second}.{number}"
     addresses = [f"{host}:{NODE_PORTS + node}" for node in range(1, len(groups) + 1)]
-    extra = f'{SMALL_FILES}[http]\naddress = "{host}:{HTTP_PORTS // 10}{{id}}"\n{extra}'
+    extra = f'{SMALL_FILES}[http]\naddress = "{host}:{HTTP_PORTS // 10}{{id}}"\n{extra.replace("{host}", host)}'
     if secure:
         extra += '[security]\ncertificates = "certs/node"\n'
     # The name of the cluster is that in the examples of docs/wire.md.
@@ -222,5 +286,6 @@ def record(
         if secure:
             recording.shell(CREATE_CERTIFICATES, "nothing")
         yield recording
-        recording.save(path)
-    print(f"recorded {path.name}: {len(recording.steps)} steps", flush=True)
+        if path:
+            recording.save(path)
+            print(f"recorded {path.name}: {len(recording.steps)} steps", flush=True)

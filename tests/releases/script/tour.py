@@ -2,11 +2,14 @@
 
 import json
 import re
+import time
 from pathlib import Path
 
 from cluster import Failure, Program
+from fixtures import shard_of
 from recording import TIMEOUT, Recording, list_all, record, write_json
 
+SHARDS = 2
 CONFIG = "[mapreduce]\nenabled = true\nslots = 1\nworker_timeout_ms = 600000\n[chaos]\nenabled = true\n"
 # These have the option --json, but print only errors with it.
 WITHOUT_JSON = {"mr worker"}
@@ -64,6 +67,10 @@ def revisions(r: Recording) -> None:
         r.quorate(words)
     for words in ["range --prefix {r} --count", "del --prefix {r}", "lease grant 1h --id 1:7000"]:
         r.quorate(words)
+    r.quorate("put {r}w one")
+    r.quorate("put {r}w two")
+    r.quorate("del {r}w")
+    r.quorate(f"watch {{r}}w --from {shard_of('r', SHARDS)}:1 --previous --count 3", "types")
     r.quorate("compact 1 --shard 1", "types")
 
 
@@ -96,10 +103,13 @@ def monitoring(r: Recording) -> None:
         r.quorate(words, "types", wait=True)
     for path in ["/", "/health/live", "/health/ready"]:
         r.get(path, "nothing")
-    for path in ["/status", "/tree/1", "/events"]:
+    for path in ["/status", "/tree/1", "/events", "/keys?prefix="]:
         r.get(path, "types")
     r.get("/metrics", "metrics")
     r.quorate("bench mixed --seconds 1 --clients 2 --keys 10 --warmup 0", "types", wait=True)
+    # A node takes a sample every two seconds.
+    time.sleep(5)
+    r.get("/traffic", "types")
 
 
 def administration(r: Recording) -> None:
@@ -170,7 +180,7 @@ def tools(r: Recording) -> None:
 
 def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
     """`commands` are those with the option --json. The tour must run them all."""
-    with record(program, directory / "tour", 4, groups=[1, 1, 1, 2], shards=2, extra=CONFIG) as r:
+    with record(program, directory / "tour", 4, groups=[1, 1, 1, 2], shards=SHARDS, extra=CONFIG) as r:
         r.start()
         for part in (keys, leases_and_locks, revisions, jobs, errors, monitoring, administration):
             part(r)

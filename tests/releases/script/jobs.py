@@ -1,0 +1,68 @@
+"""Makes a release store jobs with each option that has not run yet, and records their output after a restart."""
+
+import bz2
+from pathlib import Path
+
+from cluster import Program, wait_for
+from fixtures import CONFIG
+from recording import TIMEOUT, Recording, record
+
+# A stored job has the absolute paths of its inputs. This one leads each process to the directory of its own run.
+INPUT = "/proc/self/cwd/input"
+PAYMENTS = b"ann,5\nbob,30\nann,100\ncy,7\nbob,4\ndee,12\n"
+INPUTS = {
+    "payments.csv": PAYMENTS,
+    "header.csv": b"user,amount\n" + PAYMENTS,
+    "latin1.txt": "größer\rals größer\r".encode("latin1"),
+    "marked.txt": "größer als\r\ngrößer\r\n".encode("utf-16"),
+    "words.bz2": bz2.compress(b"to be or not to be\n"),
+}
+CAT = "--mapper cat --reducer cat"
+JOBS = [
+    f"{CAT} -i {INPUT}/payments.csv --separator , --key-fields 2 --partition-key 1,1 -k1,1 -k2,2nr --reducers 3",
+    f"sort -i {INPUT}/payments.csv --separator , -k2,2nr --reducers 1 --compress-output gzip",
+    f"--mapper cat -i {INPUT}/header.csv --header --lines-per-task 4 --reducers 0",
+    f"--mapper 'wc -l' -i {INPUT}/payments.csv --whole-files --split 10 --reducers 0",
+    f"--mapper cat -i {INPUT}/latin1.txt --encoding latin1 --cr-ends-lines --reducers 0",
+    f"wc -i {INPUT}/marked.txt -i {INPUT}/words.bz2 --reducers 1",
+    f"--mapper 'echo $GREETING' --reducer cat -i {INPUT}/payments.csv --env GREETING=hello --always-separator",
+]
+HADOOP = f"""hadoop jar hadoop-streaming.jar -input {INPUT}/payments.csv -mapper cat -reducer cat
+    -D stream.map.output.field.separator=, -D mapreduce.output.textoutputformat.separator=: -numReduceTasks 2"""
+
+
+def show(r: Recording, directory: str) -> None:
+    """Records the names and the lines of the files of an output."""
+    r.shell(f'cd {directory} && for file in part*; do echo "$file"; quorate mr cat "$file" || exit; done')
+
+
+def record_waiting_jobs(program: Program, directory: Path) -> None:
+    with record(program, directory / "jobs", 7, groups=[1], extra=CONFIG) as r:
+        (r.cluster.directory / "input").mkdir()
+        for name, content in INPUTS.items():
+            (r.cluster.directory / "input" / name).write_bytes(content)
+        r.start()
+        # The first job has finished. The second one takes the only slot, so that all others wait.
+        finished = r.quorate(f"mr run {JOBS[1]} -o finished --cluster --detach")["job"]
+        wait_for("the end of the job", lambda: r.quorate(f"mr status {finished}")["state"] != "running")
+        blocking = f"--mapper 'sleep 600' -i {INPUT}/payments.csv --task-timeout 1h"
+        first = r.quorate(f"mr run {blocking} -o blocking --cluster --detach")["job"]
+        for number, options in enumerate(JOBS):
+            last = r.quorate(f"mr run {options} -o output-{number} --cluster --detach")["job"]
+        r.cluster.environment["QUORATE_HADOOP_CLUSTER"] = r.cluster.addresses[0]
+        r.cluster.spawn(program, "hadoop", *HADOOP.split(), "-output", "hadoop")
+        r.quorate(f"mr status {last + 1}", wait=True)
+        r.kill()
+
+        r.begin_with(r.cluster.directory, "data", "input")
+        r.start()
+        r.quorate(f"mr cancel {first}", "types", wait=True)
+        for job in [finished, *range(first + 1, last + 2)]:
+            r.shell(f"quorate mr collect {job} --output job-{job} {TIMEOUT}", "nothing")
+            show(r, f"job-{job}")
+        # The same options on the command line, without a cluster.
+        for number, options in enumerate(JOBS):
+            r.shell(f"quorate mr run {options} -o local-{number}", "nothing")
+            show(r, f"local-{number}")
+        r.shell(f"env -u QUORATE_HADOOP_CLUSTER quorate {' '.join(HADOOP.split())} -output local", "nothing")
+        show(r, "local")
