@@ -1,8 +1,12 @@
 """Runs a release beside the present program: clients against the other's nodes, and rolling upgrades."""
 
+import gzip
+import json
 import sys
+from contextlib import nullcontext
 
 from cluster import DEADLINE_S, SMALL_FILES, Cluster, Program, expect, wait_for
+from etcd_load import EtcdLoad
 from load import Load
 
 JOBS = "[mapreduce]\nenabled = true\n"
@@ -18,10 +22,13 @@ def check(old: Program, new: Program) -> None:
                 use_leases_and_locks(cluster, clients)
                 use_python_client(cluster, clients)
                 run_job(cluster, clients)
+                if old.has_level_6:
+                    use_history(cluster, clients)
+                    run_job_with_options(cluster, clients)
                 administer(cluster, clients)
             print(f"ok: clients of {clients.name} with nodes of {nodes.name}, shards: {shards}", flush=True)
         writes = upgrade_under_load(old, new, shards)
-        print(f"ok: rolling upgrade from {old.name} during {writes} writes, shards: {shards}", flush=True)
+        print(f"ok: rolling upgrade from {old.name} during {writes}, shards: {shards}", flush=True)
 
 
 def expect_output(cluster: Cluster, program: Program, command: str, expected: str, stdin: str = "") -> None:
@@ -61,8 +68,12 @@ def use_leases_and_locks(cluster: Cluster, program: Program) -> None:
     expect_refusal(cluster, program, f"put {{l}}k late --fence {fence}")
 
 
+def python_client(cluster: Cluster, program: Program) -> list[str]:
+    script = program.source / "examples/client.py"
+    return [sys.executable, str(script), "--timeout", str(DEADLINE_S), "--nodes", ",".join(cluster.addresses)]
+
+
 def use_python_client(cluster: Cluster, program: Program) -> None:
-    client = [sys.executable, str(program.source / "examples/client.py"), "--timeout", str(DEADLINE_S)]
     for command, code, expected in [
         ("put py/1 one", 0, "version 1\n"),
         ("cas py/2 0 two", 0, "version 1\n"),
@@ -71,9 +82,26 @@ def use_python_client(cluster: Cluster, program: Program) -> None:
         ("get py/1", 0, "three (version 2)\n"),
         ("list py/", 0, "py/1 = three (version 2)\npy/2 = two (version 1)\n"),
     ]:
-        done = cluster.execute([*client, "--nodes", ",".join(cluster.addresses), *command.split()])
+        done = cluster.execute([*python_client(cluster, program), *command.split()])
         what = f"`client.py {command}` of {program.name} ({done.stderr})"
         expect((done.returncode, done.stdout), (code, expected), what)
+
+
+def use_history(cluster: Cluster, program: Program) -> None:
+    """Reads the past, and watches from a cursor with the program and with its Python client."""
+    cursor = cluster.run(program, "watch", "{h}/a", "--initial", "--count", "0").split()[-1]
+    for command in ("put {h}/a one", "put {h}/a two"):
+        cluster.run(program, *command.split())
+    first = cluster.json(program, "get", "{h}/a")["created"]
+    expect_output(cluster, program, f"range --prefix {{h}}/ --at {first}", "{h}/a\tone\n")
+    expect_output(cluster, program, "del --prefix {h}/", "deleted 1 key\n")
+    events = cluster.run(program, "watch", "--prefix", "{h}/", "--from", cursor, "--count", "3")
+    kinds = [line.split("\t")[0] for line in events.splitlines()]
+    expect(kinds, ["put", "put", "del"], f"events of `watch` of {program.name}")
+    done = cluster.execute([*python_client(cluster, program), "watch", "{h}/", "--from", cursor, "--count", "3"])
+    changes = [line.partition(" (revision")[0] for line in done.stdout.splitlines()]
+    expected = ["{h}/a = one", "{h}/a = two", "{h}/a deleted"]
+    expect((done.returncode, changes), (0, expected), f"`client.py watch` of {program.name} ({done.stderr})")
 
 
 def run_job(cluster: Cluster, program: Program, output: str = "counts") -> None:
@@ -83,6 +111,23 @@ def run_job(cluster: Cluster, program: Program, output: str = "counts") -> None:
     expect(sorted(lines), ["be\t2", "not\t1", "or\t1", "to\t2"], f"output of a job of {program.name}")
 
 
+def run_job_with_options(cluster: Cluster, program: Program, output: str = "sorted") -> None:
+    """Runs a job whose result is wrong if a coordinator or worker ignores an option of feature level 6."""
+    inputs = cluster.directory / "amounts"
+    inputs.mkdir(exist_ok=True)
+    # One task for each file, so that several workers get one.
+    for number in range(6):
+        (inputs / str(number)).write_bytes(f"ä,{number}\rö,{number + 6}\r".encode("latin1"))
+    options = (
+        "--encoding latin1 --cr-ends-lines --whole-files --separator , -k2,2nr --compress-output gzip --reducers 3"
+    )
+    cluster.run(program, "mr", "run", "sort", *options.split(), "-i", "amounts", "-o", output, "--cluster")
+    parts = sorted((cluster.directory / output).glob("part*.gz"))
+    lines = b"".join(gzip.decompress(part.read_bytes()) for part in parts).decode().splitlines()
+    expected = [f"{'äö'[number // 6]},{number}" for number in reversed(range(12))]
+    expect(lines, expected, f"output of a job of {program.name} with options")
+
+
 def administer(cluster: Cluster, program: Program) -> None:
     for command in ("tree", "node list", "shard list", "user list", "mr list", "mr workers"):
         cluster.run(program, *command.split())
@@ -90,9 +135,22 @@ def administer(cluster: Cluster, program: Program) -> None:
     expect(cluster.json(program, "backup", "backup")["keys"], keys, f"keys in a backup of {program.name}")
 
 
-def upgrade_under_load(old: Program, new: Program, shards: int) -> int:
-    """Follows docs/operations.md, while both programs write and the old one holds a lock. Returns the writes."""
+def expect_versions(cluster: Cluster, old: Program, new: Program, upgraded: int) -> None:
+    """Checks that `status` of both programs tells the nodes up to `upgraded` from the others."""
+    before, after = (cluster.attempt(program, "--version").stdout.split()[-1] for program in (old, new))
+    expect(before != after, True, f"the present version {after} differs from that of {old.name}")
+    versions = [after if node <= upgraded else before for node in cluster.nodes]
+    for program in (old, new):
+        nodes = json.loads(cluster.attempt(program, "status", "--json").stdout)["nodes"]
+        expect([node["status"]["version"] for node in nodes], versions, f"versions in JSON of {program.name}")
+        rows = cluster.attempt(program, "status").stdout.splitlines()[1 : 1 + len(versions)]
+        expect([row.split()[-1] for row in rows], versions, f"versions in `status` of {program.name}")
+
+
+def upgrade_under_load(old: Program, new: Program, shards: int) -> str:
+    """Follows docs/upgrade.md, while both programs write and the old one holds a lock. Describes the load."""
     with Cluster(shards=shards, extra=SMALL_FILES + JOBS) as cluster:
+        etcd = EtcdLoad(cluster.add_etcd_port("main")) if old.has_level_6 else None
         cluster.start(old)
         cluster.wait_until_healthy(old)
         # The command ends when its input is closed. `lock` exits with 3 if it has lost the lock before.
@@ -101,23 +159,36 @@ def upgrade_under_load(old: Program, new: Program, shards: int) -> int:
         wait_for("the lock", (cluster.directory / "fence").exists)
         fence = (cluster.directory / "fence").read_text().strip()
         token = cluster.json(old, "lock", "held", "--status")["holder"]["token"]
-        with Load(cluster, commands=[old, new], streams=[old, new]) as load:
-            load.wait_for_progress()
+        with Load(cluster, commands=[old, new], streams=[old, new]) as load, etcd or nullcontext():
+
+            def wait_for_progress() -> None:
+                load.wait_for_progress()
+                if etcd:
+                    etcd.wait_for_progress()
+
+            wait_for_progress()
             for node in cluster.nodes:
-                cluster.stop(node)
-                load.wait_for_progress()
-                cluster.start(new, node)
-                cluster.wait_until_healthy(old)
-                load.wait_for_progress()
+                with etcd.restarting(node) if etcd else nullcontext():
+                    cluster.stop(node)
+                    wait_for_progress()
+                    cluster.start(new, node)
+                    cluster.wait_until_healthy(old)
+                wait_for_progress()
+                expect_versions(cluster, old, new, node)
                 run_job(cluster, old, f"counts-{node}")
+                if old.has_level_6:
+                    run_job_with_options(cluster, (old, new)[node % 2], f"sorted-{node}")
                 expect_output(cluster, old, f"put {{held}}k v --fence {fence}", f"version {node}\n")
                 expect_refusal(cluster, new, "lock held --no-wait -- true")
         load.expect_no_errors()
         load.expect_exactly_once(new)
+        if etcd:
+            etcd.expect_nothing_lost()
         assert holder.stdin, "the input is a pipe"
         holder.stdin.close()
         expect(holder.wait(DEADLINE_S), 0, "exit code of the holder of the lock")
         later = int(cluster.run(new, "lock", "held", "--", "sh", "-c", "echo $QUORATE_FENCING_TOKEN"))
         expect(later > token, True, f"the fencing token {later} is greater than the earlier {token}")
         cluster.expect_equal_replicas(new)
-        return len(load.acknowledged)
+        through_etcd = f" and {len(etcd.acknowledged)} through etcd's API" if etcd else ""
+        return f"{len(load.acknowledged)} writes{through_etcd}"
