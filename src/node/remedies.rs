@@ -3,7 +3,7 @@
 use super::config::Config;
 use super::exit::{self, Failure};
 use crate::logic::clerk::ClerkError;
-use crate::logic::kv::limits::caps;
+use crate::logic::kv::limits::{Exceeded, Limit};
 
 /// Adds an exit code and a remedy to an error of the client.
 impl From<ClerkError> for Failure {
@@ -34,18 +34,18 @@ impl From<ClerkError> for Failure {
     }
 }
 
-fn limit_remedy(limit: &str, max: u64) -> String {
-    // A limit that follows from the size of a machine; see `StoreLimit::name`.
-    if let Some((what, node)) = limit.strip_prefix("set by the ").and_then(|bound| bound.split_once(" of ")) {
-        format!("delete keys, or give {node} more {what}")
-    } else if max == caps::of(limit) || !Config::has_key(&format!("limits.{limit}")) {
-        "this limit cannot be changed".to_owned()
-    } else if matches!(limit, "max_txn_ops" | "max_txn_bytes") {
-        format!("use `quorate batch --no-atomic`, or raise limits.{limit} in the nodes' configuration")
-    } else if limit == "max_value_bytes" {
-        format!("use several keys, or raise limits.{limit} in the nodes' configuration")
-    } else {
-        format!("to change it, set limits.{limit} in the nodes' configuration")
+fn limit_remedy(key: &str, max: u64) -> String {
+    let setting = format!("limits.{key}");
+    match Exceeded::of(key) {
+        Exceeded::Capacity => "delete keys, or give that node more capacity".to_owned(),
+        Exceeded::Limit(limit) if max != limit.cap() && Config::has_key(&setting) => match limit {
+            Limit::TxnOps | Limit::TxnBytes => {
+                format!("use `quorate batch --no-atomic`, or raise {setting} in the nodes' configuration")
+            }
+            Limit::ValueBytes => format!("use several keys, or raise {setting} in the nodes' configuration"),
+            _ => format!("to change it, set {setting} in the nodes' configuration"),
+        },
+        Exceeded::Limit(_) | Exceeded::Unknown => "this limit cannot be changed".to_owned(),
     }
 }
 
@@ -54,6 +54,7 @@ mod tests {
     use super::*;
     use crate::logic::capacity::{Bound, StoreLimit};
     use crate::logic::ids::NodeId;
+    use crate::logic::kv::limits::caps;
 
     #[test]
     fn limit_errors_name_the_setting_unless_the_limit_is_fixed() {
@@ -73,12 +74,16 @@ mod tests {
         let small = message(&limit.name(NodeId(2)), limit.bytes);
         assert_eq!(
             small,
-            "store size 1001 exceeds the limit set by the disk of n2 = 1000; delete keys, or give n2 more disk"
+            "store size 1001 exceeds the limit set by the disk of n2 = 1000; delete keys, or give that node more \
+             capacity"
         );
+        let reworded = message("that n2 can hold", 1000);
+        assert!(reworded.ends_with("; delete keys, or give that node more capacity"), "{reworded}");
         for (limit, max) in [
             ("max_value_bytes", caps::VALUE_BYTES),
             ("max_txn_effort", caps::TXN_EFFORT),
             ("max_key_ttl_ms", 1000),
+            ("max_unknown", 1000),
         ] {
             let fixed = message(limit, max);
             assert!(fixed.ends_with("; this limit cannot be changed"), "{fixed}");

@@ -207,6 +207,7 @@ impl StoreLimit {
 
     /// Returns the name of the limit on `node` for error messages.
     pub fn name(&self, node: NodeId) -> String {
+        // The command line of the releases up to 5d6c033 takes its advice from these texts.
         match self.by {
             Bound::Configuration => MAX_STORE_BYTES.to_owned(),
             Bound::Disk => format!("set by the disk of {node}"),

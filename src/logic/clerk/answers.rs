@@ -9,7 +9,7 @@ use super::pending::{Owner, Pending, State, parse_request_id};
 use super::rules;
 use super::session::Session;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::limits::SESSION_WINDOW;
+use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::{Command, KvError, LeaseId, OpResult, Reply};
 use crate::messages::client::{Answer, Response, ServerError};
 
@@ -108,7 +108,8 @@ impl Clerk {
             self.end_session(pending.shard, expired, out);
             return self.enqueue(serial, out);
         }
-        let is_session_full = matches!(&error, KvError::Limit { limit, .. } if limit == SESSION_WINDOW);
+        let is_session_full = matches!(&error, KvError::Limit { limit, .. }
+            if Exceeded::of(limit) == Exceeded::Limit(Limit::SessionWindow));
         if is_session_full && !pending.unknown {
             return self.renumber(serial);
         }

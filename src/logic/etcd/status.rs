@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::logic::clerk::ClerkError;
-use crate::logic::kv::limits::MAX_STORE_BYTES;
+use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::KvError;
 
 /// A status code of gRPC.
@@ -120,19 +120,47 @@ impl From<ClerkError> for Status {
             ClerkError::Operation { error, .. } => (*error).into(),
             ClerkError::NotFound { .. } => Status::KEY_NOT_FOUND,
             ClerkError::LeaseExpired => Status::LEASE_NOT_FOUND,
-            // The name of this limit depends on what imposes it.
-            ClerkError::Limit { limit, what, .. } if limit == MAX_STORE_BYTES || what == "store size" => {
-                Status::NO_SPACE
-            }
-            ClerkError::Limit { limit, .. } if limit == "max_lease_ttl_ms" => Status::TTL_TOO_LARGE,
-            ClerkError::Limit { limit, .. } if limit == "max_value_bytes" || limit == "max_txn_bytes" => {
-                Status::TOO_LARGE
-            }
+            ClerkError::Limit { ref limit, .. } => match Exceeded::of(limit) {
+                Exceeded::Limit(Limit::StoreBytes) | Exceeded::Capacity => Status::NO_SPACE,
+                Exceeded::Limit(Limit::LeaseTtl) => Status::TTL_TOO_LARGE,
+                Exceeded::Limit(Limit::ValueBytes | Limit::TxnBytes) => Status::TOO_LARGE,
+                Exceeded::Limit(_) | Exceeded::Unknown => Status::invalid(error.to_string()),
+            },
             ClerkError::Maybe | ClerkError::Timeout { .. } => Status::TIMED_OUT,
             ClerkError::Overloaded { .. } => Status::TOO_MANY_REQUESTS,
             ClerkError::PermissionDenied(_) => Status::PERMISSION_DENIED,
             ClerkError::Unavailable(text) => Status::new(Code::Unavailable, text),
             error => Status::invalid(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_of_a_limit_does_not_depend_on_its_description() {
+        let error = |limit: &str, what: &str| KvError::Limit {
+            limit: limit.into(),
+            what: what.into(),
+            max: 1,
+            asked: 2,
+        };
+        for what in ["store size", "other words"] {
+            for (limit, status) in [
+                ("max_store_bytes", Status::NO_SPACE),
+                ("set by the disk of n2", Status::NO_SPACE),
+                ("set by the memory of n2", Status::NO_SPACE),
+                ("what n2 can hold", Status::NO_SPACE),
+                ("max_lease_ttl_ms", Status::TTL_TOO_LARGE),
+                ("max_value_bytes", Status::TOO_LARGE),
+                ("max_txn_bytes", Status::TOO_LARGE),
+                ("max_key_bytes", Status::invalid(format!("{what} 2 exceeds the limit max_key_bytes = 1"))),
+                ("max_unknown", Status::invalid(format!("{what} 2 exceeds the limit max_unknown = 1"))),
+            ] {
+                assert_eq!(Status::from(error(limit, what)), status, "{limit}, {what}");
+            }
         }
     }
 }

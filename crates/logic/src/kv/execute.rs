@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::journal::{Change, State};
 use super::key::{Key, is_reserved};
-use super::limits::{at_most, at_position, caps, check_depth};
+use super::limits::{Limit, at_most, at_position, caps, check_depth};
 use super::machine::Machine;
 use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
@@ -42,8 +42,8 @@ impl Machine {
     /// every node that the transaction touches.
     pub(super) fn txn(&mut self, txn: &Txn) -> Result<OpResult, KvError> {
         check_depth(txn)?;
-        at_most("max_txn_ops", "number of transaction operations", caps::TXN_OPS, txn.len() as u64)?;
-        at_most("max_txn_bytes", "transaction size", caps::TXN_BYTES, txn.payload() as u64)?;
+        at_most(Limit::TxnOps, "number of transaction operations", caps::TXN_OPS, txn.len() as u64)?;
+        at_most(Limit::TxnBytes, "transaction size", caps::TXN_BYTES, txn.payload() as u64)?;
         let plan = self.plan(txn)?;
         let result = self.carry_out(plan);
         if result.is_err() {
@@ -169,7 +169,7 @@ impl Machine {
     /// place.
     fn execute_op(&mut self, op: &Op, within: Within) -> Result<OpResult, KvError> {
         let key = op.key();
-        at_most("max_key_bytes", "key size", caps::KEY_BYTES, key.len() as u64)?;
+        at_most(Limit::KeyBytes, "key size", caps::KEY_BYTES, key.len() as u64)?;
         self.effort += RECORD_OVERHEAD;
         let not_found = || KvError::KeyNotFound { key: key.clone() };
         match op {
@@ -255,7 +255,7 @@ impl Machine {
     }
 
     fn write(&mut self, key: &[u8], expiry: Expiry, value: &[u8]) -> Result<OpResult, KvError> {
-        at_most("max_value_bytes", "value size", caps::VALUE_BYTES, value.len() as u64)?;
+        at_most(Limit::ValueBytes, "value size", caps::VALUE_BYTES, value.len() as u64)?;
         self.spend(value.len())?;
         let now = self.now();
         let (mut meta, mut new) = (Meta { version: 1, created: now, modified: now, expiry }, State::Absent);
@@ -282,7 +282,7 @@ impl Machine {
         let asked = (length + more.len()) as u64;
         if asked > self.max_value_bytes {
             let what = format!("appending to a value of {length} bytes: size");
-            at_most("max_value_bytes", &what, self.max_value_bytes, asked)?;
+            at_most(Limit::ValueBytes, &what, self.max_value_bytes, asked)?;
         }
         let copied = if within == Within::Txn { length } else { length.min(BLOCK) };
         self.spend(copied + more.len())?;
@@ -297,7 +297,7 @@ impl Machine {
     /// Adds bytes that are read or written to the cost of the entry.
     fn spend(&mut self, bytes: usize) -> Result<(), KvError> {
         self.effort += bytes as u64;
-        at_most("max_txn_effort", "bytes read and written by the transaction", caps::TXN_EFFORT, self.effort)
+        at_most(Limit::TxnEffort, "bytes read and written by the transaction", caps::TXN_EFFORT, self.effort)
     }
 
     fn expiry(&self, key: &[u8], lifetime: Lifetime) -> Result<Expiry, KvError> {
@@ -311,7 +311,7 @@ impl Machine {
                 }
                 let is_new = self.rows.get(key).is_none_or(|row| row.expiry() != expiry);
                 let asked = (self.rows.keys_of_lease(lease).count() + usize::from(is_new)) as u64;
-                at_most("max_lease_keys", "number of keys of the lease", caps::LEASE_KEYS, asked)?;
+                at_most(Limit::LeaseKeys, "number of keys of the lease", caps::LEASE_KEYS, asked)?;
                 Ok(expiry)
             }
             Lifetime::Lease(_) => Err(KvError::LeaseExpired),

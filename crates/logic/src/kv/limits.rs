@@ -17,8 +17,15 @@ use super::op::{Command, Compare, KvError, Lifetime, LoadStep, Op, Txn};
 use super::row::RECORD_OVERHEAD;
 use crate::cluster::MAP_KEY;
 
+mod limit;
+
+#[doc(hidden)]
+pub use limit::{Exceeded, Limit};
+
 /// Constant limits that the machine enforces when it applies an entry.
 pub mod caps {
+    use super::Exceeded;
+
     /// Maximum size of a key in bytes.
     pub const KEY_BYTES: u64 = 64 << 10;
     /// Maximum size of a value in bytes. Appends are also subject to the limit in their log entry.
@@ -56,18 +63,9 @@ pub mod caps {
 
     /// Returns the cap for the configured limit with this name.
     pub fn of(limit: &str) -> u64 {
-        match limit {
-            "max_key_bytes" => KEY_BYTES,
-            "max_value_bytes" => VALUE_BYTES,
-            "max_txn_ops" => TXN_OPS,
-            "max_txn_depth" => TXN_DEPTH,
-            "max_txn_bytes" => TXN_BYTES,
-            "max_txn_effort" => TXN_EFFORT,
-            "max_reply_bytes" => REPLY_BYTES,
-            "session_window" => SESSION_WINDOW as u64,
-            "max_leases" => LEASES,
-            "max_lease_keys" => LEASE_KEYS,
-            _ => u64::MAX,
+        match Exceeded::of(limit) {
+            Exceeded::Limit(limit) => limit.cap(),
+            Exceeded::Capacity | Exceeded::Unknown => u64::MAX,
         }
     }
 }
@@ -153,13 +151,13 @@ impl Limits {
             Command::Do(op) => self.check_op(op)?,
             Command::Txn(txn) => self.check_txn(txn)?,
             Command::Grant { ttl_ms, window: window @ 1.. } => {
-                at_most("max_leases", "number of leases", self.max_leases, stats.leases + 1)?;
+                at_most(Limit::Leases, "number of leases", self.max_leases, stats.leases + 1)?;
                 (*ttl_ms, *window) = (self.session_ttl_ms, self.session_window.min(*window));
                 0
             }
             Command::Grant { ttl_ms, .. } | Command::GrantWithId { ttl_ms, .. } => {
-                at_most("max_leases", "number of leases", self.max_leases, stats.leases + 1)?;
-                at_most("max_lease_ttl_ms", "lease TTL", self.max_lease_ttl_ms, *ttl_ms)?;
+                at_most(Limit::Leases, "number of leases", self.max_leases, stats.leases + 1)?;
+                at_most(Limit::LeaseTtl, "lease TTL", self.max_lease_ttl_ms, *ttl_ms)?;
                 *ttl_ms = MIN_LEASE_TTL_MS.max(*ttl_ms);
                 0
             }
@@ -168,9 +166,10 @@ impl Limits {
             Command::Advance | Command::RaiseRevision { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } => 0,
         };
-        if growth > 0 {
-            let asked = stats.bytes.saturating_add(growth);
-            at_most(&self.store_limit, "store size", self.max_store_bytes, asked)?;
+        let asked = stats.bytes.saturating_add(growth);
+        if growth > 0 && asked > self.max_store_bytes {
+            // The etcd port of release 5d6c033 recognizes the error by this text.
+            return Err(exceeds(&self.store_limit, "store size", self.max_store_bytes, asked));
         }
         Ok(command)
     }
@@ -187,7 +186,7 @@ impl Limits {
     }
 
     fn check_key(&self, key: &[u8]) -> Result<(), KvError> {
-        at_most("max_key_bytes", "key size", self.max_key_bytes, key.len() as u64)
+        at_most(Limit::KeyBytes, "key size", self.max_key_bytes, key.len() as u64)
     }
 
     /// Checks an operation. Returns the maximum growth of the store.
@@ -215,10 +214,10 @@ impl Limits {
             *max_bytes = if *max_bytes == 0 { most } else { most.min(*max_bytes) };
         }
         if let Some(Lifetime::Ttl(ttl_ms)) = op.lifetime() {
-            at_most("max_key_ttl_ms", "key TTL", MAX_KEY_TTL_MS, ttl_ms)?;
+            at_most(Limit::KeyTtl, "key TTL", MAX_KEY_TTL_MS, ttl_ms)?;
         }
         if let Some(value) = op.value() {
-            at_most("max_value_bytes", "value size", self.max_value_bytes, value.len() as u64)?;
+            at_most(Limit::ValueBytes, "value size", self.max_value_bytes, value.len() as u64)?;
         }
         Ok(op.stored_bytes().map_or(0, |bytes| (op.key().len() + bytes) as u64 + RECORD_OVERHEAD))
     }
@@ -227,12 +226,12 @@ impl Limits {
     fn check_load(&self, step: &LoadStep, stats: &Stats) -> Result<u64, KvError> {
         let (leases, records) = step.contents();
         if !leases.is_empty() {
-            at_most("max_leases", "number of leases", self.max_leases, stats.leases + leases.len() as u64)?;
+            at_most(Limit::Leases, "number of leases", self.max_leases, stats.leases + leases.len() as u64)?;
         }
         let mut growth = 0;
         for record in records.iter().filter(|record| record.version > 0) {
             self.check_key(&record.key)?;
-            at_most("max_value_bytes", "value size", self.max_value_bytes, record.value.len() as u64)?;
+            at_most(Limit::ValueBytes, "value size", self.max_value_bytes, record.value.len() as u64)?;
             growth += record.payload() as u64 + RECORD_OVERHEAD;
         }
         Ok(growth)
@@ -242,8 +241,8 @@ impl Limits {
     fn check_txn(&self, txn: &mut Txn) -> Result<u64, KvError> {
         check_depth(txn)?;
         let count = txn.len() as u64;
-        at_most("max_txn_ops", "number of transaction operations", self.max_txn_ops, count)?;
-        at_most("max_txn_bytes", "transaction size", self.max_txn_bytes, txn.payload() as u64)?;
+        at_most(Limit::TxnOps, "number of transaction operations", self.max_txn_ops, count)?;
+        at_most(Limit::TxnBytes, "transaction size", self.max_txn_bytes, txn.payload() as u64)?;
         txn.compare.iter().try_for_each(|Compare { key, .. }| self.check_key(key))?;
         let check = |ops: &mut [Op]| -> Result<u64, KvError> {
             let growth = ops.iter_mut().enumerate();
@@ -261,7 +260,7 @@ fn is_of_cluster_map(op: &Op) -> bool {
 /// Checks that transactions are not nested too deeply.
 #[doc(hidden)]
 pub fn check_depth(txn: &Txn) -> Result<(), KvError> {
-    at_most("max_txn_depth", "depth of nested transactions", caps::TXN_DEPTH, txn.depth() as u64)
+    at_most(Limit::TxnDepth, "depth of nested transactions", caps::TXN_DEPTH, txn.depth() as u64)
 }
 
 /// Returns the error of a transaction whose operation at `position` has failed.
@@ -271,11 +270,12 @@ pub(super) fn at_position(position: usize, error: KvError) -> KvError {
 
 /// Returns [`KvError::Limit`] if `asked` exceeds `max`.
 #[inline]
-pub(super) fn at_most(limit: &str, what: &str, max: u64, asked: u64) -> Result<(), KvError> {
-    if asked <= max {
-        return Ok(());
-    }
-    Err(KvError::Limit { limit: limit.to_owned(), what: what.to_owned(), max, asked })
+pub(super) fn at_most(limit: Limit, what: &str, max: u64, asked: u64) -> Result<(), KvError> {
+    if asked <= max { Ok(()) } else { Err(exceeds(limit.key(), what, max, asked)) }
+}
+
+fn exceeds(limit: &str, what: &str, max: u64, asked: u64) -> KvError {
+    KvError::Limit { limit: limit.to_owned(), what: what.to_owned(), max, asked }
 }
 
 #[cfg(test)]

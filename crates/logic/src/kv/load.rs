@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::blob;
 use super::key::{Key, is_reserved, quoted};
 use super::lease::Lease;
-use super::limits::{at_most, caps};
+use super::limits::{Limit, at_most, caps};
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Lifetime, Op, OpResult, Range, Record, Revision};
 use super::read::read_range;
@@ -214,9 +214,9 @@ impl Machine {
 
     fn check_loaded(&self, leases: &[LoadedLease], records: &[Record]) -> Result<(), KvError> {
         let count = (leases.len() + records.len()) as u64;
-        at_most("max_txn_ops", "number of loaded records and leases", caps::TXN_OPS, count)?;
+        at_most(Limit::TxnOps, "number of loaded records and leases", caps::TXN_OPS, count)?;
         at_most(
-            "max_leases",
+            Limit::Leases,
             "number of leases",
             caps::LEASES,
             (self.leases.table().len() + leases.len()) as u64,
@@ -226,8 +226,8 @@ impl Machine {
             return Err(KvError::Malformed(format!("the lease {lease} belongs to another shard")));
         }
         for Record { key, value, version, created, modified, .. } in records {
-            at_most("max_key_bytes", "key size", caps::KEY_BYTES, key.len() as u64)?;
-            at_most("max_value_bytes", "value size", caps::VALUE_BYTES, value.len() as u64)?;
+            at_most(Limit::KeyBytes, "key size", caps::KEY_BYTES, key.len() as u64)?;
+            at_most(Limit::ValueBytes, "value size", caps::VALUE_BYTES, value.len() as u64)?;
             if is_reserved(key) {
                 return Err(KvError::Malformed(format!(
                     "the key {} is reserved for the cluster",

@@ -9,7 +9,7 @@ use super::history::History;
 use super::journal::{Change, Journal};
 use super::key::Key;
 use super::lease::{Lease, Leases};
-use super::limits::{at_most, caps};
+use super::limits::{Limit, at_most, caps};
 use super::load::LastLoad;
 use super::op::{
     Command, KvError, LeaseId, Lifetime, LoadStep, LogCommand, Op, OpResult, Outcome, Record, Reply,
@@ -407,7 +407,7 @@ impl Machine {
     /// Grants a lease with the chosen ID, or with a new one.
     fn grant(&mut self, chosen: Option<LeaseId>, ttl_ms: u64, window: u32) -> Result<OpResult, KvError> {
         let asked = self.leases.table().len() as u64 + 1;
-        at_most("max_leases", "number of leases", caps::LEASES, asked)?;
+        at_most(Limit::Leases, "number of leases", caps::LEASES, asked)?;
         let lease = match chosen {
             Some(lease) if lease.shard != self.shard || lease.revision == 0 => {
                 let text = format!("{lease} is not a valid lease ID; use {}:N, with N above 0", self.shard.0);

@@ -5,6 +5,7 @@ use crate::actors::common::caller::Caller;
 use crate::logic::capacity::{StoreLimit, common_limit};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Stats;
+use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::KvError;
 use crate::messages::client::ServerError;
 use crate::messages::shard::StoreLimits;
@@ -46,8 +47,7 @@ impl KvServer {
 
     /// Answers a command that a limit does not allow.
     pub(super) fn reject(&mut self, caller: Caller, error: KvError) {
-        let is_full =
-            matches!(&error, KvError::Limit { limit, .. } if *limit == self.spec.limits.store_limit);
+        let is_full = matches!(&error, KvError::Limit { limit, .. } if Exceeded::of(limit).is_store_size());
         let Some((node, limit)) = self.quota.limit.filter(|_| is_full) else {
             return caller.answer(Err(ServerError::Refused(error)));
         };

@@ -1,4 +1,6 @@
 use super::*;
+use crate::capacity::{Bound, StoreLimit};
+use crate::ids::NodeId;
 use crate::kv::op::{LeaseId, Range};
 use crate::kv::tests::{SHARD, bytes, delete, put, put_for};
 
@@ -45,6 +47,18 @@ fn sizes_are_checked() {
     assert_eq!(rejected(&limits, Command::Txn(Txn { compare, ..Txn::default() }), &stats), "max_key_bytes");
     let fine = txn(vec![put("1234", "12"); 2]);
     assert_eq!(limits.admit(fine.clone(), &stats), Ok(fine));
+}
+
+/// Programs of these releases tell the limits of the store apart by their texts.
+#[test]
+fn a_full_store_is_described_as_the_releases_up_to_5d6c033_expect() {
+    for (bound, name) in [(Bound::Disk, "set by the disk of n2"), (Bound::Memory, "set by the memory of n2")]
+    {
+        let limits = Limits { store_limit: StoreLimit::new(1000, bound).name(NodeId(2)), ..small() };
+        let full = Stats { bytes: 1000, ..Stats::default() };
+        let error = KvError::Limit { limit: name.into(), what: "store size".into(), max: 1000, asked: 1130 };
+        assert_eq!(limits.admit(Command::Do(put("k", "v")), &full), Err(error));
+    }
 }
 
 #[test]
