@@ -174,7 +174,8 @@ impl Client<'_> {
             loop {
                 feed.wait_for_change(&key, cursor.after).await;
                 let result = match self.read(Op::Changes(Box::new(cursor.clone()))).await {
-                    Err(error) if error == Status::COMPACTED => continue 'leaders,
+                    // The history was compacted: no revision is too high for a read of changes.
+                    Err(error) if error.code == Code::OutOfRange => continue 'leaders,
                     reply => reply?.result,
                 };
                 let OpResult::Changes { events, upto, skip } = result else { return Err(Status::UNEXPECTED) };

@@ -10,7 +10,7 @@ use crate::logic::etcd::proto::{
     Done, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
-use crate::logic::etcd::status::Status;
+use crate::logic::etcd::status::{Code, Status};
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply};
 use crate::net::etcd::{Requests, Responses};
 
@@ -66,7 +66,7 @@ impl Client<'_> {
 
     async fn renew(self, Lease { id }: Lease) -> Result<LeaseResponse, Status> {
         match self.write(Command::Renew { lease: self.keys.lease(id) }).await {
-            Err(error) if error == Status::LEASE_NOT_FOUND => {
+            Err(error) if error.code == Code::NotFound => {
                 Ok(LeaseResponse { header: self.header(self.revision().await?), id, ttl: 0 })
             }
             reply => self.lease_response(reply?),

@@ -196,8 +196,8 @@ impl<'a> Pages<'a> {
         let Some(mut request) = self.next.take() else { return Ok(None) };
         let RangeResponse { kvs, more, count, .. } = loop {
             match self.etcd.call(Method::Range, &request).await {
-                // etcd limits a page only by its number of keys.
-                Err(status) if status == Status::TOO_LARGE && request.limit > 1 => request.limit = 1,
+                // The page may be too large: etcd limits it only by its number of keys. Any other cause recurs.
+                Err(status) if status.code == Code::InvalidArgument && request.limit > 1 => request.limit = 1,
                 response => break response?,
             }
         };
