@@ -182,9 +182,7 @@ impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
         match error {
             BackupError::Cluster(error) => error.into(),
-            BackupError::Io("write", error) if error.kind() == io::ErrorKind::BrokenPipe => {
-                output::failed(error)
-            }
+            BackupError::Io(_, error) if error.kind() == io::ErrorKind::BrokenPipe => output::failed(error),
             BackupError::Io(..) => Failure::new(exit::UNAVAILABLE, error.to_string()),
             BackupError::Damaged(_) => Failure::new(exit::DAMAGED, error.to_string()),
             BackupError::Refused(_) => Failure::new(exit::REFUSED, error.to_string()),

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::entries::Entries;
 use super::input;
-use super::kv::{ChangeCommand, KeyArgs, OnCluster, counters, execute, show_value};
+use super::kv::{ChangeCommand, KeyArgs, OnCluster, execute, execute_batch, without_position};
 use super::output::{Output, warn};
 use super::text::parse_revision;
 use crate::client::{Client, key_at};
@@ -20,7 +20,7 @@ use crate::compat::commands::Fields;
 use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::kv::op::{Compare, KvError, Op, OpResult, Record, Revision, Txn, Version};
+use crate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Record, Revision, Txn, Version};
 use crate::node::exit::{self, Failure, no_thread};
 use crate::node::text_input::TextError;
 
@@ -137,9 +137,8 @@ impl Args {
 }
 
 async fn apply(client: &Client, txn: Txn) -> Result<Vec<OpResult>, ClerkError> {
-    let counters = counters(&txn.then);
     let gets: Vec<bool> = txn.then.iter().map(is_get_at).collect();
-    let results = show_value(client, &counters, client.batch_if(txn.compare, txn.then).await).await?;
+    let results = execute_batch(client, txn.compare, txn.then).await?;
     let as_get = |(result, is_get): (OpResult, bool)| match result {
         OpResult::Selected { mut records, .. } if is_get => OpResult::Record(records.pop()),
         result => result,
@@ -249,24 +248,27 @@ impl Step {
         changed: &Cell<bool>,
     ) -> Result<Vec<OpResult>, ClerkError> {
         let op = self.txn.then.first().expect("lines without an operation are not applied");
-        let (key, writes) = (op.key().clone(), !op.is_read());
+        let key = op.key().clone();
+        let writes = !op.is_read();
+        let lifetime = if let Op::Put { lifetime, .. } = op { Some(*lifetime) } else { None };
         let results = match op {
             // As a transaction, it would be limited to one shard.
             Op::DeleteRange { .. } => execute(client, op.clone()).await.map(|result| vec![result]),
             _ => apply(client, self.txn).await,
         };
-        let results = results.map_err(|error| match error {
-            ClerkError::Operation { error, .. } => *error,
-            error => error,
-        });
+        let results = results.map_err(without_position);
         if writes && results.as_ref().err().is_none_or(ClerkError::is_maybe) {
             changed.set(true);
         }
         // Locks and other keys with a lease end with it, and no lease moves to another cluster.
-        let has_no_lease = |error: &ClerkError| {
-            *error == ClerkError::LeaseExpired || *error == ClerkError::from(KvError::ForeignLease { key })
+        let has_no_lease = match (&results, lifetime) {
+            (Err(ClerkError::LeaseExpired), _) => true,
+            (Err(ClerkError::Invalid(_)), Some(Lifetime::Lease(lease))) => {
+                client.sharding().await.is_ok_and(|sharding| sharding.shard_of(&key) != lease.shard)
+            }
+            _ => false,
         };
-        if self.is_exported && results.as_ref().is_err_and(has_no_lease) {
+        if self.is_exported && has_no_lease {
             warn(format_args!(
                 "line {number}: skipped, because the lease of the key does not exist in this cluster"
             ));

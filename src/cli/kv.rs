@@ -9,10 +9,10 @@ use super::cluster::ClusterArgs;
 use super::input;
 use super::output::Output;
 use super::text::{self, Keep, escape};
-use crate::client::{Client, Fence};
+use crate::client::{Client, Fence, unexpected_response};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{KvError, LeaseId, Lifetime, Op, OpResult, Range, Revision, Version};
+use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, OpResult, Range, Revision, Version};
 use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
 use crate::node::exit::Failure;
@@ -374,12 +374,10 @@ impl ChangeCommand<OnCluster> {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let (op, version, args) = self.read()?;
         let result = args.run(async |client| {
-            let counters = counters(std::slice::from_ref(&op));
-            let result = match version {
-                Some(version) => client.execute_if(version, op).await,
-                None => execute(client, op).await,
-            };
-            Ok(show_value(client, &counters, result).await?)
+            Ok(match version {
+                Some(version) => client.execute_if(version, op).await?,
+                None => execute(client, op).await?,
+            })
         })?;
         let mut out = Output::new(args.cluster.json);
         out.result(&result)?;
@@ -393,33 +391,41 @@ pub(super) async fn execute(client: &Client, op: Op) -> Result<OpResult, ClerkEr
         Op::DeleteRange { start, end } => {
             client.delete_range(Range { start, end, ..Range::default() }).await.map(OpResult::DeletedRange)
         }
+        Op::Incr { .. } => {
+            let mut results = execute_batch(client, Vec::new(), vec![op]).await.map_err(without_position)?;
+            results.pop().ok_or_else(unexpected_response)
+        }
         op => client.execute(op).await,
     }
 }
 
-/// Returns the keys that the operations increment.
-pub(super) fn counters(ops: &[Op]) -> Vec<Bytes> {
-    ops.iter().filter(|op| matches!(op, Op::Incr { .. })).map(|op| op.key().clone()).collect()
-}
-
-/// If one of these keys could not be incremented, adds its value to the error. The cause is often a line end.
-pub(super) async fn show_value<T>(
+/// Like [`Client::batch_if`]. If a key cannot be incremented, adds its value to the error. The cause is often a line
+/// end.
+pub(super) async fn execute_batch(
     client: &Client,
-    counters: &[Bytes],
-    mut result: Result<T, ClerkError>,
-) -> Result<T, ClerkError> {
-    let error = result.as_mut().err().map(|error| match error {
-        ClerkError::Operation { error, .. } => &mut **error,
-        error => error,
-    });
-    if let Some(ClerkError::Invalid(text)) = error
-        && let Some(key) =
-            counters.iter().find(|key| *text == KvError::NotANumber { key: (*key).clone() }.to_string())
+    compare: Vec<Compare>,
+    ops: Vec<Op>,
+) -> Result<Vec<OpResult>, ClerkError> {
+    let counters: Vec<Option<Bytes>> =
+        ops.iter().map(|op| matches!(op, Op::Incr { .. }).then(|| op.key().clone())).collect();
+    let mut result = client.batch_if(compare, ops).await;
+    // An increment is invalid only because of the value. Problems of the whole request have no position.
+    if let Err(ClerkError::Operation { position, error }) = &mut result
+        && let ClerkError::Invalid(text) = &mut **error
+        && let Some(Some(key)) = counters.get(*position as usize)
         && let Ok(Some(record)) = client.get(key.clone()).await
     {
         *text += &format!("; its value is {}", quoted(&record.value));
     }
     result
+}
+
+/// Returns the error of the failed operation, for a transaction that has only one.
+pub(super) fn without_position(error: ClerkError) -> ClerkError {
+    match error {
+        ClerkError::Operation { error, .. } => *error,
+        error => error,
+    }
 }
 
 impl GetArgs {

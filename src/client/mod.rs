@@ -365,7 +365,7 @@ fn reply(answer: Answer) -> Result<Reply, ClerkError> {
 }
 
 /// The error for a response of the wrong type.
-fn unexpected_response() -> ClerkError {
+pub(crate) fn unexpected_response() -> ClerkError {
     ClerkError::Invalid("the server sent an unexpected response".to_owned())
 }
 

@@ -119,6 +119,7 @@ fn options(shell: &Shell) {
     succeeds(shell.run(&["put", "five", "5\n"]));
     says(shell.run(&["incr", "five"]), 1, "; its value is \"5\\n\"");
     says(shell.batch(&[], b"get k\nincr five"), 1, "; its value is \"5\\n\"");
+    says(shell.batch(&[], b"incr new\nincr five\nincr k"), 1, "; its value is \"5\\n\"");
 }
 
 /// Codes 1 to 3 promise that nothing has changed.
@@ -142,6 +143,18 @@ fn exports(shell: &Shell) {
         {"key":"last","value":"x","version":1,"created":4,"modified":4}"#;
     says(shell.batch(&["--no-atomic"], export.as_bytes()), 0, "line 2: skipped");
     assert_eq!(succeeds(shell.run(&["get", "last"])), "x");
+}
+
+#[test]
+fn an_exported_key_is_skipped_whichever_shard_its_lease_has() {
+    let shell = Shell(Cluster::launch(2, &[1], SMALL, |_| {}));
+    for shard in [1, 2] {
+        let export = format!(
+            r#"{{"key":"k","value":"x","version":1,"created":3,"modified":3,"lifetime":{{"lease":"{shard}:900000"}}}}"#
+        );
+        says(shell.batch(&["--no-atomic"], export.as_bytes()), 0, "line 1: skipped");
+        says(shell.batch(&["--no-atomic"], format!("put k x --lease {shard}:900000").as_bytes()), 1, "lease");
+    }
 }
 
 /// Starts a cluster with TLS.
