@@ -154,7 +154,7 @@ impl Link {
                 Err(reason) => {
                     if !self.has_left()
                         && started.elapsed() >= STARTUP_GRACE
-                        && let Some(repeats) = log.admit(&reason.to_string())
+                        && let Some(repeats) = log.admit_as(reason.kind(), &reason.to_string())
                     {
                         tracing::warn!(peer = %self.to, %address, %reason, repeats, "cannot connect to peer");
                     }

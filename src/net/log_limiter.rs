@@ -1,17 +1,19 @@
 //! Limits repeated log messages, so that a peer that is refused over and over does not flood the log.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Admits each distinct message once per interval, and a limited number of distinct messages of each kind, because
-/// remote peers influence their text. Messages that start with the same word are of the same kind.
+/// remote peers influence their text.
 #[derive(Debug)]
 pub struct LogLimiter {
     every: Duration,
-    kinds: Mutex<BTreeMap<String, Kind>>,
+    /// By the hash of the kind.
+    kinds: Mutex<BTreeMap<u64, Kind>>,
 }
 
 #[derive(Debug, Default)]
@@ -30,8 +32,6 @@ struct Line {
 impl LogLimiter {
     /// The maximum number of distinct messages of a kind per interval.
     const LINES: usize = 8;
-    /// The maximum number of kinds.
-    const KINDS: usize = 64;
 
     /// Admits each message at most once per `every`.
     pub fn new(every: Duration) -> Self {
@@ -41,17 +41,22 @@ impl LogLimiter {
     /// Returns `None` if the message must not be logged now. Otherwise returns how many messages were suppressed since
     /// the last time: identical ones, and others of its kind above the limit.
     pub fn admit(&self, line: &str) -> Option<u64> {
+        self.admit_as((), line)
+    }
+
+    /// Like [`admit`](Self::admit), for a message that a flood of other kinds must not suppress. Kinds are never
+    /// forgotten, so they must not contain anything from a peer.
+    pub(crate) fn admit_as(&self, kind: impl Hash, line: &str) -> Option<u64> {
+        let mut hasher = DefaultHasher::new();
+        kind.hash(&mut hasher);
+        self.admit_hashed(hasher.finish(), line)
+    }
+
+    fn admit_hashed(&self, kind: u64, line: &str) -> Option<u64> {
         let now = Instant::now();
         let fresh = |known: &Line| now.duration_since(known.logged) < self.every;
         let mut kinds = self.kinds.lock();
-        let word = line.split(' ').next().unwrap_or_default();
-        if !kinds.contains_key(word) && kinds.len() >= Self::KINDS {
-            kinds.retain(|_, kind| kind.lines.values().any(fresh));
-            if kinds.len() >= Self::KINDS {
-                return None;
-            }
-        }
-        let Kind { lines, overflow } = kinds.entry(word.to_owned()).or_default();
+        let Kind { lines, overflow } = kinds.entry(kind).or_default();
         if let Some(known) = lines.get_mut(line).filter(|known| fresh(known)) {
             known.suppressed += 1;
             return None;
@@ -91,14 +96,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn many_distinct_messages_neither_flood_the_log_nor_hide_another_kind() {
         let log = LogLimiter::new(Duration::from_secs(30));
-        let lines =
-            |kind: &str| (0..1000).filter(|number| log.admit(&format!("{kind} {number}")).is_some()).count();
-        assert_eq!(lines("noise"), LogLimiter::LINES);
-        assert_eq!(log.admit("something else"), Some(0));
-        let kinds = (0..1000).filter(|kind| log.admit(&format!("n{kind} is not known")).is_some()).count();
-        assert_eq!(kinds, LogLimiter::KINDS - 2);
+        let admitted = (0..1000).filter(|node| log.admit(&format!("n{node} is not known")).is_some()).count();
+        assert_eq!(admitted, LogLimiter::LINES, "their words do not make them different kinds");
+        assert_eq!(log.admit("something else"), None);
+        assert_eq!(log.admit_as("other", "n1 has another store"), Some(0));
         tokio::time::advance(Duration::from_secs(30)).await;
-        assert_eq!(log.admit("noise again"), Some(1000 - LogLimiter::LINES as u64));
+        assert_eq!(log.admit("noise again"), Some(1001 - LogLimiter::LINES as u64));
         assert_eq!(log.admit("n999 is not known"), Some(0));
     }
 }

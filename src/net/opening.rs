@@ -1,7 +1,9 @@
 //! Opens connections: performs the handshake on a new stream, with a timeout. When the handshake fails, the other side
 //! is told the reason.
 
+use std::hash::Hash;
 use std::io;
+use std::mem::discriminant;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -75,6 +77,16 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Returns what is the same in all errors with the same cause, whatever the peer has sent.
+    pub(super) fn kind(&self) -> impl Hash {
+        let refusal = match self {
+            OpenError::Refused(reason) | OpenError::MustStop { reason, .. } => Some(discriminant(reason)),
+            _ => None,
+        };
+        let frame = if let OpenError::Codec(error) = self { Some(discriminant(error)) } else { None };
+        (discriminant(self), refusal, frame)
+    }
+
     /// Returns whether the certificates or the token of a client do not fit the node, so that retrying does not help.
     pub(crate) fn is_rejection(&self) -> bool {
         match self {
@@ -202,7 +214,7 @@ pub async fn accept(
                 send_refusal(&mut stream, &error).await;
             }
             let reason = error.to_string();
-            if let Some(repeats) = log.admit(&reason) {
+            if let Some(repeats) = log.admit_as(error.kind(), &reason) {
                 tracing::warn!(%remote, %reason, repeats, "rejected connection");
             }
             Err(error)

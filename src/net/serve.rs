@@ -1,5 +1,6 @@
 //! Handles an accepted connection, from the handshake until it ends.
 
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,7 +74,9 @@ pub(crate) async fn serve_with(
             tracing::debug!(%peer, %remote, %end, "disconnected");
         }
         fault => {
-            if let Some(repeats) = log.admit(&fault.to_string()) {
+            let frame = if let Disconnect::Codec(error) = fault { Some(discriminant(error)) } else { None };
+            let kind = (discriminant(&peer), discriminant(fault), frame);
+            if let Some(repeats) = log.admit_as(kind, &fault.to_string()) {
                 tracing::warn!(%peer, %remote, reason = %fault, repeats, "connection closed");
             }
         }

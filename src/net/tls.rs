@@ -258,7 +258,7 @@ impl Certificates {
     fn reload(&self) {
         // Perhaps only some of the files are replaced so far.
         if let Err(error) = self.try_reload()
-            && let Some(repeats) = self.log.admit(&error.to_string())
+            && let Some(repeats) = self.log.admit_as("reload", &error.to_string())
         {
             tracing::warn!(%error, repeats, "cannot reload certificates; keeping the old ones until the next restart");
         }

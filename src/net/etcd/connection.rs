@@ -128,7 +128,7 @@ impl EtcdPort {
                 Err(_) => "TLS handshake timed out".to_owned(),
             },
         };
-        if let Some(repeats) = self.log.admit(&reason) {
+        if let Some(repeats) = self.log.admit_as(over_limit.is_some(), &reason) {
             tracing::warn!(%remote, reason, repeats, "refused a connection to the etcd port");
         }
     }

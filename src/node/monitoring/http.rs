@@ -150,7 +150,7 @@ async fn serve(accepted: Accepted, routes: axum::Router, log: &LogLimiter, hands
     let Accepted { stream: incoming, over_limit, permit } = accepted;
     let remote = incoming.remote;
     let refuse = |reason: &str| {
-        if let Some(repeats) = log.admit(reason) {
+        if let Some(repeats) = log.admit_as("handshake", reason) {
             tracing::warn!(target: LOG, %remote, reason, repeats, "refused an HTTP connection");
         }
     };
