@@ -26,7 +26,7 @@ impl PanicCollector {
                 let text = format!("{}: {info}", actor.path);
                 let collected = UNEXPECTED.with_borrow_mut(|list| {
                     let Some(list) = list else { return false };
-                    if !text.ends_with(INJECTED_PANIC) {
+                    if !actix_supervision::is_injected(info) {
                         list.push(text);
                     }
                     true
@@ -49,5 +49,37 @@ impl PanicCollector {
 impl Drop for PanicCollector {
     fn drop(&mut self) {
         UNEXPECTED.set(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use actix_supervision::{Child, FutureActor, Registry, Restart, Tree};
+
+    use super::*;
+    use crate::sim::simulate;
+
+    #[test]
+    fn an_injected_panic_is_not_recognized_by_its_message() {
+        let panics = PanicCollector::start();
+        simulate(async || {
+            let buggy = Child::new("buggy", |_| {
+                FutureActor::new(async {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    panic!("{INJECTED_PANIC}")
+                })
+            });
+            let victim = Child::new("victim", |_| FutureActor::new(std::future::pending()));
+            let registry = Registry::new(1);
+            let tree =
+                Tree::new("top").child(buggy.restart(Restart::Temporary)).child(victim).start_in(&registry);
+            tree.ready().await.expect("the tree starts");
+            registry.crash("top/victim", "other words").expect("it runs");
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        });
+        let unexpected = panics.take();
+        assert!(matches!(&unexpected[..], [only] if only.starts_with("top/buggy: ")), "{unexpected:?}");
     }
 }

@@ -74,9 +74,15 @@ fn is_in_actor() -> bool {
     is_some
 }
 
-/// Panics on request. The hook recognizes such a panic by this file.
+/// Panics on request. [`is_injected`] recognizes such a panic by this file.
 pub(crate) fn inject_panic(text: &str) -> ! {
     panic!("{text}")
+}
+
+/// Whether a panic was requested by [`Registry::crash`](super::Registry::crash).
+#[doc(hidden)]
+pub fn is_injected(info: &PanicHookInfo<'_>) -> bool {
+    info.location().is_some_and(|location| location.file() == file!())
 }
 
 /// Replaces the current actor. Moving the pointer in and out of the thread-local avoids reference counting.
@@ -125,9 +131,8 @@ pub fn install_panic_hook() {
 fn log(actor: &ActorId, info: &PanicHookInfo<'_>) {
     let location = info.location().map_or_else(|| "(unknown location)".to_owned(), ToString::to_string);
     // A panic in production may not happen again, so the backtrace does not wait for RUST_BACKTRACE to be set.
-    let is_injected = info.location().is_some_and(|location| location.file() == file!());
     let is_off = std::env::var_os("RUST_BACKTRACE").is_some_and(|value| value == "0");
-    let backtrace = (!is_injected && !is_off).then(|| Backtrace::force_capture().to_string());
+    let backtrace = (!is_injected(info) && !is_off).then(|| Backtrace::force_capture().to_string());
     tracing::error!(
         actor = &*actor.path,
         generation = actor.generation,

@@ -54,6 +54,8 @@
 pub use address::{Address, Closed, NoAnswer, TellError};
 pub use app::{App, EXIT_CODE};
 pub use child::{AnyChild, Child, Place, Restart};
+#[doc(hidden)]
+pub use current::is_injected;
 pub use current::{ActorId, Fail, current_actor, install_panic_hook, progress};
 pub use event::{Event, EventKind, Events};
 pub use exit::{Exit, panic_text};
