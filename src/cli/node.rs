@@ -63,7 +63,7 @@ pub(super) struct Args {
     #[arg(long)]
     etcd: bool,
     /// Behave like an older version with this feature level, to test upgrades
-    #[arg(long, value_name = "N", env = "QUORATE_LEVEL", hide = true, default_value_t = NEWEST)]
+    #[arg(long, value_name = "N", hide = true, default_value_t = NEWEST)]
     level: Level,
     /// With --join: replace this node, which leaves the cluster when its replicas have moved
     #[arg(long, value_name = "ID", requires = "join", value_parser = parse_node)]

@@ -170,7 +170,7 @@ impl Cluster {
         match self.level.load(Ordering::Relaxed) {
             0 => {}
             level => {
-                command.env("QUORATE_LEVEL", level.to_string());
+                command.args(["--level", &level.to_string()]);
             }
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("the log can be opened"));
