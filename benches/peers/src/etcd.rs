@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use http::Uri;
+use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::grpc::{Connection, uri};
 use crate::load::{self, Args, Client, Op};
-use crate::protobuf::{self, Status, Update};
+use crate::protobuf::{PutRequest, RangeRequest, RangeResponse, StatusResponse, TxnRequest, TxnResponse};
 
 /// The time limit for the cluster to load its data and elect a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -38,8 +39,8 @@ pub async fn run(
     let revisions = Rc::new(RefCell::new(HashMap::new()));
     if args.op == Op::Txn {
         let mut client = Etcd::connect(endpoint).await?;
-        for pair in protobuf::pairs(client.list(0, true).await?)? {
-            revisions.borrow_mut().insert(pair.key.to_vec(), pair.revision);
+        for pair in RangeResponse::decode(client.list(0, true).await?)?.kvs {
+            revisions.borrow_mut().insert(pair.key, pair.mod_revision);
         }
     }
     let mut connections = Vec::new();
@@ -64,7 +65,7 @@ pub async fn list(endpoints: Vec<String>, keys: u64) -> anyhow::Result<()> {
         let sent = Instant::now();
         let response = client.list(keys, false).await?;
         times.push(sent.elapsed());
-        let found = protobuf::pairs(response)?.len() as u64;
+        let found = RangeResponse::decode(response)?.kvs.len() as u64;
         anyhow::ensure!(found == keys, "the list has {found} keys, expected {keys}");
     }
     print_median(times)
@@ -98,10 +99,11 @@ pub async fn leader(endpoints: &[String]) -> anyhow::Result<usize> {
 }
 
 async fn leads(endpoint: &str) -> anyhow::Result<bool> {
-    let (mut client, uri) =
-        (Etcd::connect(endpoint).await?, uri(endpoint, "/etcdserverpb.Maintenance/Status")?);
-    let Status { member, leader } = protobuf::status(client.connection.push(|_| {}).call(&uri).await?)?;
-    Ok(leader != 0 && leader == member && client.get(KEYS.0).await.is_ok())
+    let mut client = Etcd::connect(endpoint).await?;
+    let uri = uri(endpoint, "/etcdserverpb.Maintenance/Status")?;
+    let StatusResponse { header, leader } =
+        StatusResponse::decode(client.connection.push(&()).call(&uri).await?)?;
+    Ok(leader != 0 && leader == header.member_id && client.get(KEYS.0).await.is_ok())
 }
 
 #[derive(Clone)]
@@ -111,7 +113,7 @@ pub struct Etcd {
     range: Uri,
     txn: Uri,
     /// The revision of the last change of each key, as the cache of a Kubernetes API server has it.
-    revisions: Rc<RefCell<HashMap<Vec<u8>, u64>>>,
+    revisions: Rc<RefCell<HashMap<Vec<u8>, i64>>>,
     /// Whether a put is repeated until it succeeds.
     repeats: bool,
 }
@@ -125,17 +127,15 @@ impl Etcd {
     }
 
     async fn list(&mut self, limit: u64, keys_only: bool) -> anyhow::Result<&[u8]> {
-        self.connection
-            .push(|out| protobuf::list_request(out, KEYS, limit, keys_only))
-            .call(&self.range)
-            .await
+        let request = RangeRequest { key: KEYS.0.to_vec(), range_end: KEYS.1.to_vec(), limit, keys_only };
+        self.connection.push(&request).call(&self.range).await
     }
 }
 
 impl Client for Etcd {
     async fn put(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
         loop {
-            let call = self.connection.push(|out| protobuf::put_request(out, key, value)).call(&self.put);
+            let call = self.connection.push(&PutRequest::new(key, value)).call(&self.put);
             if !self.repeats {
                 return call.await.map(drop);
             }
@@ -148,20 +148,19 @@ impl Client for Etcd {
     }
 
     async fn get(&mut self, key: &[u8]) -> anyhow::Result<Option<usize>> {
-        let response =
-            self.connection.push(|out| protobuf::range_request(out, key)).call(&self.range).await?;
-        Ok(protobuf::range_value(response)?.map(<[u8]>::len))
+        let response = self.connection.push(&RangeRequest::get(key)).call(&self.range).await?;
+        Ok(RangeResponse::decode(response)?.kvs.last().map(|pair| pair.value.len()))
     }
 
     async fn update(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
         loop {
             let known = *self.revisions.borrow().get(key).context("an existing key was not found")?;
-            let request = self.connection.push(|out| protobuf::update_request(out, key, known, value));
-            let Update { succeeded, revision } = protobuf::update(request.call(&self.txn).await?)?;
+            let request = self.connection.push(&TxnRequest::update(key, known, value));
+            let response = TxnResponse::decode(request.call(&self.txn).await?)?;
             if let Some(known) = self.revisions.borrow_mut().get_mut(key) {
-                *known = revision.max(*known);
+                *known = response.revision()?.max(*known);
             }
-            if succeeded {
+            if response.succeeded {
                 return Ok(());
             }
         }

@@ -7,6 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, Uri};
+use prost::Message;
 
 use crate::load;
 
@@ -46,12 +47,12 @@ impl Connection {
     }
 
     /// Adds a request to the next call.
-    pub fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) -> &mut Self {
-        let start = self.out.len();
-        self.out.put_bytes(0, PREFIX);
-        encode(&mut self.out);
-        let length = u32::try_from(self.out.len() - start - PREFIX).expect("values are limited");
-        self.out[start + 1..start + PREFIX].copy_from_slice(&length.to_be_bytes());
+    pub fn push(&mut self, request: &impl Message) -> &mut Self {
+        let length = request.encoded_len();
+        self.out.reserve(PREFIX + length);
+        self.out.put_u8(0);
+        self.out.put_u32(length.try_into().expect("values are limited"));
+        request.encode(&mut self.out).expect("the buffer grows");
         self
     }
 
@@ -96,14 +97,14 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub async fn next(&mut self) -> anyhow::Result<BytesMut> {
+    pub async fn next<M: Message + Default>(&mut self) -> anyhow::Result<M> {
         loop {
             if let Some(&[_, length @ ..]) = self.input.first_chunk::<PREFIX>()
                 && let length = u32::from_be_bytes(length) as usize
                 && self.input.len() >= PREFIX + length
             {
                 self.input.advance(PREFIX);
-                return Ok(self.input.split_to(length));
+                return Ok(M::decode(self.input.split_to(length))?);
             }
             anyhow::ensure!(receive(&mut self.body, &mut self.input).await?, "the stream has ended");
         }

@@ -1,205 +1,165 @@
-//! Encodes and decodes the few etcd API messages that a measurement needs, as protocol buffers.
+//! The messages of etcd's API, with only the fields that a measurement needs.
 
 use anyhow::Context as _;
-use bytes::{Buf, BufMut, BytesMut};
+use prost::Message;
 
-/// Wire types, the low three bits of a tag.
-const VARINT: u64 = 0;
-const FIXED64: u64 = 1;
-const BYTES: u64 = 2;
-const FIXED32: u64 = 5;
+#[derive(Message)]
+pub struct ResponseHeader {
+    #[prost(uint64, tag = 2)]
+    pub member_id: u64,
+    #[prost(int64, tag = 3)]
+    pub revision: i64,
+}
 
-fn put_varint(out: &mut BytesMut, mut value: u64) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
+#[derive(Message)]
+pub struct KeyValue {
+    #[prost(bytes, tag = 1)]
+    pub key: Vec<u8>,
+    #[prost(int64, tag = 3)]
+    pub mod_revision: i64,
+    #[prost(bytes, tag = 5)]
+    pub value: Vec<u8>,
+}
+
+#[derive(Message)]
+pub struct PutRequest {
+    #[prost(bytes, tag = 1)]
+    key: Vec<u8>,
+    #[prost(bytes, tag = 2)]
+    value: Vec<u8>,
+}
+
+impl PutRequest {
+    pub fn new(key: &[u8], value: &[u8]) -> PutRequest {
+        PutRequest { key: key.to_vec(), value: value.to_vec() }
     }
-    out.put_u8(value as u8);
 }
 
-fn put_bytes(out: &mut BytesMut, field: u64, bytes: &[u8]) {
-    put_varint(out, field << 3 | BYTES);
-    put_varint(out, bytes.len() as u64);
-    out.put_slice(bytes);
+#[derive(Message)]
+pub struct RangeRequest {
+    #[prost(bytes, tag = 1)]
+    pub key: Vec<u8>,
+    #[prost(bytes, tag = 2)]
+    pub range_end: Vec<u8>,
+    #[prost(uint64, tag = 3)]
+    pub limit: u64,
+    #[prost(bool, tag = 8)]
+    pub keys_only: bool,
 }
 
-fn put_number(out: &mut BytesMut, field: u64, number: u64) {
-    put_varint(out, field << 3 | VARINT);
-    put_varint(out, number);
+impl RangeRequest {
+    /// Returns a linearizable read of one key.
+    pub fn get(key: &[u8]) -> RangeRequest {
+        RangeRequest { key: key.to_vec(), ..RangeRequest::default() }
+    }
 }
 
-fn put_message(out: &mut BytesMut, field: u64, encode: impl FnOnce(&mut BytesMut)) {
-    let mut message = BytesMut::with_capacity(512);
-    encode(&mut message);
-    put_bytes(out, field, &message);
+#[derive(Message)]
+pub struct RangeResponse {
+    #[prost(message, repeated, tag = 2)]
+    pub kvs: Vec<KeyValue>,
 }
 
-/// Appends a `PutRequest { key = 1, value = 2 }`.
-pub fn put_request(out: &mut BytesMut, key: &[u8], value: &[u8]) {
-    put_bytes(out, 1, key);
-    put_bytes(out, 2, value);
+#[derive(Message)]
+struct Compare {
+    #[prost(int32, tag = 2)]
+    target: i32,
+    #[prost(bytes, tag = 3)]
+    key: Vec<u8>,
+    #[prost(int64, optional, tag = 6)]
+    mod_revision: Option<i64>,
 }
 
-/// Appends a `RangeRequest { key = 1 }`: a linearizable read of one key.
-pub fn range_request(out: &mut BytesMut, key: &[u8]) {
-    put_bytes(out, 1, key);
+/// The `target` that compares `mod_revision`.
+const TARGET_MOD: i32 = 2;
+
+#[derive(Message)]
+struct RequestOp {
+    #[prost(message, optional, tag = 1)]
+    range: Option<RangeRequest>,
+    #[prost(message, optional, tag = 2)]
+    put: Option<PutRequest>,
 }
 
-/// Appends a `RangeRequest { key = 1, range_end = 2, limit = 3, keys_only = 8 }`.
-pub fn list_request(out: &mut BytesMut, (start, end): (&[u8], &[u8]), limit: u64, keys_only: bool) {
-    put_bytes(out, 1, start);
-    put_bytes(out, 2, end);
-    put_number(out, 3, limit);
-    put_number(out, 8, keys_only.into());
+/// A transaction with one element in each list, which is encoded like an optional field.
+#[derive(Message)]
+pub struct TxnRequest {
+    #[prost(message, optional, tag = 1)]
+    compare: Option<Compare>,
+    #[prost(message, optional, tag = 2)]
+    success: Option<RequestOp>,
+    #[prost(message, optional, tag = 3)]
+    failure: Option<RequestOp>,
 }
 
-/// Appends a `TxnRequest { compare = 1, success = 2, failure = 3 }` that puts a key if its last change has this
-/// revision, and reads it otherwise.
-pub fn update_request(out: &mut BytesMut, key: &[u8], revision: u64, value: &[u8]) {
-    // Compare { target = 2: MOD, key = 3, mod_revision = 6 }
-    put_message(out, 1, |compare| {
-        put_number(compare, 2, 2);
-        put_bytes(compare, 3, key);
-        put_number(compare, 6, revision);
-    });
-    put_message(out, 2, |op| put_message(op, 2, |put| put_request(put, key, value)));
-    put_message(out, 3, |op| put_message(op, 1, |range| range_request(range, key)));
-}
-
-/// Appends a `WatchRequest { create_request = 1: WatchCreateRequest { key = 1 } }`.
-pub fn watch_request(out: &mut BytesMut, key: &[u8]) {
-    put_message(out, 1, |create| put_bytes(create, 1, key));
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Value<'a> {
-    Number(u64),
-    Bytes(&'a [u8]),
-}
-
-fn varint(rest: &mut &[u8]) -> anyhow::Result<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = rest.try_get_u8().context("truncated number")?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(value);
+impl TxnRequest {
+    /// Returns a transaction that puts a key if its last change has this revision, and reads it otherwise.
+    pub fn update(key: &[u8], revision: i64, value: &[u8]) -> TxnRequest {
+        TxnRequest {
+            compare: Some(Compare { target: TARGET_MOD, key: key.to_vec(), mod_revision: Some(revision) }),
+            success: Some(RequestOp { range: None, put: Some(PutRequest::new(key, value)) }),
+            failure: Some(RequestOp { range: Some(RangeRequest::get(key)), put: None }),
         }
     }
-    anyhow::bail!("number has more than 64 bits")
 }
 
-/// Returns the number and value of the next field of a message; `None` at the end.
-fn field<'a>(rest: &mut &'a [u8]) -> anyhow::Result<Option<(u64, Value<'a>)>> {
-    if rest.is_empty() {
-        return Ok(None);
-    }
-    let tag = varint(rest)?;
-    let value = match tag & 7 {
-        VARINT => Value::Number(varint(rest)?),
-        FIXED64 => Value::Number(rest.try_get_u64_le()?),
-        FIXED32 => Value::Number(rest.try_get_u32_le()?.into()),
-        BYTES => {
-            let length = usize::try_from(varint(rest)?)?;
-            let (bytes, after) = rest.split_at_checked(length).context("truncated field")?;
-            *rest = after;
-            Value::Bytes(bytes)
-        }
-        kind => anyhow::bail!("unknown wire type {kind}"),
-    };
-    Ok(Some((tag >> 3, value)))
+#[derive(Message)]
+struct ResponseOp {
+    #[prost(message, required, tag = 1)]
+    range: RangeResponse,
 }
 
-/// Returns the last occurrence of a field, which is the valid one if the field is not repeated.
-fn find<'a>(mut message: &'a [u8], wanted: u64) -> anyhow::Result<Option<Value<'a>>> {
-    let mut found = None;
-    while let Some((number, value)) = field(&mut message)? {
-        if number == wanted {
-            found = Some(value);
-        }
-    }
-    Ok(found)
-}
-
-fn number(message: &[u8], wanted: u64) -> anyhow::Result<u64> {
-    match find(message, wanted)? {
-        None => Ok(0),
-        Some(Value::Number(number)) => Ok(number),
-        Some(Value::Bytes(_)) => anyhow::bail!("field {wanted} is not a number"),
-    }
-}
-
-fn bytes(message: &[u8], wanted: u64) -> anyhow::Result<&[u8]> {
-    match find(message, wanted)? {
-        None => Ok(&[]),
-        Some(Value::Bytes(bytes)) => Ok(bytes),
-        Some(Value::Number(_)) => anyhow::bail!("field {wanted} is a number"),
-    }
-}
-
-/// Returns the value in a `RangeResponse { kvs = 2: KeyValue { value = 5 } }`; `None` if the key does not exist.
-pub fn range_value(response: &[u8]) -> anyhow::Result<Option<&[u8]>> {
-    match find(response, 2)? {
-        None => Ok(None),
-        Some(Value::Bytes(pair)) => bytes(pair, 5).map(Some),
-        Some(Value::Number(_)) => anyhow::bail!("invalid range response"),
-    }
-}
-
-/// A key, and the revision of its last change.
-pub struct Pair<'a> {
-    pub key: &'a [u8],
-    pub revision: u64,
-}
-
-/// Decodes a `RangeResponse { kvs = 2: KeyValue { key = 1, mod_revision = 3 } }`.
-pub fn pairs(mut response: &[u8]) -> anyhow::Result<Vec<Pair<'_>>> {
-    let mut pairs = Vec::new();
-    while let Some(found) = field(&mut response)? {
-        if let (2, Value::Bytes(pair)) = found {
-            pairs.push(Pair { key: bytes(pair, 1)?, revision: number(pair, 3)? });
-        }
-    }
-    Ok(pairs)
-}
-
-/// The outcome of an [`update_request`].
-pub struct Update {
+/// The response to [`TxnRequest::update`].
+#[derive(Message)]
+pub struct TxnResponse {
+    #[prost(message, required, tag = 1)]
+    header: ResponseHeader,
+    #[prost(bool, tag = 2)]
     pub succeeded: bool,
-    /// The revision of the last change of the key.
-    pub revision: u64,
+    #[prost(message, required, tag = 3)]
+    response: ResponseOp,
 }
 
-/// Decodes a `TxnResponse { header = 1: ResponseHeader { revision = 3 }, succeeded = 2, responses = 3 }`.
-pub fn update(response: &[u8]) -> anyhow::Result<Update> {
-    if number(response, 2)? == 1 {
-        return Ok(Update { succeeded: true, revision: number(bytes(response, 1)?, 3)? });
+impl TxnResponse {
+    /// Returns the revision of the last change of the key.
+    pub fn revision(&self) -> anyhow::Result<i64> {
+        if self.succeeded {
+            return Ok(self.header.revision);
+        }
+        Ok(self.response.range.kvs.last().context("an existing key was not found")?.mod_revision)
     }
-    let found = pairs(bytes(bytes(response, 3)?, 1)?)?.pop().context("an existing key was not found")?;
-    Ok(Update { succeeded: false, revision: found.revision })
 }
 
-/// Decodes a `WatchResponse { created = 3, canceled = 4 }`.
-pub fn is_created(response: &[u8]) -> anyhow::Result<bool> {
-    Ok(number(response, 3)? == 1 && number(response, 4)? == 0)
+#[derive(Message)]
+pub struct WatchCreateRequest {
+    #[prost(bytes, tag = 1)]
+    pub key: Vec<u8>,
 }
 
-/// Decodes a `WatchResponse { events = 11 }`.
-pub fn has_event(response: &[u8]) -> anyhow::Result<bool> {
-    Ok(find(response, 11)?.is_some())
+#[derive(Message)]
+pub struct WatchRequest {
+    #[prost(message, required, tag = 1)]
+    pub create: WatchCreateRequest,
 }
 
-/// The status of a member.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Status {
-    pub member: u64,
+#[derive(Message)]
+pub struct WatchResponse {
+    #[prost(bool, tag = 3)]
+    pub created: bool,
+    #[prost(bool, tag = 4)]
+    pub canceled: bool,
+    /// Their contents are skipped.
+    #[prost(message, repeated, tag = 11)]
+    pub events: Vec<()>,
+}
+
+#[derive(Message)]
+pub struct StatusResponse {
+    #[prost(message, required, tag = 1)]
+    pub header: ResponseHeader,
     /// The member ID of the leader; 0 if unknown.
+    #[prost(uint64, tag = 4)]
     pub leader: u64,
-}
-
-/// Decodes a `StatusResponse { header = 1: ResponseHeader { member_id = 2 }, leader = 4 }`
-pub fn status(response: &[u8]) -> anyhow::Result<Status> {
-    Ok(Status { member: number(bytes(response, 1)?, 2)?, leader: number(response, 4)? })
 }
 
 #[cfg(test)]
@@ -208,33 +168,38 @@ mod tests {
 
     #[test]
     fn requests_are_encoded_correctly() {
-        let mut out = BytesMut::new();
-        put_request(&mut out, b"k1", &[b'v'; 256]);
-        assert_eq!(&out[..7], b"\x0a\x02k1\x12\x80\x02");
-        assert_eq!(out.len(), 7 + 256);
-        out.clear();
-        range_request(&mut out, b"k1");
-        assert_eq!(&out[..], b"\x0a\x02k1");
+        let put = PutRequest::new(b"k1", &[b'v'; 256]).encode_to_vec();
+        assert_eq!(&put[..7], b"\x0a\x02k1\x12\x80\x02");
+        assert_eq!(put.len(), 7 + 256);
+        assert_eq!(RangeRequest::get(b"k1").encode_to_vec(), b"\x0a\x02k1");
+        assert_eq!(
+            TxnRequest::update(b"k", 7, b"v").encode_to_vec(),
+            b"\x0a\x07\x10\x02\x1a\x01k\x30\x07\x12\x08\x12\x06\x0a\x01k\x12\x01v\x1a\x05\x0a\x03\x0a\x01k"
+        );
     }
 
     #[test]
     fn the_value_of_a_range_is_found_among_other_fields() {
+        let value =
+            |response: &[u8]| RangeResponse::decode(response).map(|mut range| Some(range.kvs.pop()?.value));
         // header { revision: 300 }, kvs { key: "k", mod_revision: 7, value: "abc" }, count: 1
         let response = b"\x0a\x03\x18\xac\x02\x12\x0a\x0a\x01k\x18\x07\x2a\x03abc\x20\x01";
-        assert_eq!(range_value(response).expect("complete"), Some(&b"abc"[..]));
-        assert_eq!(range_value(b"\x0a\x03\x18\xac\x02").expect("complete"), None);
+        assert_eq!(value(response).expect("complete"), Some(b"abc".to_vec()));
+        assert_eq!(value(b"\x0a\x03\x18\xac\x02").expect("complete"), None);
         for cut in 1..response.len() - 2 {
-            let found = range_value(&response[..cut]);
+            let found = value(&response[..cut]);
             assert!(!matches!(found, Ok(Some(_))), "cut at {cut}: {found:?}");
         }
     }
 
     #[test]
     fn a_status_names_the_member_and_its_leader() {
+        let status = |response: &[u8]| {
+            StatusResponse::decode(response).map(|status| (status.header.member_id, status.leader))
+        };
         // header { member_id: 5 }, version: "3", leader: 9
-        let response = b"\x0a\x02\x10\x05\x12\x013\x20\x09";
-        assert_eq!(status(response).expect("complete"), Status { member: 5, leader: 9 });
-        assert_eq!(status(b"\x0a\x02\x10\x05").expect("complete").leader, 0);
+        assert_eq!(status(b"\x0a\x02\x10\x05\x12\x013\x20\x09"), Ok((5, 9)));
+        assert_eq!(status(b"\x0a\x02\x10\x05"), Ok((5, 0)));
         assert!(status(&[0xff; 11]).is_err());
     }
 }

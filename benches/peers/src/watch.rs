@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::etcd::{Etcd, leader, print_median};
 use crate::grpc::{Connection, Stream, uri};
 use crate::load::Client;
-use crate::protobuf;
+use crate::protobuf::{WatchCreateRequest, WatchRequest, WatchResponse};
 
 const KEY: &[u8] = b"watched";
 /// The watchers of a connection share one stream, as with etcd's Go client.
@@ -34,11 +34,12 @@ pub async fn run(
         let count = WATCHERS_PER_CONNECTION.min(watchers - number * WATCHERS_PER_CONNECTION);
         let mut connection = Connection::open(endpoint).await?;
         for _ in 0..count {
-            connection.push(|out| protobuf::watch_request(out, KEY));
+            connection.push(&WatchRequest { create: WatchCreateRequest { key: KEY.to_vec() } });
         }
         let mut stream = connection.stream(&uri).await?;
         for _ in 0..count {
-            anyhow::ensure!(protobuf::is_created(&stream.next().await?)?, "a watcher was not created");
+            let WatchResponse { created, canceled, .. } = stream.next().await?;
+            anyhow::ensure!(created && !canceled, "a watcher was not created");
         }
         spawn_local(follow(stream, count, sender.clone()));
     }
@@ -62,7 +63,8 @@ pub async fn run(
 async fn follow(mut stream: Stream, watchers: u64, arrivals: UnboundedSender<anyhow::Result<Instant>>) {
     let mut next = async || {
         for _ in 0..watchers {
-            anyhow::ensure!(protobuf::has_event(&stream.next().await?)?, "a response has no event");
+            let WatchResponse { events, .. } = stream.next().await?;
+            anyhow::ensure!(!events.is_empty(), "a response has no event");
         }
         Ok(Instant::now())
     };
