@@ -254,6 +254,44 @@ pub struct ShardStatus {
     pub is_closed: bool,
 }
 
+impl ShardStatus {
+    /// Returns the role; `None` for one that a later release has added.
+    pub(crate) fn known_role(&self) -> Option<ReplicaRole> {
+        ReplicaRole::NAMES.iter().find(|(_, name)| *name == self.role).map(|(role, _)| *role)
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.known_role() == Some(ReplicaRole::Leader)
+    }
+}
+
+/// The values of [`ShardStatus::role`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplicaRole {
+    Leader,
+    Follower,
+    Candidate,
+    PreCandidate,
+    Learner,
+    Restarting,
+}
+
+impl ReplicaRole {
+    /// Each role with its name in the protocol, in the order of the variants.
+    const NAMES: [(ReplicaRole, &str); 6] = [
+        (ReplicaRole::Leader, "leader"),
+        (ReplicaRole::Follower, "follower"),
+        (ReplicaRole::Candidate, "candidate"),
+        (ReplicaRole::PreCandidate, "pre-candidate"),
+        (ReplicaRole::Learner, "learner"),
+        (ReplicaRole::Restarting, "restarting"),
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        Self::NAMES[self as usize].1
+    }
+}
+
 impl NodeStatus {
     /// Returns the committed memberships that the replicas of the node know.
     pub(crate) fn committed_members(&self) -> impl Iterator<Item = CommittedMembers> {

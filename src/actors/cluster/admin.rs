@@ -23,7 +23,9 @@ use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Frozen;
 use crate::logic::kv::op::{Outcome, Revision};
-use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus, ShardStatus};
+use crate::messages::admin::{
+    ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus, ReplicaRole, ShardStatus,
+};
 use crate::messages::client::{Answer, RequestBody, ServerError};
 use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::faults::LinkFaults;
@@ -177,7 +179,7 @@ impl Admin {
             let ports = ports.ok_or(ServerError::NoSuchShard)?;
             let peer = ports.peer.ask(ObservePeer, TIMEOUT).await;
             let peer = peer.map_err(|_| ServerError::NotLeader { leader: None })?;
-            if peer.status.role != "leader" {
+            if !peer.status.is_leader() {
                 return Err(ServerError::NotLeader { leader: peer.status.leader });
             }
             if to == Some(me) {
@@ -290,8 +292,11 @@ async fn status(spec: AdminSpec) -> NodeStatus {
 async fn shard_status(ports: &ShardPorts) -> ShardStatus {
     let peer = ports.peer.ask(ObservePeer, TIMEOUT).await;
     let applier = ports.applier.ask(ObserveApplier, TIMEOUT).await;
-    let restarting =
-        || ShardStatus { shard: ports.shard, role: "restarting".to_owned(), ..ShardStatus::default() };
+    let restarting = || ShardStatus {
+        shard: ports.shard,
+        role: ReplicaRole::Restarting.name().to_owned(),
+        ..ShardStatus::default()
+    };
     let mut status = peer.map_or_else(|_| restarting(), |peer| peer.status);
     if let Ok(Some(applier)) = applier {
         status.applied = applier.applied;

@@ -119,7 +119,7 @@ impl ControllerSpec {
     async fn check_leads(&self) -> Result<(), ServerError> {
         let peer = self.peer.ask(ObservePeer, TIMEOUT).await;
         match peer {
-            Ok(peer) if peer.status.role == "leader" => Ok(()),
+            Ok(peer) if peer.status.is_leader() => Ok(()),
             Ok(peer) => Err(ServerError::NotLeader { leader: peer.status.leader }),
             // This node has no replica of the shard, or the replica is restarting.
             Err(_) => {

@@ -95,7 +95,7 @@ impl CoordinatorActor {
     }
 
     fn handle_status(&mut self, status: Option<ReplicaStatus>, ctx: &mut Context<Self>) {
-        self.leads = status.as_ref().is_some_and(|status| status.status.role == "leader");
+        self.leads = status.as_ref().is_some_and(|status| status.status.is_leader());
         self.leader = status.and_then(|status| status.status.leader);
         if !self.leads {
             self.step_down("this node is no longer the leader");

@@ -43,7 +43,7 @@ async fn advance(shards: &[ShardPorts], router: &Router, terms: &mut BTreeMap<Sh
         if !others_have_majority(&peer, router.me().node, &connected) {
             continue;
         }
-        let leads = peer.status.role == "leader";
+        let leads = peer.status.is_leader();
         if leads && *terms.entry(shard.shard).or_insert(peer.status.term) < peer.status.term {
             // Leadership came back, because the other nodes are stopping, too.
             continue;

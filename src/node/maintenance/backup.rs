@@ -28,7 +28,7 @@ use crate::logic::features::HISTORY;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Lifetime, Op, Range, Revision};
 use crate::logic::kv::quoted;
-use crate::messages::admin::NodeStatus;
+use crate::messages::admin::{NodeStatus, ReplicaRole};
 use crate::messages::backup::{ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, Part, SavedKey, ShardSaver};
 use crate::node::monitoring::cluster_status;
 
@@ -238,7 +238,11 @@ async fn replica(
             cluster_status::ask_all(client, &nodes, status).await;
         let replicas = cluster_status::shards(&asked).into_iter().filter(|(_, status)| status.shard == shard);
         let best = replicas.min_by_key(|(node, status)| {
-            (tried.contains(node), status.role != "follower", std::cmp::Reverse(status.applied))
+            (
+                tried.contains(node),
+                status.known_role() != Some(ReplicaRole::Follower),
+                std::cmp::Reverse(status.applied),
+            )
         });
         if let Some((node, status)) = best {
             down.extend(asked.iter().filter(|asked| asked.answer.is_err()).map(|asked| asked.node));

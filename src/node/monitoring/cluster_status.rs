@@ -10,7 +10,7 @@ use crate::logic::capacity::{common_limit, size_text};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{Index, NodeId, ShardId};
-use crate::messages::admin::{NodeStatus, ShardStatus};
+use crate::messages::admin::{NodeStatus, ReplicaRole, ShardStatus};
 
 /// The response of one node.
 pub struct NodeResponse<T> {
@@ -55,7 +55,7 @@ pub fn shards(asked: &[NodeResponse<NodeStatus>]) -> Vec<(NodeId, &ShardStatus)>
 
 /// Returns the leader of each shard that has one, with the node on which it runs.
 pub fn leaders(asked: &[NodeResponse<NodeStatus>]) -> BTreeMap<ShardId, (NodeId, &ShardStatus)> {
-    let led = shards(asked).into_iter().filter(|(_, shard)| shard.role == "leader");
+    let led = shards(asked).into_iter().filter(|(_, shard)| shard.is_leader());
     led.map(|(node, shard)| (shard.shard, (node, shard))).collect()
 }
 
@@ -65,7 +65,7 @@ fn leaderless(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> V
     let all = shards(asked);
     let known = map.into_iter().flat_map(ClusterMap::all_shards);
     let mut ids: BTreeSet<ShardId> = all.iter().map(|(_, shard)| shard.shard).chain(known).collect();
-    ids.retain(|id| !all.iter().any(|(_, shard)| shard.shard == *id && shard.role == "leader"));
+    ids.retain(|id| !all.iter().any(|(_, shard)| shard.shard == *id && shard.is_leader()));
     ids.iter().map(ToString::to_string).collect()
 }
 
@@ -81,9 +81,9 @@ fn inactive_replicas(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
             if !leader.members.is_empty() && !leader.members.contains(&node) {
                 return None;
             }
-            let what = match &*shard.role {
-                "leader" | "follower" | "learner" => return None,
-                "restarting" => "is restarting",
+            let what = match shard.known_role() {
+                Some(ReplicaRole::Leader | ReplicaRole::Follower | ReplicaRole::Learner) => return None,
+                Some(ReplicaRole::Restarting) => "is restarting",
                 _ => "does not follow the leader",
             };
             Some(format!("{} on {node} {what}; see the log of {node}", shard.shard))
@@ -153,7 +153,7 @@ fn upgrade_note(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) ->
 /// Returns a note for each shard whose store is near its limit, which is the smallest of its members.
 fn nearly_full(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
     let all = shards(asked);
-    let led = all.iter().filter(|(_, shard)| shard.role == "leader");
+    let led = all.iter().filter(|(_, shard)| shard.is_leader());
     led.filter_map(|(_, leader)| {
         let members = all.iter().filter(|(_, shard)| shard.shard == leader.shard);
         let limits = members.filter_map(|(node, shard)| Some((*node, shard.limit?)));

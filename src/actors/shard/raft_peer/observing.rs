@@ -5,7 +5,7 @@ use actix::prelude::*;
 use super::RaftPeer;
 use crate::logic::ids::NodeId;
 use crate::logic::raft::{self, PeerMode, Role};
-use crate::messages::admin::ShardStatus;
+use crate::messages::admin::{ReplicaRole, ShardStatus};
 use crate::messages::shard::{ObservePeer, ReplicaStatus};
 
 impl RaftPeer {
@@ -17,7 +17,7 @@ impl RaftPeer {
         ReplicaStatus {
             status: ShardStatus {
                 shard: self.replica.shard,
-                role: role_name(&status).to_owned(),
+                role: role_of(&status).name().to_owned(),
                 leader: status.leader,
                 term: status.hard_state.term,
                 last: status.last.index,
@@ -57,13 +57,13 @@ impl RaftPeer {
     }
 }
 
-fn role_name(status: &raft::Status) -> &'static str {
+fn role_of(status: &raft::Status) -> ReplicaRole {
     match status.role {
-        Role::Leader => "leader",
-        Role::Candidate => "candidate",
-        Role::PreCandidate => "pre-candidate",
-        Role::Follower if status.membership.learners.contains(&status.id) => "learner",
-        Role::Follower => "follower",
+        Role::Leader => ReplicaRole::Leader,
+        Role::Candidate => ReplicaRole::Candidate,
+        Role::PreCandidate => ReplicaRole::PreCandidate,
+        Role::Follower if status.membership.learners.contains(&status.id) => ReplicaRole::Learner,
+        Role::Follower => ReplicaRole::Follower,
     }
 }
 

@@ -5,6 +5,7 @@ use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 use super::AppState;
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
+use crate::logic::mapreduce::coordinator::JobState;
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
 use crate::net::router::Router;
@@ -17,7 +18,7 @@ pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
     let status = state.client.status(state.shared.node).await?;
     let tree = state.client.tree(state.shared.node).await?;
     let system = state.shared.router.map().map(|map| map.system_shard());
-    let leads = status.shards.iter().any(|shard| Some(shard.shard) == system && shard.role == "leader");
+    let leads = status.shards.iter().any(|shard| Some(shard.shard) == system && shard.is_leader());
     // Only one node reports the jobs, so that they are not counted several times.
     let jobs = if leads { state.client.jobs().await.unwrap_or_default() } else { Vec::new() };
     let metrics = Metrics(Registry::new());
@@ -89,7 +90,7 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     };
     let is = |yes: bool| f64::from(u8::from(yes));
     gauge("quorate_shard_leader", "1 if this node is the leader of the shard.", &|shard| {
-        is(shard.role == "leader")
+        is(shard.is_leader())
     });
     gauge("quorate_shard_has_leader", "1 if this node knows the leader of the shard.", &|shard| {
         is(shard.leader.is_some())
@@ -186,7 +187,7 @@ fn actors(metrics: &Metrics, root: &ActorStatus) {
 }
 
 fn tasks(metrics: &Metrics, jobs: &[JobSummary]) {
-    let running: Vec<_> = jobs.iter().filter(|job| job.status.state.name() == "running").collect();
+    let running: Vec<_> = jobs.iter().filter(|job| matches!(job.status.state, JobState::Running)).collect();
     let values = [("map", "running"), ("map", "waiting"), ("reduce", "running"), ("reduce", "waiting")];
     let values = values.map(|(phase, state)| {
         let count = running.iter().map(|job| {

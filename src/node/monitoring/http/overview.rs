@@ -76,9 +76,9 @@ fn overview(
     });
     let replicas = shards(asked);
     let leader_of = |shard: ShardId| {
-        replicas.iter().find(|(_, status)| status.shard == shard && status.role == "leader").copied()
+        replicas.iter().find(|(_, status)| status.shard == shard && status.is_leader()).copied()
     };
-    let locks = replicas.iter().filter(|(_, status)| status.role == "leader").flat_map(|(_, status)| {
+    let locks = replicas.iter().filter(|(_, status)| status.is_leader()).flat_map(|(_, status)| {
         status.locks.iter().map(|(name, lock)| {
             json!({"name": name, "owner": lock.owner, "token": lock.token, "waiting": lock.waiting})
         })
