@@ -134,6 +134,21 @@ const FORBIDDEN_EVERYWHERE: &[&str] = &[
 /// Leftovers of development.
 const LEFTOVERS: &[&str] = &["dbg!(", "todo!(", "unimplemented!(", "FIXME", "#[ignore"];
 
+/// The ways to compare a text with a literal.
+const COMPARISONS: &[&str] = &[
+    "== ",
+    "!= ",
+    ".contains(",
+    ".starts_with(",
+    ".ends_with(",
+    ".strip_prefix(",
+    ".strip_suffix(",
+    ".split_once(",
+];
+
+/// Words that clap, OpenSSL and zstd write, and do not offer in another form.
+const FOREIGN_WORDS: &[&str] = &["error: ", "Proc-Type: 4,ENCRYPTED", "requires too much memory"];
+
 const MAX_WIDTH: usize = 120;
 
 /// Limits of the store that no configuration key changes.
@@ -390,6 +405,31 @@ fn cores_are_pure() {
             let line = PURE.iter().fold(line.clone(), |line, pure| line.replace(pure, ""));
             for word in IMPURE.iter().filter(|word| line.contains(**word)) {
                 problems.push(format!("{}:{}: a pure core must not use {word}", source.name, number + 1));
+            }
+        }
+    }
+    report(problems);
+}
+
+/// Messages may be reworded, so a caller that tells errors apart needs a variant or a field.
+#[test]
+fn nothing_is_compared_with_the_words_of_a_message() {
+    let is_words = |text: &str| {
+        text.contains(' ') && text.as_bytes().windows(2).any(|pair| pair.iter().all(u8::is_ascii_lowercase))
+    };
+    let mut problems = Vec::new();
+    for source in library_files().iter().filter(|s| !is_test_file(s)) {
+        for (number, line) in source.code.iter().enumerate() {
+            let parts: Vec<&str> = line.split('"').collect();
+            for [code, literal] in parts.as_chunks().0 {
+                let is_compared = COMPARISONS.iter().any(|comparison| code.ends_with(comparison));
+                if is_compared && is_words(literal) && !FOREIGN_WORDS.contains(literal) {
+                    problems.push(format!(
+                        "{}:{}: decides by the words {literal:?}",
+                        source.name,
+                        number + 1
+                    ));
+                }
             }
         }
     }
