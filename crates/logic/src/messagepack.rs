@@ -3,11 +3,14 @@
 //! It decodes what `rmp-serde` writes, from a complete slice, and supports nothing that the protocol does not use.
 //! The decoder of `rmp-serde` would work as well, but it is compiled again for every type: it was a quarter of the
 //! machine code of this program. Here only a few lines are generic, and the parser is compiled once.
+//!
+//! Keep it so. Each method of a visitor that this file calls is compiled for hundreds of types, so structs, enums and
+//! collections get only the calls that they can accept, and all else is a function without type parameters.
 
 use std::fmt::Display;
 
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{self, Deserialize, DeserializeSeed, IntoDeserializer, Visitor};
+use serde::de::value::BorrowedBytesDeserializer;
+use serde::de::{self, Deserialize, DeserializeSeed, Expected, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
 use thiserror::Error;
 
@@ -20,18 +23,22 @@ const MAX_MESSAGE: usize = 512;
 /// Why the bytes are not a value of the expected type.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
-pub struct DecodeError(String);
+pub struct DecodeError(
+    // A single pointer, so that most results of the decoder fit in registers.
+    #[allow(clippy::box_collection)] Box<String>,
+);
 
 impl DecodeError {
     #[cold]
     fn new(text: &str) -> Self {
-        DecodeError(text.to_owned())
+        DecodeError(Box::new(text.chars().filter(|c| !c.is_control()).take(MAX_MESSAGE).collect()))
     }
 }
 
 impl de::Error for DecodeError {
+    #[cold]
     fn custom<T: Display>(message: T) -> Self {
-        DecodeError(message.to_string().chars().filter(|c| !c.is_control()).take(MAX_MESSAGE).collect())
+        DecodeError::new(&message.to_string())
     }
 }
 
@@ -79,7 +86,26 @@ impl<'de> Token<'de> {
             Token::Array(_) => "an array",
             Token::Map(_) => "a map",
         };
-        DecodeError(format!("found {found}, expected {wanted}"))
+        DecodeError::new(&format!("found {found}, expected {wanted}"))
+    }
+
+    /// Returns the error that a visitor would return for this token.
+    #[cold]
+    fn unexpected(self, expected: &dyn Expected) -> DecodeError {
+        let found = match self {
+            Token::Nil => Unexpected::Unit,
+            Token::Bool(value) => Unexpected::Bool(value),
+            Token::Unsigned(number) => Unexpected::Unsigned(number),
+            Token::Signed(number) => Unexpected::Signed(number),
+            Token::Float(number) => Unexpected::Float(number),
+            Token::Text(bytes) => {
+                std::str::from_utf8(bytes).map_or(Unexpected::Bytes(bytes), Unexpected::Str)
+            }
+            Token::Bytes(bytes) => Unexpected::Bytes(bytes),
+            Token::Array(_) => Unexpected::Seq,
+            Token::Map(_) => Unexpected::Map,
+        };
+        de::Error::invalid_type(found, expected)
     }
 }
 
@@ -137,7 +163,7 @@ impl<'de> Decoder<'de> {
             0xde | 0xdf => Token::Map(self.length(2 << (marker - 0xde))?),
             0xe0..=0xff => Token::Signed((marker as i8).into()),
             0xc1 | 0xc7..=0xc9 | 0xd4..=0xd8 => {
-                return Err(DecodeError(format!("unsupported type byte 0x{marker:02x}")));
+                return Err(DecodeError::new(&format!("unsupported type byte 0x{marker:02x}")));
             }
         })
     }
@@ -168,21 +194,62 @@ impl<'de> Decoder<'de> {
         Ok(())
     }
 
-    /// Passes the next `count` elements or map entries to `visit`, which must read all of them.
+    /// Begins an array or a map. [`leave`](Self::leave) ends it.
+    fn enter(&mut self) -> Result<(), DecodeError> {
+        self.depth = self.depth.checked_sub(1).ok_or_else(|| DecodeError::new("nested too deeply"))?;
+        Ok(())
+    }
+
+    fn leave(&mut self, unread: usize) -> Result<(), DecodeError> {
+        self.depth += 1;
+        match unread {
+            0 => Ok(()),
+            _ => Err(DecodeError::new(&format!("{unread} more elements than expected"))),
+        }
+    }
+
+    /// Enters the next value if it has one of these shapes. Returns its shape and its number of elements.
+    fn open(&mut self, shapes: &[Shape], expected: &dyn Expected) -> Result<(Shape, usize), DecodeError> {
+        let header = match self.next()? {
+            Token::Array(count) if shapes.contains(&Shape::Array) => (Shape::Array, count),
+            Token::Map(count) if shapes.contains(&Shape::Map) => (Shape::Map, count),
+            other => return Err(other.unexpected(expected)),
+        };
+        self.enter()?;
+        Ok(header)
+    }
+
+    /// Reads the name of a variant, and enters the map that has its contents, if there is one.
+    fn variant(&mut self) -> Result<Variant<'_, 'de>, DecodeError> {
+        match self.next()? {
+            Token::Map(1) => {
+                self.enter()?;
+                Ok(Variant { name: self.name()?, has_contents: true, decoder: self })
+            }
+            Token::Map(count) => Err(de::Error::invalid_length(count, &"a map with a single variant")),
+            name => Ok(Variant { name: name.text()?.as_bytes(), has_contents: false, decoder: self }),
+        }
+    }
+
+    /// Passes the `count` elements of the array or map that was entered to `visit`, which must read all of them.
     fn elements<T>(
         &mut self,
         count: usize,
         visit: impl FnOnce(&mut Elements<'_, 'de>) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
-        self.depth = self.depth.checked_sub(1).ok_or_else(|| DecodeError::new("nested too deeply"))?;
         let mut elements = Elements { decoder: self, left: count };
-        let value = visit(&mut elements)?;
-        if elements.left > 0 {
-            return Err(DecodeError(format!("{} more elements than expected", elements.left)));
+        let value = visit(&mut elements);
+        if value.is_ok() {
+            elements.decoder.leave(elements.left)?;
         }
-        self.depth += 1;
-        Ok(value)
+        value
     }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Shape {
+    Array,
+    Map,
 }
 
 impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
@@ -204,15 +271,56 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
                 Err(_) => visitor.visit_borrowed_bytes(bytes),
             },
             Token::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
-            Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
-            Token::Map(count) => self.elements(count, |entries| visitor.visit_map(entries)),
+            Token::Array(count) => {
+                self.enter()?;
+                self.elements(count, |elements| visitor.visit_seq(elements))
+            }
+            Token::Map(count) => {
+                self.enter()?;
+                self.elements(count, |entries| visitor.visit_map(entries))
+            }
         }
     }
 
-    // Structs are arrays, or maps with the field names as keys.
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit unit_struct seq tuple
-        tuple_struct map struct
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit unit_struct
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        let (_, count) = self.open(&[Shape::Array], &visitor)?;
+        self.elements(count, |elements| visitor.visit_seq(elements))
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, DecodeError> {
+        self.deserialize_seq(visitor)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: usize,
+        visitor: V,
+    ) -> Result<V::Value, DecodeError> {
+        self.deserialize_seq(visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        let (_, count) = self.open(&[Shape::Map], &visitor)?;
+        self.elements(count, |entries| visitor.visit_map(entries))
+    }
+
+    /// A struct is an array, or a map with the field names as keys.
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, DecodeError> {
+        let (shape, count) = self.open(&[Shape::Array, Shape::Map], &visitor)?;
+        self.elements(count, |fields| match shape {
+            Shape::Array => visitor.visit_seq(fields),
+            Shape::Map => visitor.visit_map(fields),
+        })
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
@@ -244,12 +352,10 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        match self.next()? {
-            Token::Map(count) => {
-                self.elements(count, |variant| visitor.visit_enum(MapAccessDeserializer::new(variant)))
-            }
-            name => visitor.visit_enum(name.text()?.into_deserializer()),
-        }
+        let depth = self.depth;
+        let value = visitor.visit_enum(self.variant()?);
+        self.depth = depth;
+        value
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
@@ -276,6 +382,7 @@ impl Elements<'_, '_> {
 impl<'de> de::SeqAccess<'de> for &mut Elements<'_, 'de> {
     type Error = DecodeError;
 
+    #[inline(never)]
     fn next_element_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
@@ -291,8 +398,59 @@ impl<'de> de::MapAccess<'de> for &mut Elements<'_, 'de> {
         if self.take() { seed.deserialize(&mut *self.decoder).map(Some) } else { Ok(None) }
     }
 
+    #[inline(never)]
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
         seed.deserialize(&mut *self.decoder)
+    }
+}
+
+/// A variant of an enum whose name has been read.
+struct Variant<'a, 'de> {
+    decoder: &'a mut Decoder<'de>,
+    name: &'de [u8],
+    has_contents: bool,
+}
+
+impl<'a, 'de> Variant<'a, 'de> {
+    fn contents(self, expected: &dyn Expected) -> Result<&'a mut Decoder<'de>, DecodeError> {
+        match self.has_contents {
+            true => Ok(self.decoder),
+            false => Err(de::Error::invalid_type(Unexpected::UnitVariant, expected)),
+        }
+    }
+}
+
+impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
+    type Error = DecodeError;
+    type Variant = Self;
+
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), DecodeError> {
+        Ok((seed.deserialize(BorrowedBytesDeserializer::<DecodeError>::new(self.name))?, self))
+    }
+}
+
+impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
+    type Error = DecodeError;
+
+    fn unit_variant(self) -> Result<(), DecodeError> {
+        if self.has_contents { <()>::deserialize(self.decoder) } else { Ok(()) }
+    }
+
+    #[inline(never)]
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, DecodeError> {
+        seed.deserialize(self.contents(&"newtype variant")?)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, DecodeError> {
+        de::Deserializer::deserialize_seq(self.contents(&"tuple variant")?, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, DecodeError> {
+        de::Deserializer::deserialize_struct(self.contents(&"struct variant")?, "", fields, visitor)
     }
 }
 
@@ -400,6 +558,38 @@ mod tests {
             assert_eq!(text.len(), MAX_MESSAGE, "{text}");
             assert!(text.contains("bccc") && !text.contains(char::is_control), "{text}");
         }
+    }
+
+    #[test]
+    fn a_value_of_another_shape_is_rejected() {
+        fn error<T: for<'de> Deserialize<'de> + std::fmt::Debug>(value: impl Serialize) -> String {
+            let bytes = rmp_serde::to_vec_named(&value).expect("it can be written");
+            from_slice::<T>(&bytes).unwrap_err().to_string()
+        }
+        let one = |name| BTreeMap::from([(name, 1)]);
+        assert_eq!(error::<Everything>(7), "invalid type: integer `7`, expected struct Everything");
+        assert_eq!(error::<Vec<u8>>(one("a")), "invalid type: map, expected a sequence");
+        assert_eq!(error::<BTreeMap<u8, u8>>([1, 2]), "invalid type: sequence, expected a map");
+        assert_eq!(error::<(u8, u8)>([1, 2, 3]), "1 more elements than expected");
+        assert_eq!(error::<Kind>("Newtype"), "invalid type: unit variant, expected newtype variant");
+        assert_eq!(error::<Kind>(one("Unit")), "invalid type: integer `1`, expected unit");
+        let two = BTreeMap::from([("Newtype", 1), ("Unit", 2)]);
+        assert_eq!(error::<Kind>(two), "invalid length 2, expected a map with a single variant");
+    }
+
+    #[test]
+    fn variants_count_as_nesting_only_while_they_are_read() {
+        #[derive(Debug, Deserialize)]
+        enum Nested {
+            End,
+            In(#[allow(dead_code, reason = "only its depth matters")] Box<Nested>),
+        }
+        let nested = |depth: usize| [b"\x81\xa2In".repeat(depth), b"\xa3End".to_vec()].concat();
+        assert!(from_slice::<Nested>(&nested(MAX_DEPTH)).is_ok());
+        let error = from_slice::<Nested>(&nested(MAX_DEPTH + 1)).unwrap_err();
+        assert_eq!(error, DecodeError::new("nested too deeply"));
+        let many = vec![Kind::Newtype(1); 2 * MAX_DEPTH];
+        assert_eq!(from_slice(&rmp_serde::to_vec(&many).expect("it can be written")), Ok(many));
     }
 
     #[test]
