@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
+
 use super::text::parse_duration;
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
@@ -177,6 +179,22 @@ impl ClusterArgs {
         target: &Target,
         work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
+        let mut result = None;
+        let slot = &mut result;
+        let work = async move |client: Client| {
+            *slot = Some(work(&client).await);
+            client
+        };
+        self.run_boxed(target, Box::new(|client| Box::pin(work(client))))?;
+        result.expect("the work has ended")
+    }
+
+    /// The part of [`run_at`](Self::run_at) that would otherwise be compiled again for each of forty commands.
+    fn run_boxed<'a>(
+        &self,
+        target: &Target,
+        work: Box<dyn FnOnce(Client) -> LocalBoxFuture<'a, Client> + 'a>,
+    ) -> Result<(), Failure> {
         // A single thread runs the command, the client and its connections, which saves switches between threads.
         actix::System::new().block_on(async {
             let mut client = target.client(self.timeout, self.stateless).await?;
@@ -186,9 +204,8 @@ impl ClusterArgs {
             if let Some(prefix) = &self.namespace {
                 client = client.with_key_prefix(prefix.as_str());
             }
-            let result = work(&client).await;
-            close(client).await;
-            result
+            close(work(client).await).await;
+            Ok(())
         })
     }
 

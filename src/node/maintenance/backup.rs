@@ -28,6 +28,7 @@ use crate::logic::features::HISTORY;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Lifetime, Op, Range, Revision};
 use crate::logic::kv::quoted;
+use crate::logic::messagepack;
 use crate::messages::admin::{NodeStatus, ReplicaRole};
 use crate::messages::backup::{ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, Part, SavedKey, ShardSaver};
 use crate::node::monitoring::cluster_status;
@@ -332,7 +333,7 @@ impl<R: Read> Reader<R> {
         if xxh3_64(&body) != u64::from_le_bytes(sum) {
             return Err(BackupError::Damaged("checksum mismatch".to_owned()));
         }
-        rmp_serde::from_slice(&body).map_err(|error| BackupError::Damaged(error.to_string()))
+        messagepack::from_slice(&body).map_err(|error| BackupError::Damaged(error.to_string()))
     }
 }
 
