@@ -13,6 +13,7 @@ use crate::common::{Cluster, cluster_id, tail};
 use crate::raw_connection::*;
 use bytes::{BufMut, Bytes};
 use fastrand::Rng;
+use futures_util::future::join_all;
 use quorate::Client;
 use quorate::logic::features::NEWEST;
 use quorate::logic::ids::{NodeId, ShardId};
@@ -172,6 +173,23 @@ async fn attacks_on_all_ports_do_not_disturb_a_cluster() {
     check_cluster(&target, &client).await;
 }
 
+/// In the test above, a busy node reaches its timeout for writes before its queue is full.
+#[tokio::test]
+async fn a_client_that_fills_its_queue_with_unread_responses_is_dropped_and_logged() {
+    let cluster = Cluster::start(1, "[net]\nidle_timeout_ms = 60000\nqueue_bytes = 8388608\n");
+    cluster.client().await.put("large", vec![b'x'; 512 << 10]).await.expect("the put succeeds");
+    let requests = encode(&Packet::Request(request(1, read(Op::Get { key: "large".into() })))).repeat(200);
+    let mut raw = RawConnection::client(&cluster.addresses[0]).await;
+    let mut sent = 0;
+    while raw.try_send(&requests, Duration::from_secs(30)).await {
+        sent += 200;
+        assert!(sent < 1_000_000, "the node never closes the connection");
+    }
+    let is_warning =
+        |line: &str| line.contains("WARN") && line.contains("client does not read its responses");
+    cluster.wait_for("the warning", async || cluster.log().lines().any(is_warning).then_some(())).await;
+}
+
 async fn run_attacks(target: &mut AttackedCluster) {
     // These come first, because warnings are rate-limited: later attacks could suppress theirs.
     target.run("wrong handshakes", wrong_handshakes).await;
@@ -225,7 +243,7 @@ async fn check_cluster(target: &AttackedCluster, client: &Client) {
         "handshake timed out after 1s",
         "unexpected second handshake",
         "a client may not send Raft messages",
-        "client does not read its responses",
+        "write made no progress for 3s",
     ] {
         assert!(warned(what), "no warning says {what:?}\n{}", tail(&log, 60));
     }
@@ -708,11 +726,17 @@ async fn slow_handshakes(target: &mut AttackedCluster) -> String {
 /// Connects more clients than allowed. After they have left, the node must accept new ones.
 async fn excess_connections(target: &mut AttackedCluster) -> String {
     const CLIENTS: usize = MAX_CONNECTIONS + 150;
+    const WAVE: usize = 15;
     let (mut welcome, mut full, mut dropped) = (0, 0, 0);
     for address in target.cluster.addresses.clone() {
         let mut clients = Vec::new();
-        for _ in 0..CLIENTS {
-            let (raw, answer) = RawConnection::handshake(&address, client_hello("")).await;
+        // In waves, so that even a busy node is full before it drops the first clients as idle.
+        let mut answers = Vec::new();
+        for _ in 0..CLIENTS / WAVE {
+            let wave = (0..WAVE).map(|_| RawConnection::handshake(&address, client_hello("")));
+            answers.extend(join_all(wave).await);
+        }
+        for (raw, answer) in answers {
             match answer {
                 Some(Packet::Welcome(_)) => welcome += 1,
                 Some(Packet::Goodbye { reason, .. }) => {

@@ -16,7 +16,7 @@ use quorate::node::collect::CollectError;
 #[test]
 fn a_job_runs_on_all_nodes() {
     run_system(async {
-        let cluster = Embedded::start(3).await;
+        let cluster = Embedded::start_without_failovers(3).await;
         let input = text::files(cluster.path(), 6, 40_000);
         let client = cluster.client().await;
         let job = cluster.submit(&client, cluster.job("wc", &input, 4)).await;
@@ -273,7 +273,7 @@ fn many_lost_map_outputs_are_repeated_at_once() {
 #[test]
 fn many_damaged_map_outputs_are_repeated_at_once() {
     run_system(async {
-        let cluster = Embedded::start(2).await;
+        let cluster = Embedded::start_without_failovers(2).await;
         let input = text::files(cluster.path(), 90, 20);
         let client = cluster.client().await;
         for damage in ["changed", "truncated"] {
@@ -378,7 +378,7 @@ fn attempts_continue_when_the_coordinator_fails_repeatedly() {
 #[test]
 fn without_reducers_each_map_task_writes_an_output_file() {
     run_system(async {
-        let cluster = Embedded::start(3).await;
+        let cluster = Embedded::start_without_failovers(3).await;
         let input = text::files(cluster.path(), 4, 20_000);
         let client = cluster.client().await;
         let job = cluster.stream("tr a-z A-Z", "", &input, 0);

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::logic::ids::NodeId;
 use quorate::logic::mapreduce::coordinator::JobState;
@@ -20,6 +20,7 @@ use quorate::node::collect::{CollectError, collect};
 use quorate::node::config::{ClusterNode, Config};
 use quorate::{Client, ClientOptions};
 
+use crate::common::wait::wait_for;
 use crate::text;
 
 /// The nodes run on the current thread. Their tasks run on separate threads.
@@ -42,6 +43,16 @@ fn host(node: NodeId) -> String {
 impl Embedded {
     pub async fn start(count: u64) -> Embedded {
         Embedded::start_with(count, |_| ()).await
+    }
+
+    /// Starts nodes for a test that counts attempts or workers. If a busy machine pauses the test for an election
+    /// timeout, a new coordinator rightly assigns all tasks to the workers that report to it first.
+    pub async fn start_without_failovers(count: u64) -> Embedded {
+        Embedded::start_with(count, |config| {
+            config.raft.election_timeout_ms = 10_000;
+            config.mapreduce.worker_timeout_ms = 60_000;
+        })
+        .await
     }
 
     /// Starts nodes with a modified configuration.
@@ -68,12 +79,11 @@ impl Embedded {
         }
         let cluster = Embedded { network, config, nodes, dir };
         let client = cluster.client().await;
-        cluster
-            .wait_for("all workers", async || {
-                let workers = client.workers().await.ok()?;
-                (workers.len() as u64 == count).then_some(())
-            })
-            .await;
+        wait_for("all workers", async || {
+            let workers = client.workers().await.ok()?;
+            (workers.len() as u64 == count).then_some(())
+        })
+        .await;
         cluster
     }
 
@@ -133,7 +143,7 @@ impl Embedded {
     }
 
     pub async fn wait_until_ended(&self, client: &Client, job: JobId) -> JobState {
-        self.wait_for("the end of the job", async || {
+        wait_for("the end of the job", async || {
             let state = client.job(job).await.expect("the job exists").status.state;
             (state != JobState::Running).then_some(state)
         })
@@ -142,7 +152,7 @@ impl Embedded {
 
     /// Waits until no worker has any files of the job.
     pub async fn wait_until_deleted(&self, job: JobId) {
-        self.wait_for("the files of the job to be deleted", async || {
+        wait_for("the files of the job to be deleted", async || {
             let exists = self.config.cluster.nodes.iter().any(|node| {
                 let dir = self.config.data_dir(node.id).join("mapreduce");
                 dir.join(format!("job-{job}")).exists()
@@ -190,7 +200,7 @@ impl Embedded {
     }
 
     pub async fn leader(&self, client: &Client) -> NodeId {
-        self.wait_for("a leader", async || {
+        wait_for("a leader", async || {
             for node in &self.config.cluster.nodes {
                 let status = client.with_deadline(Duration::from_millis(500)).status(node.id).await;
                 if status.is_ok_and(|status| status.shards[0].role == "leader") {
@@ -221,17 +231,6 @@ impl Embedded {
     /// Disconnects two hosts.
     pub fn disconnect(&self, one: &str, other: &str) {
         self.network.partition(&[one], &[other], true);
-    }
-
-    async fn wait_for<T>(&self, what: &str, query: impl AsyncFn() -> Option<T>) -> T {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            if let Some(found) = query().await {
-                return found;
-            }
-            assert!(Instant::now() < deadline, "timed out waiting for {what}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
     }
 
     pub async fn stop(self) {
