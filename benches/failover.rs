@@ -42,6 +42,8 @@ window_s = 1
 [launcher]
 max_restarts = 1000
 backoff_max_ms = 100
+[storage]
+segment_bytes = "64MiB"
 [log]
 level = "warn"
 "#;

@@ -21,7 +21,7 @@ async fn main() {
     // Cargo adds `--bench`.
     let rounds = std::env::args().skip(1).find(|word| word != "--bench");
     let rounds = rounds.map_or(ROUNDS, |word| word.parse().expect("ROUNDS is a number"));
-    let cluster = Cluster::start(3, "[log]\nlevel = \"warn\"\n");
+    let cluster = Cluster::start(3, "[storage]\nsegment_bytes = \"64MiB\"\n[log]\nlevel = \"warn\"\n");
     println!("milliseconds ({rounds} rounds each)");
     println!("{:<24} {:>8} {:>8} {:>8}", "", "median", "p90", "max");
     show("free", free(&cluster.client().await, rounds).await);

@@ -23,7 +23,7 @@ use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;
 
-const CONFIG: &str = "[log]\nlevel = \"warn\"\n";
+const CONFIG: &str = "[storage]\nsegment_bytes = \"64MiB\"\n[log]\nlevel = \"warn\"\n";
 const CLIENTS: usize = 16;
 const PACE: Duration = Duration::from_millis(10);
 const LOADERS: usize = 8;

@@ -16,7 +16,7 @@ fn main() {
     // Cargo adds `--bench`.
     let pairs = std::env::args().skip(1).find(|word| word != "--bench");
     let pairs = pairs.map_or(PAIRS, |word| word.parse().expect("PAIRS is a number"));
-    let quiet = "[log]\nlevel = \"warn\"\n";
+    let quiet = "[storage]\nsegment_bytes = \"64MiB\"\n[log]\nlevel = \"warn\"\n";
     let (plain, secure) = (Cluster::start(3, quiet), Cluster::start_secure(3, quiet));
     println!("operations per second: without TLS, with TLS, ratio");
     for what in ["put", "get"] {

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
 
-use super::lock::wait_until;
+use crate::common::wait::block_until;
 use crate::common::{self, Reserved, binary, project_file, signal};
 
 #[test]
@@ -64,7 +64,7 @@ fn as_process_1_the_program_reaps_orphans_and_passes_on_signals_and_exit_codes()
     let mut command = contained();
     command.args(["node", "--config", "one.toml"]).current_dir(dir.path()).stderr(Stdio::null());
     let mut container = command.spawn().expect("it starts");
-    wait_until("the node", || std::net::TcpStream::connect(&reserved.addresses[0]).is_ok());
+    block_until("the node", || std::net::TcpStream::connect(&reserved.addresses[0]).is_ok());
     let init =
         std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", container.id())).expect("readable");
     assert!(signal(init.trim().parse().expect("one child"), libc::SIGTERM));

@@ -1,6 +1,6 @@
 //! Runs the commands against a live cluster, and checks their exact output and exit codes.
 //!
-//! Most checks share a cluster, so each uses its own keys.
+//! The checks of a sharded cluster share it, so each uses its own keys.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -87,26 +87,35 @@ impl Shell<'_> {
     }
 }
 
-#[test]
-fn the_commands_of_a_live_cluster() {
-    let cluster = Cluster::start(3, CONFIG);
-    let shell = Shell { cluster: &cluster };
-    single_keys(&shell);
-    conditions(&shell);
-    bytes_of_any_kind(&shell);
-    listings(&shell);
-    batches(&shell);
-    leases(&shell);
-    limits(&shell);
-    json_shapes(&shell);
-    closed_and_full_outputs(&shell);
-    consistency_levels(&shell);
-    status(&shell);
-    tree(&shell);
-    chaos_is_refused(&shell);
-    leadership_transfers(&shell);
-    unreachable(&shell);
+/// Makes a test of each of these functions, with a cluster of its own.
+macro_rules! on_a_cluster {
+    ($($check:ident),* $(,)?) => {
+        mod the_commands_of_a_live_cluster {
+            $(#[test]
+            fn $check() {
+                super::$check(&super::Shell { cluster: &super::Cluster::start(3, super::CONFIG) });
+            })*
+        }
+    };
 }
+
+on_a_cluster!(
+    single_keys,
+    conditions,
+    bytes_of_any_kind,
+    listings,
+    batches,
+    leases,
+    limits,
+    json_shapes,
+    closed_and_full_outputs,
+    consistency_levels,
+    status,
+    tree,
+    chaos_is_refused,
+    leadership_transfers,
+    unreachable
+);
 
 /// Commands for a single key, or for keys with a common tag, work as in a cluster with a single shard.
 #[test]

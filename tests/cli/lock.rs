@@ -5,14 +5,12 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::common::wait::block_until;
 use crate::common::{self, Cluster, signal};
 use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
-
-/// The time limit for every wait.
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn quorate(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = common::quorate(&cluster.addresses, args);
@@ -46,14 +44,6 @@ pub fn status(cluster: &Cluster, lock: &str) -> Value {
     let (code, stdout, stderr) = run(cluster, &["lock", lock, "--status", "--json"]);
     assert_eq!((code, &*stderr), (Some(0), ""));
     serde_json::from_str(&stdout).expect("JSON")
-}
-
-pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 #[test]
@@ -123,7 +113,7 @@ fn waiting_for_a_held_lock_is_optional(cluster: &Cluster) {
         assert!(stderr.starts_with("quorate: the lock \"held\" is held; "), "{stderr}");
     }
     let waiter = quorate(cluster, &["lock", "held", "--", "echo", "at last"]).spawn().expect("it starts");
-    wait_until("the queue", || status(cluster, "held")["waiting"] == 1);
+    block_until("the queue", || status(cluster, "held")["waiting"] == 1);
     let found = status(cluster, "held");
     assert_eq!(found["holder"]["owner"], "the first");
     // Revoking the lease passes the lock to the waiting client.
@@ -142,7 +132,7 @@ fn a_client_that_stops_waiting_leaves_the_queue_before_it_exits() {
     for (options, code) in [(&["--ttl", "60s", "--wait", "3s"][..], 1), (&["--ttl", "60s"], 130)] {
         let arguments = [&["lock", "slow"], options, &["--", "true"]].concat();
         let waiter = quorate(&cluster, &arguments).spawn().expect("it starts");
-        wait_until("the queue", || status(&cluster, "slow")["waiting"] == 1);
+        block_until("the queue", || status(&cluster, "slow")["waiting"] == 1);
         if code == 1 {
             std::thread::sleep(Duration::from_millis(2500));
         } else {
@@ -192,7 +182,7 @@ fn the_command_ends_with_a_killed_holder(cluster: &Cluster) {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
         stat.map_or(true, |stat| stat.contains(") Z "))
     };
-    wait_until("the end of the command", gone);
+    block_until("the end of the command", gone);
     assert_eq!(locked(cluster, "killed", &[], "true").0, Some(0));
 }
 
@@ -205,10 +195,10 @@ fn signals_are_forwarded(cluster: &Cluster) {
     // A waiting client leaves the queue on SIGINT.
     let (mut holder, _) = start_locked(cluster, "signals", &[], "echo begun; exec sleep 600");
     let waiter = quorate(cluster, &["lock", "signals", "--", "true"]).spawn().expect("it starts");
-    wait_until("the queue", || status(cluster, "signals")["waiting"] == 1);
+    block_until("the queue", || status(cluster, "signals")["waiting"] == 1);
     assert!(signal(waiter.id(), libc::SIGINT));
     assert_eq!(waiter.wait_with_output().expect("it ends").status.code(), Some(130));
-    wait_until("an empty queue", || status(cluster, "signals")["waiting"] == 0);
+    block_until("an empty queue", || status(cluster, "signals")["waiting"] == 0);
     assert!(signal(holder.id(), libc::SIGTERM));
     assert_eq!(holder.wait().expect("it ends").code(), Some(143));
 }

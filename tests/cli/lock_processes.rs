@@ -10,7 +10,8 @@ use std::ptr::{null, null_mut};
 
 use quorate::logic::ids::NodeId;
 
-use super::lock::{quorate, run, status, wait_until};
+use super::lock::{quorate, run, status};
+use crate::common::wait::block_until;
 use crate::common::{Cluster, binary, signal};
 
 /// Starts a plain descendant, an orphan in another session without an environment, and one that ignores SIGTERM. Each
@@ -63,7 +64,7 @@ impl Holder {
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        wait_until("the end of the holder", || state(self.child.id()) == Some('Z'));
+        block_until("the end of the holder", || state(self.child.id()) == Some('Z'));
         self.child.wait().expect("it has ended").code()
     }
 
@@ -98,7 +99,7 @@ fn the_next_holder_finds_no_process_of_one_that_got_a_signal() {
         let ids: Vec<String> = holder.processes.iter().map(u32::to_string).collect();
         let script = format!("for id in {}; do test ! -e /proc/$id || echo $id; done", ids.join(" "));
         let next = quorate(&cluster, &["lock", "job", "--", "sh", "-c", &script]).spawn().expect("it starts");
-        wait_until("the queue", || status(&cluster, "job")["waiting"] == 1);
+        block_until("the queue", || status(&cluster, "job")["waiting"] == 1);
         holder.signal(number);
         assert_eq!(holder.exit_code(), Some(128 + number));
         let output = next.wait_with_output().expect("it ends");
@@ -156,7 +157,7 @@ fn all_processes_stop_and_continue_with_the_holder() {
     let all: Vec<u32> = holder.processes.iter().copied().chain([holder.child.id()]).collect();
     for (number, expected) in [(libc::SIGTSTP, 'T'), (libc::SIGCONT, 'S'), (libc::SIGTTIN, 'T')] {
         holder.signal(number);
-        wait_until("the new state", || all.iter().all(|process| state(*process) == Some(expected)));
+        block_until("the new state", || all.iter().all(|process| state(*process) == Some(expected)));
     }
     // As `kill %1` does for a stopped job.
     holder.signal(libc::SIGTERM);

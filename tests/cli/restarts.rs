@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::common::wait::{block_until, with_details};
 use crate::common::{Cluster, Reserved, quorate, run, signal, tail};
 use serde_json::Value;
 
@@ -50,12 +51,8 @@ impl FaultyNode {
         tail(&self.0.log(), 60)
     }
 
-    fn wait_for(&self, what: &str, mut reached: impl FnMut() -> bool) {
-        let deadline = Instant::now() + TIMEOUT;
-        while !reached() {
-            assert!(Instant::now() < deadline, "timed out waiting for {what}\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+    fn wait_for(&self, what: &str, reached: impl FnMut() -> bool) {
+        block_until(with_details(what, || self.log()), reached);
     }
 }
 

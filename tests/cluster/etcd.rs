@@ -7,7 +7,7 @@ mod import;
 mod ports;
 mod security;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -21,6 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use self::client::{Etcd, b64, frame, number, put, range, text, with};
+use crate::common::wait::wait_until;
 use crate::common::{self, Cluster, Reserved};
 
 /// A free port, which node N serves at 127.0.0.N.
@@ -44,14 +45,6 @@ async fn single_node(more: &str) -> (Cluster, Etcd, Port) {
     let port = Port::reserve();
     let cluster = Cluster::start_without_launcher(1, &port.config(more)).await;
     (cluster, Etcd::connect(&port.of(1)).await, port)
-}
-
-async fn wait_until(what: &str, holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !holds().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 #[tokio::test]

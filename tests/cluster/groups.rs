@@ -24,7 +24,7 @@ use crate::common::{Cluster, tail};
 /// The time limit for a change of the configuration to settle.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Compacts the log often, so that new replicas start from snapshots.
-const CONFIG: &str = "[storage]\nsnapshot_after_log_bytes = 1048576\n";
+const CONFIG: &str = "[storage]\nsegment_bytes = 4194304\nsnapshot_after_log_bytes = 1048576\n";
 const SHARDS: u32 = 6;
 
 /// Returns the arguments of a random command that changes the groups or moves a shard.

@@ -17,6 +17,7 @@ use quorate::{Client, ClientOptions};
 use super::random_faults::{self, Run};
 use crate::common::recorder::Recorder;
 use crate::common::skip::skip_without;
+use crate::common::wait::{wait_for, wait_until, with_details};
 use crate::common::writers::Writers;
 use crate::common::{Cluster, Reserved, binary, tail};
 
@@ -27,7 +28,7 @@ const EXIT_OUTDATED: i32 = 67;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Compacts the log often, so that new nodes start from a snapshot.
-const CONFIG: &str = "[storage]\nsnapshot_after_log_bytes = 1048576\n";
+const CONFIG: &str = "[storage]\nsegment_bytes = 4194304\nsnapshot_after_log_bytes = 1048576\n";
 
 /// A machine that can join the cluster as a node.
 struct Machine {
@@ -105,17 +106,11 @@ pub fn quorate(endpoints: &str, args: &[&str]) -> Result<String, String> {
 
 /// Waits until a node with this address is a member, and returns its ID.
 async fn wait_for_member(client: &Client, address: &str) -> NodeId {
-    let since = Instant::now();
-    loop {
-        if let Ok(map) = client.cluster().await {
-            let mut members = map.members();
-            if let Some((node, _)) = members.find(|(_, member)| member.address == address) {
-                return node;
-            }
-        }
-        assert!(since.elapsed() < TIMEOUT, "{address} did not join");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_for(format!("{address} to join"), async || {
+        let map = client.cluster().await.ok()?;
+        map.members().find(|(_, member)| member.address == address).map(|(node, _)| node)
+    })
+    .await
 }
 
 /// Waits until exactly these nodes have replicas of the shard, and all are equal.
@@ -245,11 +240,9 @@ fn listed_state(endpoints: &str, node: NodeId) -> Option<String> {
 }
 
 async fn wait_for_state(endpoints: &str, node: NodeId, state: Option<&str>) {
-    let since = Instant::now();
-    while listed_state(endpoints, node).as_deref() != state {
-        assert!(since.elapsed() < TIMEOUT, "{node} is not {state:?}: {:?}", quorate(endpoints, &["status"]));
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let status = || format!("{:?}", quorate(endpoints, &["status"]));
+    let what = with_details(format!("{node} to be {state:?}"), status);
+    wait_until(what, async || listed_state(endpoints, node).as_deref() == state).await;
 }
 
 #[tokio::test]

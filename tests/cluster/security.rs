@@ -49,6 +49,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 impl Stranger {
     async fn connect(&self, address: &str, authority: &Path) -> std::io::Result<Box<dyn Stream>> {
         let tcp = TcpStream::connect(address).await?;
+        // Otherwise each request after a TLS handshake waits 40 ms for an acknowledgement.
+        tcp.set_nodelay(true)?;
         let Stranger::Tls(identity) = self else { return Ok(Box::new(tcp)) };
         let mut roots = RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(authority.join("ca.crt")).expect("a certificate");

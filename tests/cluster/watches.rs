@@ -25,24 +25,17 @@ use tokio::time::{sleep, timeout};
 
 use super::random_faults::Run;
 use crate::common::Cluster;
+use crate::common::wait::wait_until;
 
 /// The time limit of everything that a test waits for.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHARD: ShardId = ShardId(1);
 const CHAOS: &str = "[chaos]\nenabled = true\n";
 /// The shortest history, and frequent snapshots.
-const SHORT: &str = "[history]\nmax_bytes = 1048576\n[storage]\nsnapshot_after_log_bytes = 1048576\n";
+const SHORT: &str = "[history]\nmax_bytes = 1048576\n[storage]\nsegment_bytes = 4194304\nsnapshot_after_log_bytes = 1048576\n";
 
 async fn client(cluster: &Cluster) -> Client {
     cluster.client().await.with_deadline(TIMEOUT)
-}
-
-async fn until(what: &str, check: impl AsyncFn() -> bool) {
-    let since = Instant::now();
-    while !check().await {
-        assert!(since.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 async fn status(client: &Client, node: NodeId) -> ShardStatus {
@@ -51,7 +44,7 @@ async fn status(client: &Client, node: NodeId) -> ShardStatus {
 
 async fn until_watchers(client: &Client, node: NodeId, count: u64) {
     let what = format!("{count} watchers at {node}");
-    until(&what, async || status(client, node).await.watchers == count).await;
+    wait_until(&what, async || status(client, node).await.watchers == count).await;
 }
 
 /// Puts a key, and returns the revision.
@@ -146,13 +139,14 @@ async fn an_idle_watcher_survives_compaction_and_the_loss_of_leaders() {
                 revision = put(&client, "busy", "").await;
             }
             compact(&client, revision).await;
-            until("a newer cursor", async || reached.get() >= revision - 1).await;
+            wait_until("a newer cursor", async || reached.get() >= revision - 1).await;
             match round {
                 0 => {}
                 1 => client.transfer_leader(None).await.expect("there is a successor"),
                 _ => cluster.kill_node(leader),
             }
-            until("the next leader", async || round != 1 || cluster.leader(&client).await != leader).await;
+            wait_until("the next leader", async || round != 1 || cluster.leader(&client).await != leader)
+                .await;
         }
         put(&client, "idle", "").await
     };
@@ -201,7 +195,7 @@ async fn a_lagging_replica_keeps_the_cursor_and_leaves_no_gap_after_a_snapshot()
             client.chaos(node, Chaos::LinkDrop { peer: lagging, permille }).await.expect("chaos is enabled");
         }
     };
-    until("the replica", async || status(&client, lagging).await.revision == start).await;
+    wait_until("the replica", async || status(&client, lagging).await.revision == start).await;
     let mut early = client.reading_from(lagging).watch(WatchOptions::key("k")).await.expect("it starts");
     cut(1000).await;
     let missed = put(&client, "k", "").await;
@@ -295,7 +289,7 @@ async fn a_watcher_that_never_reads_holds_nothing_and_delays_no_other() {
         let revision = put(&client, "k", vec![0; 64 << 10]).await;
         assert_eq!(next(&mut reading).await.expect("a batch").upto, revision);
     }
-    until("a short history", async || status(&client, node).await.history_bytes <= 1 << 20).await;
+    wait_until("a short history", async || status(&client, node).await.history_bytes <= 1 << 20).await;
     let ShardStatus { watchers, watch_events, .. } = status(&client, node).await;
     assert_eq!((watchers, watch_events), (0, 1 + 64));
     assert_eq!(next(&mut unread).await.expect("the one batch that it had asked for").upto, first);
@@ -329,7 +323,7 @@ async fn more_watches_than_a_connection_allows_all_wait_and_leave_with_their_cli
     put_at_once.expect("abandoned polls leave room for other requests");
     let watches = join_all((0..WATCHES).map(&start)).await;
     let mut waiting: Vec<_> = watches.into_iter().map(next_later).collect();
-    until("all watchers", async || status(&observer, node).await.watchers >= WATCHES).await;
+    wait_until("all watchers", async || status(&observer, node).await.watchers >= WATCHES).await;
     let revision = put(&client, &format!("k{}", WATCHES - 1), "").await;
     assert_eq!(revisions(waiting.pop().expect("the last watch")).await, [revision]);
     waiting.iter().for_each(JoinHandle::abort);
@@ -354,7 +348,7 @@ async fn a_panic_of_the_watch_server_leaves_raft_alone_and_no_panic_loses_an_eve
         let restarts = async || client.status(node).await.expect("the node answers").restarts;
         let earlier = restarts().await;
         client.chaos(node, Chaos::Panic { actor: format!("node/shard-1/{actor}") }).await.expect("it exists");
-        until("the restart", async || restarts().await > earlier).await;
+        wait_until("the restart", async || restarts().await > earlier).await;
         let revision = put(&client, "k", "").await;
         assert_eq!(revisions(watch).await, [revision], "{actor}");
     }
@@ -492,7 +486,7 @@ async fn a_copy_equals_the_store_after_kills_pauses_and_moves() {
             disturb,
             join_all((0..4).map(|writer| write_randomly(&client, run.seed + writer, &stop)))
         );
-        until("copies that equal the store", async || {
+        wait_until("copies that equal the store", async || {
             let all = client.pages(Range::prefix("k/")).all().await.expect("the cluster answers");
             !all.is_empty() && copies.iter().all(|copy| copy.borrow().values().eq(&all))
         })

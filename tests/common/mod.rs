@@ -7,6 +7,7 @@ pub mod profile;
 pub mod recorder;
 pub mod seeds;
 pub mod skip;
+pub mod wait;
 pub mod writers;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,9 @@ use quorate::{Client, ClientOptions};
 use tokio::net::TcpSocket;
 
 use self::namespaces::Namespaces;
+
+/// Added to a configuration without a section `[storage]`.
+const SMALL_SEGMENTS: &str = "\n[storage]\nsegment_bytes = 4194304\n";
 
 /// A running cluster. Dropping it kills the processes and deletes their data.
 pub struct Cluster {
@@ -217,19 +221,9 @@ impl Cluster {
         self.wait_for(&format!("the exit of {node}"), exited).await
     }
 
-    /// Repeats `check` until it returns a value.
-    ///
-    /// # Panics
-    /// If that takes longer than a minute.
+    /// Like [`wait::wait_for`], and shows the end of the log after a timeout.
     pub async fn wait_for<T>(&self, what: &str, check: impl AsyncFn() -> Option<T>) -> T {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            if let Some(value) = check().await {
-                return value;
-            }
-            assert!(Instant::now() < deadline, "timed out waiting for {what}\n{}", tail(&self.log(), 60));
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        wait::wait_for(wait::with_details(what, || tail(&self.log(), 60)), check).await
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
@@ -469,7 +463,9 @@ fn config_text(addresses: &[String], shards: u32, groups: &[u32], extra: &str) -
     for (id, (address, group)) in (1..).zip(addresses.iter().zip(groups)) {
         text.push_str(&format!("[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\ngroup = {group}\n"));
     }
-    text + extra
+    // A node fills three segments with zeros at its first start, which slows down all tests that share the disk.
+    let sets_sizes = extra.contains("[storage]") || extra.contains("max_disk_bytes");
+    text + extra + if sets_sizes { "" } else { SMALL_SEGMENTS }
 }
 
 /// Free addresses that stay reserved until this is dropped.

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use crate::common::wait::block_until;
 use crate::processes::{FileSystems, JobTest, binary};
 use crate::text;
 
@@ -262,7 +263,7 @@ fn control_characters_reach_neither_terminals_nor_logs() {
                     check(&place.mr(&[args, json].concat()).stdout);
                 }
                 let log = || fs::read_to_string(test.path().join("w1.log")).expect("readable");
-                crate::processes::wait_until("the log of the worker", || log().contains("attempt failed"));
+                block_until("the log of the worker", || log().contains("attempt failed"));
                 check(&log());
             }
         }

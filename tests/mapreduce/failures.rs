@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::common::skip::skip_without;
+use crate::common::wait::block_until;
 use crate::processes::{
     self, FileSystems, JobTest, Worker, block_on, submit, submit_command, success_report,
 };
@@ -236,7 +237,7 @@ fn submit_detached(test: &JobTest, args: &[&str], state: &str) -> String {
     let mut submit = processes::command(&test.cluster, &["mr", "run", "--cluster", "--detach", "--json"]);
     let submitted = success_report(submit.arg("--output").arg(&out).args(args).output().expect("it runs"));
     let job = submitted["job"].to_string();
-    processes::wait_until(state, || {
+    block_until(state, || {
         let status = processes::command(&test.cluster, &["mr", "status", &job, "--json"]).output();
         success_report(status.expect("it runs"))["state"] == state
     });
@@ -249,7 +250,7 @@ fn start_unconfirmed_collect(test: &JobTest, worker: &Worker, job: &str, out: &P
     worker.signal(libc::SIGSTOP);
     let mut collect = processes::command(&test.cluster, &["mr", "collect", job, "--timeout", timeout]);
     let collect = collect.arg("--output").arg(out).stderr(Stdio::piped()).spawn().expect("it runs");
-    processes::wait_until("a part that is fetched", || out.join("_attempts/reduce-0.1").exists());
+    block_until("a part that is fetched", || out.join("_attempts/reduce-0.1").exists());
     assert!(test.cluster.signal(NodeId(1), libc::SIGSTOP));
     worker.signal(libc::SIGCONT);
     collect
@@ -275,7 +276,7 @@ fn complete_output_is_never_removed() {
 
     let (job, out) = (submit(), test.path().join("interrupted"));
     let collect = start_unconfirmed_collect(&test, &worker, &job, &out, "60s");
-    processes::wait_until("the output", || out.join("_SUCCESS").exists());
+    block_until("the output", || out.join("_SUCCESS").exists());
     processes::send_signal(&collect, libc::SIGINT);
     let collect = collect.wait_with_output().expect("it ends");
     assert_eq!(collect.status.code(), Some(130), "{collect:?}");
@@ -292,7 +293,7 @@ fn an_interrupted_command_removes_its_output_but_the_job_continues() {
     let out = test.path().join("out");
     let interrupted = |mut command: Command, marker: &Path, signal: i32| {
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
-        processes::wait_until("a sign of it", || marker.exists());
+        block_until("a sign of it", || marker.exists());
         processes::send_signal(&child, signal);
         let output = child.wait_with_output().expect("it ends");
         assert_eq!(output.status.code(), Some(130), "{output:?}");

@@ -18,9 +18,10 @@ use quorate::messages::client::Answer;
 use quorate::messages::mapreduce::{MapReduceReply, MapReduceRequest};
 
 use crate::common::Cluster;
+use crate::common::wait::block_until;
 use crate::processes::{
     FileSystems, JobTest, binary, block_on, command, count_processes, env_number, submit, submit_command,
-    success_report, wait_for_workers, wait_until, wait_with_deadline,
+    success_report, wait_for_workers, wait_with_deadline,
 };
 use crate::text;
 
@@ -58,7 +59,7 @@ fn lose_the_leader(signal: i32) {
         let job =
             ["--mapper", "cat", "--reducer", &reducer, "-r", "40", "--lines-per-task", "50", "-i", &input];
         success_report(submit(&cluster, &outs[0], &[&job[..], &["--detach"]].concat()));
-        wait_until("a reducer in each slot", || fs::read(&started).expect("readable").len() >= 6);
+        block_until("a reducer in each slot", || fs::read(&started).expect("readable").len() >= 6);
         let leader = block_on(async { cluster.leader(&cluster.client().await).await });
         assert!(cluster.signal(leader, signal));
         fs::write(fault, "").expect("written");
@@ -92,9 +93,9 @@ fn the_processes_of_commands_end_when_a_local_job_is_killed() {
     let mut job = Command::new(binary());
     job.args(["mr", "run", "--mapper", &mapper, "-i", &input, "-o", "out"]).current_dir(dir.path());
     let mut job = job.spawn().expect("the binary starts");
-    wait_until("the mapper", || count_processes(&time) == 4);
+    block_until("the mapper", || count_processes(&time) == 4);
     job.kill().and_then(|()| job.wait()).expect("the job is killed");
-    wait_until("the end of its processes", || count_processes(&time) == 0);
+    block_until("the end of its processes", || count_processes(&time) == 0);
 }
 
 #[test]
@@ -107,9 +108,9 @@ fn the_processes_of_commands_end_when_their_node_is_killed() {
         &dir.path().join("out"),
         &["--mapper", &mapper, "-i", &input, "--detach"],
     ));
-    wait_until("the mapper", || count_processes(&time) == 4);
+    block_until("the mapper", || count_processes(&time) == 4);
     cluster.kill_node(cluster.nodes().next().expect("there is one"));
-    wait_until("the end of its processes", || count_processes(&time) == 0);
+    block_until("the end of its processes", || count_processes(&time) == 0);
 }
 
 #[test]
@@ -119,7 +120,7 @@ fn a_job_waits_for_the_first_worker() {
     let mut job = submit_command(&test.cluster, &out, &["sort", "-i", &input]);
     let job = job.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary starts");
     // The command creates the directory and then asks for the workers. Another command takes longer than that.
-    wait_until("the output directory", || out.exists());
+    block_until("the output directory", || out.exists());
     test.wait_for_workers(0);
     let _worker = test.worker("w1");
     success_report(job.wait_with_output().expect("it has not been reaped"));

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::common::wait::{block_until, with_details};
 use crate::common::{Certificates, Cluster, Reserved};
 use crate::text;
 
@@ -208,15 +209,6 @@ pub fn send_signal(child: &Child, signal: i32) {
     assert_eq!(unsafe { libc::kill(pid, signal) }, 0, "the process is running");
 }
 
-/// Waits until a condition is true.
-pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 /// Returns the command that submits a job and waits for its output.
 pub fn submit_command(cluster: &Cluster, out: &Path, args: &[&str]) -> Command {
     let mut command = command(cluster, &["mr", "run", "--cluster", "--json", "--timeout", "30s"]);
@@ -238,16 +230,9 @@ pub fn success_report(output: Output) -> serde_json::Value {
 
 /// Waits until the cluster has at least `count` workers.
 pub fn wait_for_workers(cluster: &Cluster, count: usize) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    loop {
-        let output = command(cluster, &["mr", "workers", "--json"]).output().expect("the binary starts");
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        if text.matches("\"worker\"").count() >= count {
-            return;
-        }
-        assert!(Instant::now() < deadline, "not {count} workers: {text}\n{}", cluster.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let workers = || crate::common::run(&mut command(cluster, &["mr", "workers", "--json"])).1;
+    let what = with_details(format!("{count} workers"), || workers() + &cluster.log());
+    block_until(what, || workers().matches("\"worker\"").count() >= count);
 }
 
 /// Describes a worker, which can be started repeatedly.

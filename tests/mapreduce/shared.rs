@@ -11,10 +11,9 @@ use quorate::mapreduce::shared_output::SharedOutput;
 
 use crate::common::Cluster;
 use crate::common::skip::skip_without;
+use crate::common::wait::block_until;
 use crate::embedded::{Embedded, run_system};
-use crate::processes::{
-    FileSystems, JobTest, block_on, command, send_signal, submit, success_report, wait_until,
-};
+use crate::processes::{FileSystems, JobTest, block_on, command, send_signal, submit, success_report};
 use crate::text;
 
 /// Creates the output directory, and returns the job that writes to it.
@@ -144,7 +143,7 @@ fn only_workers_that_see_the_directory_run_the_job() {
     let mut detached = command(&test.cluster, &["mr", "run", "--cluster", "--detach"]);
     let detached = detached.arg("-o").arg(&out).args(args).output().expect("it runs");
     assert!(detached.status.success(), "{detached:?}");
-    wait_until("the output", || out.join("_SUCCESS").exists());
+    block_until("the output", || out.join("_SUCCESS").exists());
     assert_eq!(text::sorted_output(&out), text::word_counts(&files));
 }
 
@@ -177,12 +176,12 @@ fn an_interrupted_submission_leaves_no_directory() {
     let mut submission = command(&test.cluster, &["mr", "run", "--cluster", "--mapper", &mapper]);
     let submission = submission.args(args).arg("--output").arg(&out).stderr(Stdio::piped());
     let submission = submission.spawn().expect("the binary starts");
-    wait_until("a sample", || sampled.exists());
+    block_until("a sample", || sampled.exists());
     assert!(test.cluster.signal(NodeId(1), libc::SIGKILL));
     // The command must not send the job over the old connection: it could not know whether the job has arrived.
-    wait_until("the end of all connections to the node", || !has_connections_to(&test.cluster.addresses[0]));
+    block_until("the end of all connections to the node", || !has_connections_to(&test.cluster.addresses[0]));
     std::fs::write(resume, "").expect("written");
-    wait_until("the output directory", || out.exists());
+    block_until("the output directory", || out.exists());
     send_signal(&submission, libc::SIGINT);
     let ended = submission.wait_with_output().expect("it ends");
     assert!(!ended.status.success() && !out.exists(), "{ended:?}");

@@ -1,7 +1,9 @@
 //! An allocator that counts, to measure peak memory use.
 
-use std::alloc::{GlobalAlloc, Layout, System};
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+
+use mimalloc::MiMalloc;
 
 /// Counts the bytes allocated by the current thread, and their peak.
 struct Counting;
@@ -11,7 +13,7 @@ thread_local! {
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
-// SAFETY: every call is forwarded unchanged to the system allocator; the counters are plain thread-local numbers.
+// SAFETY: every call is forwarded unchanged to mimalloc; the counters are plain thread-local numbers.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // The counters of a thread that is ending are already gone.
@@ -20,13 +22,13 @@ unsafe impl GlobalAlloc for Counting {
             let _ = PEAK.try_with(|peak| peak.set(peak.get().max(held.get())));
         });
         // SAFETY: the caller upholds the contract.
-        unsafe { System.alloc(layout) }
+        unsafe { MiMalloc.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         let _ = HELD.try_with(|held| held.set(held.get() - layout.size() as isize));
         // SAFETY: the caller upholds the contract.
-        unsafe { System.dealloc(pointer, layout) }
+        unsafe { MiMalloc.dealloc(pointer, layout) }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Parses the commands, options, values and examples of each release.
 
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::cli::check_words;
 
@@ -52,9 +53,14 @@ fn check(problems: impl Fn(&Command) -> Vec<String>) {
 
 #[test]
 fn commands_options_and_values_are_still_accepted() {
+    // The releases share most of their lines.
+    let checked = RefCell::new(BTreeSet::new());
     check(|Command { command, accepted, .. }| {
         let lines = accepted.iter().map(|words| format!("{command} {words}")).chain([command.clone()]);
-        lines.filter_map(|line| help(&line).err()).collect()
+        lines
+            .filter(|line| checked.borrow_mut().insert(line.clone()))
+            .filter_map(|line| help(&line).err())
+            .collect()
     });
 }
 

@@ -3,7 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::support::{Embedded, HOSTS, NODES, wait_for};
+use crate::common::wait::wait_for;
+use crate::support::{Embedded, HOSTS, NODES};
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Range, Record, Txn};
 use quorate::node::client::{Fence, LockGuard};

@@ -1,7 +1,8 @@
 //! A cluster of three nodes in one process, connected by an in-memory network.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::common::wait::wait_for;
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::NodeStatus;
 use quorate::net::memory::MemoryNetwork;
@@ -94,19 +95,4 @@ fn cluster_node(id: u64) -> ClusterNode {
 
 pub fn host(node: NodeId) -> &'static str {
     HOSTS[node.0 as usize - 1]
-}
-
-/// Calls `poll` until it returns a value.
-///
-/// # Panics
-/// If that takes longer than a minute.
-pub async fn wait_for<T>(what: &str, poll: impl AsyncFn() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        if let Some(value) = poll().await {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }

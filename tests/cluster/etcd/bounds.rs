@@ -16,8 +16,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::client::{Etcd, frame, put};
-use super::{KeyValue, Port, RANGE, RangeRequest, single_node, wait_until};
+use super::{KeyValue, Port, RANGE, RangeRequest, single_node};
 use crate::common::Cluster;
+use crate::common::wait::wait_until;
 use crate::hostile_clients::memory;
 
 const VALUE_BYTES: usize = 16 << 10;

@@ -14,10 +14,11 @@ use quorate::logic::verify::{Answer, Operation};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use super::Port;
 use super::client::{Etcd, b64, number, put, range, text};
-use super::{Port, wait_until};
 use crate::common::Cluster;
 use crate::common::nemesis::{Fault, InjectedNetworkFaults, Nemesis};
+use crate::common::wait::wait_until;
 use crate::random_faults::{CONFIG, Run, assert_linearizable};
 
 const FAULTS: [Fault; 6] =

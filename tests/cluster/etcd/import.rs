@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 
 use super::client::{Etcd, b64, number, put, range, with};
 use super::security::{Authority, add_user};
-use super::{Port, single_node, wait_until};
+use super::{Port, single_node};
+use crate::common::wait::wait_until;
 use crate::common::{self, Cluster, project_file};
 
 const SNAPSHOT: &[u8] = include_bytes!("snapshot.db");

@@ -4,9 +4,10 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::Port;
 use super::client::{Etcd, number, put, range, text};
-use super::{Port, wait_until};
 use crate::common::Cluster;
+use crate::common::wait::wait_until;
 
 /// Returns the settings of the ports `main` and `events`, which are in different shards of four.
 fn two_ports(main: &Port, events: &Port) -> String {

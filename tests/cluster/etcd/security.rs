@@ -13,10 +13,11 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use serde_json::json;
 
+use super::Port;
 use super::client::{Etcd, b64, frame, put, range, text, with};
 use super::ports::http1;
-use super::{Port, wait_until};
 use crate::common::Cluster;
+use crate::common::wait::wait_until;
 
 const DENIED: &str = "etcdserver: permission denied";
 
