@@ -443,7 +443,7 @@ fn memory_stays_within_the_limit() {
         .map(|(word, count)| (word, count.parse().expect("a number")))
         .collect();
     let total: u64 = words.values().sum();
-    let mapper = "tr -cs A-Za-z '\\n' | sed '/^$/d; s/$/\\t1/; p; s/.*/half\\t1/'";
+    let mapper = r#"tr -cs A-Za-z '\n' | awk 'NF { print $0 "\t1\nhalf\t1" }'"#;
     let reducer =
         "awk -F'\\t' '$1 != last { if (n) print last, n; last = $1; n = 0 } { n++ } END { print last, n }'";
     let args = ["run", "--mapper", mapper, "--reducer", reducer, "--output", "b"];

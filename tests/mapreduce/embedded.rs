@@ -49,7 +49,7 @@ impl Embedded {
     /// timeout, a new coordinator rightly assigns all tasks to the workers that report to it first.
     pub async fn start_without_failovers(count: u64) -> Embedded {
         Embedded::start_with(count, |config| {
-            config.raft.election_timeout_ms = 10_000;
+            config.raft.election_timeout_ms = 3000;
             config.mapreduce.worker_timeout_ms = 60_000;
         })
         .await

@@ -83,6 +83,10 @@ cd "$workers/$name"
 exec "$@"
 "#;
 
+/// The end of the section `[mapreduce]`, for a test that counts attempts. A busy machine must not cost it a worker or
+/// the coordinator.
+pub const WITHOUT_FAILOVERS: &str = "worker_timeout_ms = 60000\n[raft]\nelection_timeout_ms = 3000\n";
+
 /// A cluster that accepts jobs but has no workers, and a directory for the test.
 pub struct JobTest {
     pub cluster: Cluster,

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use crate::common::Cluster;
 use crate::common::skip::skip_without;
-use crate::processes::{FileSystems, JobTest};
+use crate::processes::{FileSystems, JobTest, WITHOUT_FAILOVERS};
 use crate::text;
 
 /// The names and sizes of the lab's texts.
@@ -62,21 +63,31 @@ const ISOLATED: FileSystems = FileSystems::Isolated { disk_bytes: None };
 
 #[test]
 fn wc() {
-    run_scenario(SHARED, 3, check_wc);
+    check_wc(SHARED);
 }
 
 #[test]
 fn wc_isolated() {
-    run_scenario(ISOLATED, 3, check_wc);
+    check_wc(ISOLATED);
 }
 
-fn check_wc(test: &JobTest) {
+fn check_wc(file_systems: FileSystems) {
+    if !file_systems.is_supported() {
+        return skip_without("root, for private mounts");
+    }
+    let cluster =
+        Cluster::start(3, &format!("[mapreduce]\nenabled = true\nworker = false\n{WITHOUT_FAILOVERS}"));
+    let test = &JobTest::with_cluster(cluster, file_systems);
     let files = texts(test);
     let _workers = [1, 2, 3].map(|n| test.worker(&format!("w{n}")));
     test.wait_for_workers(3);
     let (output, report) = test.submit("out", &[&["wc", "--input", &test.input()], &LAB[..]].concat());
     assert_eq!(output, text::word_counts(&files).replace('\t', " "));
-    assert_eq!((&report["map"]["attempts"], &report["reduce"]["attempts"]), (&8.into(), &10.into()));
+    assert_eq!(
+        (&report["map"]["attempts"], &report["reduce"]["attempts"]),
+        (&8.into(), &10.into()),
+        "{report}"
+    );
 }
 
 #[test]

@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 
 use crate::common::{Certificates, Cluster};
-use crate::processes::{CERTIFICATES, FileSystems, JobTest, command, submit_command, success_report};
+use crate::processes::{
+    CERTIFICATES, FileSystems, JobTest, WITHOUT_FAILOVERS, command, submit_command, success_report,
+};
 use crate::text;
 
 /// Two replica groups of three nodes, and two workers that are not nodes.
 #[test]
 fn only_users_with_the_permission_run_jobs() {
     let certificates = Certificates::create();
-    let config = format!("[mapreduce]\nenabled = true\nslots = 1\n{}", certificates.config());
+    let config =
+        format!("[mapreduce]\nenabled = true\nslots = 1\n{WITHOUT_FAILOVERS}{}", certificates.config());
     let mut cluster = Cluster::launch(4, &[1, 1, 1, 2, 2, 2], &config, |_| {});
     cluster.certificates = Some(certificates);
     let test = JobTest::with_cluster(cluster, FileSystems::Shared);
