@@ -65,7 +65,7 @@ macro_rules! unambiguous {
 unambiguous! {
     ActorId ActorSlot Address AnyChild App AskError Child ChildError Closed EXIT_CODE Event EventKind Events Exit Fail Fair
     FutureActor Gone MailboxMetrics NoAnswer NoSuchActor Pending Place Port Registry Restart RestartPolicy State Status
-    Strategy TellError TestKit Tree TreeRef Watchdog current_actor install_panic_hook panic_text progress
+    Strategy TellError TestKit Tree TreeRef Watchdog current_actor install_panic_hook is_injected panic_text progress
 }
 
 #[test]
