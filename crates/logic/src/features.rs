@@ -23,5 +23,7 @@ pub const OWNERS: Level = 5;
 pub const HISTORY: Level = 6;
 /// Adds the options of jobs that earlier nodes would ignore.
 pub const JOB_OPTIONS: Level = HISTORY;
+/// Adds linearizable reads at followers, and the renewal of many leases with one command.
+pub const REPLICAS: Level = 7;
 /// The highest level that this program supports.
-pub const NEWEST: Level = HISTORY;
+pub const NEWEST: Level = REPLICAS;
