@@ -61,7 +61,8 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
 /// Exceptions to the rule that actors do not import each other: (importing file, actor).
 ///
 /// The gateway of the etcd port is a client inside the node, and sends the messages that the clerk defines.
-const ACTOR_EXCEPTIONS: &[(&str, &str)] = &[("src/actors/etcd/mod.rs", "clerk")];
+const ACTOR_EXCEPTIONS: &[(&str, &str)] =
+    &[("src/actors/etcd/mod.rs", "clerk"), ("src/actors/etcd/concurrency/waiting.rs", "clerk")];
 
 /// The files with released signatures that name the wrappers in `compat::supervision`, or that call such a signature.
 /// They convert at once. All other code uses the supervision crate, whose `Exit` tells a hang from a kill.

@@ -4,6 +4,7 @@ mod bounds;
 mod client;
 mod faults;
 mod import;
+mod locks;
 mod ports;
 mod security;
 

@@ -132,6 +132,8 @@ mutants! {
     WaitsForDeadVoters: "a learner that has caught up waits for a voter that is down";
     DrainsToDeadNode: "a drain ignores which nodes are down";
     RejectsNewerNodes: "a node rejects the nodes that joined while it was down";
+    // The etcd port.
+    LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";
     // MapReduce.
     UnstartedReducersHoldSlots: "reducers that cannot start keep their slots from the map tasks that they wait for";
 }

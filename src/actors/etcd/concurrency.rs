@@ -1,11 +1,13 @@
 //! Locks and elections. Both are a queue of keys `NAME/LEASE` in the order of their creation, whose first one holds the
 //! lock or leads. The keys are those of etcd's Go package `concurrency`, so that its users can share a queue with these
-//! calls.
+//! calls. `waiting` enters a queue, and leaves it if the call is given up.
+
+mod waiting;
 
 use bytes::Bytes;
 
+use self::waiting::Waiting;
 use super::Client;
-use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{
     CampaignRequest, CampaignResponse, DeleteRangeRequest, Done, LeaderKey, LeaderRequest, LeaderResponse,
     LeaseGrantRequest, LockResponse, ProclaimRequest, UnlockRequest,
@@ -13,8 +15,8 @@ use crate::logic::etcd::proto::{
 use crate::logic::etcd::range::Page;
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::kv::op::{
-    Changes, Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Reply, Revision, Revisions,
-    Select, Target, Txn,
+    Changes, Command, Compare, Op, OpResult, Order, Range, Record, Reply, Revision, Revisions, Select,
+    Target, Txn,
 };
 use crate::net::etcd::{Requests, Responses};
 
@@ -25,22 +27,6 @@ const NOT_LEADER: Status = Status::fixed(Code::Unknown, "election: not leader");
 const NO_LEADER: Status = Status::fixed(Code::Unknown, "election: no leader");
 const NO_LEADER_KEY: Status = Status::fixed(Code::Unknown, "\"leader\" field must be provided");
 const EXPIRED: Status = Status::fixed(Code::Unknown, "mutex: session is expired");
-
-/// Takes a key out of its queue if the call ends before the key is the first.
-struct Waiting<'a> {
-    client: Client<'a>,
-    key: Option<Bytes>,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        // If this fails, the key ends with its lease.
-        if let Some(key) = self.key.take() {
-            let delete = Action::Write(Command::Do(Op::Delete { key }));
-            self.client.gateway.monitor.detach(self.client.invoke(&self.client.clerk(), delete));
-        }
-    }
-}
 
 impl Client<'_> {
     fn queue(self, name: &[u8]) -> Range {
@@ -63,21 +49,30 @@ impl Client<'_> {
     }
 
     pub(super) async fn campaign(self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
-        let CampaignRequest { name, mut lease, value } = request;
+        self.wait_for_turn(request.name, request.lease, Some(request.value)).await
+    }
+
+    /// Enters a queue, and waits until the key is the first. Without a value, an existing key keeps its own.
+    async fn wait_for_turn(
+        self,
+        name: Bytes,
+        mut lease: i64,
+        value: Option<Bytes>,
+    ) -> Result<CampaignResponse, Status> {
         if lease == 0 {
             lease = self.grant(LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id;
         }
         let sign = if lease < 0 { "-" } else { "" };
         let key = Bytes::from([&name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
         let own = self.keys.key(&key);
-        let mut waiting = Waiting { client: self, key: Some(own.clone()) };
-        let created = self.enqueue(&own, value, lease).await?;
+        let mut waiting = Waiting::new(self, self.queue(&name)).await?;
+        let created = waiting.enter(&own, value, self.keys.lease(lease)).await?;
         let feed = self.gateway.feed.subscribe();
         loop {
             let (last, revision) = self.end_of(&name, true, created).await?;
             match &last[..] {
                 [first] if first.key == own => {
-                    waiting.key = None;
+                    waiting.stay();
                     let leader = LeaderKey { name, key, rev: created as i64, lease };
                     return Ok(CampaignResponse { header: self.header(revision), leader: Some(leader) });
                 }
@@ -89,23 +84,9 @@ impl Client<'_> {
         }
     }
 
-    /// Gives a key this value, unless it has it. Returns the revision of its creation.
-    async fn enqueue(self, key: &Bytes, value: Bytes, lease: i64) -> Result<Revision, Status> {
-        let (get, lifetime) = (Op::Get { key: key.clone() }, Lifetime::Lease(self.keys.lease(lease)));
-        let txn = Txn {
-            compare: vec![Compare::new(key.clone(), Target::Value(value.clone()))],
-            then: vec![get.clone()],
-            or_else: vec![Op::Put { key: key.clone(), value, lifetime }, get],
-        };
-        let OpResult::Txn { results, .. } = self.write(Command::Txn(txn)).await?.result else {
-            return Err(Status::UNEXPECTED);
-        };
-        let Some(OpResult::Record(Some(record))) = results.last() else { return Err(Status::UNEXPECTED) };
-        Ok(record.created)
-    }
-
     pub(super) async fn lock(self, request: CampaignRequest) -> Result<LockResponse, Status> {
-        let CampaignResponse { header, leader } = self.campaign(request).await?;
+        let CampaignResponse { header, leader } =
+            self.wait_for_turn(request.name, request.lease, None).await?;
         Ok(LockResponse { header, key: leader.unwrap_or_default().key })
     }
 

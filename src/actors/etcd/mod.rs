@@ -284,7 +284,7 @@ impl<'a> Client<'a> {
         self.gateway.spec.clerks.get(self.login)
     }
 
-    async fn call(self, action: Action) -> Result<Answer, Status> {
+    async fn running_clerk(self) -> Result<Port<Invoke>, Status> {
         let mut clerk = self.clerk();
         if !clerk.is_up() {
             let start = async {
@@ -295,6 +295,11 @@ impl<'a> Client<'a> {
             };
             Box::pin(timeout(REQUEST_TIMEOUT, start)).await.map_err(|_| Status::TIMED_OUT)?;
         }
+        Ok(clerk)
+    }
+
+    async fn call(self, action: Action) -> Result<Answer, Status> {
+        let clerk = self.running_clerk().await?;
         Ok(self.invoke(&clerk, action).await.map_err(|_| Status::TIMED_OUT)??)
     }
 

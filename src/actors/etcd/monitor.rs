@@ -4,14 +4,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
-use tokio::sync::oneshot::error::TryRecvError;
-use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Gateway, lock};
-use crate::logic::clerk::Outcome;
 use crate::messages::shard::ObservePeer;
 use crate::net::router::Router;
 
@@ -27,8 +28,9 @@ pub(super) struct Monitor {
     cluster_id: OnceLock<u64>,
     /// Notified when the leader is lost, or the users change.
     alarm: Notify,
-    /// Requests that must finish although their call has ended.
-    detached: Mutex<Vec<oneshot::Receiver<Outcome>>>,
+    /// Work that must finish although its call has ended.
+    detached: Mutex<Vec<BoxFuture<'static, ()>>>,
+    has_detached: Notify,
 }
 
 impl Monitor {
@@ -55,8 +57,21 @@ impl Monitor {
         self.alarm.notified()
     }
 
-    pub(super) fn detach(&self, request: oneshot::Receiver<Outcome>) {
-        lock(&self.detached).push(request);
+    pub(super) fn detach(&self, work: BoxFuture<'static, ()>) {
+        lock(&self.detached).push(work);
+        self.has_detached.notify_one();
+    }
+
+    /// Runs the detached work, until the future is dropped.
+    async fn run_detached(&self, running: &mut FuturesUnordered<BoxFuture<'static, ()>>) {
+        loop {
+            running.extend(lock(&self.detached).drain(..));
+            tokio::select! {
+                biased;
+                Some(()) = running.next() => {}
+                () = self.has_detached.notified() => {}
+            }
+        }
     }
 }
 
@@ -64,6 +79,7 @@ impl Gateway {
     /// Keeps the monitor up to date, until the future is dropped.
     pub(crate) async fn run_monitor(self: Arc<Self>) {
         let (monitor, mut users, mut led_at) = (&self.monitor, self.spec.router.users(), Instant::now());
+        let mut detached = FuturesUnordered::new();
         loop {
             match self.spec.peer.ask(ObservePeer, ELECTION_GRACE).await {
                 Ok(replica) => {
@@ -84,9 +100,7 @@ impl Gateway {
                 self.spec.clerks.retain(&current);
                 monitor.alarm.notify_waiters();
             }
-            lock(&monitor.detached)
-                .retain_mut(|request| matches!(request.try_recv(), Err(TryRecvError::Empty)));
-            sleep(INTERVAL).await;
+            let _ = timeout(INTERVAL, monitor.run_detached(&mut detached)).await;
         }
     }
 }
