@@ -59,6 +59,11 @@ impl Oracle {
         without_ttls(self.0.get(&shard).map_or_else(Vec::new, |known| known.model.changes(request, upto)))
     }
 
+    /// Returns the highest revision at which a replica may have compacted its history.
+    pub(super) fn compacted(&self, shard: ShardId) -> Revision {
+        self.0.get(&shard).map_or(0, |known| known.forgotten + 1)
+    }
+
     /// Checks the result of a selection at a revision.
     pub(super) fn check_select(
         &self,

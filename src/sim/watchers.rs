@@ -152,8 +152,13 @@ impl Checker {
         }
         received.extend(without_ttls(events));
         let request = Changes { after: *after, ..self.request.clone() };
-        let expected =
+        let mut expected =
             self.monitor.oracle(|oracle| oracle.changes(shard, &request, upto + u64::from(is_partial)));
+        // An event that was read after a compaction at its revision has no previous record.
+        let compacted = self.monitor.oracle(|oracle| oracle.compacted(shard));
+        for (wanted, found) in expected.iter_mut().zip(received.iter()) {
+            wanted.previous.take_if(|_| found.previous.is_none() && found.revision() <= compacted);
+        }
         let whole = expected.partition_point(|event| event.revision() <= upto);
         if received.len() < whole || !expected.starts_with(received) {
             return Err(format!(

@@ -30,6 +30,17 @@ const GUARD_DEADLINE: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The errors after which a client repeats its request.
 const RETRIED: [&str; 4] = ["NotLeader", "Busy", "Unknown", "NoSuchShard"];
+/// Wrong results that a release has recorded, each with the right one.
+const CORRECTIONS: [(&str, &str); 1] = [
+    // 5d6c033 showed the value that the revision of a compaction had replaced.
+    (
+        concat!(
+            r#""value":"dHdv","version":"2"},"prev_kv":{"create_revision":"2","#,
+            r#""key":"c25hcHNob3QvY2hhbmdlZA==","mod_revision":"2","value":"b25l","version":"1"}}"#
+        ),
+        r#""value":"dHdv","version":"2"}}"#,
+    ),
+];
 
 #[derive(Deserialize)]
 struct Recording {
@@ -113,7 +124,10 @@ pub async fn replay_from_level_6(name: &str) {
 async fn replay(name: &str, releases: Vec<PathBuf>) {
     for release in releases {
         let path = release.join(name).with_extension("json");
-        let recording: Recording = read_json(&path);
+        let mut recording: Recording = read_json(&path);
+        for line in recording.steps.iter_mut().flat_map(|step| &mut step.output) {
+            CORRECTIONS.iter().for_each(|(wrong, right)| *line = line.replace(wrong, right));
+        }
         let mut replay = Replay::prepare(&recording, &path).await;
         for (number, step) in recording.steps.iter().enumerate() {
             if let Err(problem) = replay.check(step).await {

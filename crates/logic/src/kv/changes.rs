@@ -65,7 +65,9 @@ impl<'a> Source<'a> {
         let record = |state: &'a State| Past::of(state, later).map(|past| past.record(self.time_ms, false));
         let deletion =
             || Record { key: Bytes::copy_from_slice(key), modified: change.revision, ..Record::default() };
-        let previous = if with_previous { record(&change.old) } else { None };
+        // A compaction keeps the changes of its revision, but must hide what they have replaced.
+        let is_readable = change.revision > self.history.oldest();
+        let previous = if with_previous && is_readable { record(&change.old) } else { None };
         Event { record: record(&change.new).unwrap_or_else(deletion), previous }
     }
 }

@@ -55,7 +55,10 @@ proptest! {
             }
             let previous = select.count;
             let request = Changes { previous, max_bytes, ..Changes::of(&select.range, machine.journal().floor()) };
-            prop_assert_eq!(all_changes(&machine, request.clone()), Ok(model.changes(&request, revision)));
+            let mut expected = model.changes(&request, revision);
+            let compacted = expected.iter_mut().filter(|event| event.revision() == oldest_revision);
+            compacted.for_each(|event| event.previous = None);
+            prop_assert_eq!(all_changes(&machine, request), Ok(expected));
         }
     }
 
