@@ -59,6 +59,7 @@ pub struct Config {
     pub storage: StorageConfig,
     pub limits: LimitsConfig,
     pub history: HistoryConfig,
+    pub restore: RestoreConfig,
     pub net: NetConfig,
     pub supervision: SupervisionConfig,
     pub runtime: RuntimeConfig,
@@ -188,6 +189,13 @@ pub struct LimitsConfig {
 #[non_exhaustive]
 pub struct HistoryConfig {
     pub max_bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RestoreConfig {
+    pub start_closed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

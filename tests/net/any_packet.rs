@@ -184,6 +184,7 @@ pub fn command(rng: &mut Rng) -> Command {
         8 => Command::Compact { below: number(rng) },
         9 => Command::LimitHistory { bytes: number(rng) },
         10 => Command::Load { attempt: number(rng), step: Box::new(load_step(rng)) },
+        11 if rng.bool() => Command::UseLevel { level: number(rng) as u32, closed: rng.bool() },
         _ => Command::Do(op(rng)),
     }
 }

@@ -118,7 +118,7 @@ impl Access {
             Command::RaiseRevision { .. } | Command::Compact { .. } | Command::LimitHistory { .. } => {
                 Err("administer the cluster".to_owned())
             }
-            Command::Load { .. } => Err("administer the cluster".to_owned()),
+            Command::Load { .. } | Command::UseLevel { .. } => Err("administer the cluster".to_owned()),
             Command::Grant { .. } | Command::GrantWithId { .. } => self.check_writer(),
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => self.check_writer(),
         }

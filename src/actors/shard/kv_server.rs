@@ -74,6 +74,8 @@ pub struct KvServer {
     stats: Stats,
     quota: Quota,
     retention: Retention,
+    /// Whether a new store waits for a restore or an import.
+    starts_closed: bool,
     pending: Pending<Caller>,
     /// Commands that wait to be proposed.
     proposals: Vec<Proposal>,
@@ -115,6 +117,7 @@ impl KvServer {
             stats: Stats::default(),
             quota: Quota::default(),
             retention: Retention::default(),
+            starts_closed: false,
             pending,
             proposals: Vec::new(),
             waiting_bytes: 0,
@@ -168,6 +171,9 @@ impl KvServer {
             return caller.answer(Err(Refusal::Advance.into()));
         }
         if let Err(error) = self.check_shard(|sharding| sharding.shard_of_command(&command)) {
+            return caller.answer(Err(error));
+        }
+        if let Err(error) = self.check_started(|| command.passes_load()) {
             return caller.answer(Err(error));
         }
         let used = match self.check_level(command.level()) {

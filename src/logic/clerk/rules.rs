@@ -32,6 +32,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
             | Command::RaiseRevision { .. }
             | Command::Compact { .. }
             | Command::Load { .. }
+            | Command::UseLevel { .. }
             | Command::LimitHistory { .. },
         ) => true,
         // A retry could grant it again after its end.

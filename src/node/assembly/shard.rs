@@ -277,8 +277,11 @@ impl Shard {
             timings: self.shared.timings.clone(),
         };
         let watches = self.watches.port();
-        Child::new("kv", move |_| KvServer::new(replica.clone(), spec.clone()).with_watches(watches.clone()))
-            .slot(&self.server)
+        let closed = config.restore.start_closed;
+        Child::new("kv", move |_| {
+            KvServer::new(replica.clone(), spec.clone()).with_watches(watches.clone()).starting_closed(closed)
+        })
+        .slot(&self.server)
     }
 }
 

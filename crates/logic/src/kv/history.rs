@@ -15,6 +15,7 @@ use super::key::Key;
 use super::op::{KvError, Record, Revision};
 use super::row::Row;
 use super::tree::PREFETCH_KEYS;
+use crate::features::{self, Level};
 
 /// Every version that is a multiple of this is a checkpoint, which limits the steps from a checkpoint to any version.
 const VERSIONS: u64 = 64;
@@ -112,25 +113,52 @@ impl History {
 
     /// Adds a change, which has this position within its revision.
     pub(super) fn push(&mut self, mut change: Change, position: usize) {
-        self.digest = self.digest.wrapping_add(change.digest(position));
-        if let Some(row) = checkpoint(&change, position) {
-            self.checkpoints.insert((Key::new(row.key()), change.revision), row.clone());
-            change.is_checkpoint = true;
-        }
-        change.bytes = footprint(&change);
-        self.bytes += u64::from(change.bytes);
+        self.derive_from(&mut change, position);
         self.journal.changes.push_back(change);
     }
 
-    /// Forgets the revisions below this one. Returns whether any of them could be read.
-    pub(super) fn compact(&mut self, below: Revision) -> Result<bool, KvError> {
-        self.check_not_future(below)?;
-        if below <= self.oldest {
-            return Ok(false);
+    /// Adds a change to the digest, the checkpoints and the size.
+    fn derive_from(&mut self, change: &mut Change, position: usize) {
+        self.digest = self.digest.wrapping_add(change.digest(position));
+        if let Some(row) = checkpoint(change, position) {
+            self.checkpoints.insert((Key::new(row.key()), change.revision), row.clone());
+            change.is_checkpoint = true;
         }
-        self.forget_while(|revision, _| revision < below);
-        (self.journal.floor, self.oldest) = (below - 1, below);
-        Ok(true)
+        change.bytes = footprint(change);
+        self.bytes += u64::from(change.bytes);
+    }
+
+    /// Forgets the revisions below this one. Returns whether any of them could be read.
+    pub(super) fn compact(&mut self, below: Revision, level: Level) -> Result<bool, KvError> {
+        self.check_not_future(below)?;
+        let is_new = below > self.oldest;
+        if is_new {
+            self.forget_while(|revision, _| revision < below);
+            (self.journal.floor, self.oldest) = (below - 1, below);
+        }
+        // An earlier compaction at this revision may have had a lower level.
+        if below == self.oldest && level >= features::REPLICAS {
+            self.erase_replaced_values();
+        }
+        Ok(is_new)
+    }
+
+    /// Drops the values that the changes of the oldest revision have replaced. No read returns them, and they may be
+    /// secrets. The records stay without them, because the change of a deletion has no other key.
+    fn erase_replaced_values(&mut self) {
+        for position in 0..self.journal.position_after(self.oldest) {
+            let Change { revision, old: State::Whole(old), new, bytes, .. } = &self.journal.changes[position]
+            else {
+                continue;
+            };
+            let erased = State::Whole(Row::new(old.key(), old.meta(), &[]));
+            let mut change = Change::new(*revision, erased, new.clone());
+            self.bytes -= u64::from(*bytes);
+            self.digest = self.digest.wrapping_sub(self.journal.changes[position].digest(position));
+            self.checkpoints.remove(&(Key::new(change.key()), change.revision));
+            self.derive_from(&mut change, position);
+            self.journal.changes[position] = change;
+        }
     }
 
     /// Forgets the oldest revisions until at most `bytes` are left.

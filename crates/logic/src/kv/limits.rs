@@ -164,7 +164,7 @@ impl Limits {
             Command::Load { step, .. } => self.check_load(step, stats)?,
             Command::Renew { .. } | Command::Revoke { .. } => 0,
             Command::Advance | Command::RaiseRevision { .. } => 0,
-            Command::Compact { .. } | Command::LimitHistory { .. } => 0,
+            Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
         };
         let asked = stats.bytes.saturating_add(growth);
         if growth > 0 && asked > self.max_store_bytes {

@@ -20,6 +20,9 @@ use super::op::{Command, KvError, LeaseId, Lifetime, Op, OpResult, Range, Record
 use super::read::read_range;
 use super::row::{Expiry, Meta, RECORD_OVERHEAD, Row};
 
+/// The attempt of a store that has started closed. The first restore or import replaces it.
+pub(crate) const CLOSED_AT_START: u64 = u64::MAX;
+
 /// A step of a load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -148,6 +151,7 @@ impl Command {
                     })
             }
             Command::Load { .. } | Command::RaiseRevision { .. } | Command::LimitHistory { .. } => true,
+            Command::UseLevel { .. } => true,
             Command::Grant { .. } | Command::GrantWithId { .. } | Command::Compact { .. } => false,
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
         }
@@ -192,6 +196,13 @@ impl Machine {
             LoadStep::Begin { .. } | LoadStep::Write { .. } | LoadStep::Open { .. } => {}
         }
         Ok(OpResult::Done)
+    }
+
+    /// Closes the store if the command that has started its history says so. A store with keys stays open.
+    pub(super) fn close_at_start(&mut self, command: &Command) {
+        if let Command::UseLevel { closed: true, .. } = command {
+            let _ = self.begin_load(CLOSED_AT_START, 0);
+        }
     }
 
     fn begin_load(&mut self, attempt: u64, backup: u64) -> Result<(), KvError> {

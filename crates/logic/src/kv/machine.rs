@@ -37,6 +37,8 @@ pub struct Machine {
     /// each has its own revision, and that is also the number of the lease that it grants.
     pub(super) has_history: bool,
     pub(super) history: History,
+    /// The feature level whose rules apply; 0 before the first [`Command::UseLevel`].
+    pub(super) level: features::Level,
     /// The highest number that the shard has chosen for a lease, once it has a history.
     pub(super) last_lease: u64,
     pub(super) last_load: LastLoad,
@@ -77,6 +79,9 @@ pub struct Stats {
     /// Whether a restore or an import has begun and not finished, so that the store serves no clients.
     #[serde(default)]
     pub is_closed: bool,
+    /// The feature level whose rules the store follows; 0 before the first [`Command::UseLevel`].
+    #[serde(default)]
+    pub level: features::Level,
 }
 
 /// A lock that is held.
@@ -104,6 +109,7 @@ impl Machine {
             leases: Leases::default(),
             has_history: false,
             history: History::default(),
+            level: 0,
             last_lease: 0,
             last_load: LastLoad::default(),
             changes: Vec::new(),
@@ -122,6 +128,7 @@ impl Machine {
     pub fn apply(&mut self, index: Index, command: LogCommand) -> Outcome {
         if !self.has_history && command.level() >= features::HISTORY {
             self.start_history();
+            self.close_at_start(&command.command);
         }
         self.skip(index);
         self.time_ms = self.time_ms.max(command.time_ms);
@@ -183,9 +190,8 @@ impl Machine {
                 let due = self.leases.due(self.time_ms.max(*time_ms)).take(caps::EXPIRIES);
                 is_many(due.flat_map(|lease| self.rows.keys_of_lease(lease)))
             }
-            Command::Compact { below } => {
-                self.history.journal().position_after(below.saturating_sub(1)) > QUICK_REMOVALS
-            }
+            Command::Compact { below } => self.history.journal().position_after(*below) > QUICK_REMOVALS,
+            Command::UseLevel { .. } => false,
             Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
             Command::Load { step, .. } => matches!(**step, LoadStep::Begin { .. } | LoadStep::Open { .. }),
             Command::RaiseRevision { .. } => self.history.journal().changes.len() > QUICK_REMOVALS,
@@ -216,6 +222,7 @@ impl Machine {
             oldest_revision: if self.has_history { self.history.oldest() } else { 0 },
             history_bytes: self.history.bytes(),
             is_closed: self.last_load.is_closed(),
+            level: self.level,
         }
     }
 
@@ -381,7 +388,11 @@ impl Machine {
                 OpResult::Done
             }
             Command::Load { attempt, step } => self.load(attempt, *step)?,
-            Command::Compact { below } => OpResult::Compacted(self.history.compact(below)?),
+            Command::Compact { below } => OpResult::Compacted(self.history.compact(below, self.level)?),
+            Command::UseLevel { .. } => {
+                self.level = self.level.max(command.level());
+                OpResult::Done
+            }
             Command::LimitHistory { bytes } => {
                 self.history.limit(bytes);
                 OpResult::Done

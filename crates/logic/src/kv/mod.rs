@@ -23,8 +23,10 @@
 //! # Rules
 //!
 //! * The *replicated state* consists of the records, the leases with their stored replies, the history, the log time,
-//!   the applied index, the revision and the last load. All of it is in snapshots and in the state hash. Everything
-//!   else, such as indices and sums, is derived from it and recomputed by a restore.
+//!   the applied index, the revision, the feature level and the last load. All of it is in snapshots and in the state
+//!   hash. Everything else, such as indices and sums, is derived from it and recomputed by a restore.
+//! * A new rule for an existing command applies only after the [`UseLevel`](op::Command::UseLevel) of its feature
+//!   level. So old and new replicas agree during an upgrade, and old logs keep their results.
 //! * The history starts with the first entry of feature level [`HISTORY`](super::features::HISTORY), and only entries
 //!   shorten it. So it is the same on all replicas, and earlier entries keep their results.
 //! * A key or lease exists until an entry removes it. When something has expired, the leader proposes
@@ -69,6 +71,7 @@ mod tree;
 pub use journal::Journal;
 pub use key::quoted;
 pub use limits::Limits;
+pub(crate) use load::CLOSED_AT_START;
 pub use machine::{HeldLock, Machine, Stats};
 #[doc(hidden)]
 pub use seed::{Seed, SeedSession};

@@ -598,9 +598,24 @@ pub enum Command {
         /// The step.
         step: Box<LoadStep>,
     },
+    /// Makes the store follow the rules of a feature level from this entry on, and starts its history. The leader
+    /// proposes this when the cluster has reached the level.
+    UseLevel {
+        /// The level, from [`REPLICAS`](features::REPLICAS) on. It has no effect if the store has a higher one.
+        level: Level,
+        /// Whether a store that has neither a history nor keys is closed, as by [`LoadStep::Begin`].
+        #[serde(default)]
+        closed: bool,
+    },
 }
 
 impl Command {
+    /// Creates a [`Command::UseLevel`] that leaves the store open.
+    #[doc(hidden)]
+    pub fn use_level(level: Level) -> Command {
+        Command::UseLevel { level, closed: false }
+    }
+
     /// Returns the feature level that the command requires.
     pub fn level(&self) -> Level {
         match self {
@@ -620,6 +635,7 @@ impl Command {
                 features::HISTORY
             }
             Command::Load { .. } => features::HISTORY,
+            Command::UseLevel { level, .. } => features::REPLICAS.max(*level),
         }
     }
 
@@ -640,6 +656,7 @@ impl Command {
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => (&[], &[]),
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => (&[], &[]),
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::Load { .. } => (&[], &[]),
+            Command::UseLevel { .. } => (&[], &[]),
         };
         Nested::new(first, second).without_transactions()
     }
@@ -661,7 +678,7 @@ impl Command {
             Command::Txn(txn) => txn.payload(),
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => 0,
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => 0,
-            Command::Compact { .. } | Command::LimitHistory { .. } => 0,
+            Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
             Command::Load { step, .. } => step.payload(),
         }
     }

@@ -61,7 +61,9 @@ impl Sharding {
             Command::Renew { lease } | Command::Revoke { lease } => return Ok(Some(lease.shard)),
             Command::GrantWithId { lease, .. } => return Ok(Some(lease.shard)),
             Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
-            Command::Compact { .. } | Command::LimitHistory { .. } => return Ok(None),
+            Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => {
+                return Ok(None);
+            }
             Command::Load { step, .. } => return self.shard_of_load(step),
             Command::Do(_) if self.is_single() => return Ok(Some(ShardId(1))),
             // Each shard can be asked to delete its own keys of a range.

@@ -1,7 +1,8 @@
-//! Decides when the leader starts and shortens the history of the store.
+//! Decides when the leader starts and shortens the history of the store, and raises its feature level.
 
 use std::time::Duration;
 
+use crate::features::Level;
 use crate::kv::{Limits, Stats};
 
 /// The history may keep what deletions have freed for at least this time, and at most twice as long. So watchers
@@ -33,7 +34,7 @@ impl Retention {
     pub fn observe(&mut self, stats: Stats, now: Duration) {
         self.pass_time(now);
         self.peaks[1] = self.peaks[1].max(stats.bytes);
-        if stats.oldest_revision != self.stats.oldest_revision {
+        if stats.oldest_revision != self.stats.oldest_revision || stats.level != self.stats.level {
             self.proposed = None;
         }
         self.stats = stats;
@@ -47,6 +48,20 @@ impl Retention {
         }
     }
 
+    fn is_waiting(&self, now: Duration) -> bool {
+        self.proposed.is_some_and(|at| now < at + RETRY)
+    }
+
+    /// Whether the leader should propose now that the store uses the level of the cluster.
+    #[doc(hidden)]
+    pub fn is_level_due(&mut self, level: Level, now: Duration) -> bool {
+        let is_due = self.stats.level < level && !self.is_waiting(now);
+        if is_due {
+            self.proposed = Some(now);
+        }
+        is_due
+    }
+
     /// Returns the size to which the leader should limit the history now, if it should.
     pub fn due(&mut self, limits: &Limits, now: Duration) -> Option<u64> {
         self.pass_time(now);
@@ -55,8 +70,7 @@ impl Retention {
         let grace = 2 * self.peaks[0].max(self.peaks[1]).saturating_sub(bytes);
         let free = limits.max_store_bytes.saturating_sub(bytes).max(limits.max_store_bytes / LEAST_PART);
         let allowed = limits.history_bytes.saturating_add(grace).min(free);
-        let is_waiting = self.proposed.is_some_and(|at| now < at + RETRY);
-        if is_waiting || (oldest_revision > 0 && history_bytes <= allowed) {
+        if self.is_waiting(now) || (oldest_revision > 0 && history_bytes <= allowed) {
             return None;
         }
         self.proposed = Some(now);

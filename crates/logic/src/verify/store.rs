@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::model::{is_between, is_reserved};
-use crate::features::HISTORY;
+use crate::features::{HISTORY, Level};
 use crate::ids::ShardId;
+use crate::kv::CLOSED_AT_START;
 use crate::kv::op::{
     Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome, Record,
     Reply, Revision, Select, Stamp,
@@ -19,6 +20,8 @@ use crate::verify::Model;
 pub struct StoreModel {
     shard: ShardId,
     pub model: Model,
+    /// The feature level whose rules apply.
+    pub level: Level,
     leases: BTreeMap<LeaseId, Lease>,
     /// The user of the current command.
     user: Option<String>,
@@ -49,6 +52,7 @@ impl StoreModel {
         StoreModel {
             shard,
             model,
+            level: 0,
             leases,
             user: None,
             last_lease: None,
@@ -164,6 +168,9 @@ impl StoreModel {
             self.last_lease = Some(self.model.revision);
             self.model.revision = self.model.revision.max(1);
             self.model.past.insert(self.model.revision, self.model.records.clone());
+            if let Command::UseLevel { closed: true, .. } = command {
+                let _ = self.load(CLOSED_AT_START, &LoadStep::Begin { backup: 0 });
+            }
         }
         self.skip();
         self.model.now_ms = self.model.now_ms.max(*time_ms);
@@ -333,6 +340,10 @@ impl StoreModel {
             }
             Command::Compact { below } => OpResult::Compacted(self.compact(*below)),
             Command::Load { attempt, step } => self.load(*attempt, step)?,
+            Command::UseLevel { .. } => {
+                self.level = self.level.max(command.level());
+                OpResult::Done
+            }
             // The model does not know sizes.
             Command::LimitHistory { .. } => OpResult::Done,
         };

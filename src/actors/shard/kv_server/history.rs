@@ -5,24 +5,46 @@ use actix::Context;
 use super::KvServer;
 use crate::actors::common::caller::Caller;
 use crate::logic::admission::{self, Refusal};
-use crate::logic::features::{HISTORY, Level};
+use crate::logic::features::{HISTORY, Level, REPLICAS};
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Command, Op};
+use crate::logic::kv::op::{Command, KvError, Op};
 use crate::messages::client::ServerError;
 
 impl KvServer {
-    /// Proposes to start or shorten the history, if that is due. The system shard has none, because no user reads it.
+    /// Lets a new store wait for a restore or an import, instead of serving clients.
+    pub(crate) fn starting_closed(mut self, closed: bool) -> Self {
+        self.starts_closed = closed && self.replica.shard != ShardId::SYSTEM;
+        self
+    }
+
+    /// Proposes to start or shorten the history, or to raise the level of the store, if that is due. The system shard
+    /// needs neither, because no user reads it.
     pub(super) fn limit_history(&mut self, ctx: &mut Context<Self>) {
         if !self.leadership.leads || self.replica.shard == ShardId::SYSTEM {
             return;
         }
-        if self.stats.oldest_revision == 0 && self.replica.router.level() < HISTORY {
+        let level = self.replica.router.level();
+        if self.stats.oldest_revision == 0 && level < HISTORY {
             return;
         }
-        if let Some(bytes) = self.retention.due(&self.spec.limits, self.replica.clock.now()) {
-            self.propose(Caller::none(), None, None, Command::LimitHistory { bytes });
-            self.flush_later(ctx);
-        }
+        let now = self.replica.clock.now();
+        let command = if level >= REPLICAS && self.retention.is_level_due(level, now) {
+            Command::UseLevel { level, closed: self.starts_closed }
+        } else if let Some(bytes) = self.retention.due(&self.spec.limits, now) {
+            Command::LimitHistory { bytes }
+        } else {
+            return;
+        };
+        self.propose(Caller::none(), None, None, command);
+        self.flush_later(ctx);
+    }
+
+    /// Checks that no request of a client overtakes the entry that closes a new store. `passes_load` tells whether a
+    /// closed store would serve the request.
+    pub(super) fn check_started(&self, passes_load: impl FnOnce() -> bool) -> Result<(), ServerError> {
+        let is_closing =
+            self.starts_closed && self.stats.oldest_revision == 0 && self.replica.router.level() >= REPLICAS;
+        if is_closing && !passes_load() { Err(ServerError::of_store(KvError::Loading)) } else { Ok(()) }
     }
 
     /// Checks that the cluster uses the feature level of a request.
@@ -34,6 +56,7 @@ impl KvServer {
 
     /// Checks that the store has a history, if the read needs one.
     pub(super) fn check_history(&self, op: &Op) -> Result<(), ServerError> {
+        self.check_started(|| op.passes_load())?;
         if op.level() < HISTORY || self.stats.oldest_revision > 0 {
             return Ok(());
         }

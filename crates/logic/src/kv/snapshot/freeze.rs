@@ -7,9 +7,10 @@ use imbl::OrdMap;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::{
-    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, MAGIC, PREFIX, RECORD,
-    REPLY, WHOLE,
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, LEVEL, MAGIC, PREFIX,
+    RECORD, REPLY, WHOLE,
 };
+use crate::features::Level;
 use crate::ids::{Index, ShardId};
 use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
@@ -36,6 +37,7 @@ pub struct Frozen {
     leases: OrdMap<LeaseId, Arc<Lease>>,
     has_history: bool,
     history: History,
+    level: Level,
     last_lease: u64,
     last_load: LastLoad,
 }
@@ -54,6 +56,7 @@ impl Machine {
             leases: self.leases.table().clone(),
             has_history: self.has_history,
             history: self.history.clone(),
+            level: self.level,
             last_lease: self.last_lease,
             last_load: self.last_load,
         }
@@ -104,6 +107,9 @@ impl Frozen {
             put_history(&mut item, self);
             item.extend_from_slice(&self.history.digest().to_le_bytes());
         }
+        if self.level > 0 {
+            item.extend_from_slice(&self.level.to_le_bytes());
+        }
         hasher.update(&item);
         hasher.update(&(self.rows.len() as u64).to_le_bytes());
         hasher.update(&self.rows_digest.to_le_bytes());
@@ -131,6 +137,7 @@ impl Frozen {
         });
         iter::once(Item::Header(self))
             .chain(self.has_history.then_some(Item::History(self)))
+            .chain((self.level > 0).then_some(Item::Level(self.level)))
             .chain(leases)
             .chain(self.rows.values().map(Item::Record))
             .chain(self.history.journal().changes.iter().map(Item::Change))
@@ -168,6 +175,7 @@ impl Frozen {
 enum Item<'a> {
     Header(&'a Frozen),
     History(&'a Frozen),
+    Level(Level),
     Lease(LeaseId, &'a Lease),
     /// A stored reply of the preceding lease, and its sequence number.
     Reply(u64, &'a Outcome),
@@ -200,6 +208,10 @@ impl Item<'_> {
             Item::History(frozen) => {
                 put_history(out, frozen);
                 HISTORY
+            }
+            Item::Level(level) => {
+                out.extend_from_slice(&level.to_le_bytes());
+                LEVEL
             }
             Item::Change(change) => {
                 put_change(out, change);

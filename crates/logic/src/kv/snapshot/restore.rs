@@ -4,8 +4,10 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, MAGIC, PREFIX, RECORD, REPLY, WHOLE,
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, LEVEL, MAGIC, PREFIX, RECORD, REPLY,
+    WHOLE,
 };
+use crate::features::{NEWEST, REPLICAS};
 use crate::ids::ShardId;
 use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
@@ -162,6 +164,13 @@ impl Restorer {
                 if !body.0.is_empty() {
                     machine.last_load =
                         LastLoad { attempt: body.u64()?, backup: body.u64()?, next_write: body.u64()? };
+                }
+                Previous::History
+            }
+            (LEVEL, Previous::History) if machine.level == 0 => {
+                machine.level = body.u32()?;
+                if !(REPLICAS..=NEWEST).contains(&machine.level) {
+                    return Err(format!("it has the unsupported feature level {}", machine.level));
                 }
                 Previous::History
             }

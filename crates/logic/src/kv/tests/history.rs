@@ -1,6 +1,7 @@
 //! Revisions that count changes, the history, and the operations that came with them.
 
 use super::*;
+use crate::features::REPLICAS;
 use crate::kv::journal::State;
 use crate::kv::limits::{Limits, caps};
 use crate::kv::row::BLOCK;
@@ -143,6 +144,38 @@ fn compaction_keeps_the_changes_of_its_revision_and_names_the_oldest_one() {
         (lines(&[]), lines(&["b=1"])),
         "a reader that has seen everything"
     );
+}
+
+#[test]
+fn a_compaction_hides_what_its_revision_has_replaced_and_erases_it_from_level_7_on() {
+    let is_stored = |rig: &Rig| {
+        let snapshot = rig.machine.freeze().chunks(1 << 20).flatten().collect::<Vec<u8>>();
+        snapshot.windows(6).any(|bytes| bytes == b"secret")
+    };
+    for upgrades_first in [true, false] {
+        let mut rig = rig();
+        if upgrades_first {
+            rig.run(Command::use_level(REPLICAS)).unwrap();
+        }
+        rig.all([put("a", "secret"), put("b", "secret"), put("long", &"secret".repeat(BLOCK))]);
+        rig.txn(Vec::new(), vec![put("a", "x"), delete("b"), put("long", "x"), put("new", "x")]).unwrap();
+        rig.all([put("a", "y")]);
+        rig.run(Command::Compact { below: 5 }).unwrap();
+        for is_erased in [upgrades_first, true] {
+            assert_eq!(is_stored(&rig), !is_erased);
+            let stats = rig.machine.stats();
+            assert_eq!(stats.history_bytes < BLOCK as u64, is_erased);
+            let request = Changes { after: 4, previous: true, ..Changes::default() };
+            let events = all_changes(&rig.machine, request).unwrap();
+            assert!(events.iter().filter_map(|event| event.previous.as_ref()).map(show).eq(["a=x"]));
+            assert_eq!(rig.events(4), lines(&["5 a=x", "5 -b", "5 long=x", "5 new=x", "6 a=y"]));
+            assert_eq!(rig.at(5), lines(&["a=x", "long=x", "new=x"]));
+            rig.restart_from_snapshot(100);
+            assert_eq!(rig.machine.stats(), stats);
+            rig.run(Command::use_level(REPLICAS)).unwrap();
+            assert_eq!(rig.run(Command::Compact { below: 5 }), Ok(OpResult::Compacted(false)));
+        }
+    }
 }
 
 #[test]

@@ -98,3 +98,26 @@ fn invalid_steps_are_refused_as_a_whole() {
     assert_eq!(rig.run(write(1, 1, &[], &[orphan])), DONE);
     assert_eq!(rig.run(open(1, 10)), Err(KvError::LeaseExpired));
 }
+
+#[test]
+fn only_a_new_store_starts_closed() {
+    let start = || Command::UseLevel { level: crate::features::REPLICAS, closed: true };
+    let mut rig = Rig::new();
+    rig.op(put("_quorate/map", "1")).unwrap();
+    assert_eq!(rig.run(start()), DONE);
+    rig.restart_from_snapshot(100);
+    assert_eq!(rig.op(put("a", "1")), Err(KvError::Loading));
+    // A new leader may propose the start again at any time.
+    let loaded = write(1, 1, &[], &[record("a", 9, Lifetime::Forever)]);
+    for command in [begin(1), loaded, start(), open(1, 0)] {
+        assert_eq!(rig.run(command), DONE);
+    }
+    assert_eq!(rig.op(delete("a")), Ok(OpResult::Deleted(true)));
+    assert_eq!(rig.run(start()), DONE);
+    assert!(!rig.machine.stats().is_closed);
+
+    let mut upgraded = Rig::new();
+    upgraded.op(put("a", "1")).unwrap();
+    assert_eq!(upgraded.run(start()), DONE);
+    assert_eq!(upgraded.get("a"), value("1", 1));
+}
