@@ -1,12 +1,14 @@
 //! config: checks a configuration file.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
 use super::output;
+use crate::logic::ids::NodeId;
 use crate::net::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use crate::node::config::{Config, ConfigProblems};
+use crate::node::etcd;
 use crate::node::exit::{self, Failure};
 
 /// Check configuration files.
@@ -33,10 +35,22 @@ enum Action {
     },
 }
 
+/// Applies the rules for etcd ports that a node applies at its start.
+fn check_etcd(config: Config, file: &Path) -> Result<Config, ConfigProblems> {
+    let joining = config.cluster.nodes.is_empty().then_some(NodeId(1));
+    let mut nodes = config.cluster.nodes.iter().map(|node| node.id).chain(joining);
+    let Some(failure) = nodes.find_map(|node| etcd::check_layout(&config, node).err()) else {
+        return Ok(config);
+    };
+    let mut problems = ConfigProblems::new(&file.display().to_string());
+    problems.add("etcd", None, failure.message);
+    Err(problems)
+}
+
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let Action::Check { file, json } = self.action;
-        let Config { cluster, security, mut warnings, .. } = match Config::load(&file) {
+        let config = match Config::load(&file).and_then(|config| check_etcd(config, &file)) {
             Ok(config) => config,
             Err(ConfigProblems { source, problems }) if json => {
                 output::print(json, "", &json!({"ok": false, "source": source, "problems": problems}))?;
@@ -44,6 +58,10 @@ impl Args {
             }
             Err(problems) => return Err(problems.into()),
         };
+        let first = config.cluster.nodes.first().map_or(NodeId(1), |node| node.id);
+        let of_etcd: Vec<String> = etcd::warnings(&config, first).collect();
+        let Config { cluster, security, mut warnings, .. } = config;
+        warnings.extend(of_etcd);
         // This is no error, because the file may be meant for other machines.
         let certificates = Some(security.certificates).filter(|dir| !dir.as_os_str().is_empty());
         let mut files = certificates

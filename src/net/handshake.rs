@@ -189,7 +189,10 @@ pub enum HandshakeError {
         node: NodeId,
     },
     /// The node is at its limit of connections.
-    #[error("all {limit} connections are in use: close some, or raise `limits.max_connections`")]
+    #[error(
+        "all {limit} connections are in use: close some, or raise `limits.max_connections` and the limits of the \
+         node's open files and memory"
+    )]
     TooManyConnections {
         /// The limit.
         limit: usize,

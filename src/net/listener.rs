@@ -18,11 +18,37 @@ const REFUSAL_SLOTS: usize = 64;
 /// The pause after an error of `accept`, for example because too many files are open.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The most connections that [`Slots::except_reserve`] leaves to others.
+const RESERVED_SLOTS: usize = 1024;
+
 /// A bound address.
 pub struct Listener {
     acceptor: Box<dyn Acceptor>,
-    max_connections: usize,
+    own: Slots,
+    shared: Slots,
+}
+
+/// A limit of open connections. Clones count together.
+#[derive(Clone, Debug)]
+pub(crate) struct Slots {
     open: Arc<AtomicUsize>,
+    limit: usize,
+}
+
+impl Slots {
+    pub(crate) fn new(limit: usize) -> Slots {
+        Slots { open: Arc::default(), limit }
+    }
+
+    /// Returns the same slots for a port that must leave some of them to the others.
+    pub(crate) fn except_reserve(&self) -> Slots {
+        Slots { open: self.open.clone(), limit: self.limit - RESERVED_SLOTS.min(self.limit / 8) }
+    }
+
+    /// Counts a connection. Returns the limit and the number of earlier connections beyond it, if it is reached.
+    fn take(&self) -> Option<(usize, usize)> {
+        Some((self.limit, self.open.fetch_add(1, Ordering::Relaxed).checked_sub(self.limit)?))
+    }
 }
 
 /// An accepted connection before its handshake ([`super::opening::accept`]).
@@ -38,11 +64,13 @@ pub struct Accepted {
 
 /// A slot among the open connections; released on drop.
 #[derive(Debug)]
-pub struct Permit(Arc<AtomicUsize>);
+pub struct Permit([Arc<AtomicUsize>; 2]);
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        for open in &self.0 {
+            open.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 
@@ -53,7 +81,12 @@ impl Listener {
     /// When the address is in use or invalid.
     pub async fn bind(transport: &dyn Transport, address: &str, settings: &NetSettings) -> io::Result<Self> {
         let acceptor = transport.bind(address).await?;
-        Ok(Listener { acceptor, max_connections: settings.max_connections, open: Arc::default() })
+        Ok(Listener { acceptor, own: Slots::new(settings.max_connections), shared: Slots::new(usize::MAX) })
+    }
+
+    /// Also counts its connections for a limit that it shares with other listeners.
+    pub(crate) fn sharing(self, shared: Slots) -> Listener {
+        Listener { shared, ..self }
     }
 
     /// Returns the address that it listens on, with the actual port.
@@ -68,13 +101,17 @@ impl Listener {
         loop {
             match self.acceptor.accept().await {
                 Ok(stream) => {
-                    if let Some(accepted) = self.admit(stream) {
+                    if let Some(accepted) = self.admit(stream, &log) {
                         on(accepted);
                     }
                 }
                 Err(error) => {
                     if let Some(repeats) = log.admit(&error.to_string()) {
-                        tracing::warn!(%error, repeats, "cannot accept connections; retrying");
+                        tracing::warn!(
+                            %error,
+                            repeats,
+                            "cannot accept connections; retrying. If too many files are open, raise `ulimit -Hn`"
+                        );
                     }
                     sleep(PAUSE).await;
                 }
@@ -83,13 +120,20 @@ impl Listener {
     }
 
     /// Counts the connection. Drops it when even the slots for refusals are taken.
-    fn admit(&self, stream: Incoming) -> Option<Accepted> {
-        let open = self.open.fetch_add(1, Ordering::Relaxed);
-        let permit = Permit(self.open.clone());
-        if open >= self.max_connections + REFUSAL_SLOTS {
-            return None;
+    fn admit(&self, stream: Incoming, log: &LogLimiter) -> Option<Accepted> {
+        let reached = self.own.take().into_iter().chain(self.shared.take()).max_by_key(|(_, excess)| *excess);
+        let permit = Permit([self.own.open.clone(), self.shared.open.clone()]);
+        let Some((limit, REFUSAL_SLOTS..)) = reached else {
+            return Some(Accepted { stream, over_limit: reached.map(|(limit, _)| limit), permit });
+        };
+        if let Some(repeats) = log.admit_as("limit", "") {
+            tracing::warn!(
+                remote = %stream.remote,
+                repeats,
+                "dropped a connection: all {limit} are in use; close some, or raise limits.max_connections and the \
+                 limits of the node's open files and memory"
+            );
         }
-        let over_limit = (open >= self.max_connections).then_some(self.max_connections);
-        Some(Accepted { stream, over_limit, permit })
+        None
     }
 }

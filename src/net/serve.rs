@@ -77,11 +77,24 @@ pub(crate) async fn serve_with(
             let frame = if let Disconnect::Codec(error) = fault { Some(discriminant(error)) } else { None };
             let kind = (discriminant(&peer), discriminant(fault), frame);
             if let Some(repeats) = log.admit_as(kind, &fault.to_string()) {
-                tracing::warn!(%peer, %remote, reason = %fault, repeats, "connection closed");
+                let remedy = remedy(fault);
+                tracing::warn!(%peer, %remote, reason = %fault, remedy, repeats, "connection closed");
             }
         }
     }
     Ok(end)
+}
+
+fn remedy(fault: &Disconnect) -> &'static str {
+    match fault {
+        Disconnect::Codec(_) | Disconnect::NotAllowed(_) => {
+            "check the version and the user of the other side"
+        }
+        Disconnect::Overrun | Disconnect::WriteTimeout(_) => {
+            "check the network; the other side must read faster, or send fewer requests at once"
+        }
+        _ => "check whether the other side runs, and the network",
+    }
 }
 
 /// Runs the connection, and sends cluster announcements to the other side.

@@ -47,7 +47,7 @@ impl Default for NetSettings {
             // A restarted process is up after about this time. One that was down for long is found within a second.
             retry_first: Duration::from_millis(30),
             retry_cap: Duration::from_secs(1),
-            max_connections: 1024,
+            max_connections: 100_000,
             // Clients of this crate keep to the same number, and wait above it.
             max_in_flight: 1024,
         }

@@ -11,6 +11,7 @@
 mod chain;
 mod pem;
 mod port;
+mod problems;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -36,6 +37,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use self::chain::{Verifiers, is_of_node};
 pub(crate) use self::pem::{is_encrypted, read_pem};
 pub(crate) use self::port::{PortFiles, PortTls, port_client};
+pub(crate) use self::problems::explain_handshake;
 use super::log_limiter::LogLimiter;
 use super::transport::{Acceptor, BoxFuture, Incoming, Security, Stream, Transport};
 

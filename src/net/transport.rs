@@ -9,12 +9,22 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
 /// How long an address of a name may stay silent before the next one is tried, too. RFC 8305 recommends it.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+
+/// Ends a connection a minute after its other side has vanished, even if its protocol has no pings.
+const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(30))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(3);
+
+/// The number of connections that may wait to be accepted. After a restart, all clients come at once.
+const BACKLOG: i32 = 4096;
 
 /// A boxed future, which keeps [`Transport`] usable as a trait object.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -128,6 +138,7 @@ impl Transport for TcpTransport {
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
         Box::pin(async move {
             let listener = TcpListener::bind(&*resolve(address).await?).await?;
+            SockRef::from(&listener).listen(BACKLOG)?;
             let local = listener.local_addr()?.to_string();
             Ok(Box::new(TcpAcceptor { listener, local }) as Box<dyn Acceptor>)
         })
@@ -188,6 +199,7 @@ impl Acceptor for TcpAcceptor {
 
 fn tcp_stream(remote: SocketAddr, stream: TcpStream) -> io::Result<Stream> {
     stream.set_nodelay(true)?;
+    SockRef::from(&stream).set_tcp_keepalive(&KEEP_ALIVE)?;
     let remote = remote.to_string();
     let (reader, writer) = stream.into_split();
     Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), remote, security: Security::Plain })

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
 use actix_supervision::{ActorSlot, AnyChild, Child, FutureActor, Port, Registry, Tree, TreeRef};
+use futures_util::future::join_all;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 
@@ -21,7 +22,7 @@ use self::server::{Server, probe, reason_to_stop};
 use self::shard::Shard;
 use self::shared::Shared;
 use super::config::{ClusterNode, Config, settings};
-use super::etcd;
+use super::etcd::{self, OpenPort};
 use super::exit::{DAMAGED, Failure, INTERNAL, REMOVED, UNAVAILABLE, USAGE, no_thread};
 use super::machine::disk::Storage;
 use super::machine::environment::{CloseLog, Environment, NodeFiles, NodeIdentity, OperatingSystem};
@@ -72,6 +73,7 @@ pub struct Node {
     shared: Arc<Shared>,
     registry: Arc<compat::supervision::Registry>,
     shards: Vec<ShardPorts>,
+    etcd_ports: Vec<OpenPort>,
     failures: UnboundedReceiver<Failure>,
     _watchdog: Box<dyn Any>,
     /// `None` once the log is closed.
@@ -180,7 +182,7 @@ impl Node {
             etcd_metrics: Default::default(),
         });
 
-        let (root, shards) = assemble(environment, &shared, files, recovered).await?;
+        let (root, shards, etcd_ports) = assemble(environment, &shared, files, recovered).await?;
         let failing = shared.clone();
         // With a callback, a failed root does not end the process, which may be that of another program.
         let root = root.on_give_up(move |exit| {
@@ -194,6 +196,7 @@ impl Node {
             shared,
             registry: public_registry,
             shards,
+            etcd_ports,
             failures,
             _watchdog: watchdog,
             close_log,
@@ -226,8 +229,10 @@ impl Node {
         self.failures.recv().await.expect("this node holds a sender")
     }
 
-    /// Transfers leadership of its shards to other nodes, so that clients are not interrupted, and stops the node.
+    /// Finishes the calls of its etcd ports and transfers leadership of its shards to other nodes, so that clients are
+    /// not interrupted, and stops the node.
     pub async fn stop(self) {
+        join_all(self.etcd_ports.iter().map(OpenPort::drain)).await;
         hand_over(&self.shards, &self.shared.router).await;
         self.stop_now().await;
     }
@@ -244,13 +249,14 @@ impl Node {
 }
 
 /// Builds the supervision tree: replicas first, then their host and the admin actor, and the network last, so that
-/// requests are accepted only once they can be answered. Also returns the ports of all shards.
+/// requests are accepted only once they can be answered. Also returns the ports of all shards, and the etcd
+/// ports.
 async fn assemble(
     environment: &dyn Environment,
     shared: &Arc<Shared>,
     files: Arc<dyn NodeFiles>,
     mut recovered: Recovered,
-) -> Result<(Tree, Vec<ShardPorts>), Failure> {
+) -> Result<(Tree, Vec<ShardPorts>, Vec<OpenPort>), Failure> {
     let config = &shared.config;
     let policy = settings::restart_policy(config);
     let shards: BTreeMap<ShardId, Shard> = all_shards(config.cluster.shards)
@@ -318,17 +324,21 @@ async fn assemble(
         failures: shared.fatal_errors.clone(),
         policy,
     };
-    root = root.child(links).child(server.supervisor_on(shared.threads.connections.clone()));
+    root = root
+        .child(links)
+        .child(server.supervisor_on(shared.threads.connections.clone(), shared.sizing.connections.clone()));
     if let Some(address) = config.http_address(shared.node) {
         // A failure of the HTTP server must not stop the store.
         root = root.child(http::supervisor(shared, address).unlimited_restarts());
     }
+    let mut etcd_ports = Vec::new();
     for port in config.etcd_ports(shared.node) {
-        let etcd =
+        let (etcd, open) =
             etcd::supervisor(shared, environment.plain_transport(), port, &ports, environment.random())?;
         root = root.child(etcd.unlimited_restarts());
+        etcd_ports.push(open);
     }
-    Ok((root, ports))
+    Ok((root, ports, etcd_ports))
 }
 
 /// Creates the router. It accepts the nodes of the map, each with the data directory that is recorded there. Before the

@@ -41,6 +41,9 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 /// The placeholder for the node id in `node.data_dir`, `listen.address`, `http.address` and `etcd.address`.
 pub const ID_PLACEHOLDER: &str = "{id}";
 
+/// The placeholder for the host of a node in `etcd.client_url`.
+pub(crate) const HOST_PLACEHOLDER: &str = "{host}";
+
 /// The environment variable with which a launcher tells its nodes that it has shown the warnings of the configuration.
 pub(crate) const WARNED_VARIABLE: &str = "QUORATE_CONFIG_WARNED";
 
@@ -140,6 +143,8 @@ pub struct HttpConfig {
 #[non_exhaustive]
 pub struct EtcdConfig {
     pub address: String,
+    #[serde(default)]
+    pub client_url: String,
     pub name: String,
     pub ports: Vec<EtcdPortConfig>,
     pub certificate: PathBuf,
@@ -159,6 +164,7 @@ pub struct EtcdConfig {
 #[non_exhaustive]
 pub struct EtcdPortConfig {
     pub address: String,
+    pub client_url: String,
     pub name: String,
 }
 
@@ -373,11 +379,14 @@ impl Config {
 
     /// Returns all ports at which a node serves etcd's API, beginning with that of `etcd.address`.
     pub(crate) fn etcd_ports(&self, id: NodeId) -> impl Iterator<Item = EtcdPortConfig> {
-        let first =
-            self.etcd_address(id).map(|address| EtcdPortConfig { address, name: self.etcd.name.clone() });
+        let first = self.etcd_address(id).map(|address| EtcdPortConfig {
+            address,
+            client_url: self.etcd.client_url.clone(),
+            name: self.etcd.name.clone(),
+        });
         first.into_iter().chain(self.etcd.ports.iter().map(move |port| EtcdPortConfig {
             address: port.address.replace(ID_PLACEHOLDER, &id.0.to_string()),
-            name: port.name.clone(),
+            ..port.clone()
         }))
     }
 

@@ -6,15 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_supervision::{Child, FutureActor, Place, Tree};
+use actix_supervision::{Child, FutureActor, Place, Tree, TreeRef};
 
 use self::clerks::UserClerks;
 use super::assembly::shared::Shared;
-use super::config::{Config, EtcdConfig, EtcdPortConfig, settings};
+use super::config::{Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, ID_PLACEHOLDER, settings};
 use super::exit::Failure;
 use super::security::is_loopback;
 use crate::actors::cluster::admin::ShardPorts;
-use crate::actors::common::listener::{Serve, bind, server_on};
+use crate::actors::common::listener::{LISTENER, Serve, bind, server_on};
 use crate::actors::etcd::{Gateway, GatewaySpec};
 use crate::logic::etcd::auth::Policy;
 use crate::logic::etcd::keyspace::Keyspace;
@@ -43,9 +43,22 @@ pub(super) fn has_port(config: &Config, shard: ShardId) -> bool {
 /// # Errors
 /// A message that says how to fix the configuration.
 pub(crate) fn check(config: &Config, id: NodeId) -> Result<(), Failure> {
+    check_layout(config, id)?;
+    check_exposure(config, id)
+}
+
+/// Checks the addresses and shards of the ports, which no option and no file can correct.
+pub(crate) fn check_layout(config: &Config, id: NodeId) -> Result<(), Failure> {
     let ports: Vec<EtcdPortConfig> = config.etcd_ports(id).collect();
-    ports.iter().try_for_each(|port| check_port(config, port))?;
+    ports.iter().try_for_each(|port| check_port(config, id, port))?;
     check_shards(config, &ports)
+}
+
+/// Returns why a node would not start here, although it may with other options or on another machine.
+pub(crate) fn warnings(config: &Config, id: NodeId) -> impl Iterator<Item = String> {
+    let files = config.etcd_ports(id).next().and_then(|_| open_tls(&config.etcd).err());
+    let files = files.map(|failure| format!("no node can start on this machine: {}", failure.message));
+    check_exposure(config, id).err().map(|failure| failure.message).into_iter().chain(files)
 }
 
 /// Ports in one shard would share its revision and its leases, and compact each other's history.
@@ -75,19 +88,29 @@ fn check_shards(config: &Config, ports: &[EtcdPortConfig]) -> Result<(), Failure
     Ok(())
 }
 
-fn check_port(config: &Config, EtcdPortConfig { address, name }: &EtcdPortConfig) -> Result<(), Failure> {
-    let etcd = &config.etcd;
-    if config.cluster.shards > 1 && name.is_empty() {
+fn check_port(config: &Config, id: NodeId, port: &EtcdPortConfig) -> Result<(), Failure> {
+    if config.cluster.shards > 1 && port.name.is_empty() {
         return Err(Failure::usage(format!(
             "the cluster has {} shards, but clients of etcd need one revision for all their keys; set etcd.name, which \
              keeps the keys of the port in one shard",
             config.cluster.shards
         )));
     }
-    let knows_clients = is_set(&etcd.client_authority) || is_set(&config.security.certificates);
-    if (is_set(&etcd.certificate) && knows_clients) || config.security.insecure || is_loopback(address) {
-        return Ok(());
+    if !port.address.ends_with(":0") && config.addresses(id).any(|other| other == port.address) {
+        return Err(Failure::usage(format!(
+            "{id} cannot serve etcd's API on {}, because that is the address of another of its ports; choose a free one",
+            port.address
+        )));
     }
+    Ok(())
+}
+
+fn check_exposure(config: &Config, id: NodeId) -> Result<(), Failure> {
+    let etcd = &config.etcd;
+    let knows_clients = is_set(&etcd.client_authority) || is_set(&config.security.certificates);
+    let is_allowed = (is_set(&etcd.certificate) && knows_clients) || config.security.insecure;
+    let mut addresses = config.etcd_ports(id).map(|port| port.address);
+    let Some(address) = addresses.find(|address| !is_allowed && !is_loopback(address)) else { return Ok(()) };
     Err(Failure::usage(format!(
         "refusing to serve etcd's API on {address} without TLS and authentication: any machine that can reach it could \
          read and change all data. Set etcd.certificate, etcd.key and etcd.client_authority, or set \
@@ -95,24 +118,44 @@ fn check_port(config: &Config, EtcdPortConfig { address, name }: &EtcdPortConfig
     )))
 }
 
-/// Returns the supervisor of the gateway of a port. `transport` has no TLS.
+fn open_tls(etcd: &EtcdConfig) -> Result<Option<Arc<PortTls>>, Failure> {
+    let EtcdConfig { certificate, key, client_authority, .. } = etcd.clone();
+    let client_authority = is_set(&client_authority).then_some(client_authority);
+    let tls = is_set(&certificate).then(|| PortTls::open(PortFiles { certificate, key, client_authority }));
+    tls.transpose().map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// What a node needs to stop a port in order.
+pub(super) struct OpenPort {
+    server: TreeRef,
+    port: Arc<EtcdPort>,
+}
+
+impl OpenPort {
+    /// Stops accepting connections, sends the clients to other nodes, and waits a limited time for their calls.
+    pub(super) async fn drain(&self) {
+        // If the server is restarting, the port closes what its new listener accepts.
+        drop(self.server.stop_child(LISTENER));
+        self.port.drain().await;
+    }
+}
+
+/// Returns the supervisor of the gateway of a port, and the port. `transport` has no TLS.
 pub(super) fn supervisor(
     shared: &Arc<Shared>,
     transport: Arc<dyn Transport>,
     port: EtcdPortConfig,
     shards: &[ShardPorts],
     seed: u64,
-) -> Result<Tree, Failure> {
+) -> Result<(Tree, OpenPort), Failure> {
     let (config, keys) = (&shared.config, keyspace(&shared.config, &port));
-    let EtcdPortConfig { address, name } = port;
+    let EtcdPortConfig { address, name, .. } = port;
     let is_further = config.etcd.ports.iter().any(|port| port.name == name);
     let label = if is_further { format!("etcd-{name}") } else { "etcd".to_owned() };
-    let EtcdConfig { certificate, key, client_authority, trust_certificates, .. } = config.etcd.clone();
-    let client_authority = is_set(&client_authority).then_some(client_authority);
-    let has_users =
-        is_set(&config.security.certificates) || (client_authority.is_some() && !trust_certificates);
-    let tls = is_set(&certificate).then(|| PortTls::open(PortFiles { certificate, key, client_authority }));
-    let tls = tls.transpose().map_err(|error| Failure::usage(error.to_string()))?;
+    let trust_certificates = config.etcd.trust_certificates;
+    let has_users = is_set(&config.security.certificates)
+        || (is_set(&config.etcd.client_authority) && !trust_certificates);
+    let tls = open_tls(&config.etcd)?;
     let (policy, net) = (settings::restart_policy(config), settings::net(config));
     let (clerks, clerks_supervisor) = UserClerks::new(shared, seed);
     let max_request_bytes = settings::bytes(config.etcd.max_request_bytes);
@@ -136,19 +179,25 @@ pub(super) fn supervisor(
     });
     let metrics = shared.etcd_metrics.of_port(&label);
     let port = EtcdPort::new(gateway.clone(), tls, net.handshake_timeout, max_request_bytes, metrics);
-    let serve: Serve = Arc::new(move |accepted| Box::pin(port.clone().serve(accepted)));
+    let served = port.clone();
+    let serve: Serve = Arc::new(move |accepted| Box::pin(served.clone().serve(accepted)));
+    // Other nodes and operators must get through, however many clients of etcd there are.
+    let slots = shared.sizing.connections.except_reserve();
     let server = server_on(vec![Place::Here], "server", policy.clone(), move || {
         let (transport, address, net, serve) =
             (transport.clone(), address.clone(), net.clone(), serve.clone());
-        async move { Ok((bind(&*transport, &address, &net).await?, serve)) }
+        let slots = slots.clone();
+        async move { Ok((bind(&*transport, &address, &net).await?.sharing(slots), serve)) }
     });
+    let open = OpenPort { server: server.handle(), port };
     let monitored = gateway.clone();
-    Ok(Tree::new(label)
+    let tree = Tree::new(label)
         .policy(policy)
         .child(clerks_supervisor)
         .child(Child::new("monitor", move |_| FutureActor::new(monitored.clone().run_monitor())))
         .child(Child::new("feed", move |_| FutureActor::new(gateway.clone().run_feed())))
-        .child(server))
+        .child(server);
+    Ok((tree, open))
 }
 
 /// Returns the URL of a port of a node, assuming that it is configured like this one. `address` is the one at which
@@ -157,7 +206,13 @@ fn client_url(config: &Config, name: &str, node: NodeId, is_me: bool, address: &
     fn split(address: &str) -> (&str, &str) {
         address.rsplit_once(':').unwrap_or((address, ""))
     }
-    let configured = config.etcd_ports(node).find(|port| port.name == name).unwrap_or_default().address;
+    let EtcdPortConfig { address: configured, client_url, .. } =
+        config.etcd_ports(node).find(|port| port.name == name).unwrap_or_default();
+    if !client_url.is_empty() {
+        return client_url
+            .replace(ID_PLACEHOLDER, &node.0.to_string())
+            .replace(HOST_PLACEHOLDER, split(address).0);
+    }
     let further = config.etcd.ports.iter().find(|port| port.name == name);
     let (host, port) = split(&configured);
     let is_per_node = !further.map_or(&config.etcd.address, |port| &port.address).starts_with(host);

@@ -2,11 +2,13 @@
 
 mod bounds;
 mod client;
+mod connections;
 mod faults;
 mod import;
 mod locks;
 mod ports;
 mod security;
+mod tools;
 
 use std::time::Duration;
 

@@ -15,6 +15,9 @@ use crate::net::transport::Transport;
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::listener";
 
+/// The name of the actor that accepts the connections of a server.
+pub(crate) const LISTENER: &str = "listener";
+
 /// Serves an accepted connection until it ends. Dropping the future closes the connection.
 pub type Serve = Arc<dyn Fn(Accepted) -> LocalBoxFuture<'static, ()> + Send + Sync>;
 
@@ -58,7 +61,7 @@ where
 {
     let connections = Tree::new("connections").policy(policy.clone());
     let (supervisor, count) = (connections.handle(), Arc::new(AtomicU64::new(1)));
-    let listener = Child::prepared("listener", move |_| {
+    let listener = Child::prepared(LISTENER, move |_| {
         let (opened, supervisor, count, places) = (open(), supervisor.clone(), count.clone(), places.clone());
         async move {
             let (listener, serve) = opened.await?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use actix_supervision::AskError;
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
@@ -18,6 +19,7 @@ use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Revision, Select};
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
 use crate::messages::client::Answer;
+use crate::messages::shard::ObservePeer;
 
 /// How often `MoveLeader` looks whether the new leader has taken over.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
@@ -33,6 +35,23 @@ impl Client<'_> {
         };
         let members = spec.router.nodes().into_iter().map(member).collect();
         Ok(MemberListResponse { header: self.gateway.last_header(), members })
+    }
+
+    /// Lists the members for a client that has not logged in. Patroni chooses the node for its login from their URLs.
+    pub(super) fn client_urls(self) -> MemberListResponse {
+        let spec = &self.gateway.spec;
+        let member = |(node, address): (NodeId, String)| Member {
+            client_urls: vec![(spec.client_url)(node, &address)],
+            ..Member::default()
+        };
+        MemberListResponse { header: None, members: spec.router.nodes().into_iter().map(member).collect() }
+    }
+
+    /// Returns whether this node answers, and its replica if it has one. That needs neither a leader nor data: a node
+    /// that fails a probe of liveness is restarted, which would not help it to catch up.
+    pub(super) async fn is_alive(self) -> bool {
+        let asked = self.gateway.spec.peer.ask(ObservePeer, REQUEST_TIMEOUT).await;
+        !matches!(asked, Err(AskError::Timeout))
     }
 
     pub(super) async fn status(self) -> Result<StatusResponse, Status> {

@@ -49,6 +49,7 @@ use crate::messages::client::{Answer, Consistency};
 use crate::messages::shard::ObservePeer;
 use crate::net::etcd::{Call, Requests, Responses, Service};
 use crate::net::router::Router;
+use crate::net::wait::Unfinished;
 
 /// The time that a request to the store may take, as in etcd. A change of the leader takes much less.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -90,6 +91,7 @@ pub(crate) struct Gateway {
     monitor: Monitor,
     feed: Feed,
     restores: Restores,
+    clean_ups: Unfinished,
     /// The highest revision in a reply of the store.
     revision: AtomicU64,
 }
@@ -114,6 +116,7 @@ impl Gateway {
             monitor: Monitor::default(),
             feed: Feed::default(),
             restores: Restores::default(),
+            clean_ups: Unfinished::default(),
             revision: AtomicU64::new(0),
         })
     }
@@ -170,7 +173,11 @@ impl Gateway {
                 AuthenticateResponse { header: self.last_header(), token: token.expose().to_owned() };
             return responses.send(&response).await;
         }
-        let login = self.spec.policy.identify(&credentials, &self.users())?;
+        let login = self.spec.policy.identify(&credentials, &self.users());
+        if login.is_err() && method == Method::MemberList && credentials.token.is_empty() {
+            return responses.send(&self.own().client_urls()).await;
+        }
+        let login = login?;
         let check = || match &login {
             Some(login) if !login.is_current(&self.users()) => Err(Status::INVALID_TOKEN),
             _ if needs_leader && self.monitor.is_leaderless() => Err(Status::NO_LEADER),
@@ -206,8 +213,17 @@ impl Service for Gateway {
         Box::pin(async move { self.serve(call).await })
     }
 
-    fn is_healthy(self: Arc<Self>) -> LocalBoxFuture<'static, bool> {
-        Box::pin(async move { !self.monitor.is_leaderless() && self.own().revision().await.is_ok() })
+    fn clean_ups(&self) -> &Unfinished {
+        &self.clean_ups
+    }
+
+    fn is_healthy(self: Arc<Self>, is_serializable: bool) -> LocalBoxFuture<'static, bool> {
+        Box::pin(async move {
+            if is_serializable {
+                return self.own().is_alive().await;
+            }
+            !self.monitor.is_leaderless() && self.own().revision().await.is_ok()
+        })
     }
 }
 

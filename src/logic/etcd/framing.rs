@@ -2,6 +2,7 @@
 //! parts that its decoded form would be many times larger.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flate2::{Decompress, FlushDecompress};
 
 use super::method::Method;
 use super::status::{Code, Status};
@@ -76,9 +77,6 @@ impl Deframer {
     fn pop_grpc(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(&[flag, a, b, c, d]) = self.buffer.first_chunk::<PREFIX>() else { return Ok(None) };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
-        if flag != 0 {
-            return Err(Status::fixed(Code::Unimplemented, "compressed messages are not supported"));
-        }
         if length > self.max_bytes {
             return Err(Status::TOO_LARGE);
         }
@@ -86,7 +84,8 @@ impl Deframer {
             return Ok(None);
         }
         self.buffer.advance(PREFIX);
-        Ok(Some(self.buffer.split_to(length).freeze()))
+        let message = self.buffer.split_to(length).freeze();
+        Ok(Some(if flag == 0 { message } else { decompress(&message, self.max_bytes)? }))
     }
 
     fn pop_json(&mut self) -> Result<Option<Bytes>, Status> {
@@ -119,6 +118,25 @@ impl Deframer {
         }
         Ok(None)
     }
+}
+
+/// Decompresses a message in gzip (RFC 1952) as the libraries of gRPC write it: one member, without optional fields.
+fn decompress(message: &[u8], max_bytes: usize) -> Result<Bytes, Status> {
+    let [0x1f, 0x8b, 8, 0, _, _, _, _, _, _, deflated @ .., a, b, c, d, e, f, g, h] = message else {
+        return Err(Status::fixed(Code::Unimplemented, "compressed messages must be in plain gzip"));
+    };
+    let length = u32::from_le_bytes([*e, *f, *g, *h]) as usize;
+    if length > max_bytes {
+        return Err(Status::TOO_LARGE);
+    }
+    // The spare byte shows a message that is longer than it claims.
+    let mut plain = Vec::with_capacity(length + 1);
+    let ended = Decompress::new(false).decompress_vec(deflated, &mut plain, FlushDecompress::Finish);
+    let is_whole = matches!(ended, Ok(flate2::Status::StreamEnd)) && plain.len() == length;
+    if !is_whole || crc32fast::hash(&plain).to_le_bytes() != [*a, *b, *c, *d] {
+        return Err(Status::invalid("malformed gzip"));
+    }
+    Ok(plain.into())
 }
 
 /// Returns a request in protobuf, if it is safe to decode.

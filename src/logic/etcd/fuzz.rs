@@ -55,18 +55,15 @@ fn translate(method: Method, name: &str, request: Bytes) -> Result<(), Status> {
     }
 }
 
-/// Repairs the first bytes of a connection, which arrive in pieces of `step` bytes.
+/// Repairs the bytes of a connection, which arrive in pieces of `step` bytes.
 ///
 /// # Panics
-/// If bytes are changed or taken back after they were passed on.
+/// If the result depends on the size of the pieces.
 pub fn opening(step: usize, bytes: &[u8]) {
-    let (mut received, mut passed) = (Vec::new(), 0);
-    for piece in bytes.chunks(step) {
-        received.extend_from_slice(piece);
-        let limit = authority::repair(&mut received);
-        assert_eq!(received[..passed], bytes[..passed]);
-        let Some(limit) = limit else { return };
-        assert!((passed..=received.len()).contains(&limit));
-        passed = limit;
-    }
+    let repaired = |step| {
+        let (mut repair, mut bytes) = (authority::Repair::default(), bytes.to_vec());
+        let frames: usize = bytes.chunks_mut(step).map(|piece| repair.apply(piece)).sum();
+        (bytes, frames)
+    };
+    assert_eq!(repaired(step), repaired(usize::MAX), "in pieces of {step} bytes");
 }

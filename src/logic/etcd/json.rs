@@ -48,10 +48,19 @@ pub(super) fn write_field<T: Json>(object: &mut Map<String, Value>, name: &str, 
     }
 }
 
+/// Also reads whole numbers such as `30.0` and `1e3`, as long as floating point represents them exactly.
 fn number<T: std::str::FromStr>(value: &Value) -> Result<T, String> {
+    const EXACT: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
+    let parse = |text: &str| {
+        text.parse().ok().or_else(|| {
+            let whole =
+                text.parse::<f64>().ok().filter(|float| float.fract() == 0.0 && float.abs() < EXACT)?;
+            (whole as i64).to_string().parse().ok()
+        })
+    };
     let parsed = match value {
-        Value::String(text) => text.parse().ok(),
-        Value::Number(number) => number.to_string().parse().ok(),
+        Value::String(text) => parse(text),
+        Value::Number(number) => parse(&number.to_string()),
         _ => None,
     };
     parsed.ok_or_else(|| "expected a whole number in the range of the field".to_owned())

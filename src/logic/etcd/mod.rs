@@ -4,7 +4,7 @@
 //!
 //! * [`proto`]: the messages. [`json`]: their form in JSON. [`method`]: the calls. [`status`]: their errors.
 //! * [`framing`]: finds the messages in a stream of bytes, and refuses those above the limits.
-//! * [`authority`]: repairs a header of old clients. [`auth`]: who the client is.
+//! * [`authority`]: overwrites a header that h2 would refuse. [`auth`]: who the client is.
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
 //! * [`watch`]: the recent events, and the watchers of a stream.
 //! * [`fuzz`]: the entry points of the fuzz targets.
@@ -24,7 +24,8 @@ pub(crate) mod status;
 pub(crate) mod txn;
 pub(crate) mod watch;
 
-/// The version of etcd that the port reports. Kubernetes serves lists from its cache only from this one on.
-pub(crate) const VERSION: &str = "3.5.13";
+/// The version of etcd that the port reports. kubeadm refuses older ones. All that kube-apiserver derives from it
+/// is that it may request the progress of watches.
+pub(crate) const VERSION: &str = "3.5.24";
 /// The same without the patch level.
 pub(crate) const CLUSTER_VERSION: &str = "3.5.0";

@@ -76,6 +76,7 @@ impl Status {
         NO_SPACE: ResourceExhausted "mvcc: database space exceeded",
         TOO_MANY_REQUESTS: ResourceExhausted "too many requests",
         NO_LEADER: Unavailable "no leader",
+        STOPPED: Unavailable "server stopped",
         TIMED_OUT: Unavailable "request timed out",
         INVALID_TOKEN: Unauthenticated "invalid auth token",
         PERMISSION_DENIED: PermissionDenied "permission denied",

@@ -11,16 +11,18 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, Stream};
-use hyper::body::{Body, Incoming};
+use hyper::body::Body;
 use prost::Message;
 use tokio::time::timeout;
 
 use super::budget::{Budget, Share};
+use super::incoming::Incoming;
 use super::metrics::Meter;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
+use crate::net::wait::Unfinished;
 
 /// The approximate memory of a call without its messages.
 const CALL_BYTES: usize = 8 << 10;
@@ -37,8 +39,11 @@ const GONE: Status = Status::fixed(Code::Unavailable, "the client has disconnect
 pub(crate) trait Service: Send + Sync {
     fn call(self: Arc<Self>, call: Call) -> LocalBoxFuture<'static, Result<(), Status>>;
 
-    /// Returns whether calls can be served.
-    fn is_healthy(self: Arc<Self>) -> LocalBoxFuture<'static, bool>;
+    /// Returns whether the node can serve a serializable read, or else a linearizable one.
+    fn is_healthy(self: Arc<Self>, is_serializable: bool) -> LocalBoxFuture<'static, bool>;
+
+    /// Returns the work that calls have left behind, which a node finishes before it stops.
+    fn clean_ups(&self) -> &Unfinished;
 }
 
 pub(crate) struct Call {

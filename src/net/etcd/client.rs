@@ -22,6 +22,7 @@ use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{AuthenticateRequest, AuthenticateResponse};
 use crate::logic::etcd::status::{Code, Status};
+use crate::net::tls::explain_handshake;
 
 const DEFAULT_PORT: u16 = 2379;
 
@@ -107,7 +108,8 @@ impl EtcdClient {
             tcp.set_nodelay(true).map_err(unavailable)?;
             let Some(tls) = tls else { return handshake(tcp).await };
             let name = ServerName::try_from(host.to_owned()).map_err(unavailable)?;
-            handshake(TlsConnector::from(tls).connect(name, tcp).await.map_err(unavailable)?).await
+            let secured = TlsConnector::from(tls).connect(name, tcp).await;
+            handshake(secured.map_err(|error| unavailable(explain_handshake(&error, "--etcd-cacert")))?).await
         };
         let opened = timeout(patience, open).await.unwrap_or_else(|_| Err(unavailable("no answer in time")));
         let sender = opened.map_err(|Status { message, .. }| {

@@ -1,33 +1,34 @@
 //! Serves a connection, and passes each call to its protocol.
 
-use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
+use std::cell::RefCell;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::mem::discriminant;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use hyper::body::Incoming;
+use hyper::Response;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, ORIGIN};
-use hyper::service::service_fn;
-use hyper::{Request, Response};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
+use hyper::http::request::Parts;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use thiserror::Error;
+use tokio::io::{AsyncWriteExt, Join};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::body::Body;
 use super::budget::Budget;
 use super::call::{Call, Requests, ResponseBudgets, Running, Service};
 use super::corked::Corked;
+use super::incoming::Incoming;
 use super::metrics::{Meter, PortMetrics};
-use super::opening::Repaired;
-use super::{grpc, json};
+use super::opening::Reader;
+use super::stop::Stop;
+use super::{grpc, health, http1, http2, json};
 use crate::logic::access::Token;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::method::Method;
@@ -35,8 +36,8 @@ use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::{CLUSTER_VERSION, VERSION};
 use crate::net::LogLimiter;
 use crate::net::listener::Accepted;
-use crate::net::tls::PortTls;
-use crate::net::transport::Stream;
+use crate::net::tls::{PortTls, explain_handshake};
+use crate::net::transport;
 
 /// The memory for the requests of all connections, and that for large responses.
 const REQUEST_BYTES: usize = 256 << 20;
@@ -45,19 +46,18 @@ const RESPONSE_BYTES: usize = 256 << 20;
 /// The memory in which long lists are kept, so that they need not be read twice.
 const SPARE_BYTES: usize = 64 << 20;
 
-/// The maximum number of concurrent calls of a connection. Its client waits with further ones.
-const MAX_STREAMS: u32 = 4096;
+/// How long a connection may stay without its first bytes, and one of HTTP/1 without its next request.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long a connection may stay without its first request, and one of HTTP/1 without its next one.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// How long a client of HTTP/2 may be silent before it gets a ping, and how long it has for the answer.
-const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a node that has started lets new connections of HTTP/2 wait until it reaches a leader. After that, it
+/// serves what it can without one.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a connection that has ended may take to send its last bytes.
 const LINGER: Duration = Duration::from_secs(5);
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
+const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const HAS_LEADER_IN_JSON: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 
@@ -71,14 +71,55 @@ pub(crate) struct EtcdPort {
     responses: Arc<ResponseBudgets>,
     metrics: Arc<PortMetrics>,
     log: LogLimiter,
+    started_at: Instant,
+    has_started: AtomicBool,
+    stop: Stop,
 }
 
-/// Hands the streams of HTTP/2 to their connection. As tasks of their own, they would run outside its supervised actor.
-#[derive(Clone, Default)]
-struct Streams(Rc<RefCell<Vec<LocalBoxFuture<'static, ()>>>>);
+/// Both sides of a connection.
+pub(super) type Io<'a> = Join<&'a mut Reader, Corked>;
 
-impl<F: Future<Output = ()> + 'static> hyper::rt::Executor<F> for Streams {
-    fn execute(&self, stream: F) {
+/// Starts a call.
+pub(super) type Respond<'a> = &'a dyn Fn(Parts, Incoming) -> LocalBoxFuture<'static, Response<Body>>;
+
+/// The other side of a connection.
+struct Peer {
+    remote: Rc<str>,
+    /// The common name of its verified certificate.
+    common_name: Option<String>,
+}
+
+/// Why a connection was refused, or has ended early.
+#[derive(Debug, Error)]
+pub(super) enum Fault {
+    #[error(
+        "all {0} connections are in use; close some, or raise limits.max_connections and the limits of the node's \
+         open files and memory"
+    )]
+    TooMany(usize),
+    #[error("TLS handshake failed: {0}")]
+    Tls(String),
+    #[error("the TLS handshake took more than {0:?}; check the load of both sides, and the network")]
+    SlowTls(Duration),
+    #[error("the client uses TLS, but the port does not; use http://, or set etcd.certificate and etcd.key")]
+    UnexpectedTls,
+    #[error("the client has broken the rules of HTTP: {0}; check that it is a client of etcd's v3 API")]
+    Protocol(String),
+    #[error("the client has not answered a ping within {0:?}; check whether it runs, and the network")]
+    Silent(Duration),
+    #[error("no request for {IDLE_TIMEOUT:?}; the client must connect again for its next one")]
+    Idle,
+    /// The client or the network has ended it.
+    #[error("{0}")]
+    Lost(String),
+}
+
+/// Hands futures to their connection. As tasks of their own, they would run outside its supervised actor.
+#[derive(Clone, Default)]
+pub(super) struct Streams(Rc<RefCell<Vec<LocalBoxFuture<'static, ()>>>>);
+
+impl Streams {
+    pub(super) fn spawn(&self, stream: impl Future<Output = ()> + 'static) {
         self.0.borrow_mut().push(Box::pin(stream));
     }
 }
@@ -106,57 +147,86 @@ impl EtcdPort {
             }),
             metrics,
             log: LogLimiter::default(),
+            started_at: Instant::now(),
+            has_started: AtomicBool::new(false),
+            stop: Stop::default(),
         })
+    }
+
+    /// Sends the clients to other nodes. Returns when the calls in progress have ended, or after a time limit.
+    pub(crate) async fn drain(&self) {
+        self.stop.drain(self.service.clean_ups()).await;
     }
 
     /// Serves a connection until it ends. Dropping the future closes it.
     pub(crate) async fn serve(self: Arc<Self>, accepted: Accepted) {
         let Accepted { stream: incoming, over_limit, permit: _permit } = accepted;
-        let (remote, opening) = (incoming.remote, incoming.stream);
-        let open = async {
-            let plain = opening.await?;
-            match &self.tls {
-                Some(tls) => tls.accept(plain).await,
-                None => Ok((plain, None)),
-            }
+        let _open = self.stop.connections.begin();
+        let remote: Rc<str> = incoming.remote.as_str().into();
+        let opened = tokio::select! {
+            biased;
+            () = self.stop.begun() => return,
+            opened = Box::pin(self.open(incoming, over_limit)) => opened,
         };
-        let reason = match over_limit {
-            Some(limit) => format!("all {limit} connections are in use; raise limits.max_connections"),
-            None => match timeout(self.handshake_timeout, open).await {
-                Ok(Ok((stream, common_name))) => return self.run(stream, common_name).await,
-                Ok(Err(error)) => format!("TLS handshake failed: {error}"),
-                Err(_) => "TLS handshake timed out".to_owned(),
-            },
-        };
-        if let Some(repeats) = self.log.admit_as(over_limit.is_some(), &reason) {
-            tracing::warn!(%remote, reason, repeats, "refused a connection to the etcd port");
+        match opened {
+            Ok((reader, writer, common_name)) => self.run(reader, writer, Peer { remote, common_name }).await,
+            Err(fault) => self.report(&remote, &fault, "refused a connection to the etcd port"),
         }
     }
 
-    async fn run(self: &Arc<Self>, stream: Stream, common_name: Option<String>) {
-        let was_used = Rc::new(Cell::new(false));
-        let (port, used) = (self.clone(), was_used.clone());
-        let service = service_fn(move |request: Request<Incoming>| {
-            used.set(true);
-            port.respond(request, common_name.clone()).map(Ok::<_, Infallible>)
-        });
+    fn report(&self, remote: &str, fault: &Fault, event: &str) {
+        let reason = fault.to_string();
+        if let Fault::Lost(_) = fault {
+            tracing::debug!(%remote, reason, "a connection to the etcd port ended");
+        } else if let Some(repeats) = self.log.admit_as(discriminant(fault), &reason) {
+            match fault {
+                Fault::Idle => tracing::info!(%remote, reason, repeats, "{event}"),
+                _ => tracing::warn!(%remote, reason, repeats, "{event}"),
+            }
+        }
+    }
+
+    /// Returns both sides of a connection that can be served, and the common name of the client's certificate.
+    async fn open(
+        &self,
+        incoming: transport::Incoming,
+        over_limit: Option<usize>,
+    ) -> Result<(Reader, Corked, Option<String>), Fault> {
+        if let Some(limit) = over_limit {
+            return Err(Fault::TooMany(limit));
+        }
+        let lost = |error: std::io::Error| Fault::Lost(error.to_string());
+        let plain = incoming.stream.await.map_err(lost)?;
+        let (stream, common_name) = match &self.tls {
+            None => (plain, None),
+            Some(tls) => timeout(self.handshake_timeout, tls.accept(plain))
+                .await
+                .map_err(|_| Fault::SlowTls(self.handshake_timeout))?
+                .map_err(|error| Fault::Tls(explain_handshake(&error, "etcd.client_authority")))?,
+        };
+        let reader = timeout(IDLE_TIMEOUT, Reader::open(stream.reader)).await;
+        let reader = reader.map_err(|_| Fault::Idle)?.map_err(lost)?;
+        if reader.begins_with_tls() {
+            return Err(Fault::UnexpectedTls);
+        }
+        // A client of gRPC uses its other nodes until this one has answered the preface.
+        if reader.is_http2() && !self.has_started.load(Ordering::Relaxed) {
+            let _ = timeout_at(self.started_at + START_TIMEOUT, self.service.clone().is_healthy(false)).await;
+            self.has_started.store(true, Ordering::Relaxed);
+        }
+        Ok((reader, Corked::new(stream.writer), common_name))
+    }
+
+    async fn run(self: &Arc<Self>, mut reader: Reader, mut writer: Corked, peer: Peer) {
         let new_streams = Streams::default();
-        let mut builder = Builder::new(new_streams.clone());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-        builder
-            .http2()
-            .timer(TokioTimer::new())
-            .auto_date_header(false)
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_INTERVAL)
-            .max_concurrent_streams(MAX_STREAMS)
-            // Clients cancel many calls at once when their deadline passes.
-            .max_pending_accept_reset_streams(MAX_STREAMS as usize)
-            .max_send_buf_size(64 << 10);
-        let writer = Corked::new(stream.writer);
-        let io = TokioIo::new(tokio::io::join(Repaired::new(stream.reader), writer.clone()));
-        let mut connection = pin!(builder.serve_connection(io, service));
-        let (mut streams, mut idle) = (FuturesUnordered::new(), pin!(sleep(IDLE_TIMEOUT)));
+        let respond = |head, body| self.respond(head, body, &peer);
+        let is_http2 = reader.is_http2();
+        let io = tokio::io::join(&mut reader, writer.clone());
+        let mut connection = match is_http2 {
+            true => http2::serve(io, &new_streams, &respond, &self.stop).boxed_local(),
+            false => http1::serve(io, &respond, &self.stop).boxed_local(),
+        };
+        let mut streams = FuturesUnordered::new();
         // A call gets as far as it can in the turn in which it arrives, and all responses of a turn are sent together.
         let ended = poll_fn(|cx| {
             loop {
@@ -170,67 +240,63 @@ impl EtcdPort {
                 }
                 streams.extend(arrived.drain(..));
             }
-            if let Poll::Ready(Err(error)) = writer.poll_send(cx) {
-                return Poll::Ready(Err(error.into()));
+            match writer.poll_send(cx) {
+                Poll::Ready(Err(error)) => Poll::Ready(Err(Fault::Lost(error.to_string()))),
+                _ => Poll::Pending,
             }
-            if was_used.get() { Poll::Pending } else { idle.as_mut().poll(cx).map(Ok) }
         })
         .await;
-        drop((streams, new_streams.0.take()));
-        if let Err(error) = ended {
-            tracing::debug!(%error, "a connection to the etcd port ended");
+        drop((streams, new_streams.0.take(), connection));
+        if let Err(fault) = &ended {
+            self.report(&peer.remote, fault, "closed a connection to the etcd port");
         }
-        // They may tell the client what it has done wrong.
-        let _ = timeout(LINGER, poll_fn(|cx| writer.poll_send(cx))).await;
+        let close = async {
+            // The last bytes may tell the client what it has done wrong.
+            let _ = writer.shutdown().await;
+            // A frame that arrived after the close would reset the connection, and could destroy the last responses.
+            if is_http2 && ended.is_ok() {
+                reader.discard().await;
+            }
+        };
+        let _ = Box::pin(timeout(LINGER, close)).await;
     }
 
-    /// Each kind of response has a future of its own size, which hyper does not have to move.
+    /// Each kind of response has a future of its own size, which need not be moved.
     fn respond(
-        &self,
-        request: Request<Incoming>,
-        common_name: Option<String>,
+        self: &Arc<Self>,
+        head: Parts,
+        body: Incoming,
+        peer: &Peer,
     ) -> LocalBoxFuture<'static, Response<Body>> {
         let ready = |response| std::future::ready(response).boxed_local();
-        let start = |request, is_json| {
-            self.start(request, common_name, is_json).inspect_err(|status| self.metrics.refused(status))
+        let start = |is_json| {
+            self.start(&head, body, peer, is_json).inspect_err(|status| self.metrics.refused(status))
         };
-        let media_type = request.headers().get(CONTENT_TYPE);
+        let media_type = head.headers.get(CONTENT_TYPE);
         if media_type.is_some_and(|value| value.as_bytes().starts_with(grpc::MEDIA_TYPE.as_bytes())) {
-            return match start(request, false) {
+            return match start(false) {
                 Ok((method, running)) => grpc::respond(method, running).boxed_local(),
                 Err(status) => ready(grpc::refuse(&status)),
             };
         }
-        match request.uri().path() {
-            "/version" => {
-                ready(json::object(200, &json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})))
-            }
-            "/livez" => ready(json::object(200, &json!({"health": "true"}))),
-            "/health" | "/readyz" => {
-                let respond = |is_healthy: bool| {
-                    json::object(
-                        if is_healthy { 200 } else { 503 },
-                        &json!({"health": is_healthy.to_string()}),
-                    )
-                };
-                self.service.clone().is_healthy().map(respond).boxed_local()
-            }
-            _ => match start(request, true) {
-                Ok((method, running)) => {
-                    json::respond(method, running, self.responses.unread.share()).boxed_local()
-                }
-                Err(status) => ready(json::refuse(&status)),
-            },
+        if head.uri.path() == "/version" {
+            return ready(json::object(200, &json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})));
         }
+        health::respond(&self.service, &head).unwrap_or_else(|| match start(true) {
+            Ok((method, running)) => {
+                json::respond(method, running, self.responses.unread.share()).boxed_local()
+            }
+            Err(status) => ready(json::refuse(&status)),
+        })
     }
 
     fn start(
-        &self,
-        request: Request<Incoming>,
-        common_name: Option<String>,
+        self: &Arc<Self>,
+        head: &Parts,
+        body: Incoming,
+        peer: &Peer,
         is_json: bool,
     ) -> Result<(Method, Running), Status> {
-        let (head, body) = request.into_parts();
         let method =
             if is_json { Method::of_json(head.uri.path())? } else { Method::of_grpc(head.uri.path())? };
         if head.method != hyper::Method::POST {
@@ -242,12 +308,48 @@ impl EtcdPort {
         }
         let header = |name: HeaderName| head.headers.get(name).and_then(|value| value.to_str().ok());
         let token = header(TOKEN).or(header(AUTHORIZATION)).unwrap_or_default();
-        let credentials =
-            Credentials { token: Token::from(token.trim_start_matches("Bearer ")), common_name };
+        let token = Token::from(token.trim_start_matches("Bearer "));
+        let credentials = Credentials { token, common_name: peer.common_name.clone() };
         let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
+        let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
         let requests = Requests::new(body, method, is_json, self.max_request_bytes, &self.requests)?;
         let call = |responses| Call { method, credentials, needs_leader, requests, responses };
-        let work = |responses| self.service.clone().call(call(responses));
+        let work = |responses| {
+            let work = self.service.clone().call(call(responses));
+            self.clone().execute(work, method, time_limit, peer.remote.clone()).boxed_local()
+        };
         Ok((method, Running::start(self.responses.clone(), Meter::start(self.metrics.clone(), method), work)))
+    }
+
+    /// Runs a call until its time is over. A call that waits for other clients ends when the node stops.
+    async fn execute(
+        self: Arc<Self>,
+        work: LocalBoxFuture<'static, Result<(), Status>>,
+        method: Method,
+        time_limit: Option<Duration>,
+        remote: Rc<str>,
+    ) -> Result<(), Status> {
+        let is_endless = !method.has_time_limit() && method != Method::Snapshot;
+        let late = async { sleep(time_limit.unwrap_or_default()).await };
+        let result = tokio::select! {
+            biased;
+            () = self.stop.begun(), if is_endless => Err(Status::STOPPED),
+            result = work => result,
+            () = late, if time_limit.is_some() => {
+                Err(Status::fixed(Code::DeadlineExceeded, "context deadline exceeded"))
+            }
+        };
+        if let Err(status) = &result
+            && [Status::AUTH_FAILED, Status::INVALID_TOKEN].contains(status)
+            && let Some(repeats) = self.log.admit_as("login", remote.rsplit_once(':').unwrap_or_default().0)
+        {
+            tracing::warn!(
+                %remote,
+                reason = %status.message,
+                repeats,
+                "a login at the etcd port failed; the password must be the token that `quorate user add` has printed"
+            );
+        }
+        result
     }
 }

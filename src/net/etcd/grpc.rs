@@ -1,6 +1,7 @@
 //! Responses in gRPC: the messages, and the status in the trailers.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -36,7 +37,27 @@ pub(super) async fn respond(method: Method, mut running: Running) -> Response<Bo
 
 /// Returns the response that has only a status.
 pub(super) fn refuse(status: &Status) -> Response<Body> {
-    response(trailers(Some(status)), Body::Whole(Bytes::new()))
+    let mut response = response(trailers(Some(status)), Body::Whole(Bytes::new()));
+    if *status == Status::STOPPED {
+        // The call has only waited for a lock. After this reset, unlike after a status, gRPC repeats it by itself.
+        response.extensions_mut().insert(h2::Reason::REFUSED_STREAM);
+    }
+    response
+}
+
+/// Parses the header `grpc-timeout`: at most eight digits, and a unit.
+pub(super) fn parse_timeout(text: &str) -> Option<Duration> {
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(digits.parse().ok()?)
 }
 
 fn response(mut headers: HeaderMap, body: Body) -> Response<Body> {

@@ -1,8 +1,9 @@
 //! The port for clients of etcd: gRPC and JSON over HTTP.
 //!
 //! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `budget`: limits their memory.
-//! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its first bytes.
-//!   `corked`: joins its writes.
+//! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its reading side.
+//!   `corked`: joins its writes. `http1`, `http2`: the two versions of HTTP. `stop`: ends connections in order.
+//! * `incoming`: the body of a request. `health`: the probes.
 //! * `grpc`, `json`: the two protocols. `body`: the body of a response. `metrics`: counts the calls.
 //! * `client`: the other direction, for the import from a real etcd.
 
@@ -13,9 +14,14 @@ mod client;
 mod connection;
 mod corked;
 mod grpc;
+mod health;
+mod http1;
+mod http2;
+mod incoming;
 mod json;
 mod metrics;
 mod opening;
+mod stop;
 
 pub(crate) use self::call::{Call, Requests, Responses, Service};
 pub(crate) use self::client::{Answers, EtcdClient};

@@ -1,45 +1,76 @@
-//! Passes the beginning of a connection through [`authority::repair`].
+//! The reading side of a connection. Tells the protocols apart, and passes HTTP/2 through [`Repair`].
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
-use crate::logic::etcd::authority;
+use crate::logic::etcd::authority::{PREFACE, Repair};
 
-pub(super) struct Repaired<R> {
-    reader: R,
-    received: Vec<u8>,
-    /// How much of that has been passed on.
-    passed: usize,
-    /// How much of it may be; `None`: all, and whatever follows.
-    limit: Option<usize>,
+/// The number of frames with data after which the calls have a turn. h2 reads for as long as there is input, and
+/// keeps hundreds of bytes for each frame until its call takes it.
+const FRAMES_PER_TURN: usize = 256;
+
+/// The first byte of a connection with TLS.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+pub(super) struct Reader {
+    reader: Box<dyn AsyncRead + Send + Unpin>,
+    /// The first bytes, until they have been passed on.
+    first: Vec<u8>,
+    /// `None` for HTTP/1.
+    repair: Option<Repair>,
+    /// The number of frames with data in this turn.
+    frames: usize,
 }
 
-impl<R> Repaired<R> {
-    pub(super) fn new(reader: R) -> Self {
-        Repaired { reader, received: Vec::new(), passed: 0, limit: Some(0) }
+impl Reader {
+    /// Reads until the protocol is known.
+    pub(super) async fn open(mut reader: Box<dyn AsyncRead + Send + Unpin>) -> io::Result<Reader> {
+        let mut first = Vec::with_capacity(PREFACE.len());
+        while first.len() < PREFACE.len() && PREFACE.starts_with(&first) {
+            if reader.read_buf(&mut first).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        let repair = first.starts_with(PREFACE).then(Repair::default);
+        Ok(Reader { reader, first, repair, frames: 0 })
+    }
+
+    pub(super) fn is_http2(&self) -> bool {
+        self.repair.is_some()
+    }
+
+    pub(super) fn begins_with_tls(&self) -> bool {
+        self.first.first() == Some(&TLS_HANDSHAKE)
+    }
+
+    /// Reads until the client closes the connection.
+    pub(super) async fn discard(&mut self) {
+        let mut space = vec![0; 1024];
+        while self.reader.read(&mut space).await.is_ok_and(|length| length > 0) {}
     }
 }
 
-impl<R: AsyncRead + Unpin> AsyncRead for Repaired<R> {
+impl AsyncRead for Reader {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        while this.limit == Some(this.passed) {
-            let mut space = [0; 1024];
-            let mut read = ReadBuf::new(&mut space);
-            ready!(Pin::new(&mut this.reader).poll_read(cx, &mut read))?;
-            this.received.extend_from_slice(read.filled());
-            this.limit = if read.filled().is_empty() { None } else { authority::repair(&mut this.received) };
+        // Whatever returns `Pending` ends the turn.
+        let frames = std::mem::take(&mut this.frames);
+        if frames >= FRAMES_PER_TURN {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
-        let waiting = &this.received[this.passed..this.limit.unwrap_or(this.received.len())];
-        if waiting.is_empty() {
-            return Pin::new(&mut this.reader).poll_read(cx, out);
+        let start = out.filled().len();
+        if this.first.is_empty() {
+            ready!(Pin::new(&mut this.reader).poll_read(cx, out))?;
+        } else {
+            out.put_slice(this.first.drain(..this.first.len().min(out.remaining())).as_slice());
         }
-        let length = waiting.len().min(out.remaining());
-        out.put_slice(&waiting[..length]);
-        this.passed += length;
+        if let Some(repair) = &mut this.repair {
+            this.frames = frames + repair.apply(&mut out.filled_mut()[start..]);
+        }
         Poll::Ready(Ok(()))
     }
 }

@@ -5,15 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::join;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use super::problems::KEYS;
 use super::{MAX_RELOAD_TIME, RELOAD, TlsError, certificates, crypto, is_encrypted, read, stream, unusable};
 use crate::net::LogLimiter;
 use crate::net::transport::{Security, Stream};
@@ -80,15 +82,22 @@ fn common_name(der: &[u8]) -> Option<String> {
     Some(name.to_owned())
 }
 
-fn identity(
-    certificate: &Path,
-    key: &Path,
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+/// Loads a certificate that this side presents. Only the other side checks it, so it may also have X.509 version 1.
+fn identity(certificate: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, TlsError> {
     let (chain, pem) = (certificates(certificate, &read(certificate)?)?, read(key)?);
     if is_encrypted(&pem) {
         return Err(unusable(key, &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`"));
     }
-    Ok((chain, PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable(key, &error))?))
+    let secret = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable(key, &error))?;
+    let secret = crypto().key_provider.load_private_key(secret);
+    let secret =
+        secret.map_err(|_| unusable(key, &format_args!("the key must be {KEYS}; create a new one")))?;
+    let (_, parsed) =
+        x509_parser::parse_x509_certificate(&chain[0]).map_err(|error| unusable(certificate, &error))?;
+    if secret.public_key().is_some_and(|public| *public != *parsed.public_key().raw) {
+        return Err(unusable(key, &format_args!("it is not the key of {}", certificate.display())));
+    }
+    Ok(Arc::new(CertifiedKey::new(chain, secret).into()))
 }
 
 fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
@@ -110,17 +119,14 @@ pub(crate) fn port_client(
         .with_root_certificates(roots(authority)?);
     let mut config = match client {
         None => builder.with_no_client_auth(),
-        Some((certificate, key)) => {
-            let (chain, secret) = identity(certificate, key)?;
-            builder.with_client_auth_cert(chain, secret).map_err(|error| unusable(key, &error))?
-        }
+        Some((certificate, key)) => builder.with_client_cert_resolver(identity(certificate, key)?),
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))
 }
 
 fn load(PortFiles { certificate, key, client_authority }: &PortFiles) -> Result<Arc<ServerConfig>, TlsError> {
-    let (chain, secret) = identity(certificate, key)?;
+    let identity = identity(certificate, key)?;
     let verifier = match client_authority {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(path) => {
@@ -132,8 +138,7 @@ fn load(PortFiles { certificate, key, client_authority }: &PortFiles) -> Result<
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("this provider supports both versions")
         .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, secret)
-        .map_err(|error| unusable(key, &error))?;
+        .with_cert_resolver(identity);
     // Resumption would skip the check of the certificate, which may have expired in the meantime.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -12,6 +12,7 @@ use crate::actors::common::listener::{Serve, bind, server_on};
 use crate::compat::protocol::FirstProtocol;
 use crate::logic::restart::RestartPolicy;
 use crate::net::handshake::HandshakeError;
+use crate::net::listener::Slots;
 use crate::net::opening::OpenError;
 use crate::net::router::Router;
 use crate::net::serve::serve_with;
@@ -101,11 +102,11 @@ pub(crate) struct Server {
 impl Server {
     /// Returns the supervisor of the listener and its connections.
     pub(crate) fn supervisor(self) -> Tree {
-        self.supervisor_on(vec![Place::Here])
+        self.supervisor_on(vec![Place::Here], Slots::new(usize::MAX))
     }
 
-    /// Like [`supervisor`](Self::supervisor), with connections on these threads.
-    pub(crate) fn supervisor_on(self, places: Vec<Place>) -> Tree {
+    /// Like [`supervisor`](Self::supervisor), with connections on these threads, which also count for `slots`.
+    pub(crate) fn supervisor_on(self, places: Vec<Place>, slots: Slots) -> Tree {
         let Server { address, listening, transport, net, router, failures, policy } = self;
         let settings = net.clone();
         // Keeps repeated rejections from filling the log.
@@ -127,8 +128,9 @@ impl Server {
         server_on(places, "server", policy, move || {
             let (address, listening) = (address.clone(), listening.clone());
             let (transport, net, serve) = (transport.clone(), net.clone(), serve.clone());
+            let slots = slots.clone();
             async move {
-                let listener = bind(&*transport, &address, &net).await?;
+                let listener = bind(&*transport, &address, &net).await?.sharing(slots);
                 listening(listener.local_address());
                 Ok((listener, serve))
             }

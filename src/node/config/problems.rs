@@ -28,7 +28,7 @@ pub struct ConfigProblems {
 }
 
 impl ConfigProblems {
-    pub(super) fn new(source: &str) -> Self {
+    pub(crate) fn new(source: &str) -> Self {
         Self { source: source.to_string(), problems: Vec::new() }
     }
 
@@ -45,7 +45,7 @@ impl ConfigProblems {
         problems
     }
 
-    pub(super) fn add(&mut self, path: &str, line: Option<usize>, message: impl Into<String>) {
+    pub(crate) fn add(&mut self, path: &str, line: Option<usize>, message: impl Into<String>) {
         self.problems.push(ConfigProblem { path: path.to_string(), line, message: message.into() });
     }
 

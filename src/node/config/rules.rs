@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use toml::{Table, Value};
 
 use super::problems::ConfigProblems;
-use super::{ClusterNode, Config, ID_PLACEHOLDER};
+use super::{ClusterNode, Config, HOST_PLACEHOLDER, ID_PLACEHOLDER};
 use crate::actors::mapreduce::journal::MIN_STORE_LIMITS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::limits::caps;
@@ -176,12 +176,23 @@ impl Rules<'_> {
         }
     }
 
+    fn client_url(&mut self, path: &str, url: &str) {
+        let example = url.replace(ID_PLACEHOLDER, "1").replace(HOST_PLACEHOLDER, "host");
+        let address = example.strip_prefix("https://").or(example.strip_prefix("http://"));
+        let is_valid =
+            address.is_some_and(|address| !address.contains([',', '/']) && check_address(address).is_ok());
+        if !url.is_empty() && !is_valid {
+            self.report(path, "must be one URL with a port, such as \"https://etcd-{id}.example.org:2379\"");
+        }
+    }
+
     fn etcd(&mut self) {
         let etcd = &self.config.etcd;
         if let Some(Err(message)) = self.config.etcd_address(NodeId(1)).as_deref().map(check_listening) {
             self.report("etcd.address", message);
         }
         self.port_name("etcd.name", &etcd.name);
+        self.client_url("etcd.client_url", &etcd.client_url);
         for (position, port) in etcd.ports.iter().enumerate() {
             let path = format!("etcd.ports[{position}]");
             if port.name.is_empty() || port.address.is_empty() {
@@ -194,6 +205,7 @@ impl Rules<'_> {
                 self.report(&format!("{path}.address"), "is also the address of another port");
             }
             self.port_name(&format!("{path}.name"), &port.name);
+            self.client_url(&format!("{path}.client_url"), &port.client_url);
         }
         let [certificate, key, authority] =
             [&etcd.certificate, &etcd.key, &etcd.client_authority].map(|path| !path.as_os_str().is_empty());

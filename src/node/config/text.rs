@@ -21,7 +21,7 @@ pub(super) static SCHEMA: LazyLock<Table> = LazyLock::new(|| {
     let text = include_str!("../../../config/reference.toml");
     let mut schema: Table = text.parse().expect("the reference is TOML");
     schema["cluster"]["join"] = vec![""].into();
-    let port: Table = "address = ''\nname = ''".parse().expect("it is TOML");
+    let port: Table = "address = ''\nclient_url = ''\nname = ''".parse().expect("it is TOML");
     schema["etcd"]["ports"] = vec![port].into();
     schema
 });

@@ -10,6 +10,7 @@ use super::resources::{DiskSpace, Resources};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::logic::capacity::{self, Allowance, CapacityPlan, Sizes, Stored};
+use crate::net::listener::Slots;
 use crate::node::config::Config;
 use crate::node::exit::{Failure, INTERNAL};
 use crate::storage::DiskFaults;
@@ -17,10 +18,15 @@ use crate::storage::DiskFaults;
 /// How often the free disk space is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A node that accepts fewer connections says so.
+const FEW_CONNECTIONS: u64 = 1024;
+
 /// The sizes of a node, adapted to its machine.
 pub(crate) struct Sizing {
     /// What was lowered and how to avoid that, one message each.
     pub(crate) notes: Vec<String>,
+    /// The connections that all ports together may have.
+    pub(crate) connections: Slots,
     plan: CapacityPlan,
     most_disk: u64,
     disk_bytes: u64,
@@ -44,9 +50,13 @@ impl Sizing {
             open_files: resources.open_files,
         };
         let plan = CapacityPlan::new(sizes(config), config.cluster.shards, peers, available);
+        let unlimited = Sizes { max_connections: u64::MAX, ..sizes(config) };
+        let most_connections =
+            CapacityPlan::new(unlimited, config.cluster.shards, peers, available).sizes.max_connections;
+        let connections = Slots::new(usize::try_from(most_connections).unwrap_or(usize::MAX));
         let notes = notes(config, &plan, resources.open_files);
         set_sizes(config, plan.sizes);
-        Ok(Sizing { notes, plan, most_disk, disk_bytes, free_bytes: space.free, resources })
+        Ok(Sizing { notes, connections, plan, most_disk, disk_bytes, free_bytes: space.free, resources })
     }
 
     /// Returns a function that says how much a shard may use on this node. It updates the free disk space regularly,
@@ -122,7 +132,9 @@ fn set_sizes(config: &mut Config, sizes: Sizes) {
 
 fn notes(config: &Config, plan: &CapacityPlan, open_files: u64) -> Vec<String> {
     let (wanted, allowed) = (u64::from(config.limits.max_connections), plan.sizes.max_connections);
-    let connections = (allowed < wanted).then(|| {
+    // The default is more than many machines allow, and than most clusters need.
+    let is_default = config.limits.max_connections == Config::default().limits.max_connections;
+    let connections = (allowed < if is_default { FEW_CONNECTIONS } else { wanted }).then(|| {
         format!(
             "accepts only {allowed} connections instead of limits.max_connections = {wanted}, because its process may \
              open only {open_files} files; raise that limit (ulimit -Hn)"

@@ -24,8 +24,8 @@ use crate::node::security::{check_exposure, node_transport};
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::run";
 
-/// How long a graceful stop may take before the process ends anyway.
-pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a graceful stop may take before the process ends anyway. `quorate up` and Docker wait 10 seconds.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Runs the node that owns the data directory of `config`. If it has no owner yet, first joins the cluster at
 /// `cluster.join`, as a replacement for the node `replace` if given.

@@ -21,8 +21,8 @@ use crate::common::wait::wait_until;
 
 const DENIED: &str = "etcdserver: permission denied";
 
-/// Every call that needs a user, in JSON and in gRPC.
-const CALLS: [(&str, &str); 26] = [
+/// Every call that needs a user, in JSON and in gRPC. `tools` tests what the list of members shows without one.
+const CALLS: [(&str, &str); 25] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
     ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
@@ -34,7 +34,6 @@ const CALLS: [(&str, &str); 26] = [
     ("lease/keepalive", "/etcdserverpb.Lease/LeaseKeepAlive"),
     ("lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive"),
     ("lease/leases", "/etcdserverpb.Lease/LeaseLeases"),
-    ("cluster/member/list", "/etcdserverpb.Cluster/MemberList"),
     ("maintenance/status", "/etcdserverpb.Maintenance/Status"),
     ("maintenance/alarm", "/etcdserverpb.Maintenance/Alarm"),
     ("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment"),

@@ -25,6 +25,7 @@ use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Relation, Revision, Target, Txn,
 };
 use crate::messages::client::Answer;
+use crate::net::wait::Piece;
 
 /// How long a write is repeated, even after its call has ended. If it still fails, the key ends with its lease.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -106,7 +107,8 @@ impl<'a> Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if let Some(claim) = self.claim.take() {
-            self.client.gateway.monitor.detach(Box::pin(self.queue.clone().leave(claim)));
+            let gateway = self.client.gateway;
+            gateway.monitor.detach(Box::pin(self.queue.clone().leave(claim, gateway.clean_ups.begin())));
         }
     }
 }
@@ -137,7 +139,7 @@ impl Queue {
         outcome
     }
 
-    async fn leave(self, claim: Claim) {
+    async fn leave(self, claim: Claim, _counted: Piece) {
         let record = match claim {
             Claim::Written(record) => record,
             // Only the reply tells whether the key is that of this call.

@@ -1,0 +1,84 @@
+//! Answers the probes `/health`, `/livez` and `/readyz` like etcd 3.6.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use hyper::Response;
+use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Parts;
+use serde_json::json;
+
+use super::body::Body;
+use super::call::Service;
+use super::json;
+
+/// The name of a check, and whether it makes a serializable or a linearizable read.
+type Check = (&'static str, Option<bool>);
+
+const SERIALIZABLE: Check = ("serializable_read", Some(true));
+const LINEARIZABLE: Check = ("linearizable_read", Some(false));
+
+/// Two checks always pass: a node with damaged data stops, and learners serve every call.
+const READY: &[Check] = &[("data_corruption", None), SERIALIZABLE, LINEARIZABLE, ("non_learner", None)];
+
+/// Returns `None` if the request is not a probe.
+pub(super) fn respond(
+    service: &Arc<dyn Service>,
+    request: &Parts,
+) -> Option<LocalBoxFuture<'static, Response<Body>>> {
+    let mut segments = request.uri.path().splitn(3, '/').skip(1);
+    let (probe, only) = (segments.next()?, segments.next());
+    let query = || request.uri.query().unwrap_or_default().split('&');
+    let all = match probe {
+        "health" if only.is_some() => return None,
+        "health" if query().any(|pair| pair == "serializable=true") => &[SERIALIZABLE][..],
+        "health" => &[LINEARIZABLE],
+        "livez" => &[SERIALIZABLE],
+        "readyz" => READY,
+        _ => return None,
+    };
+    let is_excluded =
+        |name| probe != "health" && query().any(|pair| pair.strip_prefix("exclude=") == Some(name));
+    let checks: Vec<Check> = match only {
+        Some(only) => vec![*all.iter().find(|(name, _)| *name == only)?],
+        None => all.iter().copied().filter(|(name, _)| !is_excluded(*name)).collect(),
+    };
+    let accepted = request.headers.get(ACCEPT).map_or(&[][..], HeaderValue::as_bytes);
+    let is_json = probe == "health" || accepted.starts_with(b"application/json");
+    let is_verbose = query().any(|pair| pair.split('=').next() == Some("verbose"));
+    Some(run(service.clone(), checks, is_json, is_verbose).boxed_local())
+}
+
+async fn run(
+    service: Arc<dyn Service>,
+    checks: Vec<Check>,
+    is_json: bool,
+    is_verbose: bool,
+) -> Response<Body> {
+    let mut report = String::new();
+    let mut failure = None;
+    for (name, read) in checks {
+        let written = match read {
+            Some(is_serializable) if !service.clone().is_healthy(is_serializable).await => {
+                let reason = if is_serializable { "the replica does not answer" } else { "no leader" };
+                failure = Some(reason);
+                writeln!(report, "[-]{name} failed: {reason}")
+            }
+            _ => writeln!(report, "[+]{name} ok"),
+        };
+        written.expect("a string grows");
+    }
+    let (status, text) = match failure {
+        None if is_json => return json::object(200, &json!({"health": "true"})),
+        Some(reason) if is_json => return json::object(503, &json!({"health": "false", "reason": reason})),
+        None if is_verbose => (hyper::StatusCode::OK, report + "ok\n"),
+        None => (hyper::StatusCode::OK, "ok\n".to_owned()),
+        Some(_) => (hyper::StatusCode::SERVICE_UNAVAILABLE, report),
+    };
+    let mut response = Response::new(Body::Whole(text.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}

@@ -1,0 +1,142 @@
+//! Serves HTTP/2 with the library h2. Through hyper, a call could not take its frames without opening its window.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, Reason};
+use hyper::Response;
+use hyper::body::Body as _;
+use hyper::header::CONTENT_LENGTH;
+use tokio::time::{sleep, timeout};
+
+use super::body::Body;
+use super::connection::{Fault, Io, Respond, Streams};
+use super::incoming::{Inbox, Incoming};
+use super::stop::Stop;
+
+/// The maximum number of concurrent calls of a connection. Its client waits with further ones.
+const MAX_STREAMS: u32 = 4096;
+
+/// The bytes that a call may leave unread, and all calls of a connection together. A few calls that are slow to read
+/// do not hold up the others.
+const STREAM_WINDOW_BYTES: u32 = 512 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
+
+const MAX_HEADER_BYTES: u32 = 16 << 10;
+
+/// The bytes of a response that h2 accepts before it has sent them.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+
+/// The time between two pings, and the time that a client has for the answer.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Serves a connection until it ends. The calls run in `streams`.
+pub(super) async fn serve(
+    io: Io<'_>,
+    streams: &Streams,
+    respond: Respond<'_>,
+    stop: &Stop,
+) -> Result<(), Fault> {
+    let handshake = Builder::new()
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(MAX_HEADER_BYTES)
+        .max_concurrent_streams(MAX_STREAMS)
+        // Clients cancel many calls at once when their deadline passes.
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
+        // h2 ends a connection whose small frames exceed this budget. None of them waits for longer than a turn, but
+        // those that arrive after the end of their call would use it up for good.
+        .data_frame_budget(usize::MAX)
+        .handshake::<_, Bytes>(io);
+    let mut connection = Box::pin(handshake).await.map_err(fault)?;
+    let mut pings = connection.ping_pong().expect("it is taken once");
+    let mut silence = pin!(async {
+        sleep(PING_INTERVAL).await;
+        while timeout(PING_INTERVAL, pings.ping(Ping::opaque())).await.is_ok() {
+            sleep(PING_INTERVAL).await;
+        }
+    });
+    let mut stopping = pin!(stop.begun());
+    let mut is_stopping = false;
+    poll_fn(|cx| {
+        if !is_stopping && stopping.as_mut().poll(cx).is_ready() {
+            is_stopping = true;
+            // GOAWAY precedes the ends of the streams, so that the client opens them again at another node. Calls are
+            // served until it has confirmed that it sends no more.
+            connection.graceful_shutdown();
+        }
+        if silence.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Err(Fault::Silent(PING_INTERVAL)));
+        }
+        while let Poll::Ready(accepted) = connection.poll_accept(cx) {
+            let Some(accepted) = accepted else { return Poll::Ready(Ok(())) };
+            let (request, reply) = accepted.map_err(fault)?;
+            let (head, stream) = request.into_parts();
+            let inbox = Inbox::new(stream);
+            let response = respond(head, Incoming::Http2(inbox.clone()));
+            streams.spawn(async move {
+                let mut sending = pin!(send(response, reply));
+                poll_fn(|cx| {
+                    inbox.fill(cx);
+                    sending.as_mut().poll(cx)
+                })
+                .await;
+            });
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+fn fault(error: h2::Error) -> Fault {
+    if error.is_library() { Fault::Protocol(error.to_string()) } else { Fault::Lost(error.to_string()) }
+}
+
+/// Sends a response. Returns `None`, and so drops the call, as soon as the client cancels it.
+async fn send(
+    mut response: LocalBoxFuture<'static, Response<Body>>,
+    mut reply: SendResponse<Bytes>,
+) -> Option<()> {
+    let (mut stream, mut body) = {
+        let response = poll_fn(|cx| match response.as_mut().poll(cx) {
+            Poll::Ready(response) => Poll::Ready(Some(response)),
+            Poll::Pending => reply.poll_reset(cx).map(|_| None),
+        });
+        let (mut head, body) = response.await?.into_parts();
+        if let Some(reason) = head.extensions.remove::<Reason>() {
+            reply.send_reset(reason);
+            return None;
+        }
+        if let Some(length) = body.size_hint().exact() {
+            head.headers.insert(CONTENT_LENGTH, length.into());
+        }
+        (reply.send_response(Response::from_parts(head, ()), body.is_end_stream()).ok()?, body)
+    };
+    drop(response);
+    while !body.is_end_stream() {
+        let frame = poll_fn(|cx| match stream.poll_reset(cx) {
+            Poll::Ready(_) => Poll::Ready(None),
+            Poll::Pending => Pin::new(&mut body).poll_frame(cx).map(Some),
+        });
+        let data = match frame.await? {
+            None => return stream.send_data(Bytes::new(), true).ok(),
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(data) => data,
+                Err(trailers) => return stream.send_trailers(trailers.into_trailers().ok()?).ok(),
+            },
+        };
+        // h2 would buffer any amount. It has capacity again when the earlier parts are on their way.
+        stream.reserve_capacity(1);
+        while stream.capacity() == 0 {
+            poll_fn(|cx| stream.poll_capacity(cx)).await?.ok()?;
+        }
+        stream.send_data(data, body.is_end_stream()).ok()?;
+    }
+    Some(())
+}
