@@ -1,7 +1,7 @@
 """Runs programs that were written for etcd on Quorate, and compares Quorate's answers with those of a real etcd.
 
-README.md lists the parts. Needs Python 3.11. The programs are installed below target/interop: from
-Debian (etcd, Go), conda-forge (Kubernetes, PostgreSQL; needs micromamba), PyPI (Patroni, clients) and by cargo.
+README.md lists the parts. Needs Python 3.11. The programs are installed below target/interop: from Debian (etcd, Go),
+conda-forge (Kubernetes, CoreDNS, PostgreSQL; needs micromamba), PyPI (Patroni, clients) and by cargo.
 """
 
 import argparse
@@ -16,11 +16,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 import check_clients
+import check_coredns
 import check_differential
 import check_etcdctl
 import check_import
 import check_kubernetes
 import check_patroni
+import check_restart
 from support import Context, Failure
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -32,7 +34,11 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "import": check_import.run,
     "clients": check_clients.run_python,
     "go": check_clients.run_go,
+    "restart": check_restart.run,
+    "grpcio": check_clients.run_grpcio,
+    "coredns": check_coredns.run,
     "rust": check_clients.run_rust,
+    "kubeadm": check_kubernetes.run_kubeadm,
     "kubernetes": check_kubernetes.run,
     "import-kubernetes": check_import.run_kubernetes,
     "patroni": check_patroni.run,

@@ -16,16 +16,27 @@ def run_python(context: Context) -> str:
     return ", ".join(packages)
 
 
-def run_go(context: Context) -> str:
+def run_grpcio(context: Context) -> str:
+    package = "grpcio==1.86.1"
+    execute([context.python_with(package), HERE / "use_grpcio.py", *Cluster(context).etcd.values()])
+    return f"{package} with three endpoints, with and without gzip"
+
+
+def build_go(context: Context, directory: str) -> Path:
+    """Builds the program in a directory beside this file, with etcd's client from Debian."""
     root = context.debian("go", ["golang-go", "golang-etcd-server-dev"], needing="golang-")
     # Packages that were already installed are not unpacked.
     go = next(root.glob("usr/lib/go-*/bin/go"), None) or shutil.which("go") or "go"
     environment = {"GOPATH": f"{root}/usr/share/gocode:/usr/share/gocode", "GOCACHE": f"{root}/cache"}
     environment |= {"GO111MODULE": "off", "CGO_ENABLED": "0", "GOFLAGS": "", "GOROOT": ""}
-    program = root / "use-concurrency"
-    execute([go, "build", "-o", program, HERE / "go/main.go"], environment=environment)
-    execute([program, *Cluster(context).etcd.values()])
-    return f"mutexes, elections and transactions of the package concurrency, with {execute([go, 'version']).split()[2]}"
+    program = root / f"use-{directory}"
+    execute([go, "build", "-o", program, HERE / directory / "main.go"], environment=environment)
+    return program
+
+
+def run_go(context: Context) -> str:
+    execute([build_go(context, "go"), *Cluster(context).etcd.values()])
+    return "mutexes, elections and transactions of the package concurrency"
 
 
 def run_rust(context: Context) -> str:

@@ -1,4 +1,7 @@
-"""kube-apiserver and kube-controller-manager, over TLS with a client certificate, while the leader is killed."""
+"""kube-apiserver and kube-controller-manager, over TLS with a client certificate, while the leader is killed.
+
+Also the preflight checks of kubeadm.
+"""
 
 import contextlib
 import http.client
@@ -12,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from support import Cluster, Context, Failure, execute, expect, wait_for
+from support import DEADLINE_S, Cluster, Context, Failure, execute, expect, wait_for
 
 TOKEN = "token-of-the-test"
 KILLS = 10
@@ -220,10 +223,39 @@ def kill_leaders(cluster: Cluster, own: int, spared: Traffic, exposed: Traffic) 
         exposed.wait_for_writes(before)
 
 
-def run(context: Context) -> str:
+def start_cluster(context: Context) -> Cluster:
     create_certificates(context)
     files = 'certificate = "tls.crt"\nkey = "tls.key"\nclient_authority = "ca.crt"\n'
-    cluster = Cluster(context, etcd=f"{files}trust_certificates = true\n")
+    return Cluster(context, etcd=f"{files}trust_certificates = true\n")
+
+
+def run_kubeadm(context: Context) -> str:
+    program, cluster, directory = context.kubernetes_program("kubeadm"), start_cluster(context), context.directory
+    version = execute([program, "version", "--output=short"]).strip()
+    external: dict[str, object] = {"endpoints": [f"https://{address}" for address in cluster.etcd.values()]}
+    external |= {"caFile": f"{directory}/ca.crt", "certFile": f"{directory}/tls.crt", "keyFile": f"{directory}/tls.key"}
+    # kubeadm would look up whatever is missing here. It does not connect to the advertised address.
+    node = {"name": "localhost", "criSocket": f"unix://{directory}/no-runtime"}
+    documents = [
+        {"kind": "InitConfiguration", "nodeRegistration": node, "localAPIEndpoint": {"advertiseAddress": "192.0.2.1"}},
+        {"kind": "ClusterConfiguration", "kubernetesVersion": version, "etcd": {"external": external}},
+    ]
+    texts = [json.dumps({"apiVersion": "kubeadm.k8s.io/v1beta4", **document}) for document in documents]
+    (directory / "kubeadm.yml").write_text("".join(f"---\n{text}\n" for text in texts))
+    # A dry run pulls no images, and without a path it runs no programs. This machine fails the checks for a node of
+    # Kubernetes, so all failures become warnings.
+    environment = ["env", "-i", "PATH=", f"KUBEADM_INIT_DRYRUN_DIR={directory}/dry-run"]
+    options = ["--config=kubeadm.yml", "--dry-run", "--ignore-preflight-errors=all", "-v=1"]
+    kubeadm = context.start("kubeadm", [*environment, program, "init", "phase", "preflight", *options])
+    expect(kubeadm.wait(DEADLINE_S), 0, "the exit code of kubeadm")
+    log = context.log("kubeadm")
+    expect("validating the external etcd version" in log, True, "whether kubeadm has checked the version")
+    expect([line for line in log.splitlines() if "WARNING ExternalEtcd" in line], [], "the failed checks of etcd")
+    return f"the preflight checks of kubeadm {version} for an external etcd"
+
+
+def run(context: Context) -> str:
+    cluster = start_cluster(context)
     # Only requests at a node that is killed may fail, so the first server has none there.
     api = ApiServer(context, "apiserver-1", [cluster.etcd[1]])
     second = ApiServer(context, "apiserver-2", list(cluster.etcd.values()))

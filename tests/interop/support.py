@@ -226,6 +226,13 @@ class Cluster:
 
         wait_for(f"node {node} to lead", leads)
 
+    def has_etcd_client(self, node: int) -> bool:
+        """Returns whether a connection to the etcd port of a node is established."""
+        host, port = self.etcd[node].split(":")
+        local = f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{int(port):04X}"
+        rows = [line.split() for line in Path("/proc/self/net/tcp").read_text().splitlines()]
+        return any(row[1] == local and row[3] == "01" for row in rows)
+
     def kill(self, node: int) -> None:
         self.context.kill(self.processes[node])
 
