@@ -48,6 +48,7 @@ const PAGES: Suite = suite("pages", "quorate", "client::pages");
 const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
 const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
+const FOLLOWERS: Suite = suite("reads at followers", "store", "reads::a_follower");
 const FAILOVER: Suite = suite("fail-over", "store", "failover::");
 const MAP: Suite = suite("cluster map", "quorate_logic", "cluster::");
 const MEMBERS: Suite = suite("changes of nodes", "store", "members::");
@@ -68,6 +69,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::NewNumberPerRetry, &[CLERK]),
     (Mutant::NeverSyncs, &[LOG]),
     (Mutant::ServesStaleReads, &[EMBEDDED]),
+    (Mutant::FollowerReadsWithoutWaiting, &[FOLLOWERS]),
     (Mutant::HandsOverToDeadNode, &[FAILOVER]),
     (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),

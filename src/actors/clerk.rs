@@ -33,6 +33,8 @@ use crate::net::{NetSettings, Outbound, SendError};
 
 /// The resolution of the timer.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(5);
+/// How often the clerk looks for reads whose callers have gone, while there are reads.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// Messages to handle before the thread's other tasks run.
 const MESSAGES_PER_TURN: NonZeroU32 = NonZeroU32::new(256).expect("256 is not zero");
 
@@ -195,6 +197,12 @@ impl ClerkActor {
                     let _ = reply.send(outcome);
                 }
             }
+            for (endpoint, id) in self.out.cancel.drain(..) {
+                if let Some(outbound) = self.links.get(&endpoint).and_then(|link| link.outbound.as_ref()) {
+                    // If this fails, the node only does needless work.
+                    let _ = outbound.try_send(Packet::Cancel(id));
+                }
+            }
             for endpoint in self.out.close.drain(..) {
                 self.links.remove(&endpoint);
             }
@@ -252,7 +260,8 @@ impl ClerkActor {
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
-        let Some(wake) = self.clerk.wake_at() else { return };
+        let sweep = self.clerk.has_reads().then_some(self.clerk.now() + SWEEP_INTERVAL);
+        let Some(wake) = [self.clerk.wake_at(), sweep].into_iter().flatten().min() else { return };
         if self.timer.as_ref().is_some_and(|(at, _)| *at <= wake + TIMER_RESOLUTION) {
             return;
         }
@@ -263,11 +272,11 @@ impl ClerkActor {
         let at = wake.max(now + TIMER_RESOLUTION);
         let handle = ctx.run_later(at - now, |clerk, ctx| {
             clerk.timer = None;
-            clerk.step(Input::Tick);
             let closed = clerk.callers.take_closed();
             if !closed.is_empty() {
                 clerk.step(Input::Abandon(closed));
             }
+            clerk.step(Input::Tick);
             clerk.carry_out(ctx);
         });
         self.timer = Some((at, handle));
@@ -330,6 +339,9 @@ impl Handler<Invoke> for ClerkActor {
 
     fn handle(&mut self, invoke: Invoke, ctx: &mut Context<Self>) {
         let Invoke { shard, action, deadline, fail_fast, reply } = invoke;
+        if matches!(action, Action::Read { .. }) && reply.is_closed() {
+            return;
+        }
         let id = self.callers.insert(reply);
         self.step(Input::Call(Call { id, shard, action, deadline, fail_fast }));
         self.carry_out(ctx);

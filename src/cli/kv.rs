@@ -292,6 +292,8 @@ enum Freshness {
     Linearizable,
     /// Linearizable as long as the clocks of the nodes run at about the same speed
     Lease,
+    /// Linearizable, but any replica answers, which takes load off the leader
+    Replica,
     /// Returns what the node has applied, which may be old
     Stale,
 }
@@ -304,6 +306,7 @@ impl ReadArgs {
             (Some(_), _) => return Err(Failure::usage("--node requires --consistency stale")),
             (None, Freshness::Linearizable) => client.with_consistency(Consistency::Linearizable),
             (None, Freshness::Lease) => client.with_consistency(Consistency::Lease),
+            (None, Freshness::Replica) => client.with_consistency(Consistency::Replica),
             (None, Freshness::Stale) => client.with_consistency(Consistency::Stale),
         })
     }

@@ -116,7 +116,7 @@ impl Client {
     ) -> Result<AdminReply, ClerkError> {
         match self.call(Action::Admin { request, node }).await? {
             Answer::Admin(reply) => Ok(*reply),
-            Answer::Kv(_) | Answer::Rejected(_) | Answer::MapReduce(_) => Err(unexpected_response()),
+            _ => Err(unexpected_response()),
         }
     }
 }

@@ -76,6 +76,8 @@ pub(crate) fn detailed_reply(answer: Answer) -> Result<Reply, RequestError> {
             KvError::LeaseExists { lease } => RequestError::LeaseExists { lease },
             _ => ClerkError::from(error).into(),
         }),
-        Answer::Admin(_) | Answer::MapReduce(_) => Err(unexpected_response().into()),
+        Answer::Admin(_) | Answer::MapReduce(_) | Answer::ReadIndex { .. } => {
+            Err(unexpected_response().into())
+        }
     }
 }

@@ -170,7 +170,7 @@ impl Client {
     async fn mapreduce(&self, request: MapReduceRequest) -> Result<MapReduceReply, ClerkError> {
         match self.call(Action::MapReduce(request)).await? {
             Answer::MapReduce(reply) => Ok(reply),
-            Answer::Kv(_) | Answer::Rejected(_) | Answer::Admin(_) => Err(unexpected_response()),
+            _ => Err(unexpected_response()),
         }
     }
 }

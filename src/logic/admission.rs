@@ -104,7 +104,7 @@ fn check(access: &Access, body: &RequestBody) -> Result<(), String> {
             | AdminRequest::Cluster
             | AdminRequest::ClusterAt { .. },
         ) => Ok(()),
-        RequestBody::Admin(_) => allowed(access.admin, "administer the cluster"),
+        RequestBody::Admin(_) | RequestBody::ReadIndex => allowed(access.admin, "administer the cluster"),
         RequestBody::MapReduce(_) => allowed(access.admin || access.jobs, "run jobs"),
     }
 }

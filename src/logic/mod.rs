@@ -9,6 +9,7 @@
 //! * `etcd`: translates etcd's API to the operations of the store.
 //! * [`mapreduce`]: the MapReduce coordinator: which worker runs which task.
 //! * [`restart`]: restart intensity and back-off.
+//! * `scans`: which reads may take long.
 
 pub(crate) mod admission;
 pub(crate) mod backoff;
@@ -18,6 +19,7 @@ pub(crate) mod etcd;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use etcd::fuzz as etcd_fuzz;
+pub(crate) mod scans;
 
 #[doc(inline)]
 pub use actix_supervision::restart;

@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use super::admin::{AdminReply, AdminRequest};
 use super::mapreduce::{MapReduceReply, MapReduceRequest};
-use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::is_default;
 use crate::logic::kv::op::{Command, KvError, Op, Reply, Stamp};
 
@@ -46,6 +46,10 @@ pub enum RequestBody {
     Admin(AdminRequest),
     /// A MapReduce request, for the coordinator at the shard's leader or for a worker.
     MapReduce(MapReduceRequest),
+    /// From a follower to the leader: what must be applied before the reads that wait there may be answered? Requires
+    /// feature level [`REPLICAS`](crate::logic::features::REPLICAS).
+    #[doc(hidden)]
+    ReadIndex,
 }
 
 /// How fresh a response must be.
@@ -58,6 +62,10 @@ pub enum Consistency {
     Lease,
     /// Whatever the node has applied, which may be arbitrarily old.
     Stale,
+    /// As fresh as `Linearizable`, but any replica answers, which takes load off the leader. A follower first asks the
+    /// leader how much of the log it must apply. If it lags, the client sends the read to the leader instead, as it
+    /// does below feature level 7.
+    Replica,
 }
 
 /// The response to a request.
@@ -82,6 +90,14 @@ pub enum Answer {
     /// variant for. Only requests of feature level [`HISTORY`](crate::logic::features::HISTORY) get one.
     #[serde(skip)]
     Rejected(KvError),
+    /// To [`RequestBody::ReadIndex`].
+    #[doc(hidden)]
+    ReadIndex {
+        /// The last entry that the leader had committed at some moment after the request arrived.
+        commit: LogPosition,
+        /// The log time of the leader, from which times to live are counted.
+        time_ms: u64,
+    },
 }
 
 /// Why a request failed, by what the client should do next.
@@ -116,6 +132,9 @@ pub enum ServerError {
     /// Final: the user lacks a permission.
     #[error("{0}")]
     PermissionDenied(String),
+    /// Not executed: the client has [cancelled](super::wire::Packet::Cancel) the read.
+    #[error("the client has cancelled the read")]
+    Cancelled,
 }
 
 impl ServerError {

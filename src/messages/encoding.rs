@@ -57,6 +57,7 @@ impl Packet {
     pub fn cost(&self) -> usize {
         match self {
             Packet::Ping(_) | Packet::Pong(_) => 16,
+            Packet::Cancel(_) => 24,
             Packet::Raft(envelope) => envelope_cost(envelope),
             Packet::Request(request) => request_cost(request),
             Packet::Response(response) => response_cost(response),
@@ -99,6 +100,7 @@ fn request_cost(request: &Request) -> usize {
                 PART * parts + command.payload()
             }
             RequestBody::Read { op, .. } => PART * parts(op) + op.payload(),
+            RequestBody::ReadIndex => 0,
             body => measured(body),
         }
 }
@@ -123,6 +125,7 @@ fn response_cost(response: &Response) -> usize {
             Ok(Answer::Kv(reply)) => PART * reply.result.parts() + reply.result.payload(),
             // Most traffic is task output, so it must not be encoded to be measured.
             Ok(Answer::MapReduce(MapReduceReply::Chunk { bytes, .. })) => 64 + blob(bytes.len()),
+            Ok(Answer::ReadIndex { .. }) => PART,
             result => measured(result),
         }
 }

@@ -134,6 +134,8 @@ pub struct ProposalResults {
     pub refused: Vec<(u64, ProposalError)>,
     /// Reads, with the index that must be applied before they are answered.
     pub reads: Vec<(u64, Index)>,
+    /// The term of the entries at these indexes.
+    pub term: Term,
 }
 
 /// What a replica knows about the leadership of its shard.

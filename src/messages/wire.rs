@@ -50,6 +50,9 @@ pub enum Packet {
     /// settings of all founders, or 0 while the sender is not connected to all of them. See
     /// [`Founding`](crate::logic::founding::Founding).
     Founding(u64),
+    /// From a client to a node that supports feature level 7: the client no longer waits for the read with this ID. The
+    /// read still gets a response.
+    Cancel(u64),
 }
 
 /// Introduces the side that opened the connection.

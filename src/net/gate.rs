@@ -27,6 +27,8 @@ pub struct Gate<'a> {
     max_in_flight: usize,
     /// Shared with every request that has no response yet.
     in_flight: Arc<()>,
+    /// The highest ID that the client has cancelled.
+    last_cancelled: Option<u64>,
 }
 
 /// The user of a connection.
@@ -57,7 +59,16 @@ impl<'a> Gate<'a> {
             outbound.set_login(&name, &user.token);
             Login { name: name.into(), user, users }
         });
-        Gate { router, peer, login, log, outbound, max_in_flight, in_flight: Arc::default() }
+        Gate {
+            router,
+            peer,
+            login,
+            log,
+            outbound,
+            max_in_flight,
+            in_flight: Arc::default(),
+            last_cancelled: None,
+        }
     }
 
     /// Checks a batch of packets and passes it on. This is the sink of [`super::connection::Connection::run`].
@@ -74,6 +85,10 @@ impl<'a> Gate<'a> {
             match packet {
                 Packet::Raft(envelope) => envelopes.push(self.check_envelope(envelope)?),
                 Packet::Request(request) => asks.extend(self.admit(request)),
+                Packet::Cancel(id) => {
+                    self.last_cancelled = self.last_cancelled.max(Some(id));
+                    self.outbound.cancel(id, self.max_in_flight);
+                }
                 Packet::Response(_) => return Err("unexpected response: no request was sent".to_owned()),
                 Packet::Nodes(_) | Packet::Map(_) | Packet::Founding(_) => {
                     return Err("unexpected cluster update: only the accepting node sends these".to_owned());
@@ -110,6 +125,9 @@ impl<'a> Gate<'a> {
     /// Admits a request, or answers it with an error.
     fn admit(&mut self, request: Request) -> Option<Ask> {
         let id = request.id;
+        if Some(id) <= self.last_cancelled {
+            self.outbound.reuse(id);
+        }
         let checked = match Arc::strong_count(&self.in_flight) > self.max_in_flight {
             true => Err(ServerError::Busy { limit: "unanswered requests per connection".to_owned() }),
             false => {

@@ -1,6 +1,6 @@
 //! The send queue of a connection: bounded by packets and by bytes, and usable from any thread.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -79,6 +79,8 @@ struct State {
     pong: Option<u64>,
     /// A response was refused because the client does not read its responses.
     overrun: bool,
+    /// The IDs of the reads that the client has cancelled. Some may have been answered.
+    cancelled: BTreeSet<u64>,
     stats: OutboundStats,
 }
 
@@ -94,6 +96,7 @@ impl Outbound {
             ping: None,
             pong: None,
             overrun: false,
+            cancelled: BTreeSet::new(),
             stats: OutboundStats::default(),
         };
         let shared = Shared {
@@ -171,6 +174,27 @@ impl Outbound {
     /// Returns whether the queue is closed.
     pub fn is_closed(&self) -> bool {
         self.shared.state.lock().closed
+    }
+
+    /// Notes that the client no longer waits for a response. At most `max_in_flight` IDs are kept: the highest, because
+    /// clients count up.
+    pub(super) fn cancel(&self, id: u64, max_in_flight: usize) {
+        let cancelled = &mut self.shared.state.lock().cancelled;
+        cancelled.insert(id);
+        if cancelled.len() > max_in_flight {
+            cancelled.pop_first();
+        }
+    }
+
+    /// Notes that a new request has this ID.
+    pub(super) fn reuse(&self, id: u64) {
+        self.shared.state.lock().cancelled.remove(&id);
+    }
+
+    /// Returns whether the client has cancelled the request, or is gone.
+    pub(crate) fn is_abandoned(&self, id: u64) -> bool {
+        let state = self.shared.state.lock();
+        state.closed || state.cancelled.contains(&id)
     }
 
     /// Returns whether the peer is connected.

@@ -139,7 +139,30 @@ impl Router {
         responses
     }
 
-    /// Passes on a response to [`ask_connected`](Self::ask_connected). Returns it if no recipient expects it.
+    /// Sends a request to another node, if it is connected, and returns its ID. The response may be lost, so the caller
+    /// must [`forget`](Self::forget) a request for which it no longer waits.
+    pub(crate) fn ask(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        body: RequestBody,
+        reply: &UnboundedSender<Response>,
+    ) -> Option<u64> {
+        let link = self.outbound(node).filter(|link| link.is_connected())?;
+        let mut asked = self.asked.lock();
+        asked.last_id += 1;
+        let id = asked.last_id;
+        link.try_send(Request { id, shard, body }).ok()?;
+        asked.recipients.insert(id, reply.clone());
+        Some(id)
+    }
+
+    /// Ignores the response to a request of this node.
+    pub(crate) fn forget(&self, id: u64) {
+        self.asked.lock().recipients.remove(&id);
+    }
+
+    /// Passes on a response to a request of this node. Returns it if no recipient expects it.
     pub(super) fn deliver_response(&self, response: Response) -> Option<Response> {
         let Some(reply) = self.asked.lock().recipients.remove(&response.id) else { return Some(response) };
         // The recipient may have stopped waiting.

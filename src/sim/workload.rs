@@ -192,6 +192,7 @@ impl WorkloadClient {
         };
         let consistency = match self.options.lease_reads && self.random.bool() {
             true => Consistency::Lease,
+            false if self.random.bool() => Consistency::Replica,
             false => Consistency::Linearizable,
         };
         let client = self.client.with_consistency(consistency);

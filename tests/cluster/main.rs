@@ -17,6 +17,7 @@ mod key_access;
 mod members;
 mod random_faults;
 mod raw_connection;
+mod reads;
 mod security;
 mod snapshots;
 mod threads;

@@ -17,6 +17,7 @@ use crate::common::{Cluster, tail};
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Command, Op, OpResult, Reply};
 use quorate::logic::verify::{self, Answer, Operation, Report};
+use quorate::messages::client::Consistency;
 use quorate::{Client, ClientOptions};
 
 /// Allows any number of restarts. Small segments and logs make full disks noticeable and snapshots frequent.
@@ -64,15 +65,17 @@ impl Run {
     }
 }
 
+/// Starts clients, of which every other one reads at any replica.
 pub async fn clients(cluster: &Cluster, count: usize, stateless: bool) -> Vec<Client> {
     let mut clients = Vec::new();
-    for _ in 0..count {
+    for consistency in [Consistency::Linearizable, Consistency::Replica].into_iter().cycle().take(count) {
         let options = ClientOptions {
             stateless,
             deadline: Some(DEADLINE),
             ..ClientOptions::new(cluster.addresses.clone())
         };
-        clients.push(Client::connect(options).await.expect("the client starts"));
+        clients
+            .push(Client::connect(options).await.expect("the client starts").with_consistency(consistency));
     }
     clients
 }

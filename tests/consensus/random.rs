@@ -35,6 +35,8 @@ struct World {
     crashes: bool,
     /// Whether nodes are told that processes have ended.
     alarms: bool,
+    /// Whether followers get read indexes, and leaders announce what they have committed.
+    follower_reads: bool,
     /// The longest time step in milliseconds. With short steps, many events fall into one election timeout or lease.
     max_step_ms: u64,
     virtual_time: Duration,
@@ -54,7 +56,7 @@ impl World {
         let cache = [0, 300, 1 << 20][(seed % 3) as usize];
         let window = rng.usize(1..5);
         let append = [1, 100, 1000][rng.usize(0..3)];
-        let cluster =
+        let mut cluster =
             Cluster::new(all.iter().copied(), Membership::of_voters((1..=voters).map(NodeId)), |config| {
                 config.seed = seed.wrapping_mul(31).wrapping_add(config.id.0);
                 config.lease_reads = leases;
@@ -66,8 +68,14 @@ impl World {
                 config.timeouts.idle_heartbeat =
                     config.timeouts.heartbeat * [1, 2, 20][(seed % 7 % 3) as usize];
             });
+        let follower_reads = seed % 5 >= 3;
+        if follower_reads {
+            cluster.announce_delay = Some(Duration::from_millis(1));
+            all.iter().for_each(|node| cluster.restart(NodeId(*node)));
+        }
         World {
             cluster,
+            follower_reads,
             cut_links: BTreeSet::new(),
             all: all.into_iter().map(NodeId).collect(),
             loss: [0.0, 0.05, 0.3][rng.usize(0..3)],
@@ -98,6 +106,9 @@ impl World {
     fn step(&mut self) {
         if self.alarms && self.chance(0.02) {
             return self.alarm();
+        }
+        if self.follower_reads && self.chance(0.1) {
+            return self.deliver_read_index();
         }
         match self.rng.u32(0..1000) {
             0..420 => self.deliver(),
@@ -221,6 +232,15 @@ impl World {
                 }
                 self.cluster.flush(node);
             }
+        }
+    }
+
+    /// Passes the answer to a read to any node. It takes another connection than the entries, so it may overtake them,
+    /// or arrive long after its leader was replaced.
+    fn deliver_read_index(&mut self) {
+        let node = self.any_node();
+        if let Some(position) = self.rng.choice(&self.cluster.read_indexes).copied() {
+            self.cluster.learn_commit(node, position);
         }
     }
 

@@ -190,13 +190,19 @@ pub fn command(rng: &mut Rng) -> Command {
 }
 
 fn request(rng: &mut Rng) -> RequestBody {
-    match rng.u8(0..4) {
+    match rng.u8(0..5) {
+        4 => RequestBody::ReadIndex,
         0 => RequestBody::Admin(AdminRequest::Chaos(Chaos::Hang { actor: text(rng), ms: number(rng) })),
         1 => RequestBody::Admin(AdminRequest::TransferLeader { to: some(rng, |rng| NodeId(number(rng))) }),
         2 => {
             let consistency = *rng
-                .choice(&[Consistency::Linearizable, Consistency::Lease, Consistency::Stale])
-                .expect("three");
+                .choice(&[
+                    Consistency::Linearizable,
+                    Consistency::Lease,
+                    Consistency::Stale,
+                    Consistency::Replica,
+                ])
+                .expect("four");
             RequestBody::Read { op: op(rng), consistency, wait_ms: number(rng) as u32 }
         }
         _ => {
@@ -264,7 +270,7 @@ fn tree(rng: &mut Rng, depth: usize) -> ActorStatus {
 }
 
 fn result(rng: &mut Rng) -> Result<Answer, ServerError> {
-    match rng.u8(0..11) {
+    match rng.u8(0..13) {
         0 => Err(ServerError::NotLeader { leader: some(rng, |rng| NodeId(number(rng))) }),
         1 => Err(ServerError::Busy { limit: text(rng) }),
         2 => Err(ServerError::Unknown),
@@ -273,6 +279,8 @@ fn result(rng: &mut Rng) -> Result<Answer, ServerError> {
         5 => Err(ServerError::Refused(kv_error(rng))),
         6 => Err(ServerError::PermissionDenied(text(rng))),
         7 => Ok(Answer::Admin(Box::new(AdminReply::Tree(tree(rng, 10))))),
+        8 => Err(ServerError::Cancelled),
+        9 => Ok(Answer::ReadIndex { commit: position(rng), time_ms: number(rng) }),
         _ => Ok(Answer::Kv(reply(rng))),
     }
 }
@@ -344,6 +352,7 @@ pub fn packet(rng: &mut Rng) -> Packet {
         9 => Packet::Nodes(list(rng, |rng| (NodeId(number(rng)), text(rng)))),
         10 => Packet::Founding(number(rng)),
         11 => Packet::Map(Box::new(map(rng))),
+        12 => Packet::Cancel(number(rng)),
         _ => Packet::Raft(Envelope {
             shard: shard(rng),
             from: NodeId(number(rng)),

@@ -12,6 +12,7 @@ mod jobs;
 mod labs;
 mod locks;
 mod members;
+mod reads;
 mod scale;
 mod simulation;
 mod support;

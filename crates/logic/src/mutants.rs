@@ -60,6 +60,7 @@ mutants! {
     ReadsWithoutConfirmation: "a leader answers reads without confirming its leadership";
     ReadsJoinOldRound: "a read is confirmed by a heartbeat round that began before the read arrived";
     ReadsBeforeOwnEntry: "a new leader answers reads before it has committed an entry of its term";
+    CommitsLearnedIndexOnly: "a follower commits its entry at a read index without comparing the term";
     LeaseTooLong: "a leader's lease outlasts the time that its voters wait before they vote again";
     LeaseWithoutPromise: "a round for which the followers promise nothing extends the lease";
     LeaseByOldClock: "the lease is checked against a time taken before the read arrived";
@@ -120,6 +121,7 @@ mutants! {
     // The actors.
     ServesStaleReads: "the KV server answers linearizable reads without asking the Raft peer";
     ServesLeaseReadsStale: "the KV server answers lease reads without asking the Raft peer";
+    FollowerReadsWithoutWaiting: "a follower answers a linearizable read before it has applied the read index";
     HandsOverToDeadNode: "a leader ignores the alarm about a follower";
     TransferEndsSilently: "requests keep waiting for a leadership transfer that has failed";
     // Shards.

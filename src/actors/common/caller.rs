@@ -113,6 +113,22 @@ impl Caller {
         }
     }
 
+    /// Returns whether the client has cancelled its read, or can no longer receive an answer.
+    pub(crate) fn has_gone(&self) -> bool {
+        match &self.reply {
+            Some(Responder::Remote { outbound, .. }) => outbound.is_abandoned(self.id),
+            _ => self.is_disconnected(),
+        }
+    }
+
+    /// Returns a number that the callers of a connection share, and no other caller has; 0 without a connection.
+    pub(crate) fn connection(&self) -> usize {
+        match &self.reply {
+            Some(Responder::Remote { open, .. }) => Arc::as_ptr(open).addr(),
+            _ => 0,
+        }
+    }
+
     /// Checks that the user of a read that has waited still exists, and may still execute it.
     pub(crate) fn check_again(&self, users: &Users, op: impl FnOnce() -> Op) -> Result<(), ServerError> {
         let Some(Responder::Remote { outbound, .. }) = &self.reply else { return Ok(()) };

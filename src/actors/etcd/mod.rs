@@ -329,7 +329,7 @@ impl<'a> Client<'a> {
                 Ok(reply)
             }
             Answer::Rejected(error) => Err(error.into()),
-            Answer::Admin(_) | Answer::MapReduce(_) => Err(Status::UNEXPECTED),
+            Answer::Admin(_) | Answer::MapReduce(_) | Answer::ReadIndex { .. } => Err(Status::UNEXPECTED),
         }
     }
 
@@ -337,9 +337,12 @@ impl<'a> Client<'a> {
         self.execute(Action::Write(command)).await
     }
 
+    /// Executes a linearizable read, at the replica of this node if it has one that is up to date.
     async fn read(self, op: Op) -> Result<Reply, Status> {
-        self.execute(Action::Read { op, consistency: Consistency::Linearizable, wait_ms: 0, node: None })
-            .await
+        let spec = &self.gateway.spec;
+        let node = spec.peer.is_up().then_some(spec.router.me().node);
+        let consistency = if node.is_some() { Consistency::Replica } else { Consistency::Linearizable };
+        self.execute(Action::Read { op, consistency, wait_ms: 0, node }).await
     }
 
     /// Reads from the replica of this node. Returns `None` if that lacks the revision `least`, or cannot answer.

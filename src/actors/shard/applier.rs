@@ -1,8 +1,10 @@
-//! The applier of a shard: applies committed entries to the replicated store, and answers reads. `slow` has the
-//! entries and reads that run on another thread, `feed` the work for watches, `ahead` the decoding of commands.
+//! The applier of a shard: applies committed entries to the replicated store, and answers reads. `scans` has the
+//! reads of ranges, `slow` the entries that run on another thread, `feed` the work for watches, `ahead` the decoding of
+//! commands.
 
 mod ahead;
 mod feed;
+mod scans;
 mod slow;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,7 +26,7 @@ use crate::messages::shard::{
 };
 use crate::storage::StorageError;
 use feed::Feed;
-use slow::SlowRead;
+use scans::ScanQueues;
 
 /// Entries to apply before the thread's other actors run. After a restart there may be hundreds of thousands.
 const APPLY_SLICE: usize = 1024;
@@ -56,8 +58,7 @@ pub struct Applier {
     waiting: BTreeMap<Index, Vec<Queries>>,
     /// Reads whose index is applied: the ID of each batch, and its remaining operations.
     due: VecDeque<(u64, std::vec::IntoIter<Op>)>,
-    /// Reads that take long. The first one is running.
-    slow_reads: VecDeque<SlowRead>,
+    scans: ScanQueues,
     /// Whether another slice of answers is scheduled.
     answering: bool,
     applying: bool,
@@ -92,7 +93,7 @@ impl Applier {
             report_upto: 0,
             waiting: BTreeMap::new(),
             due: VecDeque::new(),
-            slow_reads: VecDeque::new(),
+            scans: ScanQueues::default(),
             answering: false,
             applying: false,
             is_stuck: false,
@@ -225,6 +226,7 @@ impl Applier {
         if !self.answering {
             self.answer_slice(ctx);
         }
+        self.take_due_scans(ctx);
     }
 
     /// Answers a slice of the due reads, and schedules the rest after the thread's other actors.
@@ -241,15 +243,7 @@ impl Applier {
                 if outcomes.len() % PREFETCH_KEYS == 0 {
                     self.state.machine.prefetch(std::iter::once(&op).chain(reads.as_slice()));
                 }
-                let Some(outcome) = self.state.machine.read_quickly(&op) else {
-                    let Op::Select(select) = op else { unreachable!("only selections take long") };
-                    self.slow_reads.push_back((select, id, std::mem::take(&mut reads)));
-                    if self.slow_reads.len() == 1 {
-                        self.read_slowly(ctx);
-                    }
-                    bytes = ANSWER_SLICE;
-                    break;
-                };
+                let outcome = self.state.machine.read(&op);
                 // These may have looked at far more than they return.
                 if matches!(op, Op::Select(_) | Op::Changes(_)) {
                     bytes += SEARCH_OVERHEAD;

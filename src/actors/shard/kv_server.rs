@@ -1,7 +1,8 @@
-//! The KV server of a shard: receives client requests and answers them. `reading` handles reads, `waiting` reads that
-//! wait for a key to be deleted, `redirect` requests that arrive at the wrong node, `quota` the size limit of the
-//! store, and `history` that of its history.
+//! The KV server of a shard: receives client requests and answers them. `reading` handles reads, `following` those at
+//! a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive at the wrong node,
+//! `quota` the size limit of the store, and `history` that of its history.
 
+mod following;
 mod history;
 mod quota;
 mod reading;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use actix_supervision::Port;
 
+use super::reads::Scans;
 use super::replica::Replica;
 use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
@@ -36,6 +38,7 @@ use crate::messages::shard::{
 };
 use crate::net::LogLimiter;
 use crate::net::router::Ask;
+use following::Following;
 use quota::Quota;
 use reading::ReadBatch;
 use redirect::Redirects;
@@ -92,6 +95,9 @@ pub struct KvServer {
     reading: usize,
     /// The number of reads that wait for a barrier.
     confirming: usize,
+    following: Following,
+    /// The applier, which answers scans itself.
+    scans: Option<Port<Scans>>,
     /// Callers that wait for the deletion of a key.
     waits: Waits<Caller>,
     /// The watch server, which gets the polls that wait for changes.
@@ -130,6 +136,8 @@ impl KvServer {
             at_applier: BTreeMap::new(),
             reading: 0,
             confirming: 0,
+            following: Following::default(),
+            scans: None,
             waits: Waits::default(),
             watches: None,
             redirects: Redirects::default(),
@@ -157,6 +165,7 @@ impl KvServer {
                 };
                 self.handle_read(caller, op, consistency);
             }
+            RequestBody::ReadIndex => self.handle_read_index(caller(Kind::Read)),
             RequestBody::Admin(_) | RequestBody::MapReduce(_) => {
                 caller(Kind::Read).answer(Err(ServerError::Invalid("not for a shard".into())));
             }
@@ -308,9 +317,9 @@ impl KvServer {
 
     fn refuse(&mut self, refused: impl Iterator<Item = (u64, ProposalError)>) {
         for (id, refusal) in refused {
-            if let Some((callers, _)) = self.at_barrier.remove(&id) {
-                self.confirming -= callers.len();
-                self.refuse_reads(callers, refusal);
+            if let Some(batch) = self.at_barrier.remove(&id) {
+                self.confirming -= batch.len();
+                self.refuse_reads(batch, refusal);
             } else if let Some(caller) = self.pending.refuse(id) {
                 self.refuse_caller(caller, refusal);
             }
@@ -327,8 +336,7 @@ impl KvServer {
         self.refuse(replies.refused.into_iter());
         for (id, index) in replies.reads {
             if let Some(batch) = self.at_barrier.remove(&id) {
-                self.confirming -= batch.0.len();
-                self.send_to_applier(batch, index);
+                self.pass_barrier(batch, LogPosition { index, term: replies.term });
             }
         }
         self.flush_reads();
@@ -367,9 +375,14 @@ impl KvServer {
         self.leadership = now;
         self.expiry.abandon_advance();
         self.propose_all();
+        self.leave_leader();
         self.request_barrier_for_all();
         if now.leads && !led {
             self.log_clock.start_leading(self.store_time_ms, self.replica.clock.now());
+        }
+        if !now.leads {
+            // A follower that has lost its leader may be cut off.
+            self.end_polls();
         }
         if led && !now.leads {
             // The client of a session can retry safely, so it is answered immediately. A stateless client waits until
@@ -377,7 +390,6 @@ impl KvServer {
             for caller in self.pending.give_up(|caller| caller.kind() == Kind::Stamped) {
                 caller.answer(Err(ServerError::Unknown));
             }
-            self.end_polls();
             // The next leader will know when their keys are deleted.
             for caller in self.waits.take_all().collect::<Vec<_>>() {
                 self.redirect(caller);
@@ -398,6 +410,7 @@ impl KvServer {
         self.expiry.observe(self.store_time_ms, applied.next_deadline);
         self.stats = applied.stats;
         self.retention.observe(self.stats, self.replica.clock.now());
+        self.catch_up(applied.upto.index);
         self.note_deleted(&applied.deleted, self.stats.revision);
         // One entry does not remove everything that has expired.
         if self.expiry.is_due(self.store_time_ms) {
@@ -410,11 +423,7 @@ impl KvServer {
         let Some(mut callers) = self.at_applier.remove(&id) else {
             return;
         };
-        // The store knows only the time of its last entry, which may be long ago.
-        let idle_ms = match self.leadership.leads {
-            true => self.log_clock.read(self.replica.clock.now()).saturating_sub(self.store_time_ms),
-            false => 0,
-        };
+        let idle_ms = self.time_of_reads().saturating_sub(self.store_time_ms);
         for mut outcome in outcomes {
             if let Ok(reply) = &mut outcome {
                 reply.result.age_by(idle_ms);
@@ -435,6 +444,10 @@ fn to_result(outcome: Outcome) -> Result<Answer, ServerError> {
 
 impl Actor for KvServer {
     type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        self.listen_to_leader(ctx);
+    }
 }
 
 impl KvServer {
@@ -460,6 +473,7 @@ impl KvServer {
             // Another check may have been scheduled for an earlier time.
             server.next_check.take_if(|next| *next == at);
             server.expire_waits();
+            server.expire_following();
             server.expire_redirects();
             server.advance();
             server.propose_some();

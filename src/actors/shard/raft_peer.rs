@@ -21,6 +21,7 @@ use actix::prelude::*;
 use actix_supervision::Port;
 
 use super::observer::Observation;
+use super::reads::LeaderCommitted;
 use super::replica::Replica;
 use super::snapshot_schedule::Schedule;
 use super::snapshots::SnapshotIo;
@@ -40,6 +41,10 @@ const LOG: &str = "quorate::actors::raft_peer";
 
 /// The interval of housekeeping: membership and size limits.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long followers wait at most for a new commit index. Their watchers wait as long for an event. Under load, the
+/// next append carries it earlier.
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
 
 /// The ID of requests that the actor makes itself and whose result it ignores.
 const INTERNAL_REQUEST: u64 = u64::MAX;
@@ -116,11 +121,12 @@ impl RaftPeer {
         replica: Replica,
         spec: RaftPeerSpec,
         generation: u64,
-        core: Raft,
+        mut core: Raft,
         newest_snapshot: Option<SnapshotMark>,
         schedule: Schedule,
     ) -> Self {
         let last_tick = replica.clock.now();
+        core.announce_commits(ANNOUNCE_DELAY);
         spec.snapshots.set_in_use(None);
         if let Some(newest) = &newest_snapshot {
             spec.snapshots.retain(newest.clone());
@@ -152,13 +158,17 @@ impl RaftPeer {
     }
 
     fn feed(&mut self, input: Input, ctx: &mut Context<Self>) {
+        self.join_batch(ctx);
+        self.core.step(input);
+    }
+
+    fn join_batch(&mut self, ctx: &mut Context<Self>) {
         if !self.flushing {
             self.flushing = true;
             // A batch begins with a tick, so that timers start when it arrived.
             self.tick();
             ctx.notify(Flush);
         }
-        self.core.step(input);
     }
 
     /// Ends a batch: sends a tick to the core and carries out its output.
@@ -347,6 +357,8 @@ impl RaftPeer {
                 accepted,
                 refused,
                 reads,
+                // A leader confirms reads only at entries of its own term.
+                term: self.core.term(),
             }));
         }
     }
@@ -402,6 +414,15 @@ impl Handler<Suspect> for RaftPeer {
             self.core.suspect(node);
             self.flush(ctx);
         }
+    }
+}
+
+impl Handler<LeaderCommitted> for RaftPeer {
+    type Result = ();
+
+    fn handle(&mut self, LeaderCommitted(position): LeaderCommitted, ctx: &mut Self::Context) {
+        self.join_batch(ctx);
+        self.core.learn_commit(position);
     }
 }
 

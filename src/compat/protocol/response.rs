@@ -34,7 +34,9 @@ impl Expected {
                 self.outcome(&reply.result).transpose().map_err(ServerError::Refused)?.map(Answer::Kv)
             }
             client::Answer::Admin(reply) => admin_reply(reply).map(Answer::Admin),
-            client::Answer::MapReduce(_) | client::Answer::Rejected(_) => None,
+            client::Answer::MapReduce(_) | client::Answer::Rejected(_) | client::Answer::ReadIndex { .. } => {
+                None
+            }
         };
         let text = "the reply belongs to another request; use each ID and each sequence number only once";
         answer.ok_or_else(|| ServerError::Invalid(text.to_owned()))
@@ -78,7 +80,7 @@ impl Expected {
             client::ServerError::Refused(error) => ServerError::Refused(self.refusal(error)),
             client::ServerError::NotLeader { leader } => ServerError::NotLeader { leader: *leader },
             client::ServerError::Busy { limit } => ServerError::Busy { limit: limit.clone() },
-            client::ServerError::Unknown => ServerError::Unknown,
+            client::ServerError::Unknown | client::ServerError::Cancelled => ServerError::Unknown,
             client::ServerError::NoSuchShard => ServerError::NoSuchGroup,
             client::ServerError::Invalid(text) | client::ServerError::PermissionDenied(text) => {
                 ServerError::Invalid(text.clone())

@@ -17,6 +17,7 @@ impl Clerk {
     /// A final answer counts for any attempt. Any other response concerns only its own attempt, so it counts only for
     /// the newest one: the outcome of earlier attempts is already unknown.
     pub(super) fn on_response(&mut self, from: EndpointId, response: Response, out: &mut Output) {
+        self.endpoints.heard(from, self.now);
         let (serial, attempt) = parse_request_id(response.id);
         let Some(pending) = self.pending.get(&serial) else { return };
         let shard = pending.shard;
@@ -200,6 +201,7 @@ impl Clerk {
                 self.attempt_lost(serial, error, out);
             }
             ServerError::NoSuchShard => self.on_no_such_shard(serial, from, out),
+            ServerError::Cancelled => self.retry(serial, out),
             // Final errors are handled by the caller.
             ServerError::Refused(_) | ServerError::Invalid(_) | ServerError::PermissionDenied(_) => {}
         }
@@ -207,6 +209,9 @@ impl Clerk {
 
     fn on_no_such_shard(&mut self, serial: u64, from: EndpointId, out: &mut Output) {
         let Some(pending) = self.pending.get_mut(&serial) else { return };
+        if let Destination::Replica(_) = pending.action.destination() {
+            return self.retry(serial, out);
+        }
         pending.not_hosting += 1;
         let only_node = matches!(pending.action.destination(), Destination::Node(_));
         if !only_node && pending.not_hosting < self.endpoints.up().count() {
@@ -226,7 +231,9 @@ impl Clerk {
         if let Some(shard) = self.shards.get_mut(&pending.shard) {
             shard.route.ended(serial);
         }
-        if pending.action.destination() == Destination::Leader {
+        if let Destination::Replica(_) = pending.action.destination() {
+            self.send_to_leader(serial, out);
+        } else if pending.action.destination() == Destination::Leader {
             // The route limits the rate of attempts for calls to the leader.
             self.enqueue(serial, out);
         } else {

@@ -8,6 +8,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
 use crate::logic::kv::op::{Command, LeaseId, Op};
+use crate::logic::scans;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::mapreduce::MapReduceRequest;
@@ -49,7 +50,8 @@ pub enum Action {
         consistency: Consistency,
         /// As in [`RequestBody::Read`](crate::messages::client::RequestBody::Read).
         wait_ms: u32,
-        /// For stale reads: the node to ask. `None`: any.
+        /// For stale reads: the node to ask. For [`Consistency::Replica`]: the node to ask before the leader. `None`:
+        /// any.
         node: Option<NodeId>,
     },
     /// Queries or controls a node.
@@ -72,6 +74,8 @@ pub(super) enum Destination {
     Node(NodeId),
     /// Any node.
     Any,
+    /// This replica or any, and the leader if that fails.
+    Replica(Option<NodeId>),
 }
 
 impl Action {
@@ -82,6 +86,7 @@ impl Action {
             Action::Read { consistency: Consistency::Stale, node, .. } => {
                 node.map_or(Destination::Any, Destination::Node)
             }
+            Action::Read { consistency: Consistency::Replica, node, .. } => Destination::Replica(*node),
             Action::Read { .. } => Destination::Leader,
             Action::Admin { node: Some(node), .. } => Destination::Node(*node),
             Action::Admin {
@@ -143,6 +148,19 @@ impl Action {
             Action::Read { wait_ms, .. } => Duration::from_millis((*wait_ms).into()),
             _ => Duration::ZERO,
         }
+    }
+
+    /// Whether the call is a read that the server answers as soon as it can.
+    pub(super) fn is_prompt_read(&self) -> bool {
+        matches!(self, Action::Read { wait_ms: 0, .. })
+    }
+
+    pub(super) fn is_scan(&self) -> bool {
+        matches!(self, Action::Read { op, .. } if scans::is_scan(op))
+    }
+
+    pub(super) fn is_long_read(&self) -> bool {
+        matches!(self, Action::Read { op, .. } if scans::is_long(op))
     }
 
     /// Whether the call may change anything.

@@ -27,7 +27,7 @@ pub struct ClerkOptions {
     pub stateless: bool,
     /// A request without a response after this time is retried.
     pub attempt_timeout: Duration,
-    /// Maximum number of calls in progress, including waiting ones.
+    /// Maximum number of calls in progress, including waiting ones. As many long reads may wait for their turn.
     pub max_pending: usize,
     /// Maximum number of requests in flight per node; further calls wait in the clerk.
     pub max_in_flight: usize,
@@ -92,6 +92,9 @@ pub enum Input {
 pub struct Output {
     /// Requests to send, in this order. A request that cannot be sent is reported as a lost connection.
     pub send: Vec<(EndpointId, Request)>,
+    /// The IDs of reads to [cancel](crate::messages::wire::Packet::Cancel).
+    #[doc(hidden)]
+    pub cancel: Vec<(EndpointId, u64)>,
     /// Addresses to connect to, once each. The result is reported as `LinkUp` or `LinkDown`.
     pub dial: Vec<(EndpointId, String)>,
     /// Connections to close, without a `LinkDown`.
@@ -113,6 +116,12 @@ pub(super) struct Shard {
     pub(super) unstamped: BTreeSet<u64>,
     /// Calls that wait to be sent to the leader.
     pub(super) ready: BTreeSet<u64>,
+    /// Long reads that wait for their turn.
+    pub(super) queued: BTreeSet<u64>,
+    /// The number of long reads that have their turn.
+    pub(super) turns: usize,
+    /// Nodes that did not serve a read, with the time at which they may be chosen again.
+    pub(super) avoided: BTreeMap<EndpointId, Duration>,
 }
 
 /// The state machine of the client. The module documentation lists its guarantees.
@@ -128,6 +137,10 @@ pub struct Clerk {
     /// The calls in progress, by serial number, that is, in the order in which they were made.
     pub(super) pending: BTreeMap<u64, Box<Pending>>,
     pub(super) next_serial: u64,
+    /// The number of these calls that are reads, without long polls.
+    pub(super) reads: usize,
+    /// The number of reads that wait for their turn.
+    pub(super) queued: usize,
     /// No timeout is due before this time. It may be too early, but never too late.
     pub(super) wake: Option<Duration>,
 }
@@ -143,6 +156,8 @@ impl Clerk {
             shards: BTreeMap::new(),
             pending: BTreeMap::new(),
             next_serial: 1,
+            reads: 0,
+            queued: 0,
             wake: Some(Duration::ZERO),
             options,
         }
@@ -174,6 +189,11 @@ impl Clerk {
         self.wake
     }
 
+    /// Returns the time of the last input.
+    pub(crate) fn now(&self) -> Duration {
+        self.now
+    }
+
     /// Returns how keys are mapped to shards; `None` until a node has reported the number of shards.
     pub fn sharding(&self) -> Option<Sharding> {
         self.sharding
@@ -198,6 +218,7 @@ impl Clerk {
         let abandoned =
             |p: &Pending| matches!(p.owner, Owner::Caller(call) if calls.binary_search(&call).is_ok());
         for serial in self.serials(abandoned) {
+            self.cancel(serial, out);
             self.remove(serial);
         }
         self.flush_all(out);
@@ -269,18 +290,29 @@ impl Clerk {
 
     /// Handles the end of a call's deadline, attempt timeout or pause.
     fn on_due(&mut self, serial: u64, out: &mut Output) {
-        let Some(pending) = self.pending.get_mut(&serial) else { return };
+        let Some(pending) = self.pending.get(&serial) else { return };
         if pending.deadline.is_some_and(|deadline| deadline <= self.now) {
             let maybe = pending.may_take_effect();
             let cause = self.cause(serial);
+            self.cancel(serial, out);
             return self.finish(serial, Err(ClerkError::Timeout { maybe, cause }), out);
         }
+        // The timeout of an earlier call may have ended this attempt.
+        if pending.due(self.options.attempt_timeout).is_none_or(|due| due > self.now)
+            || self.keeps_waiting(serial, out)
+        {
+            return;
+        }
+        let Some(pending) = self.pending.get(&serial) else { return };
         match pending.state {
             State::Sent { to, at } => {
                 let timeout = self.options.attempt_timeout;
                 let overdue = pending.overdue + 1;
                 let shard = self.shards.entry(pending.shard).or_default();
-                let is_responsive = shard.route.heard_since(to, at);
+                let is_responsive = match pending.action.destination() {
+                    Destination::Replica(_) => self.endpoints.heard_since(to, at),
+                    _ => shard.route.heard_since(to, at),
+                };
                 if !is_responsive {
                     if shard.route.lost(to, Some(serial), self.now, &mut self.rng) {
                         shard.route.ignore(to, self.now + timeout);
@@ -293,16 +325,17 @@ impl Clerk {
                 }
             }
             State::Pausing { .. } => self.enqueue(serial, out),
-            State::Unrouted | State::Unstamped | State::Ready => {}
+            State::Unrouted | State::Unstamped | State::Queued { .. } | State::Ready => {}
         }
     }
 
     /// Retries the requests that would wait longer than others for a node that does not respond: long polls, and those
-    /// that are overdue.
+    /// that are overdue. Scans have their own check.
     fn stop_waiting_for(&mut self, node: EndpointId, out: &mut Output) {
         let waits_longer = |p: &Pending| {
             matches!(p.state, State::Sent { to, .. } if to == node)
                 && (p.server_wait > Duration::ZERO || p.overdue > 0)
+                && !p.action.is_scan()
         };
         for serial in self.serials(waits_longer) {
             self.no_response(serial, node, out);
@@ -323,6 +356,12 @@ impl Clerk {
             && let Some((opening, _)) = self.pending.iter().find(|(_, other)| opens(other))
         {
             return self.cause(*opening);
+        }
+        if let State::Queued { .. } = pending.state
+            && let Some((running, _)) =
+                self.pending.iter().find(|(_, other)| other.has_turn && other.shard == pending.shard)
+        {
+            return format!("it waited for other reads of ranges: {}", self.cause(*running));
         }
         if self.endpoints.up().next().is_none() {
             return self.endpoints.unreachable_reason();

@@ -14,9 +14,8 @@ use crate::messages::client::{Answer, Request, RequestBody};
 
 impl Clerk {
     pub(super) fn on_call(&mut self, call: Call, out: &mut Output) {
-        let limit = self.options.max_pending;
-        if self.pending.len() >= limit {
-            return out.done.push((call.id, Err(ClerkError::Overloaded { limit })));
+        if let Err(error) = self.check_room(&call) {
+            return out.done.push((call.id, Err(error)));
         }
         if let Some(reason) = call.action.invalid_reason() {
             return out.done.push((call.id, Err(ClerkError::Invalid(reason.to_owned()))));
@@ -67,15 +66,22 @@ impl Clerk {
     fn admit(&mut self, pending: Pending) -> u64 {
         let serial = self.next_serial;
         self.next_serial += 1;
+        self.reads += usize::from(pending.action.is_prompt_read());
         self.pending.insert(serial, Box::new(pending));
         serial
     }
 
-    /// Queues a new or retried call. Calls that do not need the leader are sent immediately if possible; the others
-    /// are sent by the next [`flush`](Self::flush) of their shard.
+    /// Queues a new or retried call. Calls that need neither the leader nor a turn are sent immediately if possible;
+    /// the others are sent by the next [`flush`](Self::flush) of their shard.
     pub(super) fn enqueue(&mut self, serial: u64, out: &mut Output) {
         self.set_idle_state(serial, State::Ready);
         let Some(pending) = self.pending.get_mut(&serial) else { return };
+        if pending.action.is_long_read() && !pending.has_turn {
+            pending.state = State::Queued { since: self.now };
+            self.shards.entry(pending.shard).or_default().queued.insert(serial);
+            self.queued += 1;
+            return;
+        }
         if pending.action.destination() != Destination::Leader {
             return self.send_direct(serial, out);
         }
@@ -124,6 +130,7 @@ impl Clerk {
     /// Like [`flush`](Self::flush), but returns `false` after a call that has failed instead of being sent.
     fn try_flush(&mut self, id: ShardId, out: &mut Output) -> bool {
         self.stamp_waiting(id);
+        self.give_turns(id, out);
         let Some(shard) = self.shards.get_mut(&id) else { return true };
         if shard.ready.is_empty() {
             return true;
@@ -219,6 +226,13 @@ impl Clerk {
                 }
                 self.endpoints.of_node(node)
             }
+            Destination::Replica(_) if self.endpoints.up().next().is_none() => return,
+            Destination::Replica(node) => {
+                let Some(replica) = self.choose_replica(pending.shard, node) else {
+                    return self.send_to_leader(serial, out);
+                };
+                Some(replica)
+            }
             Destination::Any | Destination::Leader => {
                 // Spread the calls over the nodes; a retry goes to the next node.
                 let count = self.endpoints.up().count().max(1) as u64;
@@ -255,6 +269,7 @@ impl Clerk {
             return false;
         }
         pending.state = State::Sent { to, at: self.now };
+        pending.was_silent = false;
         self.endpoints.sent(to);
         pending.attempts = pending.attempts.saturating_add(1);
         // All other calls wait for a probe, so the leader must not delay its response.
@@ -315,8 +330,10 @@ impl Clerk {
         if let State::Sent { to, .. } = pending.state {
             self.endpoints.request_finished(to);
         }
+        self.reads -= usize::from(pending.action.is_prompt_read());
         if let Some(shard) = self.shards.get_mut(&pending.shard) {
             shard.route.ended(serial);
+            shard.turns -= usize::from(pending.has_turn);
             match pending.owner {
                 Owner::Caller(_) => {}
                 Owner::Open => shard.opening = false,
@@ -325,6 +342,7 @@ impl Clerk {
             match pending.state {
                 State::Ready => drop(shard.ready.remove(&serial)),
                 State::Unstamped => drop(shard.unstamped.remove(&serial)),
+                State::Queued { .. } => self.queued -= usize::from(shard.queued.remove(&serial)),
                 State::Unrouted | State::Sent { .. } | State::Pausing { .. } => {}
             }
             if let (Some((session, seq)), Some(current)) = (pending.stamp, &mut shard.session)

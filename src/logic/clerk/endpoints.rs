@@ -38,6 +38,8 @@ struct Endpoint {
     failure: Option<String>,
     /// The number of requests without a response.
     in_flight: usize,
+    /// The time of the last response.
+    heard_at: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +85,7 @@ impl Endpoints {
             failures: 0,
             failure: None,
             in_flight: 0,
+            heard_at: None,
         };
         self.table.insert(EndpointId(self.next_id), endpoint);
         self.next_id += 1;
@@ -96,6 +99,23 @@ impl Endpoints {
     /// Returns the feature level of the node at this address, if it is below `needed`.
     pub(super) fn level_below(&self, id: EndpointId, needed: Level) -> Option<Level> {
         self.table.get(&id).map(|e| e.level).filter(|level| (1..needed).contains(level))
+    }
+
+    /// Whether the program of the node at this address has said that it supports this feature level.
+    pub(super) fn supports(&self, id: EndpointId, level: Level) -> bool {
+        self.table.get(&id).is_some_and(|e| e.level >= level)
+    }
+
+    /// Records a response of the endpoint.
+    pub(super) fn heard(&mut self, id: EndpointId, now: Duration) {
+        if let Some(endpoint) = self.table.get_mut(&id) {
+            endpoint.heard_at = Some(now);
+        }
+    }
+
+    /// Whether the endpoint has responded to any request at this time or later.
+    pub(super) fn heard_since(&self, id: EndpointId, since: Duration) -> bool {
+        self.table.get(&id).is_some_and(|e| e.heard_at >= Some(since))
     }
 
     /// Returns the first connected endpoint from `id` on that has this feature level; `id` if none has.

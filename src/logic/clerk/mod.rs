@@ -17,6 +17,7 @@
 //!   all nodes are tried, because some may not know a new user yet.
 //! * After a call has failed or was abandoned, its change is never sent again, and the next acknowledgement makes the
 //!   store reject copies that are still in flight (see `session`).
+//! * A scan is not sent again while its node runs, and is cancelled there when its call ends.
 //! * No retry storms: one request at a time probes for the leader, pauses have jitter, and everything is bounded.
 //!
 //! # Reading order
@@ -31,6 +32,7 @@
 //! | `pending` | the calls in progress, and matching responses to them |
 //! | `core` | inputs, outputs, and timeouts |
 //! | `dispatch` | from a call to a request |
+//! | `reads` | reads at any replica; turns and cancellation of long reads |
 //! | `answers` | from a response to the result, or to a retry |
 //!
 //! The clerk opens no connections, reads no clock, and does not know its callers: `actors::clerk` does that. It does
@@ -43,6 +45,7 @@ mod core;
 mod dispatch;
 mod endpoints;
 mod pending;
+mod reads;
 mod route;
 mod rules;
 mod session;

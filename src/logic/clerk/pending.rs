@@ -28,6 +28,8 @@ pub(super) enum State {
     Unrouted,
     /// Waiting for a sequence number in a session.
     Unstamped,
+    /// A long read that waits for its turn.
+    Queued { since: Duration },
     /// Waiting for a node to send it to.
     Ready,
     /// Sent, without a response yet.
@@ -55,6 +57,10 @@ pub(super) struct Pending {
     /// The number of attempts in a row that a responsive leader did not answer in time. Each doubles the time until
     /// the next one, because copies of a command delay an overloaded leader even more.
     pub(super) overdue: u32,
+    /// Whether it is a long read that has its turn.
+    pub(super) has_turn: bool,
+    /// Whether it is a scan whose node was silent at the last check.
+    pub(super) was_silent: bool,
     /// Whether an earlier attempt may have been executed.
     pub(super) unknown: bool,
     /// Its session and sequence number, once assigned.
@@ -79,6 +85,8 @@ impl Pending {
             server_wait: Duration::ZERO,
             attempts: 0,
             overdue: 0,
+            has_turn: false,
+            was_silent: false,
             unknown: false,
             stamp: None,
             pauses: 0,
@@ -95,12 +103,14 @@ impl Pending {
     /// Returns the time of the next timeout or retry.
     pub(super) fn due(&self, attempt_timeout: Duration) -> Option<Duration> {
         let own = match self.state {
+            // Two checks find out whether the node is silent.
+            State::Sent { at, .. } if self.action.is_scan() => Some(at.saturating_add(attempt_timeout / 2)),
             State::Sent { at, .. } => {
                 let timeout = attempt_timeout.saturating_mul(1 << self.overdue.min(MAX_DOUBLINGS));
                 Some(at.saturating_add(timeout).saturating_add(self.server_wait))
             }
             State::Pausing { until } => Some(until),
-            State::Unrouted | State::Unstamped | State::Ready => None,
+            State::Unrouted | State::Unstamped | State::Queued { .. } | State::Ready => None,
         };
         [own, self.deadline].into_iter().flatten().min()
     }

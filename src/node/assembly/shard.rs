@@ -278,8 +278,13 @@ impl Shard {
         };
         let watches = self.watches.port();
         let closed = config.restore.start_closed;
+        let scans = self.applier.port();
+        let commits = self.peer.port();
         Child::new("kv", move |_| {
-            KvServer::new(replica.clone(), spec.clone()).with_watches(watches.clone()).starting_closed(closed)
+            KvServer::new(replica.clone(), spec.clone())
+                .with_watches(watches.clone())
+                .with_reads(scans.clone(), commits.clone())
+                .starting_closed(closed)
         })
         .slot(&self.server)
     }

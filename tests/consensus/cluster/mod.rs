@@ -39,6 +39,10 @@ pub struct Cluster<S = Machine> {
     pub nodes: BTreeMap<NodeId, Node<S>>,
     /// Messages in flight, oldest first.
     pub network: VecDeque<Envelope>,
+    /// The latest answers of leaders to reads, which may be on their way to followers.
+    pub read_indexes: VecDeque<LogPosition>,
+    /// See [`Raft::announce_commits`]. It applies to replicas that start later.
+    pub announce_delay: Option<Duration>,
     pub oracle: Oracle,
     pub bootstrap: Membership,
     next_request: u64,
@@ -55,6 +59,8 @@ impl<S: State> Cluster<S> {
         let mut cluster = Cluster {
             nodes: BTreeMap::new(),
             network: VecDeque::new(),
+            read_indexes: VecDeque::new(),
+            announce_delay: None,
             oracle: Oracle::default(),
             bootstrap,
             next_request: 0,
@@ -133,6 +139,16 @@ impl<S: State> Cluster<S> {
         }
     }
 
+    /// Passes a read index to a node. Unless it leads or lacks the entry, it must apply that without another message.
+    pub fn learn_commit(&mut self, id: NodeId, position: LogPosition) {
+        let Some(raft) = &mut self.node_mut(id).raft else { return };
+        raft.learn_commit(position);
+        let must_apply = raft.role() != Role::Leader && raft.position(position.index) == Some(position);
+        let has_stopped = self.flush(id).removed;
+        let applied = self.node(id).machine.applied();
+        assert!(!must_apply || has_stopped || applied >= position.index, "{id} does not apply {position}");
+    }
+
     /// Takes a node's output, carries it out, checks it, and returns it.
     pub fn flush(&mut self, id: NodeId) -> Output {
         let node = self.nodes.get_mut(&id).expect("the node exists");
@@ -173,6 +189,8 @@ impl<S: State> Cluster<S> {
         }
         for (read, index) in &output.reads {
             self.oracle.read_answered(*read, *index);
+            self.read_indexes.truncate(7);
+            self.read_indexes.push_front(LogPosition { index: *index, term: raft.term() });
         }
         if let Some(position) = output.compact {
             node.pending_writes.push_back(Write::Compact(position));
@@ -318,7 +336,10 @@ impl<S: State> Cluster<S> {
         };
         let mut config = node.config.clone();
         config.seed = config.seed.wrapping_add(u64::from(node.incarnation) << 32);
-        node.raft = Some(Raft::new(config, restored).expect("the stored state can be restored"));
+        let raft = node.raft.insert(Raft::new(config, restored).expect("the stored state can be restored"));
+        if let Some(delay) = self.announce_delay {
+            raft.announce_commits(delay);
+        }
     }
 }
 

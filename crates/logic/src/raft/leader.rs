@@ -31,6 +31,8 @@ pub(super) struct LeaderState {
     /// Whether to send a heartbeat to all members.
     heartbeat_due: bool,
     heartbeat_at: Duration,
+    /// When to send the commit index to the followers that lack it.
+    announce_at: Option<Duration>,
     /// The number of consecutive heartbeats with nothing else to do; see [`IDLE_HEARTBEATS`].
     idle_heartbeats: u32,
     /// When the shard last became active. The answers to earlier heartbeats may be old.
@@ -54,6 +56,7 @@ impl LeaderState {
             reads: if config.lease_reads { Reads::with_leases(&config.timeouts) } else { Reads::default() },
             heartbeat_due: true,
             heartbeat_at: now.saturating_add(config.timeouts.heartbeat),
+            announce_at: None,
             idle_heartbeats: 0,
             active_since: now,
             transfer: None,
@@ -85,7 +88,8 @@ impl LeaderState {
     }
 
     pub fn next_timer(&self) -> Duration {
-        self.transfer.as_ref().map_or(self.heartbeat_at, |transfer| transfer.deadline.min(self.heartbeat_at))
+        let transfer_ends_at = self.transfer.as_ref().map(|transfer| transfer.deadline);
+        [transfer_ends_at, self.announce_at].into_iter().flatten().fold(self.heartbeat_at, Duration::min)
     }
 }
 
@@ -409,12 +413,19 @@ impl Raft {
     fn broadcast(&mut self) {
         let State::Leader(leading) = &mut self.state else { return };
         let heartbeat_due = std::mem::take(&mut leading.heartbeat_due);
+        let is_announcing = leading.announce_at.take_if(|at| *at <= self.now).is_some();
+        let commit = self.log.commit();
+        let lacks_commit = |progress: &Progress| {
+            progress.commit_sent < commit && matches!(progress.mode, Mode::Replicate(_))
+        };
         // Taken out while the messages are created from the rest of the state.
         let mut followers = std::mem::take(&mut leading.progress);
         for (node, progress) in &mut followers {
-            self.replicate(*node, progress, heartbeat_due);
+            self.replicate(*node, progress, heartbeat_due || (is_announcing && lacks_commit(progress)));
         }
         if let State::Leader(leading) = &mut self.state {
+            let delay = self.announce_delay.filter(|_| followers.values().any(lacks_commit));
+            leading.announce_at = delay.map(|delay| leading.announce_at.unwrap_or(self.now + delay));
             leading.progress = followers;
         }
     }
@@ -449,6 +460,9 @@ impl Raft {
         }
         if heartbeat_due && self.output.send.len() == before {
             self.send_entries(to, progress.matched, progress.next, Vec::new());
+        }
+        if self.output.send.len() > before {
+            progress.commit_sent = self.log.commit();
         }
     }
 

@@ -20,6 +20,7 @@
 //!   replica from disk. `durability`: what waits for the disk.
 //! * `election`, `follower`, `leader`, `transfer`, `snapshot`: the behaviour of each role. `succession`: the
 //!   election after the process of the leader has ended.
+//! * `commit`: how followers learn the commit index before the next heartbeat.
 //! * `placement`: moving the replicas of a shard to other nodes, and removed replicas.
 //! * `log`, `progress`, `quorum`, `read`, `membership_change`: small components with unit tests of their own.
 //! * [`status`]: a summary for operators. `compat`: how messages encode a heartbeat round.
@@ -43,6 +44,7 @@
 //! It keeps no client sessions, does not retry proposals, does not forward requests to the leader, does not read or
 //! write snapshot files, and treats commands as opaque bytes.
 
+mod commit;
 mod compat;
 pub mod config;
 mod durability;

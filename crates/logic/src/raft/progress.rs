@@ -27,6 +27,8 @@ pub(super) struct Progress {
     pub mode: Mode,
     /// The highest heartbeat round that the follower has confirmed.
     pub round: u64,
+    /// The commit index in the last append to the follower.
+    pub commit_sent: Index,
     /// When the follower last answered, or when the leader began to track it.
     pub contact: Duration,
     /// Whether the follower has answered this leader.
@@ -162,6 +164,7 @@ impl Progress {
             next,
             mode: Mode::Probe { waiting: false },
             round: 0,
+            commit_sent: 0,
             contact: now,
             has_answered: false,
             is_suspected: false,

@@ -58,6 +58,10 @@ pub struct Raft {
     pub(super) confirmed_round: u64,
     /// The log is known to match that of the current leader up to this index.
     pub(super) matched: Index,
+    /// An entry that is known to be committed, but may not have arrived yet.
+    pub(super) learned_commit: LogPosition,
+    /// How long a leader waits for an append that carries a new commit index; `None`: until the next heartbeat.
+    pub(super) announce_delay: Option<Duration>,
     pub(super) incoming: Option<Incoming>,
     /// The number of incoming snapshot transfers so far.
     pub(super) transfers: u64,
@@ -121,6 +125,7 @@ impl Raft {
             let Output { loss, removed, .. } = std::mem::take(&mut self.output);
             return Output { loss, removed, ..Output::default() };
         }
+        self.commit_learned();
         self.leader_ready();
         let persist = self.take_persist();
         self.send_held_messages();

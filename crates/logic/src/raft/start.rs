@@ -72,6 +72,8 @@ impl Raft {
             leader_is_idle: false,
             confirmed_round: 0,
             matched: 0,
+            learned_commit: LogPosition::default(),
+            announce_delay: None,
             incoming: None,
             transfers: 0,
             disk: Disk::new(is_term_behind, if is_mismatch { snapshot.clone() } else { None }),

@@ -93,7 +93,7 @@ impl FakeCluster {
         let command = match &request.body {
             RequestBody::Write { command, .. } => command.clone(),
             RequestBody::Read { op, .. } => Command::Do(op.clone()),
-            RequestBody::Admin(_) | RequestBody::MapReduce(_) => {
+            RequestBody::Admin(_) | RequestBody::MapReduce(_) | RequestBody::ReadIndex => {
                 unreachable!("admin requests are answered above, and no test sends MapReduce requests")
             }
         };

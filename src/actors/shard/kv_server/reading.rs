@@ -1,22 +1,59 @@
 //! Reads: they wait for a barrier, which confirms that the leader still leads, and then for the applier. They write
-//! nothing to the log.
+//! nothing to the log. On a follower, `following` takes the place of the barrier.
 
-use super::{Caller, KvServer};
-use crate::logic::ids::Index;
+use actix_supervision::Port;
+
+use super::{Caller, Kind, KvServer};
+use crate::actors::shard::reads::{LeaderCommitted, Scan, Scans};
+use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
 use crate::logic::requests::batching::should_send_batch;
-use crate::messages::client::{Consistency, ServerError};
+use crate::logic::scans::is_scan;
+use crate::messages::client::{Answer, Consistency, ServerError};
 use crate::messages::shard::{ApplierMessage, PeerMessage, ProposalError, Queries};
 
-/// Reads that share a barrier: the callers, and their operations.
-pub(super) type ReadBatch = (Vec<Caller>, Vec<Op>);
+/// Reads that share a barrier.
+#[derive(Default)]
+pub(super) struct ReadBatch {
+    callers: Vec<Caller>,
+    /// The operation of each caller.
+    ops: Vec<Op>,
+    /// Followers that have asked for the index of the barrier.
+    pub(super) followers: Vec<Caller>,
+}
+
+impl ReadBatch {
+    pub(super) fn len(&self) -> usize {
+        self.callers.len() + self.followers.len()
+    }
+
+    fn push(&mut self, caller: Caller, op: Op) {
+        self.callers.push(caller);
+        self.ops.push(op);
+    }
+
+    pub(super) fn append(&mut self, mut other: ReadBatch) {
+        self.callers.append(&mut other.callers);
+        self.ops.append(&mut other.ops);
+        self.followers.append(&mut other.followers);
+    }
+}
 
 /// Distinguishes the ids of read batches from those of proposals, because refusals contain both.
 const READ_BATCH: u64 = 1 << 63;
 
 impl KvServer {
+    /// Sets further ports to the applier and the Raft peer. Without them, scans are executed like other reads, and
+    /// reads at a follower may wait for a heartbeat.
+    pub(crate) fn with_reads(mut self, scans: Port<Scans>, commits: Port<LeaderCommitted>) -> Self {
+        self.scans = Some(scans);
+        self.following.commits = Some(commits);
+        self
+    }
+
     pub(super) fn handle_read(&mut self, caller: Caller, op: Op, consistency: Consistency) {
-        if consistency != Consistency::Stale && !self.leadership.leads {
+        let needs_index = consistency != Consistency::Stale && !self.leadership.leads;
+        if needs_index && !(consistency == Consistency::Replica && self.can_follow(&caller, &op)) {
             return self.redirect(caller);
         }
         if let Err(error) = self.check_shard(|sharding| Ok(sharding.shard_of_read(&op))) {
@@ -29,24 +66,44 @@ impl KvServer {
             Ok(op) => op,
             Err(error) => return caller.answer(Err(ServerError::Refused(error))),
         };
-        let Some((caller, op)) = self.pass_on_poll(caller, op, consistency) else { return };
-        if self.reading >= self.spec.max_pending_requests {
-            return caller.answer(Err(ServerError::Busy { limit: "pending requests".into() }));
-        }
+        // A poll needs no read index, but must not wait at a follower that lags.
+        let read = match needs_index && !self.was_current_lately() {
+            true => Some((caller, op)),
+            false => self.pass_on_poll(caller, op, consistency),
+        };
+        let Some((caller, op)) = read else { return };
+        let Some(caller) = self.count_read(caller) else { return };
         let batch = match consistency {
             Consistency::Linearizable if mutant!(ServesStaleReads) => &mut self.stale,
             Consistency::Lease if mutant!(ServesLeaseReadsStale) => &mut self.stale,
-            Consistency::Linearizable => &mut self.linearizable,
+            Consistency::Linearizable | Consistency::Replica => &mut self.linearizable,
             Consistency::Lease => &mut self.leased,
             Consistency::Stale => &mut self.stale,
         };
+        batch.push(caller, op);
+    }
+
+    /// Handles the request of a follower for a read index.
+    pub(super) fn handle_read_index(&mut self, follower: Caller) {
+        if !self.leadership.leads {
+            return self.redirect(follower);
+        }
+        let follower = self.count_read(follower);
+        self.linearizable.followers.extend(follower);
+    }
+
+    /// Counts a new read, or refuses it if there are too many.
+    fn count_read(&mut self, caller: Caller) -> Option<Caller> {
+        if self.reading >= self.spec.max_pending_requests {
+            caller.answer(Err(ServerError::Busy { limit: "pending requests".into() }));
+            return None;
+        }
         self.reading += 1;
-        batch.0.push(caller);
-        batch.1.push(op);
+        Some(caller)
     }
 
     pub(super) fn flush_reads(&mut self) {
-        if should_send_batch(self.linearizable.0.len(), 0, self.confirming) {
+        if should_send_batch(self.linearizable.len(), 0, self.confirming) {
             self.request_barrier_for_all();
         }
     }
@@ -57,41 +114,79 @@ impl KvServer {
     }
 
     pub(super) fn request_barrier(&mut self, batch: ReadBatch, lease: bool) {
-        if batch.0.is_empty() {
+        if batch.len() == 0 {
             return;
+        }
+        if !self.leadership.leads {
+            return self.ask_leader(batch);
         }
         let id = self.next_batch();
         if self.replica.peer.tell(PeerMessage::ReadBarrier { id, lease }).is_ok() {
-            self.confirming += batch.0.len();
+            self.confirming += batch.len();
             self.at_barrier.insert(id, batch);
         } else {
-            self.refuse_reads(batch.0, ProposalError::NotLeader);
+            self.refuse_reads(batch, ProposalError::NotLeader);
         }
     }
 
-    pub(super) fn send_to_applier(&mut self, (callers, reads): ReadBatch, index: Index) {
-        if callers.is_empty() {
+    /// Continues a batch whose barrier has confirmed that this is the last committed entry.
+    pub(super) fn pass_barrier(&mut self, mut batch: ReadBatch, commit: LogPosition) {
+        self.confirming -= batch.len();
+        self.reading -= batch.followers.len();
+        for follower in batch.followers.drain(..) {
+            follower.answer(Ok(Answer::ReadIndex { commit, time_ms: self.time_of_reads() }));
+        }
+        self.send_to_applier(batch, commit.index);
+    }
+
+    /// Returns the log time from which reads count times to live. The store knows only the time of its last entry, which
+    /// may be long ago.
+    pub(super) fn time_of_reads(&self) -> u64 {
+        match self.leadership.leads {
+            true => self.log_clock.read(self.replica.clock.now()),
+            false => self.following.leader_time_ms,
+        }
+    }
+
+    pub(super) fn send_to_applier(&mut self, mut batch: ReadBatch, index: Index) {
+        if !batch.ops.iter().all(|op| matches!(op, Op::Get { .. })) {
+            batch = self.pass_on_scans_and_polls(batch, index);
+        }
+        if batch.len() == 0 {
             return;
         }
-        // A batch is answered in order, and a selection may take long.
-        if callers.len() > 1 && reads.iter().any(|op| matches!(op, Op::Select(_))) {
-            let mut others = ReadBatch::default();
-            for (caller, op) in callers.into_iter().zip(reads) {
-                if matches!(op, Op::Select(_)) {
-                    self.send_to_applier((vec![caller], vec![op]), index);
-                } else {
-                    others.0.push(caller);
-                    others.1.push(op);
-                }
-            }
-            return self.send_to_applier(others, index);
-        }
         let id = self.next_batch();
+        let reads = std::mem::take(&mut batch.ops);
         if self.replica.applier.tell(ApplierMessage::Queries(Queries { id, index, reads })).is_ok() {
-            self.at_applier.insert(id, callers.into_iter());
+            self.at_applier.insert(id, batch.callers.into_iter());
         } else {
-            self.refuse_reads(callers, ProposalError::NotLeader);
+            self.refuse_reads(batch, ProposalError::NotLeader);
         }
+    }
+
+    /// Takes the reads that may take long out of a batch, because a batch is answered in order. Returns the rest.
+    fn pass_on_scans_and_polls(&mut self, batch: ReadBatch, index: Index) -> ReadBatch {
+        let time_ms = self.time_of_reads();
+        let mut scans = Vec::new();
+        let mut rest = ReadBatch::default();
+        self.reading -= batch.len();
+        for (caller, op) in batch.callers.into_iter().zip(batch.ops) {
+            if caller.has_gone() {
+                caller.answer(Err(ServerError::Cancelled));
+            } else if is_scan(&op) && self.scans.is_some() {
+                scans.push(Scan { op, caller, time_ms });
+            } else if caller.kind() == Kind::Read {
+                rest.push(caller, op);
+            } else if let Some((caller, op)) = self.pass_on_poll(caller, op, Consistency::Replica) {
+                rest.push(caller, op);
+            }
+        }
+        self.reading += rest.len();
+        if let Some(applier) = self.scans.as_ref().filter(|_| !scans.is_empty()) {
+            // If this fails, the callers are answered when they are dropped.
+            let _ = applier.tell(Scans { index, scans });
+        }
+        rest
     }
 
     fn next_batch(&mut self) -> u64 {
@@ -99,9 +194,9 @@ impl KvServer {
         READ_BATCH | self.next_batch
     }
 
-    pub(super) fn refuse_reads(&mut self, callers: Vec<Caller>, refusal: ProposalError) {
-        self.reading -= callers.len();
-        for caller in callers {
+    pub(super) fn refuse_reads(&mut self, batch: ReadBatch, refusal: ProposalError) {
+        self.reading -= batch.len();
+        for caller in batch.callers.into_iter().chain(batch.followers) {
             self.refuse_caller(caller, refusal);
         }
     }

@@ -46,7 +46,7 @@ impl KvServer {
         None
     }
 
-    /// Ends the polls that need the leader.
+    /// Ends the polls that need a replica that is up to date.
     pub(super) fn end_polls(&self) {
         if let Some(server) = &self.watches {
             // A restarting watch server has no polls.

@@ -3,6 +3,7 @@
 mod leader;
 mod levels;
 mod model;
+mod reads;
 mod rig;
 mod sessions;
 mod stateless;

@@ -1,0 +1,156 @@
+//! Reads of ranges. Connections take turns with each other and with the rest of the work of the thread. A read is
+//! dropped when its client has gone, and runs on another thread if it proves to be slow.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use actix::prelude::*;
+use tokio::sync::oneshot;
+
+use super::{ANSWER_OVERHEAD, ANSWER_SLICE, Applier, SEARCH_OVERHEAD};
+use crate::actors::shard::reads::{Scan, Scans};
+use crate::logic::ids::Index;
+use crate::logic::kv::op::{Op, Outcome};
+use crate::logic::scans::is_long;
+use crate::messages::client::{Answer, ServerError};
+
+/// The maximum number of scans in each queue: 16 connections with 1024 unanswered requests each.
+const MAX_QUEUED: usize = 16 * 1024;
+
+/// The scans of a replica.
+#[derive(Default)]
+pub(super) struct ScanQueues {
+    /// Those that wait until their index is applied.
+    waiting: BTreeMap<Index, Vec<Scan>>,
+    /// Those that look for one key.
+    short: Queue,
+    long: Queue,
+    /// Those that wait for the other thread.
+    slow: Queue,
+    has_turn: bool,
+    is_thread_busy: bool,
+}
+
+/// A queue in which connections take turns.
+#[derive(Default)]
+struct Queue {
+    /// The connections that have scans, in the order of their next turns.
+    turns: VecDeque<usize>,
+    scans: BTreeMap<usize, VecDeque<Scan>>,
+    len: usize,
+}
+
+impl Queue {
+    fn push(&mut self, scan: Scan) {
+        if self.len >= MAX_QUEUED {
+            return scan
+                .caller
+                .answer(Err(ServerError::Busy { limit: "waiting reads of ranges".to_owned() }));
+        }
+        let connection = scan.caller.connection();
+        let scans = self.scans.entry(connection).or_default();
+        if scans.is_empty() {
+            self.turns.push_back(connection);
+        }
+        scans.push_back(scan);
+        self.len += 1;
+    }
+
+    /// Returns the next scan whose client still waits.
+    fn pop(&mut self) -> Option<Scan> {
+        loop {
+            let connection = self.turns.pop_front()?;
+            let scans = self.scans.get_mut(&connection).expect("a connection with a turn has scans");
+            let scan = scans.pop_front().expect("a connection with a turn has scans");
+            self.len -= 1;
+            match scans.is_empty() {
+                true => drop(self.scans.remove(&connection)),
+                false => self.turns.push_back(connection),
+            }
+            if !scan.caller.has_gone() {
+                return Some(scan);
+            }
+            scan.caller.answer(Err(ServerError::Cancelled));
+        }
+    }
+}
+
+/// Answers a scan with what a store of this log time has returned.
+fn answer(scan: Scan, mut outcome: Outcome, store_time_ms: u64) {
+    if let Ok(reply) = &mut outcome {
+        reply.result.age_by(scan.time_ms.saturating_sub(store_time_ms));
+    }
+    scan.caller.answer(outcome.map(Answer::Kv).map_err(ServerError::of_store));
+}
+
+impl Applier {
+    /// Queues the scans whose index is applied.
+    pub(super) fn take_due_scans(&mut self, ctx: &mut Context<Self>) {
+        let ScanQueues { waiting, short, long, .. } = &mut self.scans;
+        while let Some(first) = waiting.first_entry().filter(|first| *first.key() <= self.state.last.index) {
+            for scan in first.remove() {
+                if is_long(&scan.op) { long.push(scan) } else { short.push(scan) }
+            }
+        }
+        if !self.scans.has_turn {
+            self.scan_slice(ctx);
+        }
+    }
+
+    /// Executes a slice of each queue, and schedules the rest after the thread's other actors.
+    fn scan_slice(&mut self, ctx: &mut Context<Self>) {
+        self.scans.has_turn = self.scans.short.len + self.scans.long.len > 0;
+        if !self.scans.has_turn {
+            return;
+        }
+        let ScanQueues { short, long, slow, .. } = &mut self.scans;
+        let machine = &self.state.machine;
+        // A scan may have looked at far more than it returns.
+        for (queue, overhead) in [(short, SEARCH_OVERHEAD), (long, 4 * SEARCH_OVERHEAD)] {
+            let mut bytes = 0;
+            while bytes < ANSWER_SLICE
+                && let Some(scan) = queue.pop()
+            {
+                let Some(outcome) = machine.read_quickly(&scan.op) else {
+                    slow.push(scan);
+                    break;
+                };
+                let result = outcome.as_ref().map(|reply| &reply.result);
+                bytes += overhead + result.map_or(0, |it| ANSWER_OVERHEAD * it.parts() + it.payload());
+                answer(scan, outcome, machine.stats().time_ms);
+            }
+        }
+        self.scan_slowly(ctx);
+        // Also if the queues are empty, or each new scan would be executed at once.
+        let turn = tokio::task::yield_now().into_actor(self);
+        ctx.spawn(turn.map(|(), applier, ctx| applier.scan_slice(ctx)));
+    }
+
+    /// Executes the first slow scan on a copy of the store. Only one runs at a time, because each keeps a copy, and
+    /// entries may need the thread.
+    fn scan_slowly(&mut self, ctx: &mut Context<Self>) {
+        if self.scans.is_thread_busy {
+            return;
+        }
+        let Some(scan) = self.scans.slow.pop() else { return };
+        let Op::Select(select) = scan.op.clone() else { unreachable!("only selections take long") };
+        let frozen = self.state.machine.freeze();
+        let time_ms = self.state.machine.stats().time_ms;
+        let (done, read) = oneshot::channel();
+        self.scans.is_thread_busy = true;
+        self.replica.background.run(move || drop(done.send(frozen.select(&select))));
+        ctx.spawn(read.into_actor(self).map(move |outcome, applier, ctx| {
+            answer(scan, outcome.expect("a read does not panic"), time_ms);
+            applier.scans.is_thread_busy = false;
+            applier.scan_slowly(ctx);
+        }));
+    }
+}
+
+impl Handler<Scans> for Applier {
+    type Result = ();
+
+    fn handle(&mut self, Scans { index, scans }: Scans, ctx: &mut Self::Context) {
+        self.scans.waiting.entry(index).or_default().extend(scans);
+        self.take_due_scans(ctx);
+    }
+}

@@ -1,0 +1,149 @@
+//! Linearizable reads at a follower or learner (dissertation, section 6.4). It asks the leader for a read index, once
+//! for all reads that wait, and executes them when it has applied that entry. If either takes long, it redirects them
+//! to the leader.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use actix::prelude::*;
+use actix_supervision::Port;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+use super::reading::ReadBatch;
+use super::{Caller, Kind, KvServer};
+use crate::actors::shard::reads::LeaderCommitted;
+use crate::logic::features::REPLICAS;
+use crate::logic::ids::Index;
+use crate::logic::kv::op::Op;
+use crate::messages::client::{Answer, RequestBody, Response};
+use crate::messages::shard::ProposalError;
+
+/// How long reads wait for the read index. With [`MAX_LAG`], it is less than clients wait for an answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long they then wait for the replica to apply it.
+const MAX_LAG: Duration = Duration::from_millis(200);
+
+/// For this time after it has applied a read index, a follower accepts polls without asking for another.
+const CURRENT_FOR: Duration = Duration::from_secs(1);
+
+/// The reads that wait at a follower.
+#[derive(Default)]
+pub(super) struct Following {
+    pub(super) commits: Option<Port<LeaderCommitted>>,
+    /// Receives the answers of the leader, once the actor has started.
+    answers: Option<UnboundedSender<Response>>,
+    /// Batches that wait for their read index, by the ID of the request, with the time of their timeout.
+    asking: BTreeMap<u64, (Duration, ReadBatch)>,
+    /// Batches that wait until their read index is applied, in the order of their timeouts.
+    behind: VecDeque<(Duration, Index, ReadBatch)>,
+    applied: Index,
+    /// A read index that was not applied in time. Until it is, reads are redirected at once.
+    missed: Index,
+    current_until: Duration,
+    /// The latest log time that the present leader has reported.
+    pub(super) leader_time_ms: u64,
+}
+
+impl KvServer {
+    pub(super) fn listen_to_leader(&mut self, ctx: &mut Context<Self>) {
+        let (sender, mut answers) = unbounded_channel();
+        self.following.answers = Some(sender);
+        ctx.add_stream(futures_util::stream::poll_fn(move |cx| answers.poll_recv(cx)));
+    }
+
+    /// Whether this follower can try to serve a read. Only the leader keeps reads that wait for a deletion.
+    pub(super) fn can_follow(&self, caller: &Caller, op: &Op) -> bool {
+        self.leadership.leader.is_some()
+            && self.following.applied >= self.following.missed
+            && (caller.kind() == Kind::Read || matches!(op, Op::Changes(_)))
+            && self.check_history(op).is_ok()
+    }
+
+    pub(super) fn was_current_lately(&self) -> bool {
+        self.replica.clock.now() < self.following.current_until
+    }
+
+    /// Asks the leader for the read index of a batch.
+    pub(super) fn ask_leader(&mut self, batch: ReadBatch) {
+        let router = &self.replica.router;
+        // A batch from the time when this replica led may have requests that only a leader can answer.
+        let leader =
+            self.leadership.leader.filter(|_| batch.followers.is_empty() && router.level() >= REPLICAS);
+        let asked = leader.zip(self.following.answers.as_ref()).and_then(|(leader, answers)| {
+            router.ask(leader, self.replica.shard, RequestBody::ReadIndex, answers)
+        });
+        let Some(id) = asked else { return self.refuse_reads(batch, ProposalError::NotLeader) };
+        self.confirming += batch.len();
+        self.following.asking.insert(id, (self.replica.clock.now() + ANSWER_TIMEOUT, batch));
+    }
+
+    fn stop_asking(&mut self, id: u64) -> Option<ReadBatch> {
+        let (_, batch) = self.following.asking.remove(&id)?;
+        self.replica.router.forget(id);
+        self.confirming -= batch.len();
+        Some(batch)
+    }
+
+    fn handle_answer(&mut self, Response { id, result }: Response) {
+        let Some(batch) = self.stop_asking(id) else { return };
+        let Ok(Answer::ReadIndex { commit, time_ms }) = result else {
+            return self.refuse_reads(batch, ProposalError::NotLeader);
+        };
+        let following = &mut self.following;
+        following.leader_time_ms = following.leader_time_ms.max(time_ms);
+        if commit.index <= following.applied || mutant!(FollowerReadsWithoutWaiting) {
+            return self.execute_as_follower(batch);
+        }
+        if let Some(peer) = &following.commits {
+            // If the Raft peer has ended, this actor is about to be stopped, too.
+            let _ = peer.tell(LeaderCommitted(commit));
+        }
+        following.behind.push_back((self.replica.clock.now() + MAX_LAG, commit.index, batch));
+    }
+
+    fn execute_as_follower(&mut self, batch: ReadBatch) {
+        self.following.current_until = self.replica.clock.now() + CURRENT_FOR;
+        self.send_to_applier(batch, 0);
+    }
+
+    /// Executes the reads whose index is now applied.
+    pub(super) fn catch_up(&mut self, applied: Index) {
+        self.following.applied = applied;
+        while let Some((_, _, batch)) = self.following.behind.pop_front_if(|(_, index, _)| *index <= applied)
+        {
+            self.execute_as_follower(batch);
+        }
+    }
+
+    /// Stops waiting for the former leader. The reads join the next batch.
+    pub(super) fn leave_leader(&mut self) {
+        self.following.leader_time_ms = 0;
+        self.following.current_until = Duration::ZERO;
+        while let Some((&id, _)) = self.following.asking.first_key_value() {
+            let batch = self.stop_asking(id).expect("the request has a batch");
+            self.linearizable.append(batch);
+        }
+    }
+
+    /// Redirects the reads that have waited too long.
+    pub(super) fn expire_following(&mut self) {
+        let now = self.replica.clock.now();
+        while let Some((&id, _)) = self.following.asking.first_key_value().filter(|(_, (due, _))| *due <= now)
+        {
+            let batch = self.stop_asking(id).expect("the request has a batch");
+            self.refuse_reads(batch, ProposalError::NotLeader);
+        }
+        while let Some((_, index, batch)) = self.following.behind.pop_front_if(|(due, ..)| *due <= now) {
+            self.following.missed = index;
+            self.refuse_reads(batch, ProposalError::NotLeader);
+        }
+    }
+}
+
+impl StreamHandler<Response> for KvServer {
+    fn handle(&mut self, answer: Response, _: &mut Self::Context) {
+        self.handle_answer(answer);
+        self.flush_reads();
+    }
+}

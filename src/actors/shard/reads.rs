@@ -1,0 +1,29 @@
+//! What the KV server sends to the other actors of its replica for reads, besides barriers and batches of queries.
+
+use actix::Message;
+
+use crate::actors::common::caller::Caller;
+use crate::logic::ids::{Index, LogPosition};
+use crate::logic::kv::op::Op;
+
+/// To the Raft peer of a follower: the leader has committed this entry.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct LeaderCommitted(pub(crate) LogPosition);
+
+/// To the applier: execute these scans once `index` is applied, and answer their callers.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Scans {
+    pub(crate) index: Index,
+    pub(crate) scans: Vec<Scan>,
+}
+
+/// A [read of a range](crate::logic::scans). Its caller travels with it, so that each queue can drop it when the client
+/// has gone.
+pub(crate) struct Scan {
+    pub(crate) op: Op,
+    pub(crate) caller: Caller,
+    /// The log time from which times to live are counted, unless that of the store is later.
+    pub(crate) time_ms: u64,
+}

@@ -1,0 +1,133 @@
+//! Reads that any replica may answer, and reads that take long.
+
+use super::call::{Action, Destination};
+use super::core::{Clerk, Output};
+use super::endpoints::EndpointId;
+use super::pending::{State, request_id};
+use super::{Call, ClerkError};
+use crate::logic::features::REPLICAS;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::messages::admin::AdminRequest;
+use crate::messages::client::{Consistency, Request, RequestBody};
+
+/// The long reads of a shard may be one in this many requests of a connection. The rest is for the other calls.
+const LONG_READ_SHARE: usize = 16;
+
+/// For this many attempt timeouts, a node that did not serve a read of a shard is not chosen for another.
+const AVOID_TIMEOUTS: u32 = 3;
+
+/// The choice of a replica.
+impl Clerk {
+    /// Returns the node for a read that any replica may answer; `None` if it must go to the leader.
+    pub(super) fn choose_replica(&mut self, id: ShardId, preferred: Option<NodeId>) -> Option<EndpointId> {
+        let endpoints = &self.endpoints;
+        // The queue of the leader is in order with the writes, so that neither can starve the other.
+        let is_able = |to: &EndpointId| endpoints.supports(*to, REPLICAS) && endpoints.has_capacity(*to);
+        if let Some(node) = preferred {
+            return endpoints.of_node(node).filter(is_able);
+        }
+        let shard = self.shards.entry(id).or_default();
+        shard.avoided.retain(|_, until| *until > self.now);
+        let candidates = || endpoints.up().filter(is_able).filter(|to| !shard.avoided.contains_key(to));
+        let count = candidates().count();
+        candidates().nth(self.rng.usize(0..count.max(1)))
+    }
+
+    /// Turns a read that any replica may answer into one for the leader.
+    pub(super) fn send_to_leader(&mut self, serial: u64, out: &mut Output) {
+        let Some(pending) = self.pending.get_mut(&serial) else { return };
+        if let (State::Sent { to, .. }, Destination::Replica(None)) =
+            (pending.state, pending.action.destination())
+        {
+            let until = self.now + self.options.attempt_timeout * AVOID_TIMEOUTS;
+            self.shards.entry(pending.shard).or_default().avoided.insert(to, until);
+        }
+        let Action::Read { consistency, node, .. } = &mut pending.action else {
+            unreachable!("only reads go to any replica")
+        };
+        *consistency = Consistency::Linearizable;
+        *node = None;
+        self.enqueue(serial, out);
+    }
+}
+
+/// Long reads take turns, so that they use neither all requests of a connection nor all calls of the clerk.
+impl Clerk {
+    /// Checks that there is room for another call.
+    pub(super) fn check_room(&self, call: &Call) -> Result<(), ClerkError> {
+        let limit = self.options.max_pending;
+        if self.pending.len() - self.queued >= limit {
+            return Err(ClerkError::Overloaded { limit });
+        }
+        if self.queued == 0 || !call.action.is_long_read() {
+            return Ok(());
+        }
+        // In a longer queue, reads would get their turn only when their callers are about to give up.
+        let first = call.shard.and_then(|id| self.shards.get(&id)?.queued.first());
+        let waited = first.and_then(|serial| match self.pending.get(serial)?.state {
+            State::Queued { since } => Some(self.now - since),
+            _ => None,
+        });
+        let is_slow = waited.zip(call.deadline).is_some_and(|(waited, deadline)| waited > deadline / 3);
+        if self.queued >= limit || is_slow {
+            return Err(ClerkError::Overloaded { limit: self.queued });
+        }
+        Ok(())
+    }
+
+    /// Gives turns to the long reads of a shard that have waited longest.
+    pub(super) fn give_turns(&mut self, id: ShardId, out: &mut Output) {
+        let limit = (self.options.max_in_flight / LONG_READ_SHARE).max(1);
+        while let Some(shard) = self.shards.get_mut(&id).filter(|shard| shard.turns < limit)
+            && let Some(serial) = shard.queued.pop_first()
+        {
+            shard.turns += 1;
+            self.queued -= 1;
+            self.pending.get_mut(&serial).expect("a queued read is in progress").has_turn = true;
+            self.enqueue(serial, out);
+        }
+    }
+
+    /// Returns whether an overdue scan keeps waiting, because its node may be working on it. A node answers every
+    /// request while the connection lasts, so it only matters whether the node still runs. If it has been silent, a
+    /// cheap request finds that out.
+    pub(super) fn keeps_waiting(&mut self, serial: u64, out: &mut Output) -> bool {
+        let Some(pending) = self.pending.get_mut(&serial).filter(|it| it.action.is_scan()) else {
+            return false;
+        };
+        let State::Sent { to, at } = pending.state else { return false };
+        let is_silent = !self.endpoints.heard_since(to, at);
+        if is_silent && pending.was_silent {
+            return false;
+        }
+        pending.was_silent = is_silent;
+        pending.state = State::Sent { to, at: self.now };
+        // The other calls must not wait for it to find the leader.
+        self.shards.entry(pending.shard).or_default().route.ended(serial);
+        // No call has the serial number 0.
+        let id = request_id(0, 0);
+        if is_silent && !out.send.iter().any(|(other, request)| *other == to && request.id == id) {
+            let body = RequestBody::Admin(AdminRequest::Cluster);
+            out.send.push((to, Request { id, shard: ShardId::SYSTEM, body }));
+        }
+        if let Some(due) = pending.due(self.options.attempt_timeout) {
+            self.wake_by(due);
+        }
+        true
+    }
+
+    /// Tells the node that works on a scan that its caller has gone. Other reads cost less than this.
+    pub(super) fn cancel(&self, serial: u64, out: &mut Output) {
+        if let Some(pending) = self.pending.get(&serial).filter(|pending| pending.action.is_scan())
+            && let State::Sent { to, .. } = pending.state
+            && self.endpoints.supports(to, REPLICAS)
+        {
+            out.cancel.push((to, request_id(serial, pending.attempts)));
+        }
+    }
+
+    /// Returns whether reads are in progress that are not long polls.
+    pub(crate) fn has_reads(&self) -> bool {
+        self.reads > 0
+    }
+}

@@ -1,0 +1,136 @@
+//! Tests of linearizable reads at followers, in virtual time.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate::client::{Consistency, Lifetime, Op, OpResult, Record};
+use quorate::logic::clerk::Action;
+use quorate::logic::ids::NodeId;
+use quorate::messages::client::Answer;
+use quorate::sim::{Cluster, ClusterOptions, simulate};
+use quorate::{Client, Error};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Scene {
+    cluster: Cluster,
+    leader: NodeId,
+    follower: NodeId,
+    writer: Client,
+    reader: Client,
+}
+
+impl Scene {
+    async fn start() -> Scene {
+        let cluster = Cluster::start(ClusterOptions::new(1, 3));
+        let writer = cluster.client("writer", |_| {}).await.expect("the client starts");
+        let reader = cluster.client("reader", |_| {}).await.expect("the client starts");
+        // The cluster raises its feature level meanwhile.
+        cluster.run_for(5 * SECOND).await;
+        let leader = cluster.wait_for_leader(10 * SECOND).await.expect("a leader is elected");
+        let follower = cluster.nodes().into_iter().find(|node| *node != leader).expect("a follower");
+        writer.put("key", "first").await.expect("the write succeeds");
+        Scene { cluster, leader, follower, writer, reader }
+    }
+
+    /// Makes sure that whatever the reader gets is from a follower.
+    fn separate_reader_from_leader(&self) {
+        self.cluster.network().partition(&["reader"], &[&self.leader.to_string()], true);
+    }
+
+    /// Reads the key, and asks the follower first.
+    async fn read(&self) -> Result<Record, Error> {
+        let op = Op::Get { key: "key".into() };
+        let read =
+            Action::Read { op, consistency: Consistency::Replica, wait_ms: 0, node: Some(self.follower) };
+        match self.reader.call(read).await? {
+            Answer::Kv(reply) => match reply.result {
+                OpResult::Record(Some(record)) => Ok(record),
+                other => panic!("{other:?}"),
+            },
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_follower_waits_for_the_writes_that_were_acknowledged() {
+    simulate(async || {
+        let scene = Scene::start().await;
+        scene.separate_reader_from_leader();
+        // The read index takes the other connection, and overtakes the entries.
+        scene.cluster.link_faults(scene.leader, scene.follower).expect("a link").set_delay_ms(80);
+        for value in ["a", "b", "c"] {
+            scene.writer.put("key", value).await.expect("the write succeeds");
+            for read in join_all((0..100).map(|_| scene.read())).await {
+                assert_eq!(read.expect("the follower answers").value, value);
+            }
+        }
+        let at_leader = scene.reader.get("key").await;
+        assert!(matches!(at_leader, Err(Error::Timeout { .. })), "{at_leader:?}");
+    });
+}
+
+#[test]
+fn a_follower_that_lags_or_gets_no_answer_sends_reads_to_the_leader() {
+    for is_deaf in [true, false] {
+        simulate(async || {
+            let scene = Scene::start().await;
+            let (from, to) =
+                if is_deaf { (scene.leader, scene.follower) } else { (scene.follower, scene.leader) };
+            let faults = scene.cluster.link_faults(from, to).expect("a link");
+            faults.set_drop_permille(1000);
+            for value in ["a", "b", "c"] {
+                scene.writer.put("key", value).await.expect("the write succeeds");
+                assert_eq!(scene.read().await.expect("the leader answers").value, value);
+            }
+            faults.set_drop_permille(0);
+            scene.cluster.run_for(2 * SECOND).await;
+            scene.separate_reader_from_leader();
+            assert_eq!(scene.read().await.expect("the follower answers again").value, "c");
+        });
+    }
+}
+
+#[test]
+fn a_follower_without_a_leader_serves_only_stale_reads() {
+    simulate(async || {
+        let scene = Scene::start().await;
+        scene.read().await.expect("the follower answers");
+        scene.separate_reader_from_leader();
+        scene.cluster.isolate(scene.follower, true);
+        scene.writer.put("key", "second").await.expect("the write succeeds");
+        let read = scene.read().await;
+        assert!(matches!(read, Err(Error::Timeout { .. })), "{read:?}");
+        let stale = scene.reader.reading_from(scene.follower).get("key").await;
+        assert_eq!(stale.expect("the follower answers").expect("the key exists").value, "first");
+    });
+}
+
+#[test]
+fn a_follower_counts_the_time_to_live_as_the_leader_does() {
+    simulate(async || {
+        let scene = Scene::start().await;
+        scene.separate_reader_from_leader();
+        scene.writer.put_for("key", "", Lifetime::Ttl(60_000)).await.expect("the write succeeds");
+        scene.cluster.run_for(4 * SECOND).await;
+        let lifetime = scene.read().await.expect("the follower answers").lifetime;
+        assert!(matches!(lifetime, Lifetime::Ttl(55_000..=56_000)), "{lifetime:?}");
+    });
+}
+
+#[test]
+fn followers_apply_a_write_without_waiting_for_a_heartbeat() {
+    simulate(async || {
+        let scene = Scene::start().await;
+        for node in scene.cluster.nodes().into_iter().filter(|node| *node != scene.leader) {
+            scene.cluster.delay(scene.leader, node, Duration::ZERO..=Duration::ZERO);
+        }
+        for round in 0..20 {
+            scene.writer.put("key", round.to_string()).await.expect("the write succeeds");
+            scene.cluster.run_for(Duration::from_millis(5)).await;
+            let commit = |node| scene.cluster.watch().replica(node, |replica| replica.commit);
+            assert_eq!(commit(scene.follower), commit(scene.leader));
+        }
+    });
+}
