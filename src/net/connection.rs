@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -9,6 +10,7 @@ use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, sleep};
 
+use super::budget::{Budget, Share};
 use super::codec::{Codec, CodecError, HEADER};
 use super::faults::LinkFaults;
 use super::handshake::{Peer, printable};
@@ -26,6 +28,9 @@ const READ_CHUNK: usize = 64 << 10;
 /// The largest read buffer that a client connection keeps between frames, in bytes.
 const CLIENT_BUFFER: usize = 256 << 10;
 
+/// How long a client may take for a long frame while others wait for its memory.
+const LONG_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The maximum number of packets passed to the sink at once, so that a flood of tiny frames does not starve other tasks
 /// on the thread.
 const MAX_BATCH: usize = 1024;
@@ -42,6 +47,8 @@ pub struct Connection {
     pub(super) address: String,
     /// The user to whom the client's token belongs; `None` for unrestricted access.
     pub(super) user: Option<String>,
+    /// The memory for the long frames of a client.
+    pub(super) budget: Option<Arc<Budget>>,
     /// Translates the frames of a client that are not packets.
     pub(super) translator: Option<Box<dyn Translator>>,
 }
@@ -81,7 +88,16 @@ pub enum Disconnect {
 impl Connection {
     pub(super) fn new(stream: Stream, peer: Peer, buffer: BytesMut, settings: &NetSettings) -> Self {
         let settings = settings.clone();
-        Connection { peer, stream, buffer, settings, address: String::new(), user: None, translator: None }
+        Connection {
+            peer,
+            stream,
+            buffer,
+            settings,
+            address: String::new(),
+            user: None,
+            budget: None,
+            translator: None,
+        }
     }
 
     /// The identity of the other side.
@@ -107,14 +123,24 @@ impl Connection {
         faults: &LinkFaults,
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
-        let Connection { peer, stream, buffer, settings, translator, .. } = self;
+        let Connection { peer, stream, buffer, settings, translator, budget, .. } = self;
         let translator = translator.as_deref();
         let Stream { reader, writer, .. } = stream;
         let last_seen = Cell::new(Instant::now());
         let mut writer = Writer::new(writer, outbound, faults, translator, &settings);
         let codec = Codec::new(settings.max_frame);
-        let reader =
-            Reader { reader, buffer, peer, codec, translator, last_seen: &last_seen, outbound, more: false };
+        let reader = Reader {
+            reader,
+            buffer,
+            peer,
+            codec,
+            translator,
+            last_seen: &last_seen,
+            outbound,
+            more: false,
+            budget,
+            frame: None,
+        };
         let end = tokio::select! {
             biased;
             end = reader.run(&mut sink) => end,
@@ -140,16 +166,23 @@ struct Reader<'a, R> {
     outbound: &'a Outbound,
     /// The last read filled the buffer, so more data may be available.
     more: bool,
+    budget: Option<Arc<Budget>>,
+    /// The memory of the long frame that is arriving, and the time at which it was granted.
+    frame: Option<(Share, Instant)>,
 }
 
 impl<R: AsyncRead + Unpin> Reader<'_, R> {
     async fn run(mut self, sink: &mut impl FnMut(Vec<Packet>) -> Result<(), String>) -> Disconnect {
         loop {
             let mut batch = Vec::new();
+            let before = self.buffer.len();
             let decoded = self.decode(&mut batch);
             let any = !batch.is_empty();
             if any && let Err(reason) = sink(batch) {
                 return Disconnect::NotAllowed(reason);
+            }
+            if self.buffer.len() < before && self.frame.take().is_some() {
+                self.buffer = BytesMut::from(&self.buffer[..]);
             }
             let drained = match decoded {
                 Ok(drained) => drained,
@@ -161,6 +194,9 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
                 tokio::task::yield_now().await;
             }
             if drained {
+                if let Err(end) = self.reserve_for_frame().await {
+                    return end;
+                }
                 match self.read().await {
                     Ok(0) => return Disconnect::Closed,
                     Ok(_) => self.last_seen.set(Instant::now()),
@@ -205,6 +241,26 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
         }
         self.buffer.advance(HEADER + length);
         Some(())
+    }
+
+    /// Waits for memory before the rest of a long frame is read. Meanwhile TCP holds up the client.
+    async fn reserve_for_frame(&mut self) -> Result<(), Disconnect> {
+        let Some(budget) = self.budget.as_ref().filter(|_| self.buffer.len() > READ_CHUNK) else {
+            return Ok(());
+        };
+        match &self.frame {
+            None => {
+                let length =
+                    u32::from_be_bytes(*self.buffer.first_chunk().expect("the frame has begun")) as usize;
+                // The request is a copy of the frame.
+                self.frame = Some((Box::pin(budget.reserve(2 * length)).await, Instant::now()));
+            }
+            Some((_, since)) if since.elapsed() > LONG_FRAME_TIMEOUT && budget.is_short() => {
+                return Err(Disconnect::IdleTimeout(LONG_FRAME_TIMEOUT));
+            }
+            Some(_) => {}
+        }
+        Ok(())
     }
 
     async fn read(&mut self) -> io::Result<usize> {

@@ -6,6 +6,7 @@
 //! In reading order:
 //!
 //! * `settings`: limits and timeouts. `log_limiter`: limits repeated log messages. `wait`: waits for a change.
+//!   `budget`: limits the memory that calls and watchers hold.
 //! * [`codec`]: encodes and decodes frames.
 //! * [`handshake`]: the rules for accepting a peer, as pure functions; [`opening`] performs the handshake on a stream.
 //! * [`transport`]: the byte streams: TCP, or the in-memory network of [`memory`] for tests and simulations. [`tls`]
@@ -30,6 +31,8 @@
 //!
 //! Out of scope: retries other than redialling, deduplication, request timeouts.
 
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have budgets"))]
+pub(crate) mod budget;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod codec;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;
 
+use super::budget::Share;
 use super::connection::Disconnect;
 use super::settings::NetSettings;
 use super::wait::wait_until;
@@ -16,6 +17,9 @@ use crate::messages::wire::Packet;
 
 /// The cost of a [`ServerError::Busy`] response, in bytes.
 const BUSY_COST: usize = 128;
+
+/// The bytes of a queue that count for no budget, so that a full budget does not stop small reads.
+const FREE_BYTES: usize = 16 << 10;
 
 /// Why a message was not queued. It will not be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -82,6 +86,8 @@ struct State {
     /// The IDs of the reads that the client has cancelled. Some may have been answered.
     cancelled: BTreeSet<u64>,
     stats: OutboundStats,
+    /// The memory of the responses to a client of a node.
+    share: Option<Share>,
 }
 
 impl Outbound {
@@ -98,6 +104,7 @@ impl Outbound {
             overrun: false,
             cancelled: BTreeSet::new(),
             stats: OutboundStats::default(),
+            share: None,
         };
         let shared = Shared {
             max_packets: settings.queue_packets,
@@ -110,6 +117,16 @@ impl Outbound {
             login: OnceLock::new(),
         };
         Outbound { shared: Arc::new(shared) }
+    }
+
+    /// Makes the queued responses count for a budget.
+    pub(super) fn charge_to(&self, share: Share) {
+        self.shared.state.lock().share = Some(share);
+    }
+
+    /// Returns whether the queue counts for a budget.
+    pub(super) fn is_charged(&self) -> bool {
+        self.shared.state.lock().share.is_some()
     }
 
     /// Records the user that receives the responses.
@@ -167,6 +184,7 @@ impl Outbound {
         state.packets.clear();
         state.stats.waiting = 0;
         state.stats.waiting_bytes = 0;
+        state.share = None;
         drop(state);
         self.shared.ended.notify_one();
     }
@@ -283,6 +301,10 @@ impl Outbound {
         let mut state = self.shared.state.lock();
         state.stats.waiting = state.stats.waiting.saturating_sub(packets);
         state.stats.waiting_bytes = state.stats.waiting_bytes.saturating_sub(bytes);
+        let charge = charge(state.stats.waiting_bytes);
+        if let Some(share) = state.share.as_mut().filter(|share| share.bytes() > charge) {
+            share.set(charge);
+        }
     }
 
     /// Puts the unwritten rest of a batch back at the front of the queue, for the next connection.
@@ -312,8 +334,12 @@ impl State {
             return Err(SendError::Down);
         }
         let response = matches!(packet, Packet::Response(_));
-        if response && self.stats.waiting_bytes + cost > max_bytes {
-            if let Some(busy) = busy_response(&packet) {
+        let waiting = self.stats.waiting_bytes + cost;
+        let mut has_memory =
+            || self.share.as_mut().is_none_or(|share| share.resize_modestly(charge(waiting)));
+        if response && (waiting > max_bytes || !has_memory()) {
+            let limit = if waiting > max_bytes { "net.queue_bytes" } else { "memory for responses" };
+            if let Some(busy) = busy_response(&packet, limit) {
                 (packet, cost) = (busy, BUSY_COST);
             }
             // This space is also for the results of changes, which are short.
@@ -331,13 +357,18 @@ impl State {
     }
 }
 
+/// Returns the memory of a queue of this size: its packets, and their frames.
+fn charge(waiting_bytes: usize) -> usize {
+    2 * waiting_bytes.saturating_sub(FREE_BYTES)
+}
+
 /// Returns the response that replaces a read result when the queue has no space for it; `None` for other packets, whose
 /// client is disconnected instead. A client that reads as fast as its network allows must not be disconnected, because
 /// it would repeat all its reads. A change must not be repeated.
-fn busy_response(packet: &Packet) -> Option<Packet> {
+fn busy_response(packet: &Packet, limit: &str) -> Option<Packet> {
     match packet {
         Packet::Response(Response { id, result: Ok(Answer::Kv(reply)) }) if reply.result.is_of_reads() => {
-            let result = Err(ServerError::Busy { limit: "net.queue_bytes".to_owned() });
+            let result = Err(ServerError::Busy { limit: limit.to_owned() });
             Some(Packet::Response(Response { id: *id, result }))
         }
         _ => None,

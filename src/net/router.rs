@@ -7,8 +7,8 @@ mod cluster;
 mod peers;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -17,6 +17,7 @@ pub use self::ask::{Ask, Responder, Service};
 pub use self::cluster::Announcement;
 use self::cluster::ClusterState;
 use self::peers::PeerEntry;
+use super::budget::Memory;
 use super::handshake::Identity;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::raft::message::Envelope;
@@ -35,6 +36,8 @@ pub struct Router {
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
+    /// The budgets for the connections of clients, if this is a node.
+    pub(crate) memory: OnceLock<Arc<Memory>>,
 }
 
 /// The requests that this node has sent to others.
@@ -57,6 +60,7 @@ impl Router {
             services: RwLock::default(),
             asked: Mutex::default(),
             undelivered: AtomicU64::new(0),
+            memory: OnceLock::new(),
         })
     }
 

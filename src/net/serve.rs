@@ -61,6 +61,10 @@ pub(crate) async fn serve_with(
     }
     tracing::debug!(%peer, %remote, "connected");
     let outbound = Outbound::new(settings, true);
+    if let Some(memory) = router.memory.get().filter(|_| peer == Peer::Client) {
+        outbound.charge_to(memory.responses.share());
+        connection.budget = Some(memory.requests.clone());
+    }
     let _closing = Closing(&outbound);
     let mut gate = Gate::new(router.clone(), peer, user, outbound.clone(), settings.max_in_flight, log);
     let end = run(connection, &mut gate, &outbound, &router, announcements).await;

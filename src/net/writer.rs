@@ -162,6 +162,10 @@ impl<'a> Writer<'a> {
             Ok(Ok(())) => {}
         }
         let (packets, bytes) = std::mem::take(&mut self.encoded);
+        if bytes > 2 * self.write_batch && self.outbound.is_charged() {
+            // Each of many clients would keep the memory of its longest frame.
+            self.buffer = BytesMut::new();
+        }
         self.outbound.written(packets, bytes);
         Ok(())
     }

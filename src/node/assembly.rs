@@ -157,7 +157,10 @@ impl Node {
         let listen = config.listen_address(id).unwrap_or_else(|| address.clone());
         let transport = listen::with_loopback(environment.transport(), &address, &listen);
         let processors = environment.processors(&config, id);
+        let resident = Arc::default();
         let shared = Arc::new(Shared {
+            memory: router.memory.get_or_init(|| sizing.memory(&config, Arc::clone(&resident))).clone(),
+            resident,
             node: id,
             address,
             threads: Threads::start(config.runtime.arbiters, processors, config.cluster.shards),
@@ -266,6 +269,7 @@ async fn assemble(
         })
         .collect();
     let ports: Vec<ShardPorts> = shards.values().map(Shard::ports).collect();
+    let local: BTreeMap<_, _> = shards.iter().map(|(id, shard)| (*id, shard.local_replica())).collect();
     let alarms: Arc<[Port<Suspect>]> = shards.values().map(Shard::alarms).collect();
     let system = system_shard(config.cluster.shards);
     let system = ports.iter().find(|ports| ports.shard == system).expect("every node knows all shards");
@@ -334,7 +338,7 @@ async fn assemble(
     let mut etcd_ports = Vec::new();
     for port in config.etcd_ports(shared.node) {
         let (etcd, open) =
-            etcd::supervisor(shared, environment.plain_transport(), port, &ports, environment.random())?;
+            etcd::supervisor(shared, environment.plain_transport(), port, &local, environment.random())?;
         root = root.child(etcd.unlimited_restarts());
         etcd_ports.push(open);
     }

@@ -2,20 +2,21 @@
 
 mod clerks;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_supervision::{Child, FutureActor, Place, Tree, TreeRef};
+use actix_supervision::{ActorSlot, Child, Place, Strategy, Tree, TreeRef};
 
 use self::clerks::UserClerks;
-use super::assembly::shared::Shared;
+use super::assembly::shared::{LocalReplica, Shared};
 use super::config::{Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, ID_PLACEHOLDER, settings};
 use super::exit::Failure;
 use super::security::is_loopback;
-use crate::actors::cluster::admin::ShardPorts;
 use crate::actors::common::listener::{LISTENER, Serve, bind, server_on};
-use crate::actors::etcd::{Gateway, GatewaySpec};
+use crate::actors::etcd::{Feed, Gateway, GatewaySpec, Monitor};
+use crate::actors::shard::watch_server::WatchServer;
 use crate::logic::etcd::auth::Policy;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::ids::{NodeId, ShardId};
@@ -145,7 +146,7 @@ pub(super) fn supervisor(
     shared: &Arc<Shared>,
     transport: Arc<dyn Transport>,
     port: EtcdPortConfig,
-    shards: &[ShardPorts],
+    replicas: &BTreeMap<ShardId, LocalReplica>,
     seed: u64,
 ) -> Result<(Tree, OpenPort), Failure> {
     let (config, keys) = (&shared.config, keyspace(&shared.config, &port));
@@ -160,13 +161,16 @@ pub(super) fn supervisor(
     let (clerks, clerks_supervisor) = UserClerks::new(shared, seed);
     let max_request_bytes = settings::bytes(config.etcd.max_request_bytes);
     let (of_urls, me) = (config.clone(), shared.node);
+    let (monitor, feed, mirror) =
+        (ActorSlot::new("monitor"), ActorSlot::new("feed"), ActorSlot::new("mirror"));
+    let LocalReplica { peer, server: replica, watches } = replicas[&keys.shard].clone();
     let gateway = Gateway::new(GatewaySpec {
-        peer: shards
-            .iter()
-            .find(|ports| ports.shard == keys.shard)
-            .expect("every node knows all shards")
-            .peer
-            .clone(),
+        memory: shared.memory.clone(),
+        monitor: monitor.port(),
+        peer,
+        replica,
+        watches,
+        mirror: mirror.port(),
         keys,
         policy: Policy { has_users, trusts_certificates: trust_certificates },
         max_operations: config.etcd.max_operations as usize,
@@ -178,7 +182,14 @@ pub(super) fn supervisor(
         watchers: shared.etcd_metrics.watchers(&label),
     });
     let metrics = shared.etcd_metrics.of_port(&label);
-    let port = EtcdPort::new(gateway.clone(), tls, net.handshake_timeout, max_request_bytes, metrics);
+    let port = EtcdPort::new(
+        gateway.clone(),
+        tls,
+        net.handshake_timeout,
+        max_request_bytes,
+        shared.memory.clone(),
+        metrics,
+    );
     let served = port.clone();
     let serve: Serve = Arc::new(move |accepted| Box::pin(served.clone().serve(accepted)));
     // Other nodes and operators must get through, however many clients of etcd there are.
@@ -190,12 +201,19 @@ pub(super) fn supervisor(
         async move { Ok((bind(&*transport, &address, &net).await?.sharing(slots), serve)) }
     });
     let open = OpenPort { server: server.handle(), port };
-    let monitored = gateway.clone();
+    let (fed, watching) = (gateway.clone(), shared.watch_server(feed.port()));
+    let watch = Tree::new("watch")
+        .strategy(Strategy::OneForAll)
+        .policy(policy.clone())
+        .child(Child::new("feed", move |_| Feed::new(fed.clone())).slot(&feed))
+        .child(
+            Child::new("server", move |it| WatchServer::new(watching.clone(), it.generation)).slot(&mirror),
+        );
     let tree = Tree::new(label)
         .policy(policy)
         .child(clerks_supervisor)
-        .child(Child::new("monitor", move |_| FutureActor::new(monitored.clone().run_monitor())))
-        .child(Child::new("feed", move |_| FutureActor::new(gateway.clone().run_feed())))
+        .child(Child::new("monitor", move |_| Monitor::new(gateway.clone())).slot(&monitor))
+        .child(watch)
         .child(server);
     Ok((tree, open))
 }

@@ -6,9 +6,11 @@ mod connections;
 mod faults;
 mod import;
 mod locks;
+mod memory;
 mod ports;
 mod security;
 mod tools;
+mod watches;
 
 use std::time::Duration;
 
@@ -174,7 +176,7 @@ async fn progress_follows_the_events_and_a_slow_watcher_misses_none() {
     let native = cluster.client().await;
     let mut slow = Etcd::connect(&port.of(1)).await.watch(range("big", "")).await;
     let mut quiet = etcd.watch(with(range("other", ""), json!({"progress_notify": true}))).await;
-    // More than the connection and the recent events hold.
+    // More than the connection and the room of a stream hold.
     let mut last = 0;
     for _ in 0..40 {
         let write =
@@ -200,7 +202,7 @@ async fn progress_follows_the_events_and_a_slow_watcher_misses_none() {
         (12, -1, last)
     );
 
-    // The recent events still have this revision.
+    // A copy of the store still has this revision, but only for earlier watchers.
     etcd.call("kv/compaction", json!({"revision": last})).await;
     let mut stream = etcd.stream("watch", &[past]).await;
     assert_eq!(stream.next().await.expect("a response")["created"], true);

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import check_clients
 import check_coredns
+import check_costs
 import check_differential
 import check_etcdctl
 import check_import
@@ -30,6 +31,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PARTS: dict[str, Callable[[Context], str]] = {
     "etcdctl": check_etcdctl.run,
     "perf": check_etcdctl.run_perf,
+    "costs": check_costs.run,
     "differential": check_differential.run,
     "import": check_import.run,
     "clients": check_clients.run_python,

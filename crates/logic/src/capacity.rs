@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! disk    | log | newest snapshot | next snapshot | reserve |
-//! memory  | process | log | store, and what its changes leave behind while a snapshot is written |
+//! memory  | process | work | log | store, and what its changes leave behind while a snapshot is written |
 //! ```
 //!
 //! A store may grow as long as its next snapshot fits on the disk beside the newest one and a full log. So it is
 //! always possible to take a snapshot and compact the log, and to delete keys, which needs only the log.
+//!
+//! *Work* is what calls and watchers hold. It borrows some of the memory that the stores have not grown into.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +23,9 @@ const MIN_SEGMENT_BYTES: u64 = 256 * KIB;
 /// Minimum number of segments in a full log. Up to seven of them may be overhead: the current one, spare ones, and
 /// old ones with few live records.
 const MIN_SEGMENTS: u64 = 24;
-/// Memory of a process without data, in bytes.
+/// Memory of a process without data, in bytes, and the part of it that is for work.
 const PROCESS_BYTES: u64 = 96 * MIB;
+const LEAST_WORK_BYTES: u64 = 48 * MIB;
 /// Memory per byte of the store ([`Stats::bytes`](super::kv::Stats::bytes)), in tenths of a byte. The allocator
 /// rounds a record up by at most a quarter, and every record may exist twice while a snapshot is written or received.
 /// See `docs/capacity.md`.
@@ -34,6 +37,11 @@ const GROWING_SHARDS: u64 = 4;
 /// File descriptors for everything except segments, snapshots and client connections: 64 for connections that are
 /// accepted only to be rejected, and the rest for the process itself.
 const RESERVED_FILES: u64 = 96;
+
+/// The connections that fit into [`PROCESS_BYTES`], and the memory of a node for each further one: four times what an
+/// idle connection with TLS takes.
+const LEAST_CONNECTIONS: u64 = 1024;
+const BYTES_PER_CONNECTION: u64 = 160 * KIB;
 
 /// The resources of the machine that a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +130,8 @@ impl CapacityPlan {
         // Each segment is open twice, for buffered and for direct writes; a shard has up to four snapshot files.
         let reserved = RESERVED_FILES + 2 * plan.segments + 4 * shards + 2 * peers as u64;
         let connections = open_files.saturating_sub(reserved).max(1);
-        plan.sizes.max_connections = configured.max_connections.min(connections);
+        let affordable = LEAST_CONNECTIONS + memory_bytes.saturating_sub(256 * MIB) / BYTES_PER_CONNECTION;
+        plan.sizes.max_connections = configured.max_connections.min(connections).min(affordable);
         plan
     }
 
@@ -146,16 +155,27 @@ impl CapacityPlan {
         let log_bytes = self.configured.max_log_bytes.min(log_disk_bytes / 4 * 3);
         let reserve = disk_bytes / 32;
         let disk = disk_bytes.saturating_sub(log_disk_bytes).saturating_sub(reserve) / 2;
-        // The log keeps as many bytes in memory as may be uncommitted.
-        let log = 2 * self.shards.min(BUSY_SHARDS) * self.sizes.max_uncommitted_bytes;
-        let memory = self.memory_bytes.saturating_sub(PROCESS_BYTES).saturating_sub(log);
         let limits = [
             StoreLimit::new(self.sizes.max_store_bytes, Bound::Configuration),
             self.store_limit(disk, stored, Bound::Disk),
-            self.store_limit(memory / MEMORY_TENTHS * 10, stored, Bound::Memory),
+            self.store_limit(self.store_memory() / MEMORY_TENTHS * 10, stored, Bound::Memory),
         ];
         let store = limits.into_iter().min_by_key(|limit| limit.bytes).expect("the list is not empty");
         Allowance { log_disk_bytes, log_bytes, store, is_disk_full: false }
+    }
+
+    /// Returns the memory for all stores.
+    fn store_memory(&self) -> u64 {
+        // The log keeps as many bytes in memory as may be uncommitted.
+        let log = 2 * self.shards.min(BUSY_SHARDS) * self.sizes.max_uncommitted_bytes;
+        self.memory_bytes.saturating_sub(PROCESS_BYTES).saturating_sub(log)
+    }
+
+    /// Returns the memory for work, given the size of all stores of the node with their histories.
+    #[doc(hidden)]
+    pub fn work_bytes(&self, stored: u64) -> u64 {
+        let unused = self.store_memory().saturating_sub((stored / 10).saturating_mul(MEMORY_TENTHS));
+        LEAST_WORK_BYTES + unused / 8
     }
 
     /// Returns the limit of one store if all stores of the node together may have `bytes`: its current size, and a
@@ -360,6 +380,27 @@ mod tests {
             plan(Resources { memory_bytes: 0, ..PLENTY }).allowance(GIB, Stored::default()).store.bytes,
             0
         );
+    }
+
+    #[test]
+    fn work_gives_way_to_the_stores() {
+        for memory_bytes in [256 * MIB, GIB, 8 * GIB] {
+            let plan = plan(Resources { memory_bytes, ..PLENTY });
+            let full = plan.allowance(100 * GIB, Stored::default()).store.bytes;
+            assert!(plan.work_bytes(full) < LEAST_WORK_BYTES + KIB);
+            assert!((memory_bytes / 10..=memory_bytes / 4).contains(&plan.work_bytes(0)), "{memory_bytes}");
+        }
+    }
+
+    #[test]
+    fn the_memory_limits_the_connections() {
+        let most = |memory_bytes| {
+            let resources = Resources { memory_bytes, open_files: 1 << 20, ..PLENTY };
+            CapacityPlan::new(Sizes { max_connections: 100_000, ..CONFIGURED }, 1, 2, resources)
+                .sizes
+                .max_connections
+        };
+        assert_eq!([256 * MIB, GIB, 16 * GIB].map(most), [1024, 5939, 100_000]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use actix::dev::ToEnvelope;
 use actix::{Actor, Addr, Context, Handler, MailboxError, Message};
+use tokio::sync::Notify;
 
 /// The actor is not running: it has not started yet, it is restarting, or it has ended for good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,13 +41,14 @@ struct SlotState<A: Actor> {
     current: RwLock<Option<Addr<A>>>,
     /// No child has this slot, and that is yet to be reported.
     forgotten: AtomicBool,
+    started: Notify,
 }
 
 impl<A: Actor<Context = Context<A>>> ActorSlot<A> {
     /// Creates an empty slot. A message that is sent before a child has the slot logs an error with this name, once.
     pub fn new(name: impl Into<Arc<str>>) -> Self {
         let (current, forgotten) = (RwLock::new(None), AtomicBool::new(true));
-        Self { state: Arc::new(SlotState { name: name.into(), current, forgotten }) }
+        Self { state: Arc::new(SlotState { name: name.into(), current, forgotten, started: Notify::new() }) }
     }
 
     /// Creates a slot that gets its child later or never. Until then its ports reject messages without logging.
@@ -74,6 +76,7 @@ impl<A: Actor<Context = Context<A>>> ActorSlot<A> {
     #[doc(hidden)]
     pub fn set(&self, address: Addr<A>) {
         *self.state.current.write().unwrap_or_else(PoisonError::into_inner) = Some(address);
+        self.state.started.notify_waiters();
     }
 
     /// Removes this address, unless that of a later incarnation has replaced it.
@@ -120,6 +123,7 @@ trait Target<M: Message>: Send + Sync {
     fn tell(&self, message: M) -> Result<(), Gone>;
     fn ask(&self, message: M) -> Result<Answer<M::Result>, Gone>;
     fn is_up(&self) -> bool;
+    fn started(&self) -> &Notify;
     fn name(&self) -> &str;
 }
 
@@ -141,6 +145,10 @@ where
 
     fn is_up(&self) -> bool {
         self.with(|_| ()).is_ok()
+    }
+
+    fn started(&self) -> &Notify {
+        &self.started
     }
 
     fn name(&self) -> &str {
@@ -195,6 +203,18 @@ where
     /// Whether the actor is running.
     pub fn is_up(&self) -> bool {
         self.target.is_up()
+    }
+
+    /// Waits until the actor is running, which may be never.
+    #[doc(hidden)]
+    pub async fn up(&self) {
+        loop {
+            let started = self.target.started().notified();
+            if self.is_up() {
+                return;
+            }
+            started.await;
+        }
     }
 }
 

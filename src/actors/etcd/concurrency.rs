@@ -67,7 +67,6 @@ impl Client<'_> {
         let own = self.keys.key(&key);
         let mut waiting = Waiting::new(self, self.queue(&name)).await?;
         let created = waiting.enter(&own, value, self.keys.lease(lease)).await?;
-        let feed = self.gateway.feed.subscribe();
         loop {
             let (last, revision) = self.end_of(&name, true, created).await?;
             match &last[..] {
@@ -77,7 +76,7 @@ impl Client<'_> {
                     return Ok(CampaignResponse { header: self.header(revision), leader: Some(leader) });
                 }
                 [last, before] if last.key == own => {
-                    feed.wait_for_change(&Range::version_of(&before.key), revision).await;
+                    self.wait_for_change(&Range::version_of(&before.key), revision).await;
                 }
                 _ => return Err(EXPIRED),
             }
@@ -142,18 +141,17 @@ impl Client<'_> {
     /// Sends the current leader, each value that it proclaims, and the same for its successors.
     pub(super) async fn observe(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let LeaderRequest { name } = requests.only().await?;
-        let feed = self.gateway.feed.subscribe();
         'leaders: loop {
             let (mut first, revision) = self.end_of(&name, false, 0).await?;
             let Some(leader) = first.pop() else {
-                feed.wait_for_change(&self.queue(&name), revision).await;
+                self.wait_for_change(&self.queue(&name), revision).await;
                 continue;
             };
             let key = Range::version_of(&leader.key);
             responses.send(&self.leader_response(leader, revision)).await?;
             let mut cursor = Changes::of(&key, revision);
             loop {
-                feed.wait_for_change(&key, cursor.after).await;
+                self.wait_for_change(&key, cursor.after).await;
                 let result = match self.read(Op::Changes(Box::new(cursor.clone()))).await {
                     // The history was compacted: no revision is too high for a read of changes.
                     Err(error) if error.code == Code::OutOfRange => continue 'leaders,

@@ -1,18 +1,18 @@
-//! Polls the store for its changes, once for all watchers and waiting locks of the node.
+//! The feed: on a node without a replica of the shard, it stands in for the applier of a watch server. It polls another
+//! node for all changes, once for all watchers, and keeps the newest in a [`Mirror`].
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
-use tokio::sync::futures::Notified;
-use tokio::time::{sleep, timeout};
+use actix::prelude::*;
+use futures_util::future::join_all;
+use tokio::time::sleep;
 
-use super::{Client, Gateway, lock};
+use super::Gateway;
+use crate::actors::shard::watching::{FeedMessage, WatchMessage};
 use crate::logic::clerk::Action;
-use crate::logic::etcd::status::Status;
-use crate::logic::etcd::watch::{Batch, Recent};
-use crate::logic::kv::op::{Changes, KvError, Op, OpResult, Range, Reply, Revision};
+use crate::logic::kv::op::{Changes, Event, KvError, Op, OpResult, Outcome, Reply, Revision};
+use crate::logic::kv::{Excerpt, Mirror};
 use crate::messages::client::{Answer, Consistency};
 
 /// How long a poll waits. A revision that changes only reserved keys is noticed after this time, and Kubernetes waits
@@ -22,139 +22,142 @@ const WAIT_MS: u32 = 1000;
 /// The pause after a request has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
-pub(super) struct Feed {
-    /// `None` while the feed is idle or starting.
-    recent: Mutex<Option<Recent>>,
-    subscribers: AtomicUsize,
-    subscribed: Notify,
-    advanced: Notify,
+/// The number of reads for watchers behind the mirror that are sent together.
+const READS: usize = 8;
+
+/// The feed of a port.
+pub(crate) struct Feed {
+    gateway: Arc<Gateway>,
+    /// `None` while no watcher needs it.
+    mirror: Option<Mirror>,
+    poll: Option<SpawnHandle>,
 }
 
-/// Keeps the feed running.
-pub(super) struct Subscription<'a>(&'a Feed);
-
-/// The result of a poll.
-pub(super) enum Polled {
-    Events {
-        batch: Batch,
-        upto: Revision,
-    },
-    /// The history begins at this revision, which is after the cursor.
-    Compacted(Revision),
+/// The result of polling.
+enum Polled {
+    /// The events of whole revisions.
+    Events(Vec<Event>, Revision),
+    /// The mirror cannot have the changes up to this revision.
+    Gap(Revision),
 }
 
 impl Feed {
-    pub(super) fn subscribe(&self) -> Subscription<'_> {
-        self.subscribers.fetch_add(1, Ordering::Relaxed);
-        self.subscribed.notify_one();
-        Subscription(self)
+    pub(crate) fn new(gateway: Arc<Gateway>) -> Feed {
+        Feed { gateway, mirror: None, poll: None }
     }
 
-    fn is_wanted(&self) -> bool {
-        self.subscribers.load(Ordering::Relaxed) > 0
+    fn tell_server(&self, message: WatchMessage) {
+        // If it has ended, this actor is about to be stopped, too.
+        let _ = self.gateway.spec.mirror.tell(message);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Option<Recent>)) {
-        change(&mut lock(&self.recent));
-        self.advanced.notify_waiters();
+    /// Returns the size of the mirror. The watchers of a replica would have as much.
+    fn most_bytes(&self) -> usize {
+        (self.gateway.spec.memory.for_copies() as usize / 2).min(64 << 20)
     }
 
-    /// Gives the feed a moment to read the changes that a compaction is about to remove, which would cancel watchers
-    /// that have kept up.
-    pub(super) async fn wait_for(&self, revision: Revision) {
-        if self.is_wanted() {
-            let subscription = self.subscribe();
-            let reached = subscription.wait_until(|recent| recent.upto() >= revision);
-            let _ = timeout(Duration::from_millis(2 * u64::from(WAIT_MS)), reached).await;
-        }
-    }
-}
-
-impl Subscription<'_> {
-    /// Looks at the recent events; `None` until the feed has started.
-    pub(super) fn look<T>(&self, look: impl FnOnce(&Recent) -> Option<T>) -> Option<T> {
-        lock(&self.0.recent).as_ref().and_then(look)
-    }
-
-    /// Returns a future that ends when the recent events have changed since this call.
-    pub(super) fn advanced(&self) -> Notified<'_> {
-        self.0.advanced.notified()
+    fn poll(&mut self, ctx: &mut Context<Self>) {
+        let after = self.mirror.as_ref().map(|mirror| mirror.journal().revision());
+        let polled = self.gateway.clone().poll(after, self.most_bytes()).into_actor(self);
+        self.poll = Some(ctx.spawn(polled.map(|polled, feed, ctx| {
+            let most = feed.most_bytes();
+            let mirror = match (polled, &mut feed.mirror) {
+                (Polled::Events(events, upto), Some(mirror)) => {
+                    mirror.push(&events, upto, most);
+                    mirror
+                }
+                (Polled::Events(_, upto) | Polled::Gap(upto), mirror) => mirror.insert(Mirror::after(upto)),
+            };
+            let journal = mirror.journal().clone();
+            feed.tell_server(WatchMessage::Journal { journal, written: 0 });
+            feed.poll(ctx);
+        })));
     }
 
-    async fn wait_until(&self, mut holds: impl FnMut(&Recent) -> bool) {
-        loop {
-            let advanced = self.advanced();
-            if self.look(|recent| Some(holds(recent))) == Some(true) {
-                return;
+    fn read(&mut self, generation: u64, reads: Vec<Excerpt>, ctx: &mut Context<Self>) {
+        let outcomes = reads.into_iter().take(READS).map(|read| {
+            let (known, gateway) =
+                (self.mirror.as_ref().and_then(|it| it.excerpt(&read)), self.gateway.clone());
+            // A position in the mirror means nothing to a replica.
+            let skip = if read.found.is_some() { 0 } else { read.changes.skip };
+            async move {
+                match known {
+                    Some(outcome) => outcome,
+                    None => gateway.read_changes(Changes { skip, ..read.changes }, 0).await,
+                }
             }
-            advanced.await;
-        }
-    }
-
-    /// Waits until keys of the range may have changed after a revision.
-    pub(super) async fn wait_for_change(&self, range: &Range, after: Revision) {
-        let mut cursor = Changes::of(range, after);
-        self.wait_until(|recent| recent.may_have_changed(&mut cursor)).await;
-    }
-}
-
-impl Drop for Subscription<'_> {
-    fn drop(&mut self) {
-        self.0.subscribers.fetch_sub(1, Ordering::Relaxed);
+        });
+        let outcomes = join_all(outcomes).into_actor(self);
+        ctx.spawn(
+            outcomes
+                .map(move |outcomes, feed, _| feed.tell_server(WatchMessage::Read { generation, outcomes })),
+        );
     }
 }
 
 impl Gateway {
-    /// Keeps the recent events up to date while they have subscribers, until the future is dropped.
-    pub(crate) async fn run_feed(self: Arc<Self>) {
-        let (feed, client) = (&self.feed, self.own());
+    /// Reads changes from a replica. It tries until one answers.
+    async fn read_changes(&self, changes: Changes, wait_ms: u32) -> Outcome {
         loop {
-            feed.change(|recent| *recent = None);
-            while !feed.is_wanted() {
-                feed.subscribed.notified().await;
+            let (op, consistency) = (Op::Changes(Box::new(changes.clone())), Consistency::Linearizable);
+            match self.own().call(Action::Read { op, consistency, wait_ms, node: None }).await {
+                Ok(Answer::Kv(reply)) => return Ok(reply),
+                Ok(Answer::Rejected(error @ KvError::Compacted { .. })) => return Err(error),
+                _ => sleep(RETRY_DELAY).await,
             }
-            let Ok(mut after) = client.revision().await else {
-                sleep(RETRY_DELAY).await;
-                continue;
-            };
-            feed.change(|recent| *recent = Some(Recent::after(after)));
-            while feed.is_wanted() {
-                // Keys of other ports end the wait, too, so that the revision stays current.
-                match client.poll(Changes { after, previous: true, ..Changes::default() }, WAIT_MS).await {
-                    Ok(Polled::Events { upto, .. }) if upto == after => {}
-                    Ok(Polled::Events { batch, upto }) => {
-                        after = upto;
-                        feed.change(|recent| recent.as_mut().expect("it was set above").push(batch));
-                    }
-                    Ok(Polled::Compacted(oldest)) => {
-                        after = oldest - 1;
-                        feed.change(|recent| *recent = Some(Recent::after(after)));
-                    }
+        }
+    }
+
+    /// Waits for the revisions after this one. Without one, returns the current revision.
+    async fn poll(self: Arc<Self>, after: Option<Revision>, most_bytes: usize) -> Polled {
+        let Some(after) = after else {
+            loop {
+                match self.own().revision().await {
+                    Ok(revision) => return Polled::Gap(revision),
                     Err(_) => sleep(RETRY_DELAY).await,
                 }
+            }
+        };
+        // Keys of other ports end the wait, too, so that the revision stays current.
+        let mut cursor = Changes { after, previous: true, ..Changes::default() };
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        loop {
+            match self.read_changes(cursor.clone(), WAIT_MS).await {
+                Ok(Reply { result: OpResult::Changes { events, upto, skip }, .. }) => {
+                    bytes += events.iter().map(|event| size_of_val(event) + event.payload()).sum::<usize>();
+                    all.extend(events);
+                    match skip {
+                        0 => return Polled::Events(all, upto),
+                        _ if bytes > most_bytes => return Polled::Gap(upto + 1),
+                        _ => (cursor.after, cursor.skip) = (upto, skip),
+                    }
+                }
+                Err(KvError::Compacted { oldest, .. }) => return Polled::Gap(oldest - 1),
+                _ => sleep(RETRY_DELAY).await,
             }
         }
     }
 }
 
-impl Client<'_> {
-    /// Reads the events of the next whole revisions.
-    pub(super) async fn poll(self, mut cursor: Changes, wait_ms: u32) -> Result<Polled, Status> {
-        let mut all = Vec::new();
-        loop {
-            let (op, consistency) = (Op::Changes(Box::new(cursor.clone())), Consistency::Linearizable);
-            match self.call(Action::Read { op, consistency, wait_ms, node: None }).await? {
-                Answer::Kv(Reply { result: OpResult::Changes { events, upto, skip }, .. }) => {
-                    all.extend(events);
-                    if skip == 0 {
-                        return Ok(Polled::Events { batch: Batch::new(self.keys, all, upto), upto });
-                    }
-                    (cursor.after, cursor.skip) = (upto, skip);
+impl Actor for Feed {
+    type Context = Context<Self>;
+}
+
+impl Handler<FeedMessage> for Feed {
+    type Result = ();
+
+    fn handle(&mut self, message: FeedMessage, ctx: &mut Context<Self>) {
+        match message {
+            FeedMessage::Follow(is_wanted) => {
+                self.mirror = None;
+                if let Some(poll) = self.poll.take() {
+                    ctx.cancel_future(poll);
                 }
-                Answer::Rejected(KvError::Compacted { oldest, .. }) => return Ok(Polled::Compacted(oldest)),
-                _ => return Err(Status::UNEXPECTED),
+                if is_wanted {
+                    self.poll(ctx);
+                }
             }
+            FeedMessage::Read { generation, reads } => self.read(generation, reads, ctx),
         }
     }
 }

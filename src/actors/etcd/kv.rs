@@ -14,6 +14,7 @@ use crate::logic::etcd::range::{self, Page};
 use crate::logic::etcd::status::Status;
 use crate::logic::etcd::txn::{self, Incomplete};
 use crate::logic::kv::op::{Command, Op, OpResult, Record, Reply, Revision};
+use crate::net::budget::Share;
 use crate::net::etcd::{Requests, Responses};
 
 /// The most that the ranges of a transaction may have beyond their first pages.
@@ -41,13 +42,13 @@ impl<'a> Pages<'a> {
     pub(super) async fn next(&mut self) -> Result<Option<(Page, Revision)>, Status> {
         let Some(op) = self.next.take() else { return Ok(None) };
         let local = match self.local_from {
-            Some(least) => Box::pin(self.client.read_locally(op.clone(), least)).await,
+            Some(least) => Box::pin(self.client.read_locally(range::one_page(&op), least)).await,
             None => None,
         };
         self.is_remote |= self.local_from.is_some() && local.is_none();
         let Reply { revision, result } = match local {
             Some(reply) => reply,
-            None => self.client.read(op.clone()).await?,
+            None => self.client.read(range::one_page(&op)).await?,
         };
         let page = Page::try_from(result)?;
         self.next = range::next_page(&op, &page.records, page.more, revision);
@@ -63,22 +64,28 @@ impl<'a> Pages<'a> {
 impl Client<'_> {
     pub(super) async fn range(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let request: RangeRequest = requests.only().await?;
-        let mut pages = Pages::new(self, range::translate(self.keys, &request)?, request.serializable);
+        let op = range::translate(self.keys, &request)?;
+        let memory = match range::page_memory(&op, self.gateway.spec.max_request_bytes) {
+            Some(bytes) => Some(Box::pin(responses.reserve_for_pages(bytes)).await?),
+            None => None,
+        };
+        let mut pages = Pages::new(self, op, request.serializable);
         let (Page { records, more, count }, revision) = pages.next().await?.expect("there is a first page");
         let (header, kvs) = (self.header(revision), self.keys.key_values(records));
         let response = RangeResponse { header, kvs, more, count: count as i64 };
-        if pages.next.is_none() {
-            return responses.send(&response).await;
+        match memory {
+            Some(memory) => Box::pin(self.long_range(response, pages, memory, &responses)).await,
+            None => responses.send(&response).await,
         }
-        Box::pin(self.long_range(response, pages, &responses)).await
     }
 
-    /// Sends a range that has more pages than the one in `response`. A message begins with its length, so the pages for
-    /// which the port has no spare memory are read twice.
+    /// Sends a range whose first page is in `response`; `memory` is for one page. A message begins with its length, so
+    /// the pages for which the node has no spare memory are read twice.
     async fn long_range(
         self,
         mut response: RangeResponse,
         mut pages: Pages<'_>,
+        mut memory: Share,
         responses: &Responses,
     ) -> Result<(), Status> {
         // Encoded messages can be joined: their repeated fields are appended.
@@ -86,15 +93,15 @@ impl Client<'_> {
             |records: Vec<Record>| RangeResponse { kvs: self.keys.key_values(records), ..Default::default() };
         let first =
             RangeResponse { kvs: std::mem::take(&mut response.kvs), ..Default::default() }.encode_to_vec();
-        let (mut first_share, mut share) = (responses.share(), responses.spare_share());
-        first_share.resize(first.len())?;
+        let mut share = memory.another();
+        memory.set(first.len() + if pages.next.is_some() { memory.bytes() } else { 0 });
         let (mut kept, mut kept_bytes) = (Vec::<Bytes>::new(), 0);
         let (mut rest, mut rest_bytes) = (pages.clone(), 0);
         while let Some((page, _)) = pages.next().await? {
             response.more = page.more;
             let part = part(page.records);
             let length = part.encoded_len();
-            if rest_bytes == 0 && share.resize(kept_bytes + length).is_ok() {
+            if rest_bytes == 0 && share.resize_if_spare(kept_bytes + length) {
                 kept.push(part.encode_to_vec().into());
                 (kept_bytes, rest) = (kept_bytes + length, pages.clone());
             } else {
@@ -103,12 +110,11 @@ impl Client<'_> {
         }
         let head = response.encode_to_vec();
         responses.begin(head.len() + first.len() + kept_bytes + rest_bytes, &head).await?;
-        drop(first_share);
         responses.send_part(first.into()).await?;
         for part in kept {
             kept_bytes -= part.len();
             responses.send_part(part).await?;
-            share.resize(kept_bytes)?;
+            share.set(kept_bytes);
         }
         while let Some((page, _)) = rest.next().await? {
             let encoded = part(page.records).encode_to_vec();
@@ -134,7 +140,7 @@ impl Client<'_> {
 
     /// Reads the rest of the ranges of a transaction that was executed.
     async fn complete(self, ranges: Vec<Incomplete<'_>>) -> Result<(), Status> {
-        let mut bytes = 0;
+        let (mut bytes, mut memory) = (0, self.gateway.spec.memory.pages.share());
         for Incomplete { next, records, more } in ranges {
             let mut pages = Pages::new(self, next, false);
             while let Some((page, _)) =
@@ -145,6 +151,7 @@ impl Client<'_> {
                 if bytes > MAX_TXN_RESULT_BYTES {
                     return Err(txn::executed_but("it exceeds 64 MiB"));
                 }
+                memory.resize(bytes).map_err(|_| txn::executed_but("the node has no memory for it"))?;
                 records.extend(page.records);
                 *more = page.more;
             }
@@ -175,9 +182,6 @@ impl Client<'_> {
 
     pub(super) async fn compact(self, request: RevisionRequest) -> Result<Done, Status> {
         let below = request.revision.max(0) as Revision;
-        if below <= self.revision().await? {
-            self.gateway.feed.wait_for(below).await;
-        }
         match self.write(Command::Compact { below }).await? {
             Reply { revision, result: OpResult::Compacted(true) } => {
                 Ok(Done { header: self.header(revision) })

@@ -1,11 +1,12 @@
 //! The gateway for clients of etcd. It executes their calls as native requests through a clerk, so every node serves
 //! every call, and a change of the leader is a retry that takes effect once.
 //!
-//! Calls run within the actors of their connections. They share the [`Gateway`], which two actors keep up to date:
-//! `monitor` follows the leader and the users, and `feed` the changes of the store.
+//! Calls run within the actors of their connections. They share the [`Gateway`], which has the ports of the actors that
+//! they send to: the clerks, the watch server of the replica, and the actors of this module. `monitor` follows the
+//! leader and the users. `feed` polls the changes, if the node has no replica.
 //!
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (members and status),
-//! `snapshot`. `restores` notices when the shard is restored.
+//! `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is restored.
 
 mod cluster;
 mod concurrency;
@@ -15,26 +16,30 @@ mod lease;
 mod monitor;
 mod restores;
 mod snapshot;
+mod subscriber;
 mod watch;
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
 use actix_supervision::Port;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use prometheus::IntGauge;
 use prost::Message;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64;
 
-use self::feed::Feed;
-use self::monitor::Monitor;
+pub(crate) use self::feed::Feed;
+pub(crate) use self::monitor::Monitor;
+use self::monitor::{Detach, Findings};
 use self::restores::Restores;
 use super::clerk::Invoke;
+use crate::actors::shard::watching::{FollowLeader, WatchMessage};
 use crate::logic::access::Users;
 use crate::logic::clerk::{Action, Outcome};
 use crate::logic::etcd::auth::{Login, Policy};
@@ -44,9 +49,10 @@ use crate::logic::etcd::proto::{AuthStatusResponse, AuthenticateResponse, Done, 
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::features::HISTORY;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{Command, Op, Range, Reply, Revision, Select};
+use crate::logic::kv::op::{Command, Op, Range, Reply, Revision};
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::shard::ObservePeer;
+use crate::net::budget::Memory;
 use crate::net::etcd::{Call, Requests, Responses, Service};
 use crate::net::router::Router;
 use crate::net::wait::Unfinished;
@@ -54,8 +60,8 @@ use crate::net::wait::Unfinished;
 /// The time that a request to the store may take, as in etcd. A change of the leader takes much less.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// How often a call looks whether a cluster that is starting, or being upgraded, can serve it.
-const START_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a call waits for a clerk before it has it started again. Its supervisor may have restarted meanwhile.
+const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The clerks of a gateway. Each acts as one user, so nodes admit its requests as they do those of that user.
 pub(crate) trait Clerks: Send + Sync {
@@ -75,8 +81,14 @@ pub(crate) struct GatewaySpec {
     pub(crate) progress_interval: Duration,
     pub(crate) router: Arc<Router>,
     pub(crate) clerks: Arc<dyn Clerks>,
-    /// The replica of the shard on this node, if there is one.
+    pub(crate) memory: Arc<Memory>,
+    pub(crate) monitor: Port<Detach>,
+    /// The Raft peer, the KV server and the watch server of the replica on this node, if there is one.
     pub(crate) peer: Port<ObservePeer>,
+    pub(crate) replica: Port<FollowLeader>,
+    pub(crate) watches: Port<WatchMessage>,
+    /// The watch server that the feed supplies.
+    pub(crate) mirror: Port<WatchMessage>,
     /// Returns the URL of the port of a node, given the address at which other nodes reach it.
     pub(crate) client_url: Box<UrlOf>,
     /// The number of watchers, for monitoring.
@@ -88,8 +100,8 @@ type UrlOf = dyn Fn(NodeId, &str) -> String + Send + Sync;
 /// What the calls of a port share.
 pub(crate) struct Gateway {
     spec: GatewaySpec,
-    monitor: Monitor,
-    feed: Feed,
+    findings: Findings,
+    cluster_id: OnceLock<u64>,
     restores: Restores,
     clean_ups: Unfinished,
     /// The highest revision in a reply of the store.
@@ -105,16 +117,12 @@ struct Client<'a> {
     login: Option<&'a Login>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Gateway {
     pub(crate) fn new(spec: GatewaySpec) -> Arc<Gateway> {
         Arc::new(Gateway {
             spec,
-            monitor: Monitor::default(),
-            feed: Feed::default(),
+            findings: Findings::default(),
+            cluster_id: OnceLock::new(),
             restores: Restores::default(),
             clean_ups: Unfinished::default(),
             revision: AtomicU64::new(0),
@@ -130,8 +138,24 @@ impl Gateway {
         self.spec.router.users().borrow().clone()
     }
 
+    /// Returns a number that is the same on all nodes, and changes when the cluster is restored or recovered.
+    fn cluster_id(&self) -> u64 {
+        if let Some(id) = self.cluster_id.get() {
+            return *id;
+        }
+        let Some(map) = self.spec.router.map() else { return 0 };
+        let first = map.nodes.values().next().map_or(0, |member| member.store);
+        *self.cluster_id.get_or_init(|| xxh3_64([first, map.recovery].map(u64::to_be_bytes).as_flattened()))
+    }
+
+    /// Lets work finish although its call has ended.
+    fn detach(&self, work: BoxFuture<'static, ()>) {
+        // While the monitor restarts, the work is dropped.
+        let _ = self.spec.monitor.tell(Detach(work));
+    }
+
     fn header(&self, revision: Revision) -> ResponseHeader {
-        let (cluster_id, raft_term) = (self.monitor.cluster_id(&self.spec.router), self.monitor.term());
+        let (cluster_id, raft_term) = (self.cluster_id(), self.findings.term());
         ResponseHeader {
             cluster_id: cluster_id ^ self.restores.last(),
             member_id: self.spec.router.me().node.0,
@@ -148,11 +172,7 @@ impl Gateway {
     /// Waits until the cluster exists, and all its nodes have the operations that the gateway uses.
     async fn wait_for_cluster(&self) -> Result<(), Status> {
         let router = &self.spec.router;
-        let wait = async {
-            while router.level() < HISTORY {
-                sleep(START_INTERVAL).await;
-            }
-        };
+        let wait = router.wait_until(|| (router.level() >= HISTORY).then_some(()));
         timeout(REQUEST_TIMEOUT, wait).await.map_err(|_| match router.map() {
             None => Status::NO_LEADER,
             Some(_) => {
@@ -180,7 +200,7 @@ impl Gateway {
         let login = login?;
         let check = || match &login {
             Some(login) if !login.is_current(&self.users()) => Err(Status::INVALID_TOKEN),
-            _ if needs_leader && self.monitor.is_leaderless() => Err(Status::NO_LEADER),
+            _ if needs_leader && self.findings.is_leaderless() => Err(Status::NO_LEADER),
             _ => Ok(()),
         };
         check()?;
@@ -194,10 +214,10 @@ impl Gateway {
         }
         // A call without a time limit is checked again before each of its steps.
         let (mut work, mut alarm) =
-            (pin!(client.serve(method, requests, responses)), pin!(self.monitor.alarm()));
+            (pin!(client.serve(method, requests, responses)), pin!(self.findings.changed.notified()));
         poll_fn(|cx| {
             while alarm.as_mut().poll(cx).is_ready() {
-                alarm.set(self.monitor.alarm());
+                alarm.set(self.findings.changed.notified());
             }
             match check() {
                 Ok(()) => work.as_mut().poll(cx),
@@ -222,7 +242,7 @@ impl Service for Gateway {
             if is_serializable {
                 return self.own().is_alive().await;
             }
-            !self.monitor.is_leaderless() && self.own().revision().await.is_ok()
+            !self.findings.is_leaderless() && self.own().revision().await.is_ok()
         })
     }
 }
@@ -304,8 +324,7 @@ impl<'a> Client<'a> {
         let mut clerk = self.clerk();
         if !clerk.is_up() {
             let start = async {
-                while !clerk.is_up() {
-                    sleep(Duration::from_millis(5)).await;
+                while timeout(CLERK_TIMEOUT, clerk.up()).await.is_err() {
                     clerk = self.clerk();
                 }
             };
@@ -352,11 +371,19 @@ impl<'a> Client<'a> {
         self.execute(local).await.ok().filter(|reply| reply.revision >= least)
     }
 
+    /// Returns a read that has only a revision as its result. Unlike a get, it waits until the history has started.
+    fn nothing(self) -> Op {
+        let start = self.keys.all().start;
+        Op::Select(Box::new(Range { end: start.clone(), start, ..Range::default() }.into()))
+    }
+
     /// Returns the current revision, which every client may know.
     async fn revision(self) -> Result<Revision, Status> {
-        let start = self.keys.all().start;
-        // Unlike a get, a selection waits until the history has started.
-        let nothing = Select::from(Range { end: start.clone(), start, ..Range::default() });
-        Ok(self.gateway.own().read(Op::Select(Box::new(nothing))).await?.revision)
+        Ok(self.gateway.own().read(self.nothing()).await?.revision)
+    }
+
+    /// Returns the revision of the replica on this node.
+    async fn local_revision(self) -> Option<Revision> {
+        Some(self.gateway.own().read_locally(self.nothing(), 0).await?.revision)
     }
 }

@@ -1,39 +1,41 @@
-//! Follows the leader and the users, for the headers of responses and for calls that must end when they change.
+//! The monitor: follows the leader and the users, for the headers of responses and for calls that must end when they
+//! change. It also runs what calls leave behind when they end.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::task::{self, Poll};
 use std::time::Duration;
 
+use actix::prelude::*;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
-use tokio::sync::futures::Notified;
-use tokio::time::{Instant, timeout};
-use xxhash_rust::xxh3::xxh3_64;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::time::timeout;
 
-use super::{Gateway, lock};
-use crate::messages::shard::ObservePeer;
-use crate::net::router::Router;
-
-const INTERVAL: Duration = Duration::from_millis(100);
+use super::Gateway;
+use crate::actors::shard::watching::FollowLeader;
+use crate::logic::kv::op::Op;
+use crate::messages::shard::Leadership;
 
 /// The time without a leader after which clients are told. They do not notice an ordinary election.
 const ELECTION_GRACE: Duration = Duration::from_secs(3);
 
+/// How often a node without a replica asks the leader for a sign of life, and how long it waits for one.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the monitor has found. Only the monitor writes it, and every call reads it.
 #[derive(Default)]
-pub(super) struct Monitor {
+pub(super) struct Findings {
     term: AtomicU64,
     is_leaderless: AtomicBool,
-    cluster_id: OnceLock<u64>,
     /// Notified when the leader is lost, or the users change.
-    alarm: Notify,
-    /// Work that must finish although its call has ended.
-    detached: Mutex<Vec<BoxFuture<'static, ()>>>,
-    has_detached: Notify,
+    pub(super) changed: Notify,
 }
 
-impl Monitor {
+impl Findings {
     /// Returns the term of the replica on this node; 0 if it has never had one.
     pub(super) fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
@@ -42,65 +44,116 @@ impl Monitor {
     pub(super) fn is_leaderless(&self) -> bool {
         self.is_leaderless.load(Ordering::Relaxed)
     }
+}
 
-    /// Returns a number that is the same on all nodes, and changes when the cluster is restored or recovered.
-    pub(super) fn cluster_id(&self, router: &Router) -> u64 {
-        if let Some(id) = self.cluster_id.get() {
-            return *id;
-        }
-        let Some(map) = router.map() else { return 0 };
-        let first = map.nodes.values().next().map_or(0, |member| member.store);
-        *self.cluster_id.get_or_init(|| xxh3_64([first, map.recovery].map(u64::to_be_bytes).as_flattened()))
-    }
+/// To the monitor: finish this work, although its call has ended.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Detach(pub(super) BoxFuture<'static, ()>);
 
-    pub(super) fn alarm(&self) -> Notified<'_> {
-        self.alarm.notified()
-    }
+/// The monitor of a port.
+pub(crate) struct Monitor {
+    gateway: Arc<Gateway>,
+    /// The timer that was started when the leader was lost.
+    grace: Option<SpawnHandle>,
+    detached: FuturesUnordered<BoxFuture<'static, ()>>,
+}
 
-    pub(super) fn detach(&self, work: BoxFuture<'static, ()>) {
-        lock(&self.detached).push(work);
-        self.has_detached.notify_one();
-    }
+/// Runs the detached work. As futures of the actor, all of them would be polled whenever one wakes.
+struct RunDetached;
 
-    /// Runs the detached work, until the future is dropped.
-    async fn run_detached(&self, running: &mut FuturesUnordered<BoxFuture<'static, ()>>) {
-        loop {
-            running.extend(lock(&self.detached).drain(..));
-            tokio::select! {
-                biased;
-                Some(()) = running.next() => {}
-                () = self.has_detached.notified() => {}
-            }
-        }
+impl ActorFuture<Monitor> for RunDetached {
+    type Output = ();
+
+    fn poll(
+        self: Pin<&mut Self>,
+        monitor: &mut Monitor,
+        _: &mut Context<Monitor>,
+        cx: &mut task::Context<'_>,
+    ) -> Poll<()> {
+        while let Poll::Ready(Some(())) = monitor.detached.poll_next_unpin(cx) {}
+        Poll::Pending
     }
 }
 
-impl Gateway {
-    /// Keeps the monitor up to date, until the future is dropped.
-    pub(crate) async fn run_monitor(self: Arc<Self>) {
-        let (monitor, mut users, mut led_at) = (&self.monitor, self.spec.router.users(), Instant::now());
-        let mut detached = FuturesUnordered::new();
-        loop {
-            match self.spec.peer.ask(ObservePeer, ELECTION_GRACE).await {
-                Ok(replica) => {
-                    monitor.term.fetch_max(replica.status.term, Ordering::Relaxed);
-                    if replica.status.leader.is_some() {
-                        led_at = Instant::now();
-                    }
-                }
-                // A node without a replica does not know. Its requests time out if there is no leader.
-                Err(_) => led_at = Instant::now(),
+impl Monitor {
+    pub(crate) fn new(gateway: Arc<Gateway>) -> Monitor {
+        Monitor { gateway, grace: None, detached: FuturesUnordered::new() }
+    }
+
+    fn note_leader(&mut self, is_known: bool, ctx: &mut Context<Self>) {
+        if is_known {
+            self.gateway.findings.is_leaderless.store(false, Ordering::Relaxed);
+            if let Some(grace) = self.grace.take() {
+                ctx.cancel_future(grace);
             }
-            let is_leaderless = led_at.elapsed() > ELECTION_GRACE;
-            if monitor.is_leaderless.swap(is_leaderless, Ordering::Relaxed) != is_leaderless {
-                monitor.alarm.notify_waiters();
-            }
-            if users.has_changed().unwrap_or(false) {
-                let current = users.borrow_and_update().clone();
-                self.spec.clerks.retain(&current);
-                monitor.alarm.notify_waiters();
-            }
-            let _ = timeout(INTERVAL, monitor.run_detached(&mut detached)).await;
+        } else if self.grace.is_none() {
+            self.grace = Some(ctx.run_later(ELECTION_GRACE, |monitor, _| {
+                monitor.gateway.findings.is_leaderless.store(true, Ordering::Relaxed);
+                monitor.gateway.findings.changed.notify_waiters();
+            }));
         }
+    }
+
+    /// Follows the replica of this node, or else probes the leader until the node has one.
+    fn follow_leader(&mut self, ctx: &mut Context<Self>) {
+        let (sender, roles) = unbounded_channel();
+        if self.gateway.spec.replica.tell(FollowLeader(sender)).is_ok() {
+            return self.receive_role(roles, ctx);
+        }
+        let gateway = self.gateway.clone();
+        let probe = async move {
+            let _ = timeout(PROBE_INTERVAL, gateway.spec.replica.up()).await;
+            // A store answers this even during a restore.
+            let answer = timeout(PROBE_INTERVAL, gateway.own().read(Op::LoadStatus));
+            if gateway.spec.replica.is_up() { None } else { Some(matches!(answer.await, Ok(Ok(_)))) }
+        };
+        ctx.spawn(probe.into_actor(self).map(|has_answered, monitor, ctx| {
+            if let Some(has_answered) = has_answered {
+                monitor.note_leader(has_answered, ctx);
+            }
+            monitor.follow_leader(ctx);
+        }));
+    }
+
+    fn receive_role(&mut self, mut roles: UnboundedReceiver<Leadership>, ctx: &mut Context<Self>) {
+        let next = async { (roles.recv().await, roles) }.into_actor(self);
+        ctx.spawn(next.map(|(role, roles), monitor, ctx| {
+            let Some(Leadership { leads, term, leader }) = role else { return monitor.follow_leader(ctx) };
+            monitor.gateway.findings.term.fetch_max(term, Ordering::Relaxed);
+            monitor.note_leader(leads || leader.is_some(), ctx);
+            monitor.receive_role(roles, ctx);
+        }));
+    }
+
+    /// Acts on the present users, and again when they change.
+    fn follow_users(&mut self, ctx: &mut Context<Self>) {
+        let (gateway, users) = (self.gateway.clone(), self.gateway.users());
+        gateway.spec.clerks.retain(&users);
+        gateway.findings.changed.notify_waiters();
+        let change = async move {
+            gateway.spec.router.wait_until(|| (!Arc::ptr_eq(&users, &gateway.users())).then_some(())).await;
+        };
+        ctx.spawn(change.into_actor(self).map(|(), monitor, ctx| monitor.follow_users(ctx)));
+    }
+}
+
+impl Actor for Monitor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        // An earlier incarnation may have found otherwise, and has not seen what happened since.
+        self.note_leader(true, ctx);
+        self.follow_leader(ctx);
+        self.follow_users(ctx);
+        ctx.spawn(RunDetached);
+    }
+}
+
+impl Handler<Detach> for Monitor {
+    type Result = ();
+
+    fn handle(&mut self, Detach(work): Detach, _: &mut Context<Self>) {
+        self.detached.push(work);
     }
 }

@@ -17,6 +17,9 @@ use crate::net::etcd::{Requests, Responses};
 /// The size of a response. Clients accept 4 MiB by default.
 const BLOB_BYTES: usize = 32 << 10;
 
+/// The memory for the records of a page and their encoded form.
+const PAGE_BYTES: usize = 4 << 20;
+
 /// etcdctl finds the hash by the length of the file modulo this.
 const BLOCK: usize = 512;
 
@@ -29,8 +32,7 @@ struct Sender {
 
 impl Sender {
     async fn send(&mut self, bytes: Vec<u8>) -> Result<(), Status> {
-        let (mut bytes, mut share) = (Bytes::from(bytes), self.responses.share());
-        share.resize(bytes.len())?;
+        let mut bytes = Bytes::from(bytes);
         while !bytes.is_empty() {
             let blob = bytes.split_to(bytes.len().min(BLOB_BYTES));
             self.hasher.update(&blob);
@@ -45,6 +47,7 @@ impl Client<'_> {
     pub(super) async fn snapshot(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let Empty {} = requests.only().await?;
         self.login.map_or(Ok(()), |login| login.check(&Op::Range(self.keys.all())))?;
+        let _memory = responses.reserve_for_pages(PAGE_BYTES + self.gateway.spec.max_request_bytes).await?;
         let router = &self.gateway.spec.router;
         let (map, revision) = (router.map().ok_or(Status::NO_LEADER)?, self.revision().await?);
         let (me, mut failure, mut started) = (router.me().node, Status::NO_LEADER, None);

@@ -1,66 +1,165 @@
-//! A stream of watches.
+//! A stream of watches. `events` sends the events.
 
+mod events;
+
+use std::future::pending;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::{Instant, sleep};
+use futures_util::future::LocalBoxFuture;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Client;
-use super::feed::{Polled, Subscription};
+use super::subscriber::Subscriber;
+use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
 use crate::logic::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::logic::etcd::status::Status;
-use crate::logic::etcd::watch::{self, NO_WATCHER, Source, Watchers};
-use crate::logic::kv::op::{Op, Revision};
+use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::watch::{self, NO_WATCHER, Watchers};
+use crate::logic::kv::op::{KvError, Op, Revision};
+use crate::logic::watch::Notice;
+use crate::net::budget::Share;
 use crate::net::etcd::{Requests, Responses};
 
-/// The number of requests that a stream handles before its watchers have a turn.
-const REQUESTS_PER_TURN: usize = 64;
+/// The number of requests that share a read of the current revision, and their size in the call's own memory.
+const REQUESTS_PER_TURN: usize = 256;
+const REQUEST_BYTES_PER_TURN: usize = 32 << 10;
+
+/// How long a new watcher waits for the leader before it starts at the revision of this node.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause after no replica has told its revision.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 struct Stream<'a> {
     client: Client<'a>,
-    feed: &'a Subscription<'a>,
+    subscriber: Subscriber,
     watchers: Watchers,
+    memory: Share,
     responses: Responses,
+    /// The last request to the watch server for progress, until it is answered.
+    asked: Option<(Revision, u64)>,
+}
+
+/// The revision of the store when requests arrived.
+#[derive(Clone, Copy)]
+struct Current {
+    revision: Revision,
+    /// Whether the leader has confirmed it. Otherwise it is only what this node knows.
+    is_confirmed: bool,
+}
+
+/// What ends the wait of a stream.
+enum Turn {
+    Delivery(Option<Delivery>),
+    Request(Option<WatchRequest>),
+    Current(Vec<WatchRequest>, Current),
+    Report,
+    Memory,
 }
 
 impl Client<'_> {
     /// Runs until the client cancels. Its watchers go on after its last request.
     pub(super) async fn watch(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
-        let (feed, interval) = (self.gateway.feed.subscribe(), self.gateway.spec.progress_interval);
-        let mut stream = Stream { client: self, feed: &feed, watchers: Watchers::default(), responses };
-        let (mut share, mut is_open, mut report) = (requests.share(), true, pin!(sleep(interval)));
+        let (spec, subscriber) = (&self.gateway.spec, self.gateway.subscribe().await);
+        let (watchers, memory) = (Watchers::default(), spec.memory.watchers.share());
+        let mut stream = Stream { client: self, subscriber, watchers, memory, responses, asked: None };
+        let (mut is_open, mut is_paused, mut report) = (true, false, pin!(sleep(spec.progress_interval)));
+        // Requests that wait for the current revision. The watchers go on meanwhile.
+        let mut waiting: Option<LocalBoxFuture<'_, Turn>> = None;
         loop {
-            let advanced = feed.advanced();
-            let is_busy = stream.deliver().await?;
-            if report.deadline() <= Instant::now() {
-                report.as_mut().reset(Instant::now() + interval);
-                let due = feed.look(|recent| Some(stream.watchers.periodic_progress(recent)));
-                for (id, revision) in due.unwrap_or_default() {
-                    stream.send(id, revision, WatchResponse::default()).await?;
+            let takes_requests = is_open && waiting.is_none();
+            let current = async {
+                match &mut waiting {
+                    Some(current) => current.await,
+                    None => pending().await,
                 }
-            }
-            let mut next = tokio::select! {
-                biased;
-                request = requests.next::<WatchRequest>(), if is_open => Some(request),
-                () = tokio::task::yield_now(), if is_busy => None,
-                () = advanced => None,
-                () = &mut report => None,
             };
-            let mut handled = 0;
-            while let Some(request) = next.take() {
-                let Some(request) = request? else {
-                    is_open = false;
-                    break;
-                };
-                stream.handle(request).await?;
-                share.resize(stream.watchers.bytes())?;
-                handled += 1;
-                if handled < REQUESTS_PER_TURN {
-                    next = requests.next().now_or_never();
+            // Events come last, because there may always be more.
+            let turn = tokio::select! {
+                biased;
+                turn = current => turn,
+                request = requests.next(), if takes_requests => Turn::Request(request?),
+                () = &mut report, if stream.watchers.wants_reports() => Turn::Report,
+                () = spec.memory.responses.wait_while_overdrawn(), if is_paused => Turn::Memory,
+                delivery = stream.subscriber.deliveries.recv() => Turn::Delivery(delivery),
+            };
+            let had_reports = stream.watchers.wants_reports();
+            match turn {
+                Turn::Request(None) => is_open = false,
+                Turn::Request(Some(first)) => {
+                    let batch = arrived(first, &mut requests, &mut is_open)?;
+                    waiting = Some(Box::pin(self.with_current(batch)));
                 }
+                Turn::Current(batch, current) => {
+                    waiting = None;
+                    for request in batch {
+                        stream.handle(request, current).await?;
+                    }
+                }
+                Turn::Report => {
+                    report.as_mut().reset(Instant::now() + spec.progress_interval);
+                    stream.watchers.request_report();
+                }
+                Turn::Memory => {
+                    is_paused = false;
+                    stream.subscriber.tell(Subscribe::Resume);
+                }
+                Turn::Delivery(Some(Delivery::Notice(Notice::Paused))) => is_paused = true,
+                Turn::Delivery(Some(delivery)) => stream.receive(delivery).await?,
+                Turn::Delivery(None) => Box::pin(stream.subscribe_again()).await,
             }
+            if !had_reports && stream.watchers.wants_reports() {
+                report.as_mut().reset(Instant::now() + spec.progress_interval);
+            }
+            stream.ask_for_progress();
         }
     }
+
+    async fn with_current(self, batch: Vec<WatchRequest>) -> Turn {
+        let needs_revision = batch.iter().any(|request| request.cancel_request.is_none());
+        let current =
+            if needs_revision { self.current().await } else { Current { revision: 0, is_confirmed: false } };
+        Turn::Current(batch, current)
+    }
+
+    /// Without a leader, a node still serves what it has.
+    async fn current(self) -> Current {
+        loop {
+            if !self.gateway.findings.is_leaderless()
+                && let Ok(Ok(revision)) = timeout(LEADER_TIMEOUT, self.revision()).await
+            {
+                return Current { revision, is_confirmed: true };
+            }
+            if let Some(revision) = self.local_revision().await {
+                let shown = self.gateway.revision.load(Ordering::Relaxed);
+                return Current { revision: revision.max(shown), is_confirmed: false };
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Returns a request, and those that have arrived with it.
+fn arrived(
+    first: WatchRequest,
+    requests: &mut Requests,
+    is_open: &mut bool,
+) -> Result<Vec<WatchRequest>, Status> {
+    let (mut batch, mut bytes, mut next) = (Vec::new(), 0, Some(first));
+    while let Some(request) = next.take() {
+        bytes += prost::Message::encoded_len(&request);
+        batch.push(request);
+        if batch.len() < REQUESTS_PER_TURN
+            && bytes < REQUEST_BYTES_PER_TURN
+            && let Some(request) = requests.next().now_or_never()
+        {
+            next = request?;
+            *is_open = next.is_some();
+        }
+    }
+    Ok(batch)
 }
 
 impl Drop for Stream<'_> {
@@ -70,29 +169,21 @@ impl Drop for Stream<'_> {
 }
 
 impl Stream<'_> {
-    /// Removes a watcher. Returns whether it existed.
-    fn cancel(&mut self, id: i64) -> bool {
-        let existed = self.watchers.cancel(id);
-        self.client.gateway.spec.watchers.sub(existed.into());
-        existed
-    }
-
     async fn send(&self, watch_id: i64, revision: Revision, response: WatchResponse) -> Result<(), Status> {
         self.responses
             .send(&WatchResponse { header: self.client.header(revision), watch_id, ..response })
             .await
     }
 
-    async fn handle(&mut self, request: WatchRequest) -> Result<(), Status> {
+    async fn handle(&mut self, request: WatchRequest, current: Current) -> Result<(), Status> {
         if let Some(create) = request.create_request {
-            let current = self.client.revision().await?;
-            let (id, response) = match self.create(&create, current) {
+            let (id, response) = match self.create(&create, current.revision) {
                 Ok(id) => (id, WatchResponse::default()),
                 Err(cancel_reason) => {
                     (NO_WATCHER, WatchResponse { canceled: true, cancel_reason, ..Default::default() })
                 }
             };
-            self.send(id, current, WatchResponse { created: true, ..response }).await?;
+            self.send(id, current.revision, WatchResponse { created: true, ..response }).await?;
         } else if let Some(cancel) = request.cancel_request {
             if self.cancel(cancel.watch_id) {
                 let (header, watch_id) = (self.client.gateway.last_header(), cancel.watch_id);
@@ -100,58 +191,101 @@ impl Stream<'_> {
                     .send(&WatchResponse { header, watch_id, canceled: true, ..Default::default() })
                     .await?;
             }
-        } else if request.progress_request.is_some() {
-            self.watchers.request_progress(self.client.revision().await?);
+        } else if request.progress_request.is_some() && current.is_confirmed {
+            // Kubernetes takes the answer for at least as new as its last read, and asks again if none comes.
+            self.watchers.request_progress(current.revision);
         }
         Ok(())
     }
 
     fn create(&mut self, request: &WatchCreateRequest, current: Revision) -> Result<i64, String> {
-        let cursor = watch::cursor(self.client.keys, request, current);
-        // The recent events were read with the rights of the node.
+        let changes = watch::cursor(self.client.keys, request, current);
+        // The watch server checks no rights of a subscriber.
         if let Some(Err(refusal)) =
-            self.client.login.map(|login| login.check(&Op::Changes(Box::new(cursor.clone()))))
+            self.client.login.map(|login| login.check(&Op::Changes(Box::new(changes.clone()))))
         {
             return Err(format!("rpc error: code = PermissionDenied desc = {}", refusal.message));
         }
-        let id = self.watchers.create(request, cursor)?;
+        let needed = self.watchers.bytes() + watch::footprint(&changes);
+        self.memory.resize(needed).map_err(|refusal| Status::from(refusal).message.into_owned())?;
+        let created = self.watchers.create(request, changes.clone());
+        self.memory.set(self.watchers.bytes());
+        let (number, id) = created?;
+        let origin = if request.start_revision > 0 { Origin::Client } else { Origin::Present };
+        self.subscriber.tell(Subscribe::Start { number, changes, origin });
         self.client.gateway.spec.watchers.inc();
         Ok(id)
     }
 
-    /// Gives each watcher its next batch, and answers requests for progress. Returns whether any has another one.
-    async fn deliver(&mut self) -> Result<bool, Status> {
-        let (gateway, mut is_busy) = (self.client.gateway, false);
-        for id in self.watchers.ids() {
-            let Some(source) = self.feed.look(|recent| self.watchers.source(id, recent)) else { continue };
-            let batch = match source {
-                Source::Recent(batch) => batch,
-                Source::History(cursor) => match self.client.poll(cursor, 0).await? {
-                    Polled::Events { batch, .. } => batch.into(),
-                    Polled::Compacted(oldest) => {
-                        self.cancel(id);
-                        let compact_revision = oldest as i64;
-                        self.send(
-                            id,
-                            0,
-                            WatchResponse { canceled: true, compact_revision, ..Default::default() },
-                        )
-                        .await?;
-                        continue;
+    /// Removes a watcher. Returns whether it existed.
+    fn cancel(&mut self, id: i64) -> bool {
+        let Some(number) = self.watchers.cancel(id) else { return false };
+        self.subscriber.tell(Subscribe::Cancel { number });
+        self.memory.set(self.watchers.bytes());
+        self.client.gateway.spec.watchers.dec();
+        true
+    }
+
+    async fn receive(&mut self, delivery: Delivery) -> Result<(), Status> {
+        match delivery {
+            Delivery::Events { number, page, upto, unread: _unread } => {
+                self.send_page(number, &page, upto).await?
+            }
+            Delivery::Large { number, revision } => Box::pin(self.send_large(number, revision)).await?,
+            Delivery::Failed { number, error } => self.fail(number, *error).await?,
+            Delivery::Notice(Notice::Progress { revision, tag }) => {
+                self.asked = None;
+                for id in self.watchers.progress(revision, tag) {
+                    self.send(id, revision, WatchResponse::default()).await?;
+                }
+            }
+            Delivery::Notice(Notice::Paused) => unreachable!("the stream waits for memory itself"),
+            Delivery::Cursors(cursors) => {
+                for (number, revision) in cursors {
+                    if let Some(watcher) = self.watchers.get(number) {
+                        watcher.reach(revision);
                     }
-                },
-            };
-            let header = |revision| gateway.header(revision);
-            let responses = self.watchers.deliver(id, &batch, header, gateway.spec.max_request_bytes);
-            drop(batch);
-            is_busy = is_busy || self.feed.look(|recent| self.watchers.source(id, recent)).is_some();
-            for response in responses {
-                self.responses.send_encoded(response).await?;
+                }
             }
         }
-        while let Some(revision) = self.feed.look(|recent| self.watchers.requested_progress(recent)) {
-            self.send(NO_WATCHER, revision, WatchResponse::default()).await?;
+        Ok(())
+    }
+
+    async fn fail(&mut self, number: u64, error: KvError) -> Result<(), Status> {
+        let Some(id) = self.watchers.get(number).map(|watcher| watcher.id) else { return Ok(()) };
+        let KvError::Compacted { oldest, .. } = error else {
+            return Err(Status::new(Code::Unavailable, error.to_string()));
+        };
+        self.cancel(id);
+        self.send(
+            id,
+            0,
+            WatchResponse { canceled: true, compact_revision: oldest as i64, ..Default::default() },
+        )
+        .await
+    }
+
+    fn ask_for_progress(&mut self) {
+        let wanted = self.watchers.wanted_progress();
+        if let Some((least, tag)) = wanted.filter(|_| wanted != self.asked) {
+            self.asked = wanted;
+            self.subscriber.tell(Subscribe::Progress { least, tag });
         }
-        Ok(is_busy)
+    }
+
+    /// Continues the watchers after their watch server has ended: it has restarted, or the shard has moved.
+    async fn subscribe_again(&mut self) {
+        self.subscriber = self.client.gateway.subscribe().await;
+        self.asked = None;
+        for (count, (number, cursor)) in self.watchers.cursors().enumerate() {
+            self.subscriber.tell(Subscribe::Start {
+                number,
+                changes: cursor.clone(),
+                origin: Origin::Present,
+            });
+            if (count + 1) % REQUESTS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
     }
 }

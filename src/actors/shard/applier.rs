@@ -120,7 +120,7 @@ impl Applier {
             let outcome = match entry.payload {
                 Payload::Command(encoded) => {
                     let Some(command) = self.next_command(position, &encoded) else { break };
-                    self.send_journal_before(&command.command);
+                    self.announce(&command.command, encoded.len());
                     if self.state.machine.is_slow(&command) {
                         slow = Some((position, command));
                         break;

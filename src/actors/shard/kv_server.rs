@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use actix_supervision::Port;
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::reads::Scans;
 use super::replica::Replica;
@@ -102,6 +103,8 @@ pub struct KvServer {
     waits: Waits<Caller>,
     /// The watch server, which gets the polls that wait for changes.
     watches: Option<Port<WatchMessage>>,
+    /// Actors that follow the leadership.
+    followers: Vec<UnboundedSender<Leadership>>,
     redirects: Redirects,
     rejections: LogLimiter,
     flushing: bool,
@@ -140,6 +143,7 @@ impl KvServer {
             scans: None,
             waits: Waits::default(),
             watches: None,
+            followers: Vec::new(),
             redirects: Redirects::default(),
             rejections: LogLimiter::default(),
             flushing: false,
@@ -373,6 +377,7 @@ impl KvServer {
     fn change_role(&mut self, now: Leadership) {
         let led = self.leadership.leads;
         self.leadership = now;
+        self.followers.retain(|follower| follower.send(now).is_ok());
         self.expiry.abandon_advance();
         self.propose_all();
         self.leave_leader();

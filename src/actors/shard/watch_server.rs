@@ -1,24 +1,34 @@
 //! The watch server of a replica: keeps polls until the store has a change for them. [`Watchers`] makes the decisions.
+//! `subscribers` has the watchers within the process, and `answers` sends the results of reads.
 //!
 //! It has no state that a client could not send again. When it ends, its polls are answered with an error that makes
-//! their clients repeat them.
+//! their clients repeat them, and its subscribers subscribe again.
 
-use std::collections::VecDeque;
+mod answers;
+mod subscribers;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
 use actix_supervision::Port;
+use bytes::Bytes;
+use tokio::sync::oneshot;
 
-use super::replica::Replica;
-use super::watching::{FeedMessage, WatchCounts, WatchMessage, Watcher};
-use crate::logic::kv::Journal;
-use crate::logic::kv::op::{Changes, Op, OpResult, Outcome, Reply};
-use crate::logic::watch::{Ended, Watchers};
-use crate::messages::client::{Answer, ServerError};
+use self::answers::Pending;
+use super::watching::{FeedMessage, Inbox, WatchCounts, WatchMessage, Watcher};
+use crate::actors::common::background::Background;
+use crate::actors::common::clock::NodeClock;
+use crate::logic::kv::op::{Changes, Op, OpResult, Outcome, Reply, Revision};
+use crate::logic::kv::{Excerpt, Journal, Position};
+use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
+use crate::messages::client::ServerError;
+use crate::net::budget::Memory;
+use crate::net::router::Router;
 
-/// How often polls are checked for their deadlines. Without polls there is no timer.
+/// How often polls are checked for their deadlines. Without watchers there is no timer.
 const TICK: Duration = Duration::from_millis(50);
 
 /// How often polls are checked for clients that are gone, or have lost their permission.
@@ -34,32 +44,59 @@ const AGING_PER_TICK: usize = 100;
 /// The reads that are sent to the applier at a time.
 const READS: usize = 64;
 
-/// The bytes of answers to send before the thread's other actors run, and what each part of an answer counts for.
-const ANSWER_SLICE: usize = 1 << 20;
-const ANSWER_OVERHEAD: usize = 512;
-
 /// The dependencies of a watch server.
 #[derive(Clone)]
 pub(crate) struct WatchServerSpec {
-    pub(crate) replica: Replica,
+    pub(crate) router: Arc<Router>,
+    pub(crate) clock: NodeClock,
+    pub(crate) background: Background,
+    pub(crate) memory: Arc<Memory>,
     pub(crate) applier: Port<FeedMessage>,
+    /// Whether the node has no replica, and `applier` is an actor that polls another node.
+    pub(crate) is_mirror: bool,
     pub(crate) counts: Arc<WatchCounts>,
-    /// The maximum number of polls.
+    /// The maximum number of polls of clients.
     pub(crate) max_polls: usize,
 }
+
+/// What gets the result of a read.
+enum Reader {
+    /// A client, with the first [copy](Copies) that it may use.
+    Client(Box<Watcher>, u64),
+    Subscription(WatchId),
+    /// A subscriber that reads a large revision.
+    Part(WatchId, oneshot::Sender<Outcome>),
+}
+
+impl From<WatchId> for Reader {
+    fn from(id: WatchId) -> Reader {
+        Reader::Subscription(id)
+    }
+}
+
+/// The polls that are expected to follow recent answers, each with the first copy that it may use. So a client that
+/// keeps up is not overtaken between two polls.
+type Expected = BTreeMap<(Position, Bytes, Bytes), u64>;
 
 /// The watch server of a replica.
 pub(crate) struct WatchServer {
     spec: WatchServerSpec,
     generation: u64,
-    watchers: Watchers<Watcher>,
+    watchers: Watchers<Reader>,
+    copies: Copies,
+    /// The bytes that the applier has added to the store.
+    written: u64,
+    subscriptions: Subscriptions,
+    inboxes: BTreeMap<u64, Inbox>,
+    /// Those since the last sweep, and those before it.
+    expected: [Expected; 2],
     /// Reads that are due. The first ones are at the applier if `is_reading`.
-    reads: VecDeque<(Changes, Vec<Watcher>)>,
+    reads: VecDeque<(Excerpt, Vec<Reader>)>,
     is_reading: bool,
-    /// Results, each with its request and the watchers that have not received it yet. Nothing more is read while there
-    /// are any, which limits their memory.
-    answers: VecDeque<(Op, Outcome, Vec<Watcher>)>,
-    /// The number of polls that have no answer yet.
+    /// Results that some readers have not received yet. Nothing more is read while there are any, which limits their
+    /// memory.
+    answers: VecDeque<Pending>,
+    /// The number of polls of clients that have no answer yet.
     open: usize,
     /// The timer, while the applier sends its journal.
     ticks: Option<SpawnHandle>,
@@ -74,6 +111,11 @@ impl WatchServer {
             spec,
             generation,
             watchers: Watchers::default(),
+            copies: Copies::default(),
+            written: 0,
+            subscriptions: Subscriptions::default(),
+            inboxes: BTreeMap::new(),
+            expected: Default::default(),
             reads: VecDeque::new(),
             is_reading: false,
             answers: VecDeque::new(),
@@ -89,13 +131,21 @@ impl WatchServer {
         if self.open >= self.spec.max_polls {
             return watcher.caller.answer(Err(ServerError::Busy { limit: "waiting watchers".to_owned() }));
         }
+        self.follow(ctx);
+        self.open += 1;
+        let poll = ((changes.after, changes.skip), changes.start.clone(), changes.end.clone());
+        let known = self.expected.iter().filter_map(|expected| expected.get(&poll)).min();
+        let reader = Reader::Client(Box::new(watcher), known.copied().unwrap_or(self.copies.next()));
+        self.watchers.add(changes, Some(self.last_poll + wait), reader);
+    }
+
+    /// Makes the applier send its journal, because there is a watcher.
+    fn follow(&mut self, ctx: &mut Context<Self>) {
         if self.ticks.is_none() {
             self.tell_applier(FeedMessage::Follow(true));
             self.ticks = Some(ctx.run_interval(TICK, Self::tick));
         }
-        self.last_poll = self.spec.replica.clock.now();
-        self.open += 1;
-        self.watchers.add(changes, self.last_poll + wait, watcher);
+        self.last_poll = self.spec.clock.now();
     }
 
     fn tell_applier(&self, message: FeedMessage) {
@@ -104,19 +154,25 @@ impl WatchServer {
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
-        let now = self.spec.replica.clock.now();
+        let now = self.spec.clock.now();
         let mut ended = self.watchers.end_due(now, DUE_PER_TICK);
         ended.extend(self.watchers.end_aging(AGING_PER_TICK));
         if now >= self.last_sweep + SWEEP {
             self.last_sweep = now;
-            let users = self.spec.replica.router.users().borrow().clone();
-            ended.extend(self.watchers.end_if(|changes, Watcher { caller, .. }| {
+            self.expected[1] = std::mem::take(&mut self.expected[0]);
+            let users = self.spec.router.users().borrow().clone();
+            ended.extend(self.end_clients_if(|changes, Watcher { caller, .. }| {
                 let op = || Op::Changes(Box::new(changes.clone()));
                 caller.is_disconnected() || caller.check_again(&users, op).is_err()
             }));
         }
         self.end(ended);
+        let mut copies = std::mem::take(&mut self.copies);
+        let unused = copies.take_unused(now, || self.needed());
+        self.copies = copies;
+        self.free(unused);
         if self.open == 0
+            && self.inboxes.is_empty()
             && now >= self.last_poll + SWEEP
             && let Some(ticks) = self.ticks.take()
         {
@@ -126,32 +182,58 @@ impl WatchServer {
         self.continue_later(ctx);
     }
 
-    /// Drops all waiting polls and the journals.
+    /// Returns the lowest revision after which a watcher still needs changes.
+    fn needed(&self) -> Revision {
+        let reads = self.reads.iter().map(|(read, _)| read).chain(self.answers.iter().map(Pending::read));
+        let expected = self.expected.iter().filter_map(|polls| polls.keys().next()).map(|(at, ..)| at.0);
+        let waiting = self.watchers.needed().min(self.subscriptions.needed());
+        reads.map(|read| read.changes.after).chain(expected).fold(waiting, Revision::min)
+    }
+
+    /// Drops all watchers, the journal and the copies.
     fn stop_following(&mut self) {
         self.spec.counts.waiting.store(0, Ordering::Relaxed);
         self.tell_applier(FeedMessage::Follow(false));
-        let watchers = std::mem::take(&mut self.watchers);
-        self.free(watchers.into_journals());
+        self.subscriptions = Subscriptions::default();
+        self.expected = Default::default();
+        let journal = std::mem::take(&mut self.watchers).follow(Journal::default());
+        let copies = std::mem::take(&mut self.copies);
+        self.free(journal.map(|journal| (journal, copies)).into_iter().collect());
+    }
+
+    fn end_clients_if(&mut self, condition: impl Fn(&Changes, &Watcher) -> bool) -> Vec<Ended<Reader>> {
+        self.watchers
+            .end_if(|changes, reader| matches!(reader, Reader::Client(it, _) if condition(changes, it)))
     }
 
     /// Answers polls without events.
-    fn end(&mut self, ended: Vec<Ended<Watcher>>) {
+    fn end(&mut self, ended: Vec<Ended<Reader>>) {
         for Ended { changes, upto, caller } in ended {
+            let read = Excerpt { changes, found: None };
             let Some(revision) = self.watchers.journal().map(Journal::revision) else {
                 // The applier has not reported the revision yet.
-                self.reads.push_back((changes, vec![caller]));
+                self.reads.push_back((read, vec![caller]));
                 continue;
             };
             let reply = Reply { revision, result: OpResult::Changes { events: Vec::new(), upto, skip: 0 } };
-            self.answers.push_back((Op::Changes(Box::new(changes)), Ok(reply), vec![caller]));
+            self.answers.push_back(Pending::new(read, Ok(reply), vec![caller]));
         }
     }
 
-    /// Drops journals on another thread, because they may hold the last references to a million changes.
-    fn free(&self, journals: Vec<Journal>) {
-        if !journals.is_empty() {
-            self.spec.replica.background.run(move || drop(journals));
+    /// Drops journals or copies on another thread, because they may hold the last references to a million changes.
+    fn free(&self, unused: Vec<impl Send + 'static>) {
+        if !unused.is_empty() {
+            self.spec.background.run(move || drop(unused));
         }
+    }
+
+    fn take_journal(&mut self, journal: Journal, written: u64) {
+        let floor = journal.floor();
+        let shortened = self.watchers.follow(journal).filter(|before| before.floor() < floor);
+        self.free(shortened.into_iter().collect());
+        self.written = written;
+        let costly = self.copies.take_costly(written, self.spec.memory.for_copies());
+        self.free(costly);
     }
 
     /// Schedules a turn after the thread's other actors, which also lets further messages arrive.
@@ -164,13 +246,13 @@ impl WatchServer {
 
     fn take_turn(&mut self, ctx: &mut Context<Self>) {
         self.has_turn = false;
-        self.watchers.step();
-        let outdated = self.watchers.take_outdated(self.spec.replica.clock.now());
-        self.free(outdated);
+        self.watchers.step(&self.copies);
         self.answer_slice();
+        let has_more = self.subscriptions.step(&mut self.watchers);
+        self.send_notices();
         self.read_next();
         self.spec.counts.waiting.store(self.watchers.waiting() as u64, Ordering::Relaxed);
-        if self.watchers.has_work() || !self.answers.is_empty() {
+        if has_more || self.watchers.has_work() || !self.answers.is_empty() {
             self.continue_later(ctx);
         }
     }
@@ -185,50 +267,15 @@ impl WatchServer {
         }
         if !self.reads.is_empty() {
             self.is_reading = true;
-            let reads = self.reads.iter().take(READS).map(|(changes, _)| changes.clone()).collect();
+            let reads = self.reads.iter().take(READS).map(|(read, _)| read.clone()).collect();
             self.tell_applier(FeedMessage::Read { generation: self.generation, reads });
         }
-    }
-
-    fn note_read(&mut self, outcomes: Vec<Outcome>) {
-        self.is_reading = false;
-        for outcome in outcomes {
-            let (changes, watchers) = self.reads.pop_front().expect("each outcome has its read");
-            self.answers.push_back((Op::Changes(Box::new(changes)), outcome, watchers));
-        }
-    }
-
-    fn answer_slice(&mut self) {
-        if self.answers.is_empty() {
-            return;
-        }
-        let users = self.spec.replica.router.users().borrow().clone();
-        let (mut bytes, mut events) = (0, 0);
-        while bytes < ANSWER_SLICE
-            && let Some((op, outcome, watchers)) = self.answers.front_mut()
-        {
-            let Some(Watcher { caller, .. }) = watchers.pop() else {
-                self.answers.pop_front();
-                continue;
-            };
-            // The permission was checked when the poll arrived, which may be seconds ago.
-            let result = caller.check_again(&users, || op.clone());
-            let result = result.and_then(|()| outcome.clone().map_err(ServerError::of_store));
-            let (parts, payload) =
-                result.as_ref().map_or((1, 0), |it| (it.result.parts(), it.result.payload()));
-            bytes += ANSWER_OVERHEAD * parts + payload;
-            if let Ok(Reply { result: OpResult::Changes { events: sent, .. }, .. }) = &result {
-                events += sent.len() as u64;
-            }
-            self.open -= 1;
-            caller.answer(result.map(Answer::Kv));
-        }
-        self.spec.counts.events.fetch_add(events, Ordering::Relaxed);
     }
 }
 
 impl Drop for WatchServer {
     fn drop(&mut self) {
+        self.send_cursors();
         self.stop_following();
     }
 }
@@ -245,16 +292,20 @@ impl Handler<WatchMessage> for WatchServer {
             WatchMessage::Poll(changes, wait, watcher) => self.add(changes, wait, watcher, ctx),
             WatchMessage::Deposed => {
                 // Their clients learn the newest cursor from this answer, and the next leader from the one after it.
-                let ended = self.watchers.end_if(|_, watcher| watcher.needs_leader);
+                let ended = self.end_clients_if(|_, watcher| watcher.needs_leader);
                 self.end(ended);
             }
-            WatchMessage::Journal(journal) if self.ticks.is_some() => {
-                self.watchers.follow(journal, self.spec.replica.clock.now());
+            WatchMessage::Subscriber(id, request) => self.serve_subscriber(id, request, ctx),
+            WatchMessage::Journal { journal, written } if self.ticks.is_some() => {
+                self.take_journal(journal, written)
+            }
+            WatchMessage::Compacting(store) if self.watchers.journal().is_some() => {
+                self.copies.push(*store, self.written, self.spec.clock.now());
             }
             WatchMessage::Read { generation, outcomes } if generation == self.generation => {
                 self.note_read(outcomes);
             }
-            WatchMessage::Journal(_) | WatchMessage::Read { .. } => return,
+            WatchMessage::Journal { .. } | WatchMessage::Compacting(_) | WatchMessage::Read { .. } => return,
         }
         self.continue_later(ctx);
     }

@@ -1,18 +1,26 @@
 //! What the watch server of a replica exchanges with the other actors.
 //!
 //! ```text
-//! KV server --Poll, Deposed--> watch server --Follow, Read--> applier
-//!                                           <--Journal, Read--
+//! KV server  --Poll, Deposed--> watch server --Follow, Read-------------> applier
+//! subscriber --Subscriber----->              <--Journal, Compacting, Read--
+//!            <--Delivery-------
 //! ```
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Message;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
 
 use crate::actors::common::caller::Caller;
-use crate::logic::kv::Journal;
-use crate::logic::kv::op::{Changes, Outcome};
+use crate::logic::etcd::watch::EncodedEvents;
+use crate::logic::kv::op::{Changes, Event, KvError, Outcome, Revision};
+use crate::logic::kv::{Excerpt, Frozen, Journal};
+use crate::logic::watch::Notice;
+use crate::messages::shard::Leadership;
+use crate::net::budget::Share;
 
 /// A message to the watch server.
 #[derive(Message)]
@@ -22,11 +30,115 @@ pub(crate) enum WatchMessage {
     Poll(Changes, Duration, Watcher),
     /// From the KV server: this replica no longer leads.
     Deposed,
-    /// From the applier: its journal has changed.
-    Journal(Journal),
+    /// From a subscriber, with its ID.
+    Subscriber(u64, Subscribe),
+    /// From the applier: its journal has changed. `written` counts the bytes that it has added to the store.
+    Journal { journal: Journal, written: u64 },
+    /// From the applier: the store whose history the next entry shortens.
+    Compacting(Box<Frozen>),
     /// From the applier: the outcomes of the first reads of a [`FeedMessage::Read`], at least one.
     Read { generation: u64, outcomes: Vec<Outcome> },
 }
+
+/// What a subscriber asks for. It numbers its watchers; see [`Subscriptions`](crate::logic::watch::Subscriptions).
+pub(crate) enum Subscribe {
+    Open(Inbox),
+    Start {
+        number: u64,
+        changes: Changes,
+        origin: Origin,
+    },
+    Cancel {
+        number: u64,
+    },
+    /// Answers [`Notice::Paused`].
+    Resume,
+    Progress {
+        least: Revision,
+        tag: u64,
+    },
+    /// Reads a part of a [large revision](Delivery::Large).
+    Read {
+        number: u64,
+        changes: Changes,
+        reply: oneshot::Sender<Outcome>,
+    },
+    /// Continues a watcher after a large revision.
+    Continue {
+        number: u64,
+        after: Revision,
+    },
+    Close,
+}
+
+/// Where the cursor of a new watcher comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It was the current revision a moment ago, or a running watcher has reached it.
+    Present,
+    /// A client has chosen it, so the watcher must fail if it is compacted.
+    Client,
+}
+
+/// The way to a subscriber. It closes when the watch server ends.
+pub(crate) struct Inbox {
+    pub(crate) deliveries: UnboundedSender<Delivery>,
+    /// The sum of its [`Unread`].
+    pub(crate) unread: Arc<AtomicUsize>,
+}
+
+/// A message to a subscriber.
+pub(crate) enum Delivery {
+    /// The watcher gets the events of the page up to a revision.
+    Events {
+        number: u64,
+        page: Arc<Page>,
+        upto: Revision,
+        unread: Unread,
+    },
+    /// The next revision of the watcher does not fit into a page.
+    Large {
+        number: u64,
+        revision: Revision,
+    },
+    /// The watcher has ended.
+    Failed {
+        number: u64,
+        error: Box<KvError>,
+    },
+    Notice(Notice),
+    /// The watch server ends. Its watchers have reached these revisions.
+    Cursors(Vec<(u64, Revision)>),
+}
+
+/// The events of whole revisions, which all watchers of the same range share.
+pub(crate) struct Page {
+    pub(crate) events: Vec<Event>,
+    /// The first subscriber that sends the events encodes them.
+    pub(crate) encoded: OnceLock<EncodedEvents>,
+    pub(crate) memory: Share,
+}
+
+/// Bytes that take up the room of a subscriber until it drops them.
+pub(crate) struct Unread(Arc<AtomicUsize>, usize);
+
+impl Inbox {
+    pub(super) fn occupy(&self, bytes: usize) -> Unread {
+        self.unread.fetch_add(bytes, Ordering::Relaxed);
+        Unread(self.unread.clone(), bytes)
+    }
+}
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+/// To the KV server: send what the replica knows about the leader, now and whenever it changes.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct FollowLeader(pub(crate) UnboundedSender<Leadership>);
 
 /// The client of a poll.
 pub(crate) struct Watcher {
@@ -43,7 +155,7 @@ pub(crate) enum FeedMessage {
     Follow(bool),
     /// Execute as many of these reads as one turn allows. The reply repeats the generation of the watch server, which
     /// may restart in the meantime.
-    Read { generation: u64, reads: Vec<Changes> },
+    Read { generation: u64, reads: Vec<Excerpt> },
 }
 
 /// The statistics of the watches of a shard on this node.

@@ -9,7 +9,7 @@ use super::status::{Code, Status};
 use crate::logic::kv::limits::caps;
 
 /// The length of what precedes each message in gRPC: a flag for compression, and the length.
-const PREFIX: usize = 5;
+pub(super) const PREFIX: usize = 5;
 
 /// A message up to this length fits behind its prefix without a second allocation.
 const SMALL_BYTES: usize = 4 << 10;
@@ -182,7 +182,7 @@ fn check_txn(encoded: &[u8]) -> Result<(), Status> {
 }
 
 /// Takes the next field from a message. Returns its number, and its contents if it has a length.
-fn next_field<'a>(message: &mut &'a [u8]) -> Result<Option<(usize, &'a [u8])>, Status> {
+pub(super) fn next_field<'a>(message: &mut &'a [u8]) -> Result<Option<(usize, &'a [u8])>, Status> {
     if message.is_empty() {
         return Ok(None);
     }

@@ -6,7 +6,7 @@
 //! * [`framing`]: finds the messages in a stream of bytes, and refuses those above the limits.
 //! * [`authority`]: overwrites a header that h2 would refuse. [`auth`]: who the client is.
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
-//! * [`watch`]: the recent events, and the watchers of a stream.
+//! * [`watch`]: the watchers of a stream. [`transcode`]: converts long responses to JSON.
 //! * [`fuzz`]: the entry points of the fuzz targets.
 //!
 //! The translation has no replicated state. `net::etcd` serves the connections, and `actors::etcd` makes the requests.
@@ -21,6 +21,7 @@ pub(crate) mod method;
 pub(crate) mod proto;
 pub(crate) mod range;
 pub(crate) mod status;
+pub(crate) mod transcode;
 pub(crate) mod txn;
 pub(crate) mod watch;
 

@@ -6,6 +6,10 @@ use super::status::Status;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{Op, OpResult, Order, Range, Record, Revision, Revisions, Select};
 
+/// The most records of one read, and the memory of each without its key and its value.
+const PAGE_RECORDS: u32 = 4096;
+const RECORD_BYTES: usize = 384;
+
 /// The result of one selection.
 #[derive(Debug)]
 pub(crate) struct Page {
@@ -69,6 +73,28 @@ fn revisions(min: i64, max: i64) -> Revisions {
         Ok(max) => Revisions { min: min.max(0) as Revision, max },
         Err(_) => Revisions { min: Revision::MAX, max: 0 },
     }
+}
+
+/// Returns the read for one page of an operation. The store limits only the keys and values of a page.
+pub(crate) fn one_page(op: &Op) -> Op {
+    let mut op = op.clone();
+    if let Op::Select(select) = &mut op {
+        select.range.max_keys = page_records(select);
+    }
+    op
+}
+
+fn page_records(select: &Select) -> u32 {
+    if select.range.max_keys == 0 { PAGE_RECORDS } else { select.range.max_keys.min(PAGE_RECORDS) }
+}
+
+/// Returns the memory in which the pages of a read can be read and encoded, given the size of the largest record.
+/// `None` if it has at most one record.
+pub(crate) fn page_memory(op: &Op, largest: usize) -> Option<usize> {
+    let Op::Select(select) = op else { return None };
+    let is_one_key = select.range.end.strip_suffix(&[0]) == Some(&select.range.start);
+    let records = if select.count_only || is_one_key { 1 } else { page_records(select) as usize };
+    (records > 1).then(|| records * RECORD_BYTES + largest.max(1 << 20))
 }
 
 /// Returns the read for the page after these records, if the store has cut them short. `revision` is that of the reply.

@@ -1,163 +1,164 @@
-//! The recent events of a port, and the watchers of a stream.
+//! The watchers of a stream, and their events in protobuf.
 //!
-//! A watcher is a cursor without a queue. It takes its events from [`Recent`], which one poll of the store fills for
-//! all watchers of the node. A watcher that starts in the past, or has fallen behind, reads the history itself.
+//! The watch server of the shard finds the events. It knows each watcher by a number that is never used again, whereas
+//! a client may choose the same ID again while events of the earlier watcher are on their way.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::keyspace::Keyspace;
-use super::proto::{self, ResponseHeader, WatchCreateRequest, WatchResponse};
+use super::proto::{self, WatchCreateRequest};
+use super::status::Status;
 use crate::logic::kv::op::{Changes, Event, Revision};
 
-/// The size of the recent events, beside the newest batch.
-const RECENT_BYTES: usize = 8 << 20;
-
-/// The approximate memory of a batch, an event and a watcher, without keys and values.
-const OVERHEAD: usize = 128;
+/// The approximate memory of a watcher here and in the watch server, without its keys.
+const WATCHER_BYTES: usize = 1024;
 
 /// The number of requests for progress that a stream remembers. A later one is answered together with these.
 const MAX_PROGRESS_REQUESTS: usize = 64;
 
-/// The key of an event in an encoded [`WatchResponse`].
+/// The key of an event in an encoded [`WatchResponse`](proto::WatchResponse).
 const EVENT_FIELD: u8 = (11 << 3) | 2;
 
 /// The ID in responses that concern no single watcher.
 pub(crate) const NO_WATCHER: i64 = -1;
 
-/// An event, encoded once for all watchers.
+/// Events as the fields of a response, encoded once for all their watchers.
+#[derive(Debug)]
+pub(crate) struct EncodedEvents {
+    bytes: Bytes,
+    events: Vec<Encoded>,
+}
+
 #[derive(Debug)]
 struct Encoded {
-    /// The key in the store.
-    key: Box<[u8]>,
+    place: std::ops::Range<usize>,
     revision: Revision,
     is_deletion: bool,
-    /// The message, which ends with the previous record.
-    bytes: Vec<u8>,
-    /// Its length without the previous record.
-    without_previous: usize,
 }
 
-/// The events of whole revisions.
-#[derive(Debug)]
-pub(crate) struct Batch {
-    upto: Revision,
-    events: Vec<Encoded>,
-    /// The positions of the events in the order of their keys, so that a watcher looks only at its own.
-    by_key: Vec<usize>,
-    bytes: usize,
+fn message(keys: &Keyspace, event: &Event) -> proto::Event {
+    let (kv, prev_kv) = (keys.key_value(event.record.clone()), event.previous.clone());
+    proto::Event {
+        kind: event.is_deletion().into(),
+        kv: Some(kv),
+        prev_kv: prev_kv.map(|it| keys.key_value(it)),
+    }
 }
 
-impl Batch {
-    /// Encodes the events that belong to the port.
-    pub(crate) fn new(keys: &Keyspace, events: Vec<Event>, upto: Revision) -> Batch {
-        let encode = |event: Event| {
-            let (key, revision, is_deletion) =
-                (event.record.key[..].into(), event.revision(), event.is_deletion());
-            let kv = Some(keys.key_value(event.record));
-            let mut bytes = proto::Event { kind: is_deletion.into(), kv, prev_kv: None }.encode_to_vec();
-            let without_previous = bytes.len();
-            let prev_kv = event.previous.map(|record| keys.key_value(record));
-            bytes.extend(proto::Event { prev_kv, ..Default::default() }.encode_to_vec());
-            Encoded { key, revision, is_deletion, bytes, without_previous }
+/// Returns the length of an event in a response.
+fn encoded_len(keys: &Keyspace, event: &Event) -> usize {
+    let length = message(keys, event).encoded_len();
+    1 + prost::length_delimiter_len(length) + length
+}
+
+impl EncodedEvents {
+    pub(crate) fn new(keys: &Keyspace, events: &[Event]) -> EncodedEvents {
+        let mut bytes = Vec::with_capacity(events.iter().map(|event| event.payload() + 64).sum());
+        let encode = |event: &Event| {
+            let start = bytes.len();
+            bytes.push(EVENT_FIELD);
+            message(keys, event).encode_length_delimited(&mut bytes).expect("a vector grows");
+            Encoded {
+                place: start..bytes.len(),
+                revision: event.revision(),
+                is_deletion: event.is_deletion(),
+            }
         };
-        let of_port = events.into_iter().filter(|event| keys.strip(&event.record.key).is_some());
-        let events: Vec<Encoded> = of_port.map(encode).collect();
-        let mut by_key: Vec<usize> = (0..events.len()).collect();
-        by_key.sort_by_key(|position| &events[*position].key);
-        let bytes: usize = events.iter().map(|event| OVERHEAD + event.key.len() + event.bytes.len()).sum();
-        Batch { upto, events, by_key, bytes: OVERHEAD + bytes }
-    }
-
-    /// Returns the events that a cursor wants, in their order.
-    fn select<'a>(&'a self, cursor: &Changes) -> impl Iterator<Item = &'a Encoded> + use<'a> {
-        let first = self.by_key.partition_point(|position| *self.events[*position].key < *cursor.start);
-        let covered =
-            self.by_key[first..].iter().take_while(|position| cursor.covers(&self.events[**position].key));
-        let mut positions: Vec<usize> =
-            covered.copied().filter(|position| self.events[*position].revision > cursor.after).collect();
-        positions.sort_unstable();
-        positions.into_iter().map(|position| &self.events[position])
+        let events = events.iter().map(encode).collect();
+        EncodedEvents { bytes: bytes.into(), events }
     }
 }
 
-/// All events of the port within the latest revisions.
+/// The encoded events of one response.
+#[derive(Debug, Default)]
+pub(crate) struct Parts {
+    pub(crate) parts: Vec<Bytes>,
+    pub(crate) length: usize,
+}
+
+/// A watcher of a stream.
 #[derive(Debug)]
-pub(crate) struct Recent {
-    /// The revision before the first batch.
-    floor: Revision,
-    batches: VecDeque<Arc<Batch>>,
-    bytes: usize,
-}
-
-impl Recent {
-    pub(crate) fn after(floor: Revision) -> Recent {
-        Recent { floor, batches: VecDeque::new(), bytes: 0 }
-    }
-
-    pub(crate) fn upto(&self) -> Revision {
-        self.batches.back().map_or(self.floor, |batch| batch.upto)
-    }
-
-    /// Adds the events that follow, and forgets old ones.
-    pub(crate) fn push(&mut self, batch: Batch) {
-        while self.bytes > RECENT_BYTES
-            && let Some(oldest) = self.batches.pop_front()
-        {
-            (self.floor, self.bytes) = (oldest.upto, self.bytes - oldest.bytes);
-        }
-        self.bytes += batch.bytes;
-        self.batches.push_back(Arc::new(batch));
-    }
-
-    fn batches_after(&self, revision: Revision) -> impl Iterator<Item = &Arc<Batch>> {
-        self.batches.range(self.batches.partition_point(|batch| batch.upto <= revision)..)
-    }
-
-    /// Whether the keys of a cursor may have changed. If they have not, it is moved forward.
-    pub(crate) fn may_have_changed(&self, cursor: &mut Changes) -> bool {
-        let changed = cursor.after < self.floor
-            || self.batches_after(cursor.after).any(|batch| batch.select(cursor).next().is_some());
-        if !changed {
-            cursor.after = cursor.after.max(self.upto());
-        }
-        changed
-    }
-}
-
-#[derive(Debug)]
-struct Watcher {
-    cursor: Changes,
-    /// The revision below which no progress may be reported: that of its last event, or the one before its start.
-    reached: Revision,
-    /// Whether it starts in the past, and the store has not confirmed yet that this revision is not compacted.
-    is_unconfirmed: bool,
+pub(crate) struct Watcher {
+    pub(crate) id: i64,
+    /// It has all events up to the revision `after`.
+    pub(crate) cursor: Changes,
     no_puts: bool,
     no_deletions: bool,
-    accepts_fragments: bool,
+    /// A client that reconnects continues after the revision of its last event. So a response is split only for one
+    /// that can join the fragments.
+    pub(crate) accepts_fragments: bool,
     wants_progress: bool,
     /// Whether it has had no event since the last periodic report of progress.
     is_quiet: bool,
 }
 
-/// Where the next events of a watcher are.
-#[derive(Debug)]
-pub(crate) enum Source {
-    Recent(Arc<Batch>),
-    History(Changes),
+impl Watcher {
+    fn wants(&self, revision: Revision, is_deletion: bool, upto: Revision) -> bool {
+        revision <= upto && !if is_deletion { self.no_deletions } else { self.no_puts }
+    }
+
+    /// Returns the length of its events up to a revision, in a response.
+    pub(crate) fn measure(&self, keys: &Keyspace, events: &[Event], upto: Revision) -> usize {
+        let wanted = events.iter().filter(|event| self.wants(event.revision(), event.is_deletion(), upto));
+        wanted.map(|event| encoded_len(keys, event)).sum()
+    }
+
+    /// Adds its events up to a revision to a response. Returns the fragments that were full before that.
+    pub(crate) fn collect(
+        &mut self,
+        events: &EncodedEvents,
+        upto: Revision,
+        response: &mut Parts,
+        fragment_bytes: usize,
+    ) -> Vec<Parts> {
+        let (mut fragments, mut run) = (Vec::new(), 0..0);
+        let finish = |run: &std::ops::Range<usize>, response: &mut Parts| {
+            response.parts.extend((!run.is_empty()).then(|| events.bytes.slice(run.clone())));
+        };
+        for Encoded { place, revision, is_deletion } in &events.events {
+            if !self.wants(*revision, *is_deletion, upto) {
+                continue;
+            }
+            let is_full = self.accepts_fragments
+                && response.length > 0
+                && response.length + place.len() > fragment_bytes;
+            if is_full || run.end != place.start {
+                finish(&run, response);
+                run.start = place.start;
+            }
+            if is_full {
+                fragments.push(std::mem::take(response));
+            }
+            run.end = place.end;
+            response.length += place.len();
+            self.is_quiet = false;
+        }
+        finish(&run, response);
+        fragments
+    }
+
+    pub(crate) fn reach(&mut self, revision: Revision) {
+        self.cursor.after = self.cursor.after.max(revision);
+    }
 }
 
 /// The watchers of a stream.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
-    all: BTreeMap<i64, Watcher>,
+    by_number: BTreeMap<u64, Watcher>,
+    numbers: BTreeMap<i64, u64>,
+    next_number: u64,
     next_id: i64,
     bytes: usize,
+    wanting_progress: usize,
+    /// The highest revision at which a watcher has started; it may be in the future.
+    latest_start: Revision,
     /// For each request for progress, the revision of the store at that time.
     progress_requests: VecDeque<Revision>,
+    is_report_due: bool,
 }
 
 /// Returns the cursor for a new watcher, given the current revision.
@@ -170,47 +171,63 @@ pub(crate) fn cursor(keys: &Keyspace, request: &WatchCreateRequest, current: Rev
     Changes { start, end, after, previous: request.prev_kv, ..Changes::default() }
 }
 
+/// Returns the approximate memory of a watcher.
+pub(crate) fn footprint(cursor: &Changes) -> usize {
+    WATCHER_BYTES + cursor.start.len() + cursor.end.len()
+}
+
 impl Watchers {
-    /// Adds a watcher, and returns its ID or the reason for the client.
+    /// Adds a watcher, and returns its number and its ID, or the reason for the client.
     pub(crate) fn create(
         &mut self,
         request: &WatchCreateRequest,
         cursor: Changes,
-    ) -> Result<i64, &'static str> {
+    ) -> Result<(u64, i64), String> {
+        if request.start_revision < 0 {
+            return Err(Status::COMPACTED.message.into_owned());
+        }
         if cursor.start == cursor.end {
-            return Err("mvcc: watcher range is empty");
+            return Err("mvcc: watcher range is empty".to_owned());
         }
         let id = match request.watch_id {
             0 => {
-                while self.all.contains_key(&self.next_id) {
+                while self.numbers.contains_key(&self.next_id) {
                     self.next_id += 1;
                 }
                 self.next_id += 1;
                 self.next_id - 1
             }
-            id if self.all.contains_key(&id) => {
-                return Err("mvcc: duplicate watch ID provided on the WatchStream");
+            id if self.numbers.contains_key(&id) => {
+                return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
             }
             id => id,
         };
         self.bytes += footprint(&cursor);
+        self.wanting_progress += usize::from(request.progress_notify);
+        self.latest_start = self.latest_start.max(cursor.after);
         let watcher = Watcher {
-            reached: cursor.after,
+            id,
             cursor,
-            is_unconfirmed: request.start_revision > 0,
             no_puts: request.filters.contains(&0),
             no_deletions: request.filters.contains(&1),
             accepts_fragments: request.fragment,
             wants_progress: request.progress_notify,
             is_quiet: true,
         };
-        self.all.insert(id, watcher);
-        Ok(id)
+        let number = self.next_number;
+        self.next_number += 1;
+        self.numbers.insert(id, number);
+        self.by_number.insert(number, watcher);
+        Ok((number, id))
     }
 
-    /// Removes a watcher. Returns whether it existed.
-    pub(crate) fn cancel(&mut self, id: i64) -> bool {
-        self.all.remove(&id).map(|watcher| self.bytes -= footprint(&watcher.cursor)).is_some()
+    /// Removes a watcher, and returns its number if it existed.
+    pub(crate) fn cancel(&mut self, id: i64) -> Option<u64> {
+        let number = self.numbers.remove(&id)?;
+        let watcher = self.by_number.remove(&number).expect("each ID has its watcher");
+        self.bytes -= footprint(&watcher.cursor);
+        self.wanting_progress -= usize::from(watcher.wants_progress);
+        Some(number)
     }
 
     /// Returns the approximate memory of the watchers.
@@ -219,56 +236,25 @@ impl Watchers {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.all.len()
+        self.by_number.len()
     }
 
-    pub(crate) fn ids(&self) -> Vec<i64> {
-        self.all.keys().copied().collect()
+    pub(crate) fn get(&mut self, number: u64) -> Option<&mut Watcher> {
+        self.by_number.get_mut(&number)
     }
 
-    /// Returns where the next events of a watcher are; `None` if it has all.
-    pub(crate) fn source(&self, id: i64, recent: &Recent) -> Option<Source> {
-        let watcher = self.all.get(&id)?;
-        if watcher.is_unconfirmed || watcher.cursor.after < recent.floor {
-            return Some(Source::History(watcher.cursor.clone()));
-        }
-        recent.batches_after(watcher.cursor.after).next().cloned().map(Source::Recent)
+    pub(crate) fn cursors(&self) -> impl Iterator<Item = (u64, &Changes)> {
+        self.by_number.iter().map(|(number, watcher)| (*number, &watcher.cursor))
     }
 
-    /// Moves a watcher past a batch from its source, and returns the encoded responses. A client that reconnects
-    /// continues after the revision of its last event, so a batch is split only for one that can join the fragments.
-    pub(crate) fn deliver(
-        &mut self,
-        id: i64,
-        batch: &Batch,
-        header: impl Fn(Revision) -> ResponseHeader,
-        fragment_bytes: usize,
-    ) -> Vec<Vec<u8>> {
-        let Some(watcher) = self.all.get_mut(&id) else { return Vec::new() };
-        let mut responses: Vec<Vec<u8>> = Vec::new();
-        for event in batch.select(&watcher.cursor) {
-            let is_filtered = if event.is_deletion { watcher.no_deletions } else { watcher.no_puts };
-            if is_filtered {
-                continue;
-            }
-            let length = if watcher.cursor.previous { event.bytes.len() } else { event.without_previous };
-            let fits = |last: &Vec<u8>| !watcher.accepts_fragments || last.len() + length <= fragment_bytes;
-            if !responses.last().is_some_and(fits) {
-                if let Some(full) = responses.last_mut() {
-                    full.extend(WatchResponse { fragment: true, ..Default::default() }.encode_to_vec());
-                }
-                let first =
-                    WatchResponse { header: Some(header(batch.upto)), watch_id: id, ..Default::default() };
-                responses.push(first.encode_to_vec());
-            }
-            let response = responses.last_mut().expect("there is one");
-            response.push(EVENT_FIELD);
-            prost::encode_length_delimiter(length, response).expect("a vector grows");
-            response.extend_from_slice(&event.bytes[..length]);
-            (watcher.reached, watcher.is_quiet) = (event.revision, false);
-        }
-        (watcher.cursor.after, watcher.is_unconfirmed) = (watcher.cursor.after.max(batch.upto), false);
-        responses
+    /// Whether a watcher has asked for periodic reports of progress.
+    pub(crate) fn wants_reports(&self) -> bool {
+        self.wanting_progress > 0
+    }
+
+    /// Notes that the time for a periodic report has come.
+    pub(crate) fn request_report(&mut self) {
+        self.is_report_due = true;
     }
 
     /// Notes a request for progress, given the current revision.
@@ -277,27 +263,38 @@ impl Watchers {
         self.progress_requests.push_back(current);
     }
 
-    /// Returns the revision that answers the oldest request for progress, once all watchers have got that far.
-    pub(crate) fn requested_progress(&mut self, recent: &Recent) -> Option<Revision> {
+    /// Returns the least revision that answers the oldest request for progress. It also concerns the watchers that
+    /// start later, whose clients would go back to it.
+    fn requested(&mut self) -> Option<Revision> {
         let asked = *self.progress_requests.front()?;
-        let revision =
-            self.all.values().map(|watcher| watcher.cursor.after).fold(recent.upto(), Revision::min);
-        let is_safe = self.all.values().all(|watcher| !watcher.is_unconfirmed && watcher.reached <= revision);
-        self.progress_requests.pop_front_if(|_| is_safe && asked <= revision).map(|_| revision)
+        if self.latest_start > asked {
+            self.latest_start = self.cursors().map(|(_, cursor)| cursor.after).max().unwrap_or(0);
+        }
+        Some(asked.max(self.latest_start))
     }
 
-    /// Returns the watchers that are due for a periodic report of progress, with their revisions.
-    pub(crate) fn periodic_progress(&mut self, recent: &Recent) -> Vec<(i64, Revision)> {
-        let due = self.all.iter_mut().filter_map(|(id, watcher)| {
-            let was_quiet = std::mem::replace(&mut watcher.is_quiet, true);
-            // A cursor beyond the recent events may be in the future.
-            let is_known = !watcher.is_unconfirmed && watcher.cursor.after <= recent.upto();
-            (watcher.wants_progress && was_quiet && is_known).then_some((*id, watcher.cursor.after))
-        });
-        due.collect()
+    /// Returns the least revision and the tag with which to ask the watch server for progress, if there is a reason.
+    pub(crate) fn wanted_progress(&mut self) -> Option<(Revision, u64)> {
+        let least = if self.is_report_due { Some(0) } else { self.requested() };
+        least.map(|least| (least, self.next_number))
     }
-}
 
-fn footprint(cursor: &Changes) -> usize {
-    2 * OVERHEAD + cursor.start.len() + cursor.end.len()
+    /// Takes the answer of the watch server. Returns the ID for each notification of this revision.
+    pub(crate) fn progress(&mut self, revision: Revision, tag: u64) -> Vec<i64> {
+        let mut due = Vec::new();
+        if std::mem::take(&mut self.is_report_due) {
+            for watcher in self.by_number.range_mut(..tag).map(|(_, watcher)| watcher) {
+                let was_quiet = std::mem::replace(&mut watcher.is_quiet, true);
+                if watcher.wants_progress && was_quiet && watcher.cursor.after <= revision {
+                    due.push(watcher.id);
+                }
+            }
+        }
+        // The answer says nothing about watchers that were created after the question.
+        while tag == self.next_number && self.requested().is_some_and(|least| least <= revision) {
+            self.progress_requests.pop_front();
+            due.push(NO_WATCHER);
+        }
+        due
+    }
 }

@@ -15,17 +15,27 @@ use hyper::body::Body;
 use prost::Message;
 use tokio::time::timeout;
 
-use super::budget::{Budget, Share};
+use super::backlog::{Backlog, Ticket};
 use super::incoming::Incoming;
 use super::metrics::Meter;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
+use crate::net::budget::{Budget, Exhausted, Memory, Share};
 use crate::net::wait::Unfinished;
 
 /// The approximate memory of a call without its messages.
 const CALL_BYTES: usize = 8 << 10;
+
+/// The bytes of messages that this includes.
+const INCLUDED_BYTES: usize = 2 << 10;
+
+/// A response up to this size does not wait for memory, so clients that do not read cannot make it fail.
+const SMALL_BYTES: usize = 16 << 10;
+
+/// How long a response waits for memory.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The most that a call sends before the other calls of its connection have a turn.
 const TURN_BYTES: usize = 64 << 10;
@@ -75,8 +85,10 @@ impl Requests {
         max_bytes: usize,
         budget: &Arc<Budget>,
     ) -> Result<Requests, Status> {
-        let mut share = budget.share();
-        share.resize(CALL_BYTES)?;
+        // Leases must not end because of other calls.
+        let is_urgent = matches!(method, Method::LeaseKeepAlive | Method::LeaseRevoke);
+        let mut share = if is_urgent { budget.urgent_share() } else { budget.share() };
+        share.resize(CALL_BYTES).map_err(|refusal| overloaded(method, refusal))?;
         // Strangers may make this call.
         let max_bytes = if method == Method::Authenticate { max_bytes.min(CALL_BYTES) } else { max_bytes };
         // Base64 adds a third, and the names of the fields add more.
@@ -96,7 +108,8 @@ impl Requests {
                     message,
                 )?)?));
             }
-            self.share.resize(CALL_BYTES + self.last_bytes + self.deframer.buffered())?;
+            let bytes = (self.last_bytes + self.deframer.buffered()).saturating_sub(INCLUDED_BYTES);
+            self.share.resize(CALL_BYTES + bytes).map_err(|refusal| overloaded(self.method, refusal))?;
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
                 Some(frame) => self.deframer.push(&frame.map_err(|_| GONE)?.into_data().unwrap_or_default()),
                 None if self.deframer.buffered() == 0 => return Ok(None),
@@ -128,18 +141,32 @@ impl Requests {
     }
 }
 
+/// Returns the error of a call for which there is no memory. Go's client opens a stream again only after this code.
+fn overloaded(method: Method, refusal: Exhausted) -> Status {
+    if method.is_stream() { Status { code: Code::Unavailable, ..refusal.into() } } else { refusal.into() }
+}
+
+impl From<Exhausted> for Status {
+    fn from(budget: Exhausted) -> Status {
+        match budget {
+            Exhausted::Requests => Status::TOO_MANY_REQUESTS,
+            // A change may have been executed when its response is refused, and this code tells clients so.
+            Exhausted::Responses => Status::fixed(
+                Code::Unavailable,
+                "this node holds too many large responses; try again later, or give the node more memory",
+            ),
+            Exhausted::Watchers => Status::fixed(
+                Code::ResourceExhausted,
+                "this node has too many watchers; spread them over the nodes, or give the node more memory",
+            ),
+        }
+    }
+}
+
 /// Takes the responses of a call. Sending waits until the client reads.
 pub(crate) struct Responses {
     outbox: Rc<RefCell<Outbox>>,
-    budgets: Arc<ResponseBudgets>,
-}
-
-/// The memory for the responses of a port.
-pub(super) struct ResponseBudgets {
-    /// For large responses that clients have not read.
-    pub(super) unread: Arc<Budget>,
-    /// For data that can be read again if there is no space to keep it.
-    pub(super) spare: Arc<Budget>,
+    memory: Arc<Memory>,
 }
 
 /// What a call sends in its next turn. Small responses are joined, so that they share a frame.
@@ -154,8 +181,7 @@ impl Outbox {
     /// Takes the beginning of `part`, up to the size of a turn.
     fn poll_put(&mut self, cx: &Context<'_>, part: &mut Bytes) -> Poll<()> {
         if self.bytes.is_empty() {
-            self.bytes =
-                if part.len() > TURN_BYTES { part.split_to(TURN_BYTES) } else { std::mem::take(part) };
+            self.bytes = part.split_to(part.len().min(TURN_BYTES));
         } else if self.bytes.len() + part.len() <= TURN_BYTES {
             let mut joined = BytesMut::from(std::mem::take(&mut self.bytes));
             joined.extend_from_slice(&std::mem::take(part));
@@ -178,16 +204,13 @@ impl Outbox {
 impl Responses {
     pub(crate) async fn send(&self, response: &impl Message) -> Result<(), Status> {
         let length = response.encoded_len();
+        let _share = match length > SMALL_BYTES {
+            true => Some(Box::pin(reserve(&self.memory.responses, length)).await?),
+            false => None,
+        };
         let mut framed = framing::prefix(length)?;
         framed.reserve(length);
         response.encode(&mut framed).expect("the buffer grows");
-        self.send_part(framed.freeze()).await
-    }
-
-    pub(crate) async fn send_encoded(&self, response: Vec<u8>) -> Result<(), Status> {
-        let mut framed = framing::prefix(response.len())?;
-        framed.extend_from_slice(&response);
-        drop(response);
         self.send_part(framed.freeze()).await
     }
 
@@ -198,27 +221,32 @@ impl Responses {
         self.send_part(framed.freeze()).await
     }
 
+    /// Sends a part of a response. The caller has a share of memory for it until this returns.
     pub(crate) async fn send_part(&self, mut part: Bytes) -> Result<(), Status> {
-        // Clients that do not read must not make small responses fail.
-        let mut waiting = (part.len() > TURN_BYTES).then(|| self.budgets.unread.share());
-        if let Some(waiting) = &mut waiting {
-            waiting.resize(part.len() - TURN_BYTES)?;
+        // The connection keeps the end for longer, and a slice would keep all of the part.
+        let mut end = Bytes::new();
+        if part.len() > 4 * TURN_BYTES {
+            end = Bytes::copy_from_slice(&part.split_off(part.len() - 2 * TURN_BYTES));
         }
-        while !part.is_empty() {
-            poll_fn(|cx| self.outbox.borrow_mut().poll_put(cx, &mut part)).await;
+        for mut part in [part, end] {
+            while !part.is_empty() {
+                poll_fn(|cx| self.outbox.borrow_mut().poll_put(cx, &mut part)).await;
+            }
         }
         Ok(())
     }
 
-    /// Returns a share of the budget of responses, for one that is being collected.
-    pub(crate) fn share(&self) -> Share {
-        self.budgets.unread.share()
+    /// Waits for the memory in which to read and send pages.
+    pub(crate) async fn reserve_for_pages(&self, bytes: usize) -> Result<Share, Status> {
+        reserve(&self.memory.pages, bytes).await
     }
+}
 
-    /// Returns a share of the memory for parts of a response that the call can also do without keeping.
-    pub(crate) fn spare_share(&self) -> Share {
-        self.budgets.spare.share()
+async fn reserve(budget: &Arc<Budget>, bytes: usize) -> Result<Share, Status> {
+    if bytes / 2 > budget.limit() {
+        return Err(budget.refusal().into());
     }
+    timeout(MEMORY_TIMEOUT, budget.reserve(bytes)).await.map_err(|_| budget.refusal().into())
 }
 
 /// A running call, as the stream of its responses in the framing of gRPC. It advances only while it is polled.
@@ -227,21 +255,30 @@ pub(super) struct Running {
     outbox: Rc<RefCell<Outbox>>,
     error: Option<Status>,
     meter: Meter,
+    backlog: Rc<Backlog>,
+    /// Held from one part until the next is asked for.
+    ticket: Option<Ticket>,
 }
 
 impl Running {
     pub(super) fn start(
-        budgets: Arc<ResponseBudgets>,
+        backlog: Rc<Backlog>,
         meter: Meter,
         work: impl FnOnce(Responses) -> LocalBoxFuture<'static, Result<(), Status>>,
     ) -> Running {
         let outbox = Rc::<RefCell<Outbox>>::default();
         Running {
-            work: Some(work(Responses { outbox: outbox.clone(), budgets })),
+            work: Some(work(Responses { outbox: outbox.clone(), memory: backlog.memory.clone() })),
             outbox,
             error: None,
             meter,
+            backlog,
+            ticket: None,
         }
+    }
+
+    pub(super) fn backlog(&self) -> &Backlog {
+        &self.backlog
     }
 }
 
@@ -255,8 +292,9 @@ impl Stream for Running {
         }
         // Only the work fills the outbox, so that needs no waker.
         let part = self.outbox.borrow_mut().take();
+        self.ticket = part.is_some().then(|| self.backlog.ticket());
         match part {
-            Some(part) => Poll::Ready(Some(Ok(part))),
+            Some(part) => Poll::Ready(Some(Ok(self.backlog.charge(part)))),
             None if self.work.is_some() => Poll::Pending,
             None => Poll::Ready(self.error.take().map(Err)),
         }

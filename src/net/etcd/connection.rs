@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem::discriminant;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,9 +21,9 @@ use thiserror::Error;
 use tokio::io::{AsyncWriteExt, Join};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::backlog::Backlog;
 use super::body::Body;
-use super::budget::Budget;
-use super::call::{Call, Requests, ResponseBudgets, Running, Service};
+use super::call::{Call, Requests, Running, Service};
 use super::corked::Corked;
 use super::incoming::Incoming;
 use super::metrics::{Meter, PortMetrics};
@@ -35,16 +36,10 @@ use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::{CLUSTER_VERSION, VERSION};
 use crate::net::LogLimiter;
+use crate::net::budget::Memory;
 use crate::net::listener::Accepted;
 use crate::net::tls::{PortTls, explain_handshake};
 use crate::net::transport;
-
-/// The memory for the requests of all connections, and that for large responses.
-const REQUEST_BYTES: usize = 256 << 20;
-const RESPONSE_BYTES: usize = 256 << 20;
-
-/// The memory in which long lists are kept, so that they need not be read twice.
-const SPARE_BYTES: usize = 64 << 20;
 
 /// How long a connection may stay without its first bytes, and one of HTTP/1 without its next request.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -67,8 +62,7 @@ pub(crate) struct EtcdPort {
     tls: Option<Arc<PortTls>>,
     handshake_timeout: Duration,
     max_request_bytes: usize,
-    requests: Arc<Budget>,
-    responses: Arc<ResponseBudgets>,
+    memory: Arc<Memory>,
     metrics: Arc<PortMetrics>,
     log: LogLimiter,
     started_at: Instant,
@@ -87,6 +81,7 @@ struct Peer {
     remote: Rc<str>,
     /// The common name of its verified certificate.
     common_name: Option<String>,
+    backlog: Rc<Backlog>,
 }
 
 /// Why a connection was refused, or has ended early.
@@ -109,6 +104,11 @@ pub(super) enum Fault {
     Silent(Duration),
     #[error("no request for {IDLE_TIMEOUT:?}; the client must connect again for its next one")]
     Idle,
+    #[error(
+        "the client does not read its responses, and other clients wait for their memory; check whether it runs, or \
+         give the node more memory"
+    )]
+    Stalled,
     /// The client or the network has ended it.
     #[error("{0}")]
     Lost(String),
@@ -130,21 +130,15 @@ impl EtcdPort {
         tls: Option<Arc<PortTls>>,
         handshake_timeout: Duration,
         max_request_bytes: usize,
+        memory: Arc<Memory>,
         metrics: Arc<PortMetrics>,
     ) -> Arc<EtcdPort> {
-        // A change may have been executed when its response is refused, and this code tells clients so.
-        let unread =
-            Status::fixed(Code::Unavailable, "this node holds too many large responses; try again later");
         Arc::new(EtcdPort {
             service,
             tls,
             handshake_timeout,
             max_request_bytes,
-            requests: Budget::new(REQUEST_BYTES, Status::TOO_MANY_REQUESTS),
-            responses: Arc::new(ResponseBudgets {
-                spare: Budget::new(SPARE_BYTES, unread.clone()),
-                unread: Budget::new(RESPONSE_BYTES, unread),
-            }),
+            memory,
             metrics,
             log: LogLimiter::default(),
             started_at: Instant::now(),
@@ -169,7 +163,10 @@ impl EtcdPort {
             opened = Box::pin(self.open(incoming, over_limit)) => opened,
         };
         match opened {
-            Ok((reader, writer, common_name)) => self.run(reader, writer, Peer { remote, common_name }).await,
+            Ok((reader, writer, common_name)) => {
+                let backlog = Rc::new(Backlog::new(self.memory.clone()));
+                self.run(reader, writer, Peer { remote, common_name, backlog }).await;
+            }
             Err(fault) => self.report(&remote, &fault, "refused a connection to the etcd port"),
         }
     }
@@ -227,6 +224,7 @@ impl EtcdPort {
             false => http1::serve(io, &respond, &self.stop).boxed_local(),
         };
         let mut streams = FuturesUnordered::new();
+        let mut stalled = pin!(peer.backlog.stalled());
         // A call gets as far as it can in the turn in which it arrives, and all responses of a turn are sent together.
         let ended = poll_fn(|cx| {
             loop {
@@ -242,7 +240,7 @@ impl EtcdPort {
             }
             match writer.poll_send(cx) {
                 Poll::Ready(Err(error)) => Poll::Ready(Err(Fault::Lost(error.to_string()))),
-                _ => Poll::Pending,
+                _ => stalled.as_mut().poll(cx).map(|()| Err(Fault::Stalled)),
             }
         })
         .await;
@@ -283,9 +281,7 @@ impl EtcdPort {
             return ready(json::object(200, &json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})));
         }
         health::respond(&self.service, &head).unwrap_or_else(|| match start(true) {
-            Ok((method, running)) => {
-                json::respond(method, running, self.responses.unread.share()).boxed_local()
-            }
+            Ok((method, running)) => json::respond(method, running).boxed_local(),
             Err(status) => ready(json::refuse(&status)),
         })
     }
@@ -312,13 +308,13 @@ impl EtcdPort {
         let credentials = Credentials { token, common_name: peer.common_name.clone() };
         let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
-        let requests = Requests::new(body, method, is_json, self.max_request_bytes, &self.requests)?;
+        let requests = Requests::new(body, method, is_json, self.max_request_bytes, &self.memory.requests)?;
         let call = |responses| Call { method, credentials, needs_leader, requests, responses };
         let work = |responses| {
             let work = self.service.clone().call(call(responses));
             self.clone().execute(work, method, time_limit, peer.remote.clone()).boxed_local()
         };
-        Ok((method, Running::start(self.responses.clone(), Meter::start(self.metrics.clone(), method), work)))
+        Ok((method, Running::start(peer.backlog.clone(), Meter::start(self.metrics.clone(), method), work)))
     }
 
     /// Runs a call until its time is over. A call that waits for other clients ends when the node stops.

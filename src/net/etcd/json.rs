@@ -8,63 +8,46 @@ use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 
 use super::body::Body;
-use super::budget::Share;
 use super::call::Running;
-use crate::logic::etcd::framing::Deframer;
 use crate::logic::etcd::method::Method;
-use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::status::Status;
+use crate::logic::etcd::transcode::Transcoder;
+use crate::net::budget::Share;
 
-/// The size limit of a response in protobuf. It is converted as a whole, which blocks the thread.
-const MAX_RESPONSE_BYTES: usize = 32 << 20;
+/// Converting more than this at once needs free memory. Less is no more than a record with its previous one.
+const LARGE_BYTES: usize = 4 << 20;
 
 /// The responses of a call.
 struct Messages {
-    method: Method,
     running: Running,
-    deframer: Deframer,
+    transcoder: Transcoder,
     share: Share,
 }
 
-/// Text that counts for the budget of responses until it has been written.
-struct Counted {
-    text: String,
-    _share: Share,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        self.text.as_bytes()
-    }
-}
-
 impl Messages {
+    /// Returns the next piece of text.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let too_large =
-            |_| Status::fixed(Code::ResourceExhausted, "the response exceeds 32 MiB; set a limit");
         loop {
-            if let Some(message) = self.deframer.pop().map_err(too_large)? {
-                self.share.resize(0)?;
-                let value = self.method.response_to_json(message);
-                let text = if self.method.is_stream() {
-                    format!("{{\"result\":{value}}}\n")
-                } else {
-                    value.to_string()
-                };
-                let mut share = self.share.another();
-                share.resize(text.len().saturating_sub(64 << 10))?;
-                return Ok(Some(Bytes::from_owner(Counted { text, _share: share })));
+            if let Some(text) = self.transcoder.pop()? {
+                self.share.set(self.transcoder.buffered());
+                return Ok(Some(self.running.backlog().charge(text.into())));
             }
-            self.share.resize(self.deframer.buffered())?;
+            match self.transcoder.buffered() {
+                // It is there as bytes, as values and as text.
+                bytes if bytes > LARGE_BYTES => self.share.resize(4 * bytes)?,
+                bytes => self.share.set(bytes),
+            }
             let Some(part) = self.running.next().await else { return Ok(None) };
-            self.deframer.push(&part?);
+            self.transcoder.push(&part?);
         }
     }
 }
 
-pub(super) async fn respond(method: Method, running: Running, share: Share) -> Response<Body> {
-    let mut messages = Messages { method, running, deframer: Deframer::grpc(MAX_RESPONSE_BYTES), share };
+pub(super) async fn respond(method: Method, running: Running) -> Response<Body> {
+    let share = running.backlog().memory.responses.share();
+    let mut messages = Messages { running, transcoder: Transcoder::new(method), share };
     let first = match messages.next().await {
-        Ok(Some(first)) if method.is_stream() => first,
+        Ok(Some(first)) if method.is_stream() || messages.transcoder.is_within_message() => first,
         Ok(only) => return response(200, Body::Whole(only.unwrap_or_default())),
         Err(status) if method.is_stream() => {
             return response(status.code.http(), Body::Whole(last_line(&status)));
@@ -75,6 +58,8 @@ pub(super) async fn respond(method: Method, running: Running, share: Share) -> R
         let mut messages = messages?;
         Some(match messages.next().await {
             Ok(line) => (line?, Some(messages)),
+            // No client can take the rest for a whole object.
+            Err(_) if messages.transcoder.is_within_message() => return None,
             Err(status) => (last_line(&status), None),
         })
     });

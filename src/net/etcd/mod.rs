@@ -1,14 +1,14 @@
 //! The port for clients of etcd: gRPC and JSON over HTTP.
 //!
-//! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `budget`: limits their memory.
+//! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `backlog`: unread responses.
 //! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its reading side.
 //!   `corked`: joins its writes. `http1`, `http2`: the two versions of HTTP. `stop`: ends connections in order.
 //! * `incoming`: the body of a request. `health`: the probes.
 //! * `grpc`, `json`: the two protocols. `body`: the body of a response. `metrics`: counts the calls.
 //! * `client`: the other direction, for the import from a real etcd.
 
+mod backlog;
 mod body;
-mod budget;
 mod call;
 mod client;
 mod connection;

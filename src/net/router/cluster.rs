@@ -84,6 +84,12 @@ impl Router {
         if let Announcement::Founded(map) = &*self.cluster.announcements.borrow() { map.level } else { FIRST }
     }
 
+    /// Waits until `check` returns a value. It is called whenever the cluster map, with its users, may have changed.
+    #[cfg(feature = "server")]
+    pub(crate) async fn wait_until<T>(&self, check: impl FnMut() -> Option<T>) -> T {
+        wait_until(&self.cluster.announced, check).await
+    }
+
     /// Sends the other founders the digest of this node; see [`Announcement::Founding`].
     pub fn announce_founders(&self, digest: u64) {
         self.announce(|latest| match latest {

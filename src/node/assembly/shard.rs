@@ -1,5 +1,6 @@
 //! Assembles the actors of one shard: applier, Raft peer, KV server and watch server under one supervisor.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use actix_supervision::{ActorSlot, Child, Place, Port, Strategy, Tree};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::shared::Shared;
+use super::shared::{LocalReplica, Shared};
 use crate::actors::cluster::admin::ShardPorts;
 use crate::actors::cluster::host::{UnknownReplicas, replica_name};
 use crate::actors::cluster::host_state::Presence;
@@ -24,6 +25,7 @@ use crate::actors::shard::snapshot_schedule::Schedule;
 use crate::actors::shard::snapshots::SnapshotIo;
 use crate::actors::shard::store_size::StoreSize;
 use crate::actors::shard::watch_server::{WatchServer, WatchServerSpec};
+use crate::logic::capacity::BUSY_SHARDS;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::raft::entry::Incarnation;
@@ -45,8 +47,8 @@ const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// each.
 const MAX_PENDING_REQUESTS: usize = 64 * 1024;
 
-/// The maximum size of these requests: 16 of the largest transactions.
-const MAX_PENDING_BYTES: usize = 256 << 20;
+/// The maximum size of these requests: from one to 16 of the largest transactions, depending on the memory.
+const PENDING_BYTES: RangeInclusive<usize> = 16 << 20..=256 << 20;
 
 /// The state of a shard on disk, read once per start. The applier starts first and takes the snapshot; the Raft peer
 /// starts next and takes the log.
@@ -118,6 +120,10 @@ impl Shard {
         let (peer, applier) = (self.peer.port(), self.applier.port());
         let (transfer, freeze) = (self.peer.port(), self.applier.port());
         ShardPorts { shard: self.config.shard, peer, applier, transfer, freeze }
+    }
+
+    pub(super) fn local_replica(&self) -> LocalReplica {
+        LocalReplica { peer: self.peer.port(), server: self.server.port(), watches: self.watches.port() }
     }
 
     /// Returns the port for alarms about other nodes.
@@ -199,18 +205,17 @@ impl Shard {
             .child(self.applier_child(replica.clone(), disk.clone()))
             .child(self.peer_child(replica.clone(), disk))
             .child(self.server_child(replica.clone()))
-            .child(self.watch_child(replica))
+            .child(self.watch_child())
     }
 
     /// The watch server has a supervisor of its own, which never gives up. So it restarts with the other actors of the
     /// replica, but they do not restart with it.
-    fn watch_child(&self, replica: Replica) -> Tree {
-        let counts = self.shared.host_state.watches(replica.shard);
+    fn watch_child(&self) -> Tree {
         let spec = WatchServerSpec {
-            replica,
-            applier: self.applier.port(),
-            counts,
+            is_mirror: false,
+            counts: self.shared.host_state.watches(self.config.shard),
             max_polls: MAX_PENDING_REQUESTS,
+            ..self.shared.watch_server(self.applier.port())
         };
         let server = Child::new("server", move |context| WatchServer::new(spec.clone(), context.generation));
         Tree::new("watch")
@@ -220,15 +225,17 @@ impl Shard {
 
     fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> Child<Applier> {
         let watches = self.watches.port();
+        let resident = self.shared.resident.clone();
         let timeout = settings::applier_timeout(&self.shared.config);
         Child::prepared("applier", move |_| {
             let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
+            let resident = StoreSize::new(resident.clone());
             async move {
                 let state = disk.read().await?;
                 let restored = restore_newest(&replica, &state).await?;
                 disk.state_bytes.store(restored.machine.stats().bytes, Ordering::Relaxed);
                 disk.put(state);
-                Ok::<_, String>(Applier::new(replica, restored).with_watches(watches))
+                Ok::<_, String>(Applier::new(replica, restored).with_watches(watches, resident))
             }
         })
         .start_timeout(timeout)
@@ -267,11 +274,13 @@ impl Shard {
 
     fn server_child(&self, replica: Replica) -> Child<KvServer> {
         let config = &self.shared.config;
+        let memory =
+            self.shared.memory.requests.limit() / u64::from(config.cluster.shards).min(BUSY_SHARDS) as usize;
         let spec = KvServerSpec {
             sharding: Sharding::new(config.cluster.shards),
             limits: settings::limits_of_shard(config, self.config.shard),
             max_pending_requests: MAX_PENDING_REQUESTS,
-            max_pending_bytes: MAX_PENDING_BYTES,
+            max_pending_bytes: memory.clamp(*PENDING_BYTES.start(), *PENDING_BYTES.end()),
             // The log adds a small overhead to each entry.
             max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
             timings: self.shared.timings.clone(),

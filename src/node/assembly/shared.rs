@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use actix_supervision::{ActorSlot, Registry};
+use actix_supervision::{ActorSlot, Port, Registry};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::actors::cluster::admin::PeerLinkFaults;
@@ -13,8 +13,12 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::observer::ObserverHandle;
+use crate::actors::shard::watch_server::WatchServerSpec;
+use crate::actors::shard::watching::{FeedMessage, FollowLeader, WatchMessage};
 use crate::logic::capacity::{Allowance, Stored};
 use crate::logic::ids::NodeId;
+use crate::messages::shard::ObservePeer;
+use crate::net::budget::Memory;
 use crate::net::etcd::EtcdMetrics;
 use crate::net::router::Router;
 use crate::net::transport::Transport;
@@ -53,13 +57,38 @@ pub(crate) struct Shared {
     pub allowance: Arc<dyn Fn(Stored) -> Allowance + Send + Sync>,
     /// The bytes in the stores of all shards.
     pub stored: Arc<AtomicU64>,
+    /// The same with their histories.
+    pub resident: Arc<AtomicU64>,
+    pub memory: Arc<Memory>,
     pub clock: NodeClock,
     pub observer: ObserverHandle,
     pub timings: Timings,
     pub etcd_metrics: EtcdMetrics,
 }
 
+/// The actors of a shard that an etcd port uses directly. They run only if the node has a replica.
+#[derive(Clone)]
+pub(crate) struct LocalReplica {
+    pub peer: Port<ObservePeer>,
+    pub server: Port<FollowLeader>,
+    pub watches: Port<WatchMessage>,
+}
+
 impl Shared {
+    /// Returns the settings of a watch server that has no clients other than subscribers, and no replica.
+    pub(crate) fn watch_server(&self, applier: Port<FeedMessage>) -> WatchServerSpec {
+        WatchServerSpec {
+            router: self.router.clone(),
+            clock: self.clock.clone(),
+            background: self.background.clone(),
+            memory: self.memory.clone(),
+            applier,
+            is_mirror: true,
+            counts: Arc::default(),
+            max_polls: 0,
+        }
+    }
+
     /// Stops the node with an error.
     pub(crate) fn fail(&self, code: u8, message: impl Into<String>) {
         // Only the first error counts. Nothing receives later ones.

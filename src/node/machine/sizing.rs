@@ -2,6 +2,7 @@
 //! how large the stores may become. [`capacity`](crate::logic::capacity) does the calculations.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -10,8 +11,9 @@ use super::resources::{DiskSpace, Resources};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::logic::capacity::{self, Allowance, CapacityPlan, Sizes, Stored};
+use crate::net::budget::Memory;
 use crate::net::listener::Slots;
-use crate::node::config::Config;
+use crate::node::config::{Config, settings};
 use crate::node::exit::{Failure, INTERNAL};
 use crate::storage::DiskFaults;
 
@@ -57,6 +59,13 @@ impl Sizing {
         let notes = notes(config, &plan, resources.open_files);
         set_sizes(config, plan.sizes);
         Ok(Sizing { notes, connections, plan, most_disk, disk_bytes, free_bytes: space.free, resources })
+    }
+
+    /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.
+    pub(crate) fn memory(&self, config: &Config, resident: Arc<AtomicU64>) -> Arc<Memory> {
+        let plan = self.plan;
+        let work = move || settings::bytes(plan.work_bytes(resident.load(Ordering::Relaxed)));
+        Memory::new(Arc::new(work), settings::bytes(config.etcd.max_request_bytes))
     }
 
     /// Returns a function that says how much a shard may use on this node. It updates the free disk space regularly,
@@ -137,7 +146,7 @@ fn notes(config: &Config, plan: &CapacityPlan, open_files: u64) -> Vec<String> {
     let connections = (allowed < if is_default { FEW_CONNECTIONS } else { wanted }).then(|| {
         format!(
             "accepts only {allowed} connections instead of limits.max_connections = {wanted}, because its process may \
-             open only {open_files} files; raise that limit (ulimit -Hn)"
+             open only {open_files} files, or has too little memory; raise that limit (ulimit -Hn), or give it more memory"
         )
     });
     connections.into_iter().collect()
@@ -145,12 +154,9 @@ fn notes(config: &Config, plan: &CapacityPlan, open_files: u64) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use super::*;
     use crate::logic::capacity::Bound;
     use crate::logic::ids::{NodeId, ShardId};
-    use crate::node::config::settings;
 
     const MIB: u64 = 1 << 20;
 

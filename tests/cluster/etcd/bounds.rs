@@ -154,10 +154,10 @@ async fn floods_of_streams_are_refused_in_bounded_memory() {
 
 #[tokio::test]
 async fn unfinished_requests_are_refused_when_they_have_used_up_their_memory() {
-    let (_cluster, etcd, _port) = single_node("").await;
+    let (_cluster, etcd, _port) = single_node("[node]\nmax_memory_bytes = \"4GiB\"").await;
     let unfinished = Bytes::from(frame(&vec![0; 1_500_000])).slice(..1_500_000);
     let grpc = etcd.with_header("content-type", "application/grpc");
-    // 256 MiB are enough for 178 of them.
+    // This node has about 130 MiB for requests.
     let mut calls: FuturesUnordered<_> =
         (0..200).map(|_| grpc.post_unfinished(RANGE, unfinished.clone())).collect();
     let refusal = calls.next().await.expect("a call").expect("a response");

@@ -3,11 +3,13 @@
 use bytes::Bytes;
 
 use super::history::Past;
-use super::journal::{Change, State};
+use super::journal::{Change, Journal, State};
 use super::key::is_reserved;
 use super::limits::caps;
-use super::op::{Changes, Event, KvError, OpResult, Record};
+use super::machine::Machine;
+use super::op::{Changes, Event, KvError, OpResult, Outcome, Record, Reply, Revision};
 use super::select::Source;
+use super::snapshot::Frozen;
 
 /// The number of changes that one read looks at. It takes about a millisecond.
 const MAX_EXAMINED: usize = 16_384;
@@ -15,9 +17,70 @@ const MAX_EXAMINED: usize = 16_384;
 /// The approximate size of an event on the wire without its keys and values, in bytes.
 const EVENT_OVERHEAD: u64 = 64;
 
+/// A place in the journal: a revision, and the number of changes of the next one. These are the `after` and the `skip`
+/// of a read from there.
+pub type Position = (Revision, u64);
+
+/// A read of changes for watchers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Excerpt {
+    /// The range, and where to begin.
+    pub changes: Changes,
+    /// Set if a search of the journal has found a change of the range at the start of the read.
+    pub found: Option<Found>,
+}
+
+/// Where a search of the journal has found the last change of a range, so that a read need not look further.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Found {
+    /// The position of that change.
+    pub last: Position,
+    /// The revision up to which the search has looked.
+    pub upto: Revision,
+}
+
+impl Found {
+    /// The search has stopped before the last change.
+    pub const MANY: Found = Found { last: (Revision::MAX, u64::MAX), upto: Revision::MAX };
+}
+
+impl Excerpt {
+    /// Returns the number of changes that the read looks at, at most.
+    pub fn effort(&self, journal: &Journal) -> usize {
+        let place = |(after, skip): Position| journal.position_after(after).saturating_add(skip as usize);
+        let end = place(self.found.unwrap_or(Found::MANY).last).min(journal.changes.len());
+        end.saturating_sub(place((self.changes.after, self.changes.skip))).min(MAX_EXAMINED)
+    }
+}
+
+impl Machine {
+    /// Reads changes, like [`read`](Self::read).
+    #[doc(hidden)]
+    pub fn excerpt(&self, excerpt: &Excerpt) -> Outcome {
+        if self.last_load.is_closed() { Err(KvError::Loading) } else { self.source().excerpt(excerpt) }
+    }
+}
+
+impl Frozen {
+    /// Returns the journal of the copy.
+    pub(crate) fn journal(&self) -> &Journal {
+        self.source().history.journal()
+    }
+
+    /// Reads changes from the copy.
+    pub(crate) fn excerpt(&self, excerpt: &Excerpt) -> Outcome {
+        self.source().excerpt(excerpt)
+    }
+}
+
 impl<'a> Source<'a> {
+    pub(super) fn excerpt(self, Excerpt { changes, found }: &Excerpt) -> Outcome {
+        let result = self.changes(changes, found.unwrap_or(Found::MANY))?;
+        Ok(Reply { revision: self.history.journal().revision(), result })
+    }
+
     /// Returns the events of whole revisions up to the limits, or a part of the first one if that exceeds them.
-    pub(super) fn changes(self, request: &Changes) -> Result<OpResult, KvError> {
+    pub(super) fn changes(self, request: &Changes, found: Found) -> Result<OpResult, KvError> {
         let Changes { after, skip, previous, max_bytes, .. } = *request;
         let journal = self.history.journal();
         if after < journal.floor() && !mutant!(HidesCompaction) {
@@ -39,6 +102,9 @@ impl<'a> Source<'a> {
         for (examined, change) in journal.from(first + skipped).enumerate() {
             if change.revision > revision {
                 (revision, passed, earlier) = (change.revision, 0, events.len());
+            }
+            if (revision - 1, passed as u64) > found.last {
+                return Ok(OpResult::Changes { events, upto: found.upto.min(journal.revision()), skip: 0 });
             }
             if bytes >= budget || examined >= MAX_EXAMINED {
                 if revision > after + 1 {

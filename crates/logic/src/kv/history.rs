@@ -167,7 +167,7 @@ impl History {
     }
 
     /// Forgets the oldest revisions as long as a condition holds for the next one and the size of the history.
-    fn forget_while(&mut self, is_unwanted: impl Fn(Revision, u64) -> bool) {
+    pub(super) fn forget_while(&mut self, is_unwanted: impl Fn(Revision, u64) -> bool) {
         let mut forgotten = 0;
         for change in &self.journal.changes {
             if change.revision > self.journal.floor {

@@ -55,6 +55,7 @@ mod lease;
 pub mod limits;
 mod load;
 pub mod machine;
+mod mirror;
 pub mod op;
 mod query;
 mod read;
@@ -68,11 +69,15 @@ pub mod snapshot;
 pub mod state_hash;
 mod tree;
 
+#[doc(hidden)]
+pub use changes::{Excerpt, Found, Position};
 pub use journal::Journal;
 pub use key::quoted;
 pub use limits::Limits;
 pub(crate) use load::CLOSED_AT_START;
 pub use machine::{HeldLock, Machine, Stats};
+#[doc(hidden)]
+pub use mirror::Mirror;
 #[doc(hidden)]
 pub use seed::{Seed, SeedSession};
 pub use slot::Sharding;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
+use super::changes::Found;
 use super::history::Past;
 use super::key::Key;
 use super::lease::Lease;
@@ -57,7 +58,7 @@ impl Machine {
                 Err(Stop::Rejected(error)) => Err(error),
                 Err(Stop::TooLong) => return None,
             },
-            Op::Changes(changes) => self.source().changes(changes),
+            Op::Changes(changes) => self.source().changes(changes, Found::MANY),
             Op::Lease { lease, keys } => Ok(self.read_lease(*lease, keys.as_deref())),
             Op::Leases { after } => Ok(list_leases(self.leases.table(), self.time_ms, *after)),
             Op::LoadStatus => Ok(OpResult::LoadStatus(Box::new(self.load_status()))),

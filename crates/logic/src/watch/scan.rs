@@ -1,34 +1,53 @@
 //! A group of polls that moves through the journal together.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::index::Index;
-use crate::kv::Journal;
 use crate::kv::op::{Changes, Revision};
+use crate::kv::{Found, Journal, Position};
 
-/// A place in the journal: a revision, and the number of changes of the next one. These are the `after` and the `skip`
-/// of a read from there.
-pub(super) type Position = (Revision, u64);
+/// A poll leaves its scan with this many changes. Its read finds the others at little cost for each, whereas a scan
+/// that many such polls stayed in would delay all others.
+const MANY: usize = 256;
 
-/// Polls, and the position up to which no change matches any of them.
+/// Polls, and the position up to which their changes are known.
 #[derive(Default)]
 pub(super) struct Scan {
     pub(super) position: Position,
     ids: BTreeSet<u64>,
     index: Index,
+    /// The polls that have changes. They stay until the scan has passed the whole revision of the last one.
+    matches: BTreeMap<u64, Matches>,
 }
+
+#[derive(Clone, Copy)]
+struct Matches {
+    first: Position,
+    last: Position,
+    count: usize,
+}
+
+/// A poll that has left its scan, with the start of its read.
+pub(super) type Left = (u64, Position, Option<Found>);
 
 impl Scan {
     pub(super) fn is_empty(&self) -> bool {
         self.ids.is_empty()
     }
 
-    pub(super) fn contains(&self, id: u64) -> bool {
-        self.ids.contains(&id)
-    }
-
     pub(super) fn ids(&self) -> impl Iterator<Item = u64> {
         self.ids.iter().copied()
+    }
+
+    /// Returns the revision up to which a poll has no changes; `None` if it is not in this scan.
+    pub(super) fn passed(&self, id: u64) -> Option<Revision> {
+        self.ids.contains(&id).then(|| self.matches.get(&id).map_or(self.position.0, |found| found.first.0))
+    }
+
+    /// Returns the revision up to which no poll has changes; `None` without polls.
+    pub(super) fn passed_by_all(&self) -> Option<Revision> {
+        let firsts = self.matches.values().map(|found| found.first.0);
+        (!self.is_empty()).then(|| firsts.fold(self.position.0, Revision::min))
     }
 
     pub(super) fn insert(&mut self, id: u64, changes: &Changes) {
@@ -36,55 +55,75 @@ impl Scan {
         self.index.insert(id, &changes.start, &changes.end);
     }
 
-    /// Removes a poll. Returns whether it was in this scan.
-    pub(super) fn remove(&mut self, id: u64, changes: &Changes) -> bool {
-        let was_here = self.ids.remove(&id);
-        if was_here {
+    /// Takes the polls of a scan that has reached this one.
+    pub(super) fn absorb<'a>(&mut self, other: Scan, request: impl Fn(u64) -> &'a Changes) {
+        other.ids().for_each(|id| self.insert(id, request(id)));
+        self.matches.extend(other.matches);
+    }
+
+    /// Removes a poll, if it is in this scan.
+    pub(super) fn remove(&mut self, id: u64, changes: &Changes) {
+        if self.ids.remove(&id) {
             self.index.remove(id, &changes.start, &changes.end);
+            self.matches.remove(&id);
         }
-        was_here
     }
 
     /// Moves towards `target` through a journal that has the changes after the position, until the budget is spent.
-    /// Removes the polls that match, and returns each with the position of its first change. `request` returns the
-    /// request of a poll.
+    /// Removes the polls that have changes, and returns them. `request` returns the request of a poll.
     pub(super) fn advance<'a>(
         &mut self,
         journal: &Journal,
         target: Position,
         budget: &mut usize,
         request: impl Fn(u64) -> &'a Changes,
-    ) -> Vec<(u64, Position)> {
-        let (mut matched, mut covering) = (Vec::new(), Vec::new());
-        for (revision, key) in journal.keys_after(self.position.0, self.position.1 as usize) {
+    ) -> Vec<Left> {
+        let (mut left, mut covering) = (Vec::new(), Vec::new());
+        let mut keys = journal.keys_after(self.position.0, self.position.1 as usize);
+        loop {
+            let Some((revision, key)) = keys.next() else {
+                self.position = (journal.revision(), 0);
+                break;
+            };
             self.position = self.position.max((revision - 1, 0));
             if self.position >= target || *budget == 0 || self.is_empty() {
-                return matched;
+                break;
             }
             if let Some(key) = key {
                 self.index.find(key, &mut covering);
             }
             *budget = budget.saturating_sub(1 + covering.len());
+            let here = self.position;
             for id in covering.drain(..).filter(|id| request(*id).after < revision) {
-                self.remove(id, request(id));
-                matched.push((id, self.position));
+                let found = self.matches.entry(id).or_insert(Matches { first: here, last: here, count: 0 });
+                (found.last, found.count) = (here, found.count + 1);
+                if found.count == MANY {
+                    left.push((id, found.first, Some(Found::MANY)));
+                    self.remove(id, request(id));
+                }
             }
             self.position.1 += 1;
         }
-        self.position = (journal.revision(), 0);
-        matched
+        let upto = self.position.0;
+        let complete: Vec<_> = self.matches.extract_if(.., |_, found| found.last.0 < upto).collect();
+        for (id, Matches { first, last, .. }) in complete {
+            self.remove(id, request(id));
+            left.push((id, first, Some(Found { last, upto })));
+        }
+        left
     }
 
-    /// Moves to a revision without seeing the changes before it. Removes the polls that may need them, and returns each
-    /// with the position that it has reached.
+    /// Moves to a revision without seeing the changes before it. Removes the polls that may need them, and returns
+    /// them.
     pub(super) fn jump_to<'a>(
         &mut self,
         revision: Revision,
         request: impl Fn(u64) -> &'a Changes,
-    ) -> Vec<(u64, Position)> {
+    ) -> Vec<Left> {
         let earlier = self.ids().filter(|id| request(*id).after < revision);
-        let left: Vec<_> = earlier.map(|id| (id, self.position.max((request(id).after, 0)))).collect();
-        for (id, _) in &left {
+        let start = |id| (self.passed(id).expect("it is in this scan").max(request(id).after), 0);
+        let left: Vec<Left> = earlier.map(|id| (id, start(id), None)).collect();
+        for (id, ..) in &left {
             self.remove(*id, request(*id));
         }
         self.position = (revision, 0);

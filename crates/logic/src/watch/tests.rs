@@ -6,23 +6,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use super::copies::{GRACE, LONGEST};
 use super::index::Index;
 use super::*;
 use crate::ids::ShardId;
 use crate::kv::Machine;
-use crate::kv::op::{Command, Event, KvError, LogCommand, Op, OpResult, Range};
+use crate::kv::op::{Command, Event, KvError, LogCommand, Op, OpResult, Range, Txn};
 
 const LATER: Duration = Duration::from_secs(3600);
 
 /// A store, and polls whose callers are numbers.
-struct Rig {
-    machine: Machine,
-    watchers: Watchers<usize>,
+pub(super) struct Rig<T = usize> {
+    pub(super) machine: Machine,
+    pub(super) watchers: Watchers<T>,
+    pub(super) copies: Copies,
 }
 
-impl Rig {
-    fn new() -> Rig {
-        let mut rig = Rig { machine: Machine::new(ShardId(1)), watchers: Watchers::default() };
+impl<T> Rig<T> {
+    pub(super) fn new() -> Rig<T> {
+        let mut rig = Rig {
+            machine: Machine::new(ShardId(1)),
+            watchers: Watchers::default(),
+            copies: Copies::default(),
+        };
         rig.apply(Command::LimitHistory { bytes: u64::MAX });
         rig
     }
@@ -32,30 +38,35 @@ impl Rig {
         self.machine.apply(index, LogCommand::new(0, None, command)).expect("the command is valid");
     }
 
-    fn apply(&mut self, command: Command) {
+    pub(super) fn apply(&mut self, command: Command) {
+        if matches!(command, Command::Compact { .. }) {
+            self.copies.push(self.machine.freeze(), 0, Duration::ZERO);
+        }
         self.apply_unseen(command);
-        self.watchers.follow(self.machine.journal().clone(), Duration::ZERO);
+        self.watchers.follow(self.machine.journal().clone());
     }
 
-    fn put(&mut self, key: &str) {
+    pub(super) fn put(&mut self, key: &str) {
         self.apply(Command::Do(Op::put(key, "v")));
     }
 
-    fn revision(&self) -> Revision {
+    pub(super) fn revision(&self) -> Revision {
         self.machine.stats().revision
     }
 
-    fn watch(&mut self, prefix: &str, after: Revision, caller: usize) {
-        self.watchers.add(Changes::of(&Range::prefix(prefix), after), LATER, caller);
+    fn watch(&mut self, prefix: &str, after: Revision, caller: T) {
+        self.watchers.add(Changes::of(&Range::prefix(prefix), after), Some(LATER), caller);
     }
 
     /// Matches all changes, and returns the number of steps.
     fn settle(&mut self) -> usize {
-        std::iter::from_fn(|| self.watchers.has_work().then(|| self.watchers.step())).count()
+        std::iter::from_fn(|| self.watchers.has_work().then(|| self.watchers.step(&self.copies))).count()
     }
 
-    fn read(&self, changes: &Changes) -> Result<(Vec<Event>, Position), KvError> {
-        match self.machine.read(&Op::Changes(Box::new(changes.clone())))?.result {
+    /// Reads from a copy if there is one, as the watch server does for a watcher that was there first.
+    pub(super) fn read(&self, read: &Excerpt) -> Result<(Vec<Event>, Position), KvError> {
+        let copied = self.copies.find(read.changes.after, 0).and_then(|copy| self.copies.read(copy, read));
+        match copied.unwrap_or_else(|| self.machine.excerpt(read))?.result {
             OpResult::Changes { events, upto, skip } => Ok((events, (upto, skip))),
             other => panic!("{other:?}"),
         }
@@ -68,7 +79,7 @@ impl Rig {
 
 #[test]
 fn identical_polls_share_a_read_that_begins_at_their_change() {
-    let mut rig = Rig::new();
+    let mut rig = <Rig>::new();
     for caller in 0..3 {
         rig.watch("a", rig.revision(), caller);
         rig.put("other");
@@ -77,55 +88,104 @@ fn identical_polls_share_a_read_that_begins_at_their_change() {
     rig.put("a1");
     rig.settle();
     let reads: Vec<_> =
-        rig.watchers.take_reads().map(|(changes, callers)| (changes.after, callers)).collect();
+        rig.watchers.take_reads().map(|(read, callers)| (read.changes.after, callers)).collect();
     assert_eq!(reads, [(rig.revision() - 1, vec![0, 1, 2])]);
     assert_eq!(rig.uptos(), [rig.revision()]);
 }
 
 #[test]
 fn a_large_revision_is_matched_in_slices_and_a_poll_that_arrives_meanwhile_sees_all_of_it() {
-    let mut rig = Rig::new();
+    let mut rig = <Rig>::new();
     (0..3 * SLICE).for_each(|number| rig.put(&format!("k{number:05}")));
     rig.settle();
     let before = rig.revision();
     rig.watch("other", before, 0);
     rig.apply(Command::Do(Op::delete_prefix("k")));
-    rig.watchers.step();
+    rig.watchers.step(&rig.copies);
     assert_eq!(rig.watchers.front.position, (before, SLICE as u64));
     rig.watch("k00000", before, 1);
     rig.watch("k06000", before, 2);
     assert!(rig.settle() >= 2);
-    let reads: Vec<_> = rig.watchers.take_reads().map(|(changes, callers)| (changes.skip, callers)).collect();
+    let reads: Vec<_> =
+        rig.watchers.take_reads().map(|(read, callers)| (read.changes.skip, callers)).collect();
     assert_eq!(reads, [(0, vec![1]), (6000, vec![2])]);
     assert_eq!(rig.uptos(), [before + 1]);
 }
 
 #[test]
 fn compaction_does_not_cancel_a_poll_that_waits_or_is_on_its_way() {
-    let mut rig = Rig::new();
+    let mut rig = <Rig>::new();
     let start = rig.revision();
     rig.watch("idle", start, 0);
     (0..5).for_each(|_| rig.put("other"));
     rig.apply(Command::Compact { below: rig.revision() });
-    assert!(rig.watchers.take_outdated(GRACE / 2).is_empty());
+    assert!(rig.copies.take_unused(GRACE / 2, || Revision::MAX).is_empty());
     rig.watch("idle", start, 1);
-    assert!(rig.watchers.take_outdated(LATER).is_empty(), "both polls need the older journal");
+    assert!(
+        rig.copies.take_unused(GRACE, || rig.watchers.needed()).is_empty(),
+        "both polls need the older journal"
+    );
     rig.settle();
-    assert_eq!(rig.watchers.take_outdated(LATER).len(), 1);
+    assert_eq!(rig.copies.take_unused(GRACE, || rig.watchers.needed()).len(), 1);
     assert_eq!(rig.watchers.take_reads().count(), 0);
     assert_eq!(rig.uptos(), [start + 5; 2]);
 }
 
 #[test]
+fn a_copy_serves_only_earlier_watchers_and_only_within_its_limits() {
+    let mut rig = <Rig>::new();
+    let start = rig.revision();
+    for _ in 0..3 {
+        rig.put("a");
+        rig.put("a");
+        rig.apply(Command::Compact { below: rig.revision() });
+    }
+    assert_eq!([0, 1, 3].map(|first| rig.copies.find(start, first)), [Some(0), None, None]);
+    assert_eq!([2, 5, 6].map(|later| rig.copies.find(start + later, 0)), [Some(1), Some(2), None]);
+    assert_eq!(rig.copies.take_unused(GRACE, || start + 3).len(), 1);
+    assert!(rig.copies.take_costly(100, 100).is_empty());
+    assert_eq!(rig.copies.take_unused(LONGEST, || start).len(), 2);
+    rig.apply(Command::Compact { below: rig.revision() });
+    assert_eq!((rig.copies.take_costly(101, 100).len(), rig.copies.next()), (1, 4));
+}
+
+#[test]
+fn a_change_costs_the_same_beside_any_number_of_idle_polls_and_each_read_looks_only_at_its_changes() {
+    const KEYS: usize = 100_000;
+    let mut rig = <Rig>::new();
+    let key = |number| format!("k{number:06}");
+    for first in (0..KEYS).step_by(1000) {
+        let then = (first..first + 1000).map(|number| Op::put(key(number), "v")).collect();
+        rig.apply(Command::Txn(Txn { then, ..Txn::default() }));
+    }
+    rig.settle();
+    for number in 0..KEYS {
+        rig.watchers.add(Changes::of(&Range::version_of(&key(number).into()), rig.revision()), None, number);
+    }
+    rig.put("other");
+    assert_eq!((rig.settle(), rig.watchers.take_reads().count()), (1, 0));
+    rig.apply(Command::Do(Op::delete_prefix("k")));
+    rig.settle();
+    let reads: Vec<_> = rig.watchers.take_reads().collect();
+    assert_eq!(reads.len(), KEYS);
+    for (read, _) in &reads {
+        assert!(read.effort(rig.machine.journal()) <= 1);
+        let (events, position) = rig.read(read).expect("nothing is compacted");
+        assert_eq!((events.len(), position), (1, (rig.revision(), 0)));
+    }
+}
+
+#[test]
 fn a_poll_fails_if_a_snapshot_has_skipped_changes_after_its_cursor() {
-    let mut rig = Rig::new();
+    let mut rig = <Rig>::new();
     let start = rig.revision();
     rig.watch("a", start, 0);
     rig.watch("a", start + 2, 1);
     for key in ["a", "other", "other"] {
         rig.apply_unseen(Command::Do(Op::put(key, "v")));
     }
-    rig.apply(Command::Compact { below: start + 3 });
+    rig.apply_unseen(Command::Compact { below: start + 3 });
+    rig.watchers.follow(rig.machine.journal().clone());
     rig.settle();
     let reads: Vec<_> = rig.watchers.take_reads().collect();
     let [(changes, callers)] = &reads[..] else { panic!("{reads:?}") };
@@ -136,7 +196,7 @@ fn a_poll_fails_if_a_snapshot_has_skipped_changes_after_its_cursor() {
 
 #[test]
 fn polls_end_at_their_deadline_or_when_their_cursor_nears_the_end_of_the_history() {
-    let mut rig = Rig::new();
+    let mut rig = <Rig>::new();
     for caller in 0..10 {
         rig.watch("idle", rig.revision(), caller);
         rig.put("other");
@@ -175,7 +235,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn bounds() -> impl Strategy<Value = (Bytes, Bytes)> {
+pub(super) fn bounds() -> impl Strategy<Value = (Bytes, Bytes)> {
     let one_key = "[a-c]{1,2}".prop_map(|key| (key.clone(), key + "\0"));
     prop_oneof![one_key, ("[a-c]{0,2}", "[a-c]{0,2}")].prop_map(|(start, end)| (start.into(), end.into()))
 }
@@ -202,11 +262,11 @@ fn execute(rig: &mut Rig, followers: &mut [Follower], step: Step) {
             let (newest, watchers) = ((rig.revision(), 0), &mut rig.watchers);
             let (mut front, mut arrived) =
                 (std::mem::take(&mut watchers.front), std::mem::take(&mut watchers.arrived));
-            watchers.advance(&mut front, newest, budget);
-            watchers.advance(&mut arrived, front.position, budget);
+            watchers.advance(&mut front, newest, budget, &rig.copies);
+            watchers.advance(&mut arrived, front.position, budget, &rig.copies);
             (watchers.front, watchers.arrived) = (front, arrived);
         }
-        Step::Match => rig.watchers.step(),
+        Step::Match => rig.watchers.step(&rig.copies),
         Step::Read => {
             for (changes, callers) in rig.watchers.take_reads() {
                 let (events, position) = rig.read(&changes).expect("nothing is compacted");
@@ -220,7 +280,7 @@ fn execute(rig: &mut Rig, followers: &mut [Follower], step: Step) {
         }
         Step::Poll(caller) => {
             if !std::mem::replace(&mut followers[caller].is_waiting, true) {
-                rig.watchers.add(followers[caller].next.clone(), LATER, caller);
+                rig.watchers.add(followers[caller].next.clone(), Some(LATER), caller);
             }
         }
     }
@@ -232,7 +292,7 @@ proptest! {
         watches in prop::collection::vec((bounds(), 0..6_u64, prop_oneof![Just(0), Just(100)]), 4),
         steps in prop::collection::vec(step(), 0..120),
     ) {
-        let mut rig = Rig::new();
+        let mut rig = <Rig>::new();
         let first = |((start, end), after, max_bytes)| Changes { start, end, after, max_bytes, ..Changes::default() };
         let first: Vec<Changes> = watches.into_iter().map(first).collect();
         let follower = |next: &Changes| Follower { next: next.clone(), is_waiting: false, events: Vec::new() };
@@ -243,7 +303,7 @@ proptest! {
             round.for_each(|step| execute(&mut rig, &mut followers, step));
         }
         for (first, follower) in first.into_iter().zip(followers) {
-            let (all, _) = rig.read(&Changes { max_bytes: 0, ..first }).expect("nothing is compacted");
+            let (all, _) = rig.read(&Excerpt { changes: Changes { max_bytes: 0, ..first }, found: None }).expect("nothing is compacted");
             prop_assert_eq!(follower.events, all);
         }
     }

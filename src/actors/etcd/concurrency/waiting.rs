@@ -108,7 +108,7 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if let Some(claim) = self.claim.take() {
             let gateway = self.client.gateway;
-            gateway.monitor.detach(Box::pin(self.queue.clone().leave(claim, gateway.clean_ups.begin())));
+            gateway.detach(Box::pin(self.queue.clone().leave(claim, gateway.clean_ups.begin())));
         }
     }
 }

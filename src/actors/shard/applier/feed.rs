@@ -3,12 +3,18 @@
 use actix::prelude::*;
 use actix_supervision::Port;
 
-use super::{ANSWER_OVERHEAD, ANSWER_SLICE, Applier, SEARCH_OVERHEAD};
+use super::{ANSWER_OVERHEAD, ANSWER_SLICE, Applier};
+use crate::actors::shard::store_size::StoreSize;
 use crate::actors::shard::watching::{FeedMessage, WatchMessage};
-use crate::logic::kv::op::{Changes, Command, Op, Outcome, Revision};
+use crate::logic::kv::Excerpt;
+use crate::logic::kv::op::{Command, Outcome, Revision};
 
 /// What each change that a read may look at counts for in a slice of answers, in bytes.
 const CHANGE_OVERHEAD: usize = 16;
+
+/// The approximate memory that an entry adds beside its bytes, and that a copy of the store needs for what changes next.
+const ENTRY_BYTES: u64 = 256;
+const COPY_BYTES: u64 = 8 << 10;
 
 /// The connection to the watch server.
 #[derive(Default)]
@@ -17,40 +23,55 @@ pub(super) struct Feed {
     is_wanted: bool,
     /// The floor and the revision of the last journal that was sent.
     sent: Option<(Revision, Revision)>,
+    /// The approximate memory that all entries so far have added.
+    written: u64,
+    /// The size of the store with its history, for the memory plan of the node.
+    resident: Option<StoreSize>,
 }
 
 impl Applier {
-    /// Sets the watch server of the replica.
-    pub(crate) fn with_watches(mut self, server: Port<WatchMessage>) -> Self {
+    /// Sets the watch server of the replica, and the counter of its memory.
+    pub(crate) fn with_watches(mut self, server: Port<WatchMessage>, resident: StoreSize) -> Self {
         self.feed.server = Some(server);
+        self.feed.resident = Some(resident);
         self
     }
 
     /// Sends the journal, if it is wanted and has changed.
     pub(super) fn send_journal(&mut self) {
-        let Feed { server: Some(server), is_wanted: true, sent } = &mut self.feed else { return };
+        if let Some(resident) = &self.feed.resident {
+            let stats = self.state.machine.stats();
+            resident.set(stats.bytes + stats.history_bytes);
+        }
+        let Feed { server: Some(server), is_wanted: true, sent, written, .. } = &mut self.feed else {
+            return;
+        };
         let journal = self.state.machine.journal();
         let span = (journal.floor(), journal.revision());
         if sent.replace(span) != Some(span) {
-            let _ = server.tell(WatchMessage::Journal(journal.clone()));
+            let _ = server.tell(WatchMessage::Journal { journal: journal.clone(), written: *written });
         }
     }
 
-    /// Sends the journal before a command shortens it. Otherwise the watch server could not tell that the changes
-    /// since the last one are of no interest to its polls.
-    pub(super) fn send_journal_before(&mut self, command: &Command) {
-        if matches!(command, Command::Compact { .. } | Command::LimitHistory { .. }) {
+    /// Notes a command of this size before it is applied. If it shortens the history, the watch server gets a copy of
+    /// the store, for the watchers that have not read the last changes yet.
+    pub(super) fn announce(&mut self, command: &Command, bytes: usize) {
+        self.feed.written += bytes as u64 + ENTRY_BYTES;
+        if self.feed.is_wanted && matches!(command, Command::Compact { .. } | Command::LimitHistory { .. }) {
             self.send_journal();
+            self.feed.written += COPY_BYTES;
+            if let Some(server) = &self.feed.server {
+                let _ = server.tell(WatchMessage::Compacting(Box::new(self.state.machine.freeze())));
+            }
         }
     }
 
     /// Executes the first reads, up to a slice of answers.
-    fn read_changes(&self, reads: Vec<Changes>) -> Vec<Outcome> {
+    fn read_changes(&self, reads: Vec<Excerpt>) -> Vec<Outcome> {
         let (machine, mut outcomes, mut bytes) = (&self.state.machine, Vec::new(), 0);
-        for changes in reads {
-            let (later, _) = machine.journal().keys_after(changes.after, 0).size_hint();
-            let outcome = machine.read(&Op::Changes(Box::new(changes)));
-            bytes += (later * CHANGE_OVERHEAD).min(4 * SEARCH_OVERHEAD);
+        for excerpt in reads {
+            let outcome = machine.excerpt(&excerpt);
+            bytes += excerpt.effort(machine.journal()) * CHANGE_OVERHEAD;
             bytes +=
                 outcome.as_ref().map_or(0, |it| ANSWER_OVERHEAD * it.result.parts() + it.result.payload());
             outcomes.push(outcome);

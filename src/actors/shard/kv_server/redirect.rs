@@ -3,8 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use actix::Handler;
+
 use super::KvServer;
 use crate::actors::common::caller::Caller;
+use crate::actors::shard::watching::FollowLeader;
 use crate::messages::client::ServerError;
 
 /// How long a request waits for the result of an election, which usually takes less. After that, clients look for the
@@ -60,6 +63,16 @@ impl KvServer {
         let now = self.replica.clock.now();
         while let Some((_, caller)) = self.redirects.waiting.pop_front_if(|(due, _)| *due <= now) {
             caller.answer(Err(ServerError::NotLeader { leader: None }));
+        }
+    }
+}
+
+impl Handler<FollowLeader> for KvServer {
+    type Result = ();
+
+    fn handle(&mut self, FollowLeader(follower): FollowLeader, _: &mut Self::Context) {
+        if follower.send(self.leadership).is_ok() {
+            self.followers.push(follower);
         }
     }
 }

@@ -90,12 +90,15 @@ impl Frozen {
     /// # Errors
     /// If the history does not have its revision.
     pub fn select(&self, select: &Select) -> Outcome {
-        let source = Source { rows: &self.rows, history: &self.history, time_ms: self.time_ms };
-        match source.select(select, u64::MAX) {
+        match self.source().select(select, u64::MAX) {
             Ok((result, _)) => Ok(Reply { revision: self.revision, result }),
             Err(Stop::Rejected(error)) => Err(error),
             Err(Stop::TooLong) => unreachable!("no read takes that long"),
         }
+    }
+
+    pub(in crate::kv) fn source(&self) -> Source<'_> {
+        Source { rows: &self.rows, history: &self.history, time_ms: self.time_ms }
     }
 
     /// Returns the hash of the state, which is that of [`Machine::hash`] when the copy was taken.

@@ -1,0 +1,85 @@
+//! Copies of the store from before its latest compactions. They keep a compaction from overtaking the watchers that
+//! were there before it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::kv::op::{Outcome, Revision};
+use crate::kv::{Excerpt, Frozen, Journal};
+
+/// A copy is kept for this time, for the polls that are on their way.
+pub(super) const GRACE: Duration = Duration::from_secs(1);
+
+/// A copy is dropped after this time, even if a watcher needs it: that watcher does not read promptly.
+pub(super) const LONGEST: Duration = Duration::from_secs(60);
+
+/// The copies, which are numbered from 0 in the order of their compactions.
+#[derive(Default)]
+pub struct Copies {
+    kept: VecDeque<Kept>,
+    dropped: u64,
+}
+
+struct Kept {
+    store: Frozen,
+    since: Duration,
+    written: u64,
+}
+
+impl Copies {
+    /// Returns the number of the next copy. A watcher that starts now may use that one and the later ones.
+    pub fn next(&self) -> u64 {
+        self.dropped + self.kept.len() as u64
+    }
+
+    /// Adds the store as it was before a compaction. `written` counts all bytes that were added to it so far.
+    pub fn push(&mut self, store: Frozen, written: u64, now: Duration) {
+        self.kept.push_back(Kept { store, since: now, written });
+    }
+
+    fn first_with(&self, after: Revision) -> usize {
+        self.kept.partition_point(|kept| kept.store.revision() <= after)
+    }
+
+    /// Returns the oldest journal that goes beyond a revision.
+    pub(super) fn journal_beyond(&self, after: Revision) -> Option<&Journal> {
+        self.kept.get(self.first_with(after)).map(|kept| kept.store.journal())
+    }
+
+    /// Returns the number of a copy, at least `first`, that has the changes after a revision.
+    pub fn find(&self, after: Revision, first: u64) -> Option<u64> {
+        let place = self.first_with(after).max(first.saturating_sub(self.dropped) as usize);
+        let kept = self.kept.get(place)?;
+        (kept.store.journal().floor() <= after).then_some(self.dropped + place as u64)
+    }
+
+    /// Reads from a copy, unless it was dropped.
+    pub fn read(&self, number: u64, excerpt: &Excerpt) -> Option<Outcome> {
+        Some(self.kept.get(number.checked_sub(self.dropped)? as usize)?.store.excerpt(excerpt))
+    }
+
+    /// Removes the copies that are too old, or that no watcher needs. `needed` returns the lowest cursor of a watcher.
+    /// Freeing them may take long.
+    pub fn take_unused(&mut self, now: Duration, needed: impl FnOnce() -> Revision) -> Vec<Frozen> {
+        if self.kept.front().is_none_or(|kept| now < kept.since + GRACE) {
+            return Vec::new();
+        }
+        let needed = needed();
+        self.take_while(|Kept { store, since, .. }| {
+            now >= *since + if store.revision() <= needed { GRACE } else { LONGEST }
+        })
+    }
+
+    /// Removes the copies since which more than `most` bytes were written. A copy costs no more memory than that: all
+    /// else was in use when it was taken.
+    pub fn take_costly(&mut self, written: u64, most: u64) -> Vec<Frozen> {
+        self.take_while(|kept| written.saturating_sub(kept.written) > most)
+    }
+
+    fn take_while(&mut self, condition: impl Fn(&Kept) -> bool) -> Vec<Frozen> {
+        let taken = std::iter::from_fn(|| self.kept.pop_front_if(|kept| condition(kept)));
+        let taken: Vec<Frozen> = taken.map(|kept| kept.store).collect();
+        self.dropped += taken.len() as u64;
+        taken
+    }
+}

@@ -1,0 +1,286 @@
+//! Watchers within the process. Each is a poll without a deadline, which begins again after its events.
+//!
+//! A *subscriber* has any number of watchers, and receives their events in one ordered stream. If it has no room for
+//! events, their watcher is *held*: it keeps only its cursor until the subscriber resumes.
+//!
+//! A report of progress says that the subscriber has all events up to a revision, and no later one. So while a report
+//! is due, the watchers that have reached its revision wait for the others.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::Watchers;
+use crate::kv::Position;
+use crate::kv::op::{Changes, Revision};
+
+/// The number of watchers that one call resumes, removes or checks.
+const SLICE: usize = 2048;
+
+/// A subscriber, and the number that it has given to one of its watchers. The numbers of new watchers increase.
+pub type WatchId = (u64, u64);
+
+/// The subscribers of a replica.
+#[derive(Default)]
+pub struct Subscriptions {
+    subscribers: BTreeMap<u64, Subscriber>,
+    watches: BTreeMap<WatchId, Watch>,
+    /// The watchers without a poll, by their cursors.
+    resting: BTreeSet<(Revision, WatchId)>,
+    /// The subscribers that have asked for progress, by the revision that the store must reach first.
+    asking: BTreeSet<(Revision, u64)>,
+    /// The subscribers whose report of progress waits for polls.
+    reporting: BTreeSet<u64>,
+    /// Subscribers that have left, and whose watchers are yet to be removed.
+    closed: Vec<u64>,
+    notices: Vec<(u64, Notice)>,
+}
+
+#[derive(Default)]
+struct Subscriber {
+    held: VecDeque<u64>,
+    /// Whether it was told to resume, and has not done so yet.
+    is_paused: bool,
+    /// The highest revision of the events that it was sent.
+    sent: Revision,
+    /// The least revision and the tag of its last request for progress, until that is taken up.
+    asked: Option<(Revision, u64)>,
+    report: Option<Report>,
+}
+
+struct Report {
+    revision: Revision,
+    tag: u64,
+    /// The watchers below this number have reached the revision.
+    next: u64,
+    /// The watchers with later events.
+    ahead: Vec<u64>,
+}
+
+struct Watch {
+    changes: Changes,
+    first_copy: u64,
+    poll: Option<u64>,
+}
+
+/// What a subscriber must be told, in order with its events.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// Watchers are held until it calls [`Subscriptions::resume`].
+    Paused,
+    /// The watchers that it had when it asked with this tag have reached this revision.
+    Progress { revision: Revision, tag: u64 },
+}
+
+/// What to do with the result of a read.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    Nothing,
+    /// Send the events up to this revision.
+    Send(Revision),
+    /// This revision does not fit into one read. The subscriber reads it in parts, and then continues the watcher.
+    Large(Revision),
+}
+
+impl Subscriptions {
+    pub fn open(&mut self, subscriber: u64) {
+        self.subscribers.insert(subscriber, Subscriber::default());
+    }
+
+    pub fn close(&mut self, subscriber: u64) {
+        self.withdraw_request(subscriber);
+        self.subscribers.remove(&subscriber);
+        self.closed.push(subscriber);
+    }
+
+    /// Starts a watcher, which may use the [copies](super::Copies) from `first_copy` on. With `must_read`, its first
+    /// read does not wait for a change, so it fails if the cursor is compacted.
+    pub fn start<T: From<WatchId>>(
+        &mut self,
+        id: WatchId,
+        changes: Changes,
+        first_copy: u64,
+        must_read: bool,
+        polls: &mut Watchers<T>,
+    ) {
+        if !self.subscribers.contains_key(&id.0) {
+            return;
+        }
+        self.watches.insert(id, Watch { changes: changes.clone(), first_copy, poll: None });
+        if must_read { polls.read_at_once(changes, id.into()) } else { self.poll(id, 0, polls) }
+    }
+
+    /// Lets a watcher wait for the changes after its cursor, or after a later revision.
+    pub fn poll<T: From<WatchId>>(&mut self, id: WatchId, after: Revision, polls: &mut Watchers<T>) {
+        let Some(watch) = self.watches.get_mut(&id) else { return };
+        if self.resting.remove(&(watch.changes.after, id)) {
+            self.reporting.insert(id.0);
+        }
+        watch.changes.after = watch.changes.after.max(after);
+        watch.poll = Some(polls.add(watch.changes.clone(), None, id.into()));
+    }
+
+    pub fn cancel<T>(&mut self, id: WatchId, polls: &mut Watchers<T>) {
+        let Some(watch) = self.watches.remove(&id) else { return };
+        self.resting.remove(&(watch.changes.after, id));
+        self.reporting.insert(id.0);
+        if let Some(poll) = watch.poll {
+            polls.end(poll);
+        }
+    }
+
+    /// Returns the number of the first copy that a watcher may use; `None` if the watcher has ended.
+    pub fn first_copy(&self, id: WatchId) -> Option<u64> {
+        self.watches.get(&id).map(|watch| watch.first_copy)
+    }
+
+    /// Returns the lowest cursor of a watcher without a poll.
+    pub fn needed(&self) -> Revision {
+        self.resting.first().map_or(Revision::MAX, |(after, _)| *after)
+    }
+
+    /// Returns the revision that each watcher of a subscriber has reached, by its number.
+    pub fn cursors<T>(&self, subscriber: u64, polls: &Watchers<T>) -> Vec<(u64, Revision)> {
+        let watches = self.watches.range((subscriber, 0)..=(subscriber, u64::MAX));
+        watches.map(|((_, number), watch)| (*number, watch.reached(polls))).collect()
+    }
+
+    /// Takes the result of a read that has led from the revision `from` to the position `to`.
+    pub fn settle<T: From<WatchId>>(
+        &mut self,
+        id: WatchId,
+        (from, to): (Revision, Position),
+        has_events: bool,
+        has_room: bool,
+        polls: &mut Watchers<T>,
+    ) -> Step {
+        let (Some(subscriber), Some(watch)) = (self.subscribers.get_mut(&id.0), self.watches.get_mut(&id))
+        else {
+            return Step::Nothing;
+        };
+        watch.changes.after = watch.changes.after.max(from);
+        watch.poll = None;
+        let after = watch.changes.after;
+        let mut step = Step::Nothing;
+        match &mut subscriber.report {
+            Some(report) if after >= report.revision => report.ahead.push(id.1),
+            _ if to.1 > 0 => {
+                subscriber.sent = subscriber.sent.max(after + 1);
+                step = Step::Large(after + 1);
+            }
+            _ if has_events && !has_room => {
+                subscriber.held.push_back(id.1);
+                self.pause(id.0);
+            }
+            report => {
+                let upto = report.as_ref().map_or(to.0, |report| report.revision.min(to.0));
+                if has_events {
+                    (subscriber.sent, step) = (subscriber.sent.max(upto), Step::Send(upto));
+                }
+                self.poll(id, upto, polls);
+                return step;
+            }
+        }
+        self.resting.insert((after, id));
+        step
+    }
+
+    fn pause(&mut self, id: u64) {
+        let subscriber = self.subscribers.get_mut(&id).expect("the caller has checked it");
+        if !subscriber.held.is_empty() && !std::mem::replace(&mut subscriber.is_paused, true) {
+            self.notices.push((id, Notice::Paused));
+        }
+    }
+
+    /// Continues some of the held watchers of a subscriber. More would only fill its room, and be held again.
+    pub fn resume<T: From<WatchId>>(&mut self, id: u64, polls: &mut Watchers<T>) {
+        let Some(subscriber) = self.subscribers.get_mut(&id) else { return };
+        subscriber.is_paused = false;
+        let numbers: Vec<u64> = subscriber.held.drain(..subscriber.held.len().min(SLICE)).collect();
+        numbers.into_iter().for_each(|number| self.poll((id, number), 0, polls));
+        self.pause(id);
+    }
+
+    /// Asks for a report of progress once the store has reached a revision. It replaces a request that still waits for
+    /// that. While a report is being prepared it has no effect, and the subscriber learns that from the tag.
+    pub fn ask_for_progress(&mut self, id: u64, least: Revision, tag: u64) {
+        self.withdraw_request(id);
+        if let Some(subscriber) = self.subscribers.get_mut(&id).filter(|it| it.report.is_none()) {
+            subscriber.asked = Some((least, tag));
+            self.asking.insert((least, id));
+        }
+    }
+
+    fn withdraw_request(&mut self, id: u64) {
+        if let Some((least, _)) = self.subscribers.get_mut(&id).and_then(|subscriber| subscriber.asked.take())
+        {
+            self.asking.remove(&(least, id));
+        }
+    }
+
+    /// Does a slice of the work on reports of progress and on subscribers that have left. Call it whenever polls have
+    /// moved. Returns whether more can be done at once.
+    pub fn step<T>(&mut self, polls: &mut Watchers<T>) -> bool {
+        let mut budget = SLICE;
+        while budget > 0
+            && let Some(&id) = self.closed.last()
+        {
+            budget -= 1;
+            match self.watches.range((id, 0)..=(id, u64::MAX)).next() {
+                Some((watch, _)) => self.cancel(*watch, polls),
+                None => drop(self.closed.pop()),
+            }
+        }
+        let front = polls.front.position.0;
+        while polls.journal.is_some()
+            && let Some(&(least, id)) = self.asking.first()
+            && least <= front
+        {
+            self.asking.pop_first();
+            let subscriber = self.subscribers.get_mut(&id).expect("a request ends with its subscriber");
+            let (_, tag) = subscriber.asked.take().expect("it has asked");
+            let revision = front.max(subscriber.sent);
+            subscriber.report = Some(Report { revision, tag, next: 0, ahead: Vec::new() });
+            self.reporting.insert(id);
+        }
+        for id in std::mem::take(&mut self.reporting) {
+            if self.prepare_report(id, polls, &mut budget) {
+                self.reporting.insert(id);
+            }
+        }
+        budget == 0
+    }
+
+    /// Sends the report of a subscriber if all its watchers have reached it. Returns whether it waits for a poll.
+    fn prepare_report<T>(&mut self, id: u64, polls: &Watchers<T>, budget: &mut usize) -> bool {
+        let Some(subscriber) = self.subscribers.get_mut(&id) else { return false };
+        let Some(report) = &mut subscriber.report else { return false };
+        for (watch_id, watch) in self.watches.range((id, report.next)..=(id, u64::MAX)) {
+            report.next = watch_id.1;
+            if watch.reached(polls) < report.revision {
+                return !self.resting.contains(&(watch.changes.after, *watch_id));
+            }
+            if *budget == 0 {
+                return true;
+            }
+            *budget -= 1;
+        }
+        let Report { revision, tag, ahead, .. } = subscriber.report.take().expect("it was there above");
+        subscriber.held.extend(ahead);
+        self.notices.push((id, Notice::Progress { revision, tag }));
+        self.pause(id);
+        false
+    }
+
+    /// Removes the notices, each with its subscriber. Send them before any further event.
+    pub fn take_notices(&mut self) -> Vec<(u64, Notice)> {
+        std::mem::take(&mut self.notices)
+    }
+}
+
+impl Watch {
+    fn reached<T>(&self, polls: &Watchers<T>) -> Revision {
+        self.poll.and_then(|poll| polls.passed(poll)).unwrap_or(self.changes.after)
+    }
+}

@@ -1,0 +1,72 @@
+//! A call's subscription to the changes of the shard.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use actix_supervision::Port;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::time::timeout;
+
+use super::{Client, Gateway};
+use crate::actors::shard::watching::{Delivery, Inbox, Origin, Subscribe, WatchMessage};
+use crate::logic::kv::op::{Changes, Range, Revision};
+
+/// How long a call waits for the replica of this node to start or restart before it uses another node.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A watch server outlives the gateway, so IDs are unique in the process.
+static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+
+/// The connection to a watch server. Its watchers end when it is dropped.
+pub(super) struct Subscriber {
+    id: u64,
+    server: Port<WatchMessage>,
+    /// Closes when the watch server ends.
+    pub(super) deliveries: UnboundedReceiver<Delivery>,
+}
+
+impl Gateway {
+    /// Subscribes at the replica of this node, or else at the mirror.
+    pub(super) async fn subscribe(&self) -> Subscriber {
+        let (spec, me) = (&self.spec, self.spec.router.me().node);
+        let has_replica =
+            spec.router.map().is_some_and(|map| map.replicas(spec.keys.shard).any(|node| node == me));
+        if has_replica && !spec.watches.is_up() {
+            let _ = timeout(START_TIMEOUT, spec.watches.up()).await;
+        }
+        // A replica that is leaving the shard would fall silent.
+        let server = if has_replica && spec.watches.is_up() { &spec.watches } else { &spec.mirror };
+        server.up().await;
+        let (sender, deliveries) = unbounded_channel();
+        let subscriber =
+            Subscriber { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), server: server.clone(), deliveries };
+        subscriber.tell(Subscribe::Open(Inbox { deliveries: sender, unread: Default::default() }));
+        subscriber
+    }
+}
+
+impl Subscriber {
+    pub(super) fn tell(&self, request: Subscribe) {
+        // If the watch server has ended, the channel closes.
+        let _ = self.server.tell(WatchMessage::Subscriber(self.id, request));
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        self.tell(Subscribe::Close);
+    }
+}
+
+impl Client<'_> {
+    /// Waits until keys of the range may have changed after a revision.
+    pub(super) async fn wait_for_change(self, range: &Range, after: Revision) {
+        let mut subscriber = self.gateway.subscribe().await;
+        subscriber.tell(Subscribe::Start {
+            number: 0,
+            changes: Changes::of(range, after),
+            origin: Origin::Present,
+        });
+        subscriber.deliveries.recv().await;
+    }
+}

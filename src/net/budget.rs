@@ -1,0 +1,291 @@
+//! Limits the memory that the calls and watchers of a node hold together. The limits follow the
+//! [plan](crate::logic::capacity) of its memory.
+//!
+//! Work takes a [`Share`] of a [`Budget`] before it allocates. It is refused if the budget is used up, or waits its
+//! turn. Memory that exists already is charged in any case, and then holds up further work.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::wait::wait_until;
+
+/// The most that lists keep only so that they need not read it twice.
+const SPARE_BYTES: usize = 64 << 20;
+
+/// A share above this size gets at most three quarters of its budget, so that large requests do not keep small ones out.
+const SMALL_BYTES: usize = 64 << 10;
+
+/// The budget that is used up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exhausted {
+    Requests,
+    Responses,
+    Watchers,
+}
+
+/// Returns the memory for all work, which changes with the size of the stores.
+type Work = Arc<dyn Fn() -> usize + Send + Sync>;
+
+/// The budgets of a node. They are separate so that no kind of work can stop another one.
+pub(crate) struct Memory {
+    /// For calls and their requests.
+    pub(crate) requests: Arc<Budget>,
+    /// For responses and events that clients have not read.
+    pub(crate) responses: Arc<Budget>,
+    /// For the pages of lists and of large revisions.
+    pub(crate) pages: Arc<Budget>,
+    pub(crate) watchers: Arc<Budget>,
+    work: Work,
+    /// Notified when a budget becomes short, or ends to be overdrawn.
+    changed: Arc<Notify>,
+}
+
+/// A number of bytes, and the error when they are used up.
+pub(crate) struct Budget {
+    work: Work,
+    least: usize,
+    refusal: Exhausted,
+    state: Mutex<State>,
+    changed: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct State {
+    used: usize,
+    /// As of the last look, because the limit changes without notice.
+    is_overdrawn: bool,
+    waiting: VecDeque<(usize, oneshot::Sender<Share>)>,
+}
+
+/// A part of a budget, which is returned on drop.
+pub(crate) struct Share {
+    budget: Arc<Budget>,
+    bytes: usize,
+    is_urgent: bool,
+}
+
+impl Memory {
+    /// Each budget has a quarter of the memory for work, but always room for a few of the largest requests.
+    pub(crate) fn new(work: Work, max_request_bytes: usize) -> Arc<Memory> {
+        let (changed, least) = (Arc::<Notify>::default(), max_request_bytes.saturating_mul(4));
+        let budget = |refusal| {
+            Arc::new(Budget {
+                work: work.clone(),
+                least,
+                refusal,
+                state: Mutex::default(),
+                changed: changed.clone(),
+            })
+        };
+        Arc::new(Memory {
+            requests: budget(Exhausted::Requests),
+            responses: budget(Exhausted::Responses),
+            pages: budget(Exhausted::Responses),
+            watchers: budget(Exhausted::Watchers),
+            work,
+            changed,
+        })
+    }
+
+    /// Returns how far behind a compaction watchers may be, in bytes of changes. Snapshots keep the same old records,
+    /// and the plan has memory for those.
+    pub(crate) fn for_copies(&self) -> u64 {
+        (self.work)() as u64 / 2
+    }
+
+    /// Whether work is held up by memory that clients would free by reading.
+    pub(crate) fn is_short(&self) -> bool {
+        self.responses.is_short() || self.pages.is_short()
+    }
+
+    pub(crate) async fn wait_until_short(&self) {
+        wait_until(&self.changed, || self.is_short().then_some(())).await;
+    }
+}
+
+impl Budget {
+    pub(crate) fn limit(&self) -> usize {
+        ((self.work)() / 4).max(self.least)
+    }
+
+    pub(crate) fn refusal(&self) -> Exhausted {
+        self.refusal
+    }
+
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        let (limit, mut state) = (self.limit(), self.state.lock());
+        state.is_overdrawn |= state.used > limit;
+        state.used > limit
+    }
+
+    pub(crate) fn is_short(&self) -> bool {
+        self.is_overdrawn() || !self.state.lock().waiting.is_empty()
+    }
+
+    pub(crate) async fn wait_while_overdrawn(&self) {
+        wait_until(&self.changed, || (!self.is_overdrawn()).then_some(())).await;
+    }
+
+    /// Returns an empty share.
+    pub(crate) fn share(self: &Arc<Self>) -> Share {
+        Share { budget: self.clone(), bytes: 0, is_urgent: false }
+    }
+
+    /// Returns an empty share that may also use a reserve above the limit.
+    pub(crate) fn urgent_share(self: &Arc<Self>) -> Share {
+        Share { budget: self.clone(), bytes: 0, is_urgent: true }
+    }
+
+    /// Returns a share for memory that is in use already.
+    pub(crate) fn overdraw(self: &Arc<Self>, bytes: usize) -> Share {
+        let mut share = self.share();
+        share.set(bytes);
+        share
+    }
+
+    /// Waits for a share, behind those that have asked earlier. A very large one waits until others hold little.
+    pub(crate) async fn reserve(self: &Arc<Self>, bytes: usize) -> Share {
+        let (sender, granted) = oneshot::channel();
+        self.update(|state| {
+            state.waiting.push_back((bytes, sender));
+            true
+        });
+        granted.await.expect("the budget keeps the sender until it grants the share")
+    }
+
+    /// Makes a change, which returns whether it has succeeded, and serves those that wait.
+    fn update(self: &Arc<Self>, change: impl FnOnce(&mut State) -> bool) -> bool {
+        let (limit, mut granted) = (self.limit(), Vec::new());
+        let mut state = self.state.lock();
+        let condition = |state: &State| (state.is_overdrawn, state.waiting.is_empty());
+        let before = condition(&state);
+        let has_succeeded = change(&mut state);
+        while let Some((bytes, sender)) = state.waiting.front() {
+            let bytes = if sender.is_closed() { 0 } else { *bytes };
+            if bytes > 0 && state.used > limit / 8 && state.used + bytes > limit / 4 * 3 {
+                break;
+            }
+            state.used += bytes;
+            granted.extend(state.waiting.pop_front().map(|(_, sender)| (sender, bytes)));
+        }
+        state.is_overdrawn = state.used > limit;
+        let has_changed = before != condition(&state);
+        drop(state);
+        for (sender, bytes) in granted {
+            // If the receiver has just gone, the share returns.
+            let _ = sender.send(Share { budget: self.clone(), bytes, is_urgent: false });
+        }
+        if has_changed {
+            self.changed.notify_waiters();
+        }
+        has_succeeded
+    }
+}
+
+impl std::fmt::Debug for Budget {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Budget({:?})", self.refusal)
+    }
+}
+
+impl Share {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes the size. Only growth can fail.
+    pub(crate) fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        let limit = self.budget.limit();
+        let most = match bytes {
+            _ if self.is_urgent => limit.saturating_add(limit / 4),
+            0..=SMALL_BYTES => limit,
+            _ => limit / 4 * 3,
+        };
+        if self.change(bytes, most) { Ok(()) } else { Err(self.budget.refusal()) }
+    }
+
+    /// Grows only if the budget has memory to spare. Returns whether it has.
+    pub(crate) fn resize_if_spare(&mut self, bytes: usize) -> bool {
+        self.change(bytes, SPARE_BYTES.min(self.budget.limit() / 2))
+    }
+
+    /// Grows within half of the budget, or to any size if others hold little. Returns whether it has.
+    pub(crate) fn resize_modestly(&mut self, bytes: usize) -> bool {
+        let limit = self.budget.limit();
+        self.change(bytes, (limit / 2).max(bytes.saturating_add(limit / 8)))
+    }
+
+    /// Changes the size, even if that overdraws the budget.
+    pub(crate) fn set(&mut self, bytes: usize) {
+        self.change(bytes, usize::MAX);
+    }
+
+    fn change(&mut self, bytes: usize, most: usize) -> bool {
+        let before = self.bytes;
+        let has_changed = bytes == before
+            || self.budget.update(|state| {
+                let used = state.used - before + bytes;
+                let fits = bytes < before || used <= most;
+                state.used = if fits { used } else { state.used };
+                fits
+            });
+        if has_changed {
+            self.bytes = bytes;
+        }
+        has_changed
+    }
+
+    /// Returns an empty share of the same budget.
+    pub(crate) fn another(&self) -> Share {
+        Share { budget: self.budget.clone(), bytes: 0, is_urgent: self.is_urgent }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn memory() -> Arc<Memory> {
+        Memory::new(Arc::new(|| 400), 0)
+    }
+
+    #[test]
+    fn a_full_budget_refuses_growth_except_from_its_reserve() {
+        let budget = &memory().requests;
+        let (mut first, mut second, mut urgent) = (budget.share(), budget.share(), budget.urgent_share());
+        assert_eq!(first.resize(100), Ok(()));
+        assert_eq!(second.resize(1), Err(Exhausted::Requests));
+        assert!(urgent.resize(26).is_err() && urgent.resize(25).is_ok());
+        assert!(first.resize(99).is_ok(), "it may shrink while the budget is overdrawn");
+        drop(first);
+        assert!(second.resize(75).is_ok() && second.resize(76).is_err());
+    }
+
+    #[test]
+    fn reservations_take_turns_and_one_that_has_left_holds_up_no_other() {
+        let memory = memory();
+        let held = memory.pages.overdraw(60);
+        let mut left = Box::pin(memory.pages.reserve(90));
+        let (mut large, mut small) = (pin!(memory.pages.reserve(500)), pin!(memory.pages.reserve(1)));
+        assert!(left.as_mut().now_or_never().is_none() && memory.is_short());
+        assert!(large.as_mut().now_or_never().is_none() && small.as_mut().now_or_never().is_none());
+        drop((left, held));
+        let large = large.now_or_never().expect("it is the only one");
+        assert!(small.as_mut().now_or_never().is_none());
+        drop(large);
+        assert!(small.now_or_never().is_some() && !memory.is_short());
+    }
+}
