@@ -140,7 +140,8 @@ impl Client<'_> {
 
     /// Reads the rest of the ranges of a transaction that was executed.
     async fn complete(self, ranges: Vec<Incomplete<'_>>) -> Result<(), Status> {
-        let (mut bytes, mut memory) = (0, self.gateway.spec.memory.pages.share());
+        // Lists can wait for memory, but the transaction has been executed.
+        let (mut bytes, mut memory) = (0, self.gateway.spec.memory.pages.urgent_share());
         for Incomplete { next, records, more } in ranges {
             let mut pages = Pages::new(self, next, false);
             while let Some((page, _)) =

@@ -26,7 +26,7 @@ use crate::net::budget::{Budget, Exhausted, Memory, Share};
 use crate::net::wait::Unfinished;
 
 /// The approximate memory of a call without its messages.
-const CALL_BYTES: usize = 8 << 10;
+const CALL_BYTES: usize = 10 << 10;
 
 /// The bytes of messages that this includes.
 const INCLUDED_BYTES: usize = 2 << 10;
@@ -35,7 +35,7 @@ const INCLUDED_BYTES: usize = 2 << 10;
 const SMALL_BYTES: usize = 16 << 10;
 
 /// How long a response waits for memory.
-const MEMORY_TIMEOUT: Duration = Duration::from_secs(7);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The most that a call sends before the other calls of its connection have a turn.
 const TURN_BYTES: usize = 64 << 10;

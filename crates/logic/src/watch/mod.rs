@@ -167,12 +167,14 @@ impl<T> Watchers<T> {
 
     /// Matches a slice of the changes for each scan.
     pub fn step(&mut self, copies: &Copies) {
-        let Some(newest) = self.journal().map(Journal::revision) else { return };
+        let Some((floor, newest)) = self.journal().map(|it| (it.floor(), it.revision())) else { return };
         if self.behind.len() < MAX_BEHIND && !self.arrived.is_empty() {
             self.behind.push(std::mem::take(&mut self.arrived));
         }
         let mut front = std::mem::take(&mut self.front);
-        self.advance(&mut front, (newest, 0), SLICE, copies);
+        // A turn of the applier can have more changes than a slice, and the copies do not last.
+        let budget = if front.position.0 < floor { 16 * SLICE } else { SLICE };
+        self.advance(&mut front, (newest, 0), budget, copies);
         for mut scan in std::mem::take(&mut self.behind) {
             self.advance(&mut scan, front.position, 2 * SLICE, copies);
             if scan.position < front.position {
