@@ -47,6 +47,7 @@ const SERVER: Suite = suite("KV server", "quorate", "actors::kv_server");
 const PAGES: Suite = suite("pages", "quorate", "client::pages");
 const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
 const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
+const ETCD: Suite = suite("simulated clients of etcd", "store", "simulation::clients_of_etcd");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
 const FOLLOWERS: Suite = suite("reads at followers", "store", "reads::a_follower");
 const FAILOVER: Suite = suite("fail-over", "store", "failover::");
@@ -74,6 +75,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
+    (Mutant::LeavesQueueForOthers, &[ETCD]),
     (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
 ];
 

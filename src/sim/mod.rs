@@ -33,7 +33,8 @@
 //!   [`invariants`]: the rules. [`trace`]: the hash and the lines of the timeline.
 //! * [`faults`]: the kinds of faults. `nemesis`: injects them. [`workload`]: the clients. [`panics`]: collects
 //!   unexpected panics.
-//! * `watchers`, `past`: clients that watch keys and read the past. `oracle`: what they must see.
+//! * `watchers`, `past`: clients that watch keys and read the past. `etcd`: clients of etcd's API. `oracle`: what they
+//!   must see.
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
 //!
@@ -47,6 +48,7 @@
 
 pub mod cluster;
 pub mod disk;
+mod etcd;
 pub mod faults;
 pub mod invariants;
 mod liveness;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::actors::shard::observer::Observation;
 use crate::logic::ids::{Index, ShardId};
 use crate::logic::kv::op::{
-    Changes, Command, Event, Lifetime, LogCommand, OpResult, Record, Revision, Select,
+    Changes, Command, Event, LeaseId, Lifetime, LogCommand, OpResult, Range, Record, Revision, Select,
 };
 use crate::logic::raft::entry::{Entry, Payload};
 use crate::logic::verify::store::StoreModel;
@@ -52,6 +52,24 @@ impl Oracle {
     /// Returns the newest committed revision.
     pub(super) fn revision(&self, shard: ShardId) -> Revision {
         self.0.get(&shard).map_or(0, |known| known.model.model.revision)
+    }
+
+    /// Returns the highest revision whose changes any replica has forgotten.
+    pub(super) fn forgotten(&self, shard: ShardId) -> Revision {
+        self.0.get(&shard).map_or(0, |known| known.forgotten)
+    }
+
+    /// Whether a lease exists in the newest committed state.
+    pub(super) fn has_lease(&self, lease: LeaseId) -> bool {
+        self.0.get(&lease.shard).is_some_and(|known| known.model.model.leases.contains(&lease))
+    }
+
+    /// Returns the records of a range with an end; `None` if the revision is not committed.
+    pub(super) fn records(&self, shard: ShardId, range: &Range, at: Revision) -> Option<Vec<Record>> {
+        let records = self.0.get(&shard)?.model.model.past.get(&at)?;
+        Some(
+            records.range(range.start.clone()..range.end.clone()).map(|(_, record)| record.clone()).collect(),
+        )
     }
 
     /// Returns the committed events of a request up to a revision, [without their TTLs](without_ttls).

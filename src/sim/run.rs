@@ -11,6 +11,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{Cluster, ClusterOptions};
+use super::etcd::{self, EtcdClients};
 use super::faults::{Fault, Faults};
 use super::liveness::{check_service, check_under_commands};
 use super::nemesis::{LONGEST_HANG, Nemesis};
@@ -46,7 +47,7 @@ pub struct RunPlan {
     pub faults: Faults,
     /// How long faults are injected, in virtual time.
     pub duration: Duration,
-    /// The number of clients.
+    /// The number of clients. If the seed is odd, half of them use etcd's API.
     pub clients: u32,
     /// Whether to record the timeline.
     pub timeline: bool,
@@ -64,6 +65,11 @@ impl RunPlan {
             clients: 4,
             timeline: false,
         }
+    }
+
+    /// The number of the clients that use etcd's API.
+    fn etcd_clients(&self) -> u32 {
+        if self.seed % 2 == 1 { self.clients / 2 } else { 0 }
     }
 
     /// The command that reproduces this run.
@@ -119,23 +125,27 @@ fn simulate_run(plan: &RunPlan) -> Outcome {
         let mut random = fastrand::Rng::with_seed(plan.seed);
         let kinds = plan.faults.draw(&mut random);
         let workload = workload(&kinds, &mut random);
-        let cluster = Cluster::start(options(plan, &workload, &mut random));
+        let options = options(plan, &workload, &mut random);
+        let port = etcd::keyspace(&options.config);
+        let cluster = Cluster::start(options);
         cluster.watch().start_oracle();
         let nemesis = Nemesis::new(&cluster, kinds.clone());
-        execute(plan, &cluster, &nemesis, workload).await;
+        let etcd = EtcdClients::new(&cluster, port, &kinds);
+        execute(plan, &cluster, &nemesis, workload, &etcd).await;
         let watch = cluster.watch();
         for text in panics.take() {
             watch.violation("no unexpected panics", text);
         }
         let calls = watch.calls();
+        let (etcd_calls, etcd_acknowledged) = etcd.calls();
         let outcome = Outcome {
             seed: plan.seed,
             violations: watch.violations(),
             hash: watch.hash(),
             time: watch.now(),
             steps: watch.steps(),
-            calls: calls.len() as u64,
-            acknowledged: calls.iter().filter(|call| call.reply.is_ok()).count() as u64,
+            calls: calls.len() as u64 + etcd_calls,
+            acknowledged: calls.iter().filter(|call| call.reply.is_ok()).count() as u64 + etcd_acknowledged,
             faults: nemesis.injected(),
             kinds,
             timeline: watch.take_timeline(),
@@ -178,17 +188,30 @@ fn options(plan: &RunPlan, workload: &WorkloadOptions, random: &mut fastrand::Rn
     config.internal.max_append_bytes = [200, 4 << 10, 1 << 20][random.usize(0..3)];
     config.limits.session_ttl_ms = [3000, 60_000][random.usize(0..2)];
     config.history.max_bytes = [2 << 10, 32 << 10, 64 << 20][random.usize(0..3)];
+    if plan.etcd_clients() > 0 {
+        etcd::open_port(config);
+    }
     options
 }
 
-async fn execute(plan: &RunPlan, cluster: &Cluster, nemesis: &Nemesis, workload: WorkloadOptions) {
+async fn execute(
+    plan: &RunPlan,
+    cluster: &Cluster,
+    nemesis: &Nemesis,
+    workload: WorkloadOptions,
+    etcd: &EtcdClients,
+) {
     let (watch, stopped) = (cluster.watch(), Rc::new(Cell::new(false)));
     let mut clients = Vec::new();
-    for number in 1..=plan.clients {
+    let native = plan.clients - plan.etcd_clients();
+    for number in 1..=native {
         match WorkloadClient::new(cluster, number, workload).await {
             Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
             Err(error) => watch.violation("clients", format!("client {number} cannot start: {error}")),
         }
+    }
+    for number in native + 1..=plan.clients {
+        clients.push(spawn_local(etcd.run(number, workload.think)));
     }
     match PastClient::new(cluster).await {
         Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
@@ -204,6 +227,7 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, nemesis: &Nemesis, workload:
     nemesis.run(plan.duration).await;
     let healed = Instant::now();
     stopped.set(true);
+    etcd.stop();
     if watch.is_violated() {
         return;
     }
@@ -228,6 +252,9 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, nemesis: &Nemesis, workload:
         {
             watch.violation(watchers::RULE, what);
         }
+    }
+    if !watch.is_violated() {
+        etcd.finish().await;
     }
     if watch.is_violated() {
         // The history cannot be checked: it lacks calls that never ended, which may have taken effect.

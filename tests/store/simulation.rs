@@ -283,3 +283,19 @@ fn watchers_receive_exactly_the_committed_changes() {
         assert_eq!(run(&plan).violations, [], "{}", plan.command());
     }
 }
+
+/// Their rules hold in every run with an odd seed. In these runs, three of them compete for the lock, and their retries
+/// often overtake the calls that they have given up.
+#[test]
+fn clients_of_etcd_give_up_and_retry_safely() {
+    for seed in [1, 3, 7, 9] {
+        run_checked(&RunPlan {
+            nodes: 3,
+            shards: Some(1),
+            faults: Faults::Only([Fault::SlowLink].into()),
+            duration: Duration::from_secs(8),
+            clients: 6,
+            ..RunPlan::new(seed)
+        });
+    }
+}

@@ -1,4 +1,4 @@
-//! A client of a real etcd, for imports: gRPC on one connection.
+//! A client of etcd's API, for imports and for the simulation: gRPC on one connection.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{AuthenticateRequest, AuthenticateResponse};
 use crate::logic::etcd::status::{Code, Status};
 use crate::net::tls::explain_handshake;
+use crate::net::transport::Transport;
 
 const DEFAULT_PORT: u16 = 2379;
 
@@ -49,11 +50,17 @@ pub(crate) struct Answers {
     body: RecvStream,
     deframer: Deframer,
     /// Dropping it would cancel a watch.
-    _requests: SendStream<Bytes>,
+    requests: SendStream<Bytes>,
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::new(Code::Unavailable, error.to_string())
+}
+
+fn frame(request: &impl Message) -> Result<Bytes, Status> {
+    let mut framed = framing::prefix(request.encoded_len())?;
+    framed.extend_from_slice(&request.encode_to_vec());
+    Ok(framed.freeze())
 }
 
 async fn handshake(
@@ -82,9 +89,12 @@ fn check(fields: &HeaderMap) -> Result<(), Status> {
     let Some(number) = text("grpc-status").filter(|number| number != "0") else { return Ok(()) };
     let known = [
         Code::InvalidArgument,
+        Code::NotFound,
         Code::PermissionDenied,
+        Code::ResourceExhausted,
         Code::FailedPrecondition,
         Code::OutOfRange,
+        Code::Internal,
         Code::Unavailable,
         Code::Unauthenticated,
     ];
@@ -126,6 +136,18 @@ impl EtcdClient {
         };
         client.authenticate().await?;
         Ok(client)
+    }
+
+    /// Connects without TLS and without a user. The caller is responsible for a timeout.
+    pub(crate) async fn dial(transport: &dyn Transport, address: &str) -> Result<EtcdClient, Status> {
+        let stream = transport.dial(address).await.map_err(unavailable)?;
+        Ok(EtcdClient {
+            sender: handshake(tokio::io::join(stream.reader, stream.writer)).await?,
+            origin: format!("http://{address}"),
+            login: None,
+            token: RefCell::default(),
+            timeout: CALL_TIMEOUT,
+        })
     }
 
     async fn authenticate(&self) -> Result<(), Status> {
@@ -178,15 +200,14 @@ impl EtcdClient {
             head = head.header("token", token);
         }
         let head = head.body(()).map_err(unavailable)?;
-        let mut framed = framing::prefix(request.encoded_len())?;
-        framed.extend_from_slice(&request.encode_to_vec());
+        let framed = frame(request)?;
         let start = async {
             let (response, mut requests) = self.sender.clone().ready().await?.send_request(head, false)?;
-            requests.send_data(framed.freeze(), !method.is_stream())?;
+            requests.send_data(framed, !method.is_stream())?;
             Ok::<_, h2::Error>((response.await?.into_parts(), requests))
         };
         let started = timeout(self.timeout, start).await.map_err(|_| unavailable("no answer in time"))?;
-        let ((head, body), _requests) = started.map_err(unavailable)?;
+        let ((head, body), requests) = started.map_err(unavailable)?;
         check(&head.headers)?;
         if !head.status.is_success() {
             return Err(unavailable(format!(
@@ -194,11 +215,16 @@ impl EtcdClient {
                 self.origin, head.status
             )));
         }
-        Ok(Answers { body, deframer: Deframer::grpc(MAX_RESPONSE_BYTES), _requests })
+        Ok(Answers { body, deframer: Deframer::grpc(MAX_RESPONSE_BYTES), requests })
     }
 }
 
 impl Answers {
+    /// Sends a further request of a stream.
+    pub(crate) fn send(&mut self, request: &impl Message) -> Result<(), Status> {
+        self.requests.send_data(frame(request)?, false).map_err(unavailable)
+    }
+
     /// Returns the next response; `None` after the last one. Cancel-safe.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Status> {
         loop {

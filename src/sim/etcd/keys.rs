@@ -1,0 +1,95 @@
+//! Reads and writes keys. Each call must show the committed state at its revision, which must not be older than the
+//! call. So the order of the revisions is a linearization.
+
+use std::time::Duration;
+
+use super::caller::Caller;
+use super::{end_of, revision_of};
+use crate::logic::etcd::method::Method;
+use crate::logic::etcd::proto::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    TxnResponse,
+};
+
+const RULE: &str = "linearizability of etcd's calls";
+
+const KEYS: &str = "etcd/keys/";
+
+/// The least of the longest pauses between two calls. A call through the port costs more than a native one.
+const MIN_THINK_MS: u64 = 200;
+
+/// Makes calls until one that began after the last fault has succeeded.
+pub(super) async fn run(mut caller: Caller, think: Duration) {
+    loop {
+        caller.pause(MIN_THINK_MS.max(think.as_millis() as u64)).await;
+        let is_last = caller.is_stopped();
+        let checked = match caller.random.u8(0..10) {
+            0 if !is_last => delete(&mut caller).await,
+            1..5 if !is_last => put(&mut caller).await,
+            _ => read(&mut caller).await,
+        };
+        if let Some(checked) = checked {
+            caller.shared.check(RULE, checked);
+            if is_last {
+                return;
+            }
+        }
+    }
+}
+
+async fn read(caller: &mut Caller) -> Option<Result<(), String>> {
+    let serializable = !caller.is_stopped() && caller.random.u8(0..5) == 0;
+    let request =
+        RangeRequest { key: KEYS.into(), range_end: end_of(KEYS), serializable, ..Default::default() };
+    let before = caller.shared.revision();
+    let RangeResponse { header, kvs, .. } = caller.call(Method::Range, &request).await.ok()?;
+    let at = revision_of(&header);
+    if !serializable {
+        if at < before {
+            return Some(Err(format!("a read returns revision {at}, but {before} was committed before it")));
+        }
+        caller.shared.read.update(|read| read.max(at));
+    } else if kvs.is_empty() && at <= 1 {
+        // The replica may not have begun its history yet.
+        return Some(Ok(()));
+    }
+    Some(caller.shared.records(KEYS, at).and_then(|expected| match kvs == expected {
+        true => Ok(()),
+        false => Err(format!("a read returns {kvs:?} at revision {at}, expected {expected:?}")),
+    }))
+}
+
+/// Writes up to three keys in one revision.
+async fn put(caller: &mut Caller) -> Option<Result<(), String>> {
+    let value = caller.value();
+    let put = |number| {
+        let put =
+            PutRequest { key: format!("{KEYS}{number}").into(), value: value.clone(), ..Default::default() };
+        RequestOp { request_put: Some(put), ..Default::default() }
+    };
+    let request =
+        TxnRequest { success: (caller.random.u8(0..3)..3).map(put).collect(), ..Default::default() };
+    let before = caller.shared.revision();
+    let at = revision_of(&caller.call::<TxnResponse>(Method::Txn, &request).await.ok()?.header);
+    Some(caller.shared.records(KEYS, at).and_then(|found| {
+        let written = found.iter().filter(|kv| kv.value == value && kv.mod_revision == at as i64).count();
+        match at > before && written == request.success.len() {
+            true => Ok(()),
+            false => Err(format!("{request:?} after revision {before} returns {at}, which has {found:?}")),
+        }
+    }))
+}
+
+async fn delete(caller: &mut Caller) -> Option<Result<(), String>> {
+    let request = DeleteRangeRequest { key: KEYS.into(), range_end: end_of(KEYS), prev_kv: false };
+    let before = caller.shared.revision();
+    let DeleteRangeResponse { header, deleted, .. } =
+        caller.call(Method::DeleteRange, &request).await.ok()?;
+    let at = revision_of(&header);
+    let earlier = at - u64::from(deleted > 0);
+    let count = |at| caller.shared.records(KEYS, at).map(|found| found.len() as i64);
+    Some(match earlier >= before && (count(earlier), count(at)) == (Ok(deleted), Ok(0)) {
+        true => Ok(()),
+        false => Err(format!("a deletion after revision {before} returns {deleted} keys and revision {at}")),
+    })
+}
