@@ -99,7 +99,7 @@ fn check_port(config: &Config, id: NodeId, port: &EtcdPortConfig) -> Result<(), 
     }
     if !port.address.ends_with(":0") && config.addresses(id).any(|other| other == port.address) {
         return Err(Failure::usage(format!(
-            "{id} cannot serve etcd's API on {}, because that is the address of another of its ports; choose a free one",
+            "{id} cannot serve etcd's API on {}, which is the address of another of its ports; choose a free one",
             port.address
         )));
     }

@@ -39,7 +39,7 @@ pub(super) async fn respond(method: Method, mut running: Running) -> Response<Bo
 pub(super) fn refuse(status: &Status) -> Response<Body> {
     let mut response = response(trailers(Some(status)), Body::Whole(Bytes::new()));
     if *status == Status::STOPPED {
-        // The call has only waited for a lock. After this reset, unlike after a status, gRPC repeats it by itself.
+        // The call has only waited for a lock. After this reset, unlike after a status, Go repeats it by itself.
         response.extensions_mut().insert(h2::Reason::REFUSED_STREAM);
     }
     response

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
@@ -63,10 +63,13 @@ impl AsyncRead for Reader {
             return Poll::Pending;
         }
         let start = out.filled().len();
-        if this.first.is_empty() {
-            ready!(Pin::new(&mut this.reader).poll_read(cx, out))?;
-        } else {
-            out.put_slice(this.first.drain(..this.first.len().min(out.remaining())).as_slice());
+        out.put_slice(this.first.drain(..this.first.len().min(out.remaining())).as_slice());
+        // If the first request came in two reads, hyper would double its buffer for good.
+        if out.remaining() > 0
+            && Pin::new(&mut this.reader).poll_read(cx, out)?.is_pending()
+            && out.filled().len() == start
+        {
+            return Poll::Pending;
         }
         if let Some(repair) = &mut this.repair {
             this.frames = frames + repair.apply(&mut out.filled_mut()[start..]);

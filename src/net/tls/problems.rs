@@ -8,8 +8,8 @@ use rustls::{AlertDescription, CertificateError, Error, OtherError, PeerIncompat
 /// The keys that ring supports.
 pub(super) const KEYS: &str = "RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384 (not P-521), or Ed25519";
 
-const REISSUE: &str = "issue a new one with `openssl x509 -req -in CSR -CA ca.crt -CAkey ca.key -extfile FILE -out CRT`, \
-                       where FILE has the line `basicConstraints=CA:FALSE`, and for a server `subjectAltName=...`";
+const REISSUE: &str = "issue a new one with `openssl x509 -req -in CSR -CA ca.crt -CAkey ca.key -extfile FILE \
+                       -out CRT`, where FILE has `basicConstraints=CA:FALSE`, and for a server `subjectAltName=...`";
 
 /// Describes the error of a handshake. `authority` is the setting or option with the trusted certificates.
 pub(crate) fn explain_handshake(error: &io::Error, authority: &str) -> String {

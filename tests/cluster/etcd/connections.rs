@@ -151,7 +151,7 @@ async fn a_node_that_stops_sends_its_clients_away_and_finishes_their_calls() {
     for stream in [watch, keep_alive] {
         assert!(of(stream, HEADERS).is_some_and(|trailers| trailers.flags & END_STREAM != 0), "{frames:?}");
     }
-    assert_eq!(of(lock, RESET).expect("it is refused, so that gRPC repeats it").payload, [0, 0, 0, 7]);
+    assert_eq!(of(lock, RESET).expect("it is refused, so that Go repeats it").payload, [0, 0, 0, 7]);
     assert_eq!(json_watch.next().await, Err("etcdserver: server stopped".to_owned()));
     assert_eq!(cluster.ended(NodeId(1)).await, Some(0));
 
