@@ -146,7 +146,7 @@ pub use crate::{
     logic::kv::Sharding,
     logic::kv::op::{
         Changes, Command, Compare, Event, KvError, LeaseId, LeaseStatus, Lifetime, Op, OpResult, Order,
-        Range, Record, Relation, Reply, Revision, Revisions, Select, Target, Txn, Version,
+        Range, Record, Relation, Renewal, Reply, Revision, Revisions, Select, Target, Txn, Version,
     },
     messages::client::Consistency,
 };

@@ -47,7 +47,7 @@ impl KeyPrefix {
             OpResult::Txn { results, .. } => results.iter_mut().for_each(|result| self.remove_from(result)),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => {}
             OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Leases { .. } => {}
-            OpResult::LoadStatus(_) => {}
+            OpResult::LoadStatus(_) | OpResult::Renewed(_) => {}
         }
     }
 

@@ -117,8 +117,9 @@ impl ShardSaver {
             OpResult::Leases { leases, more } => {
                 self.has_all_leases = !more;
                 self.leases.extend(leases.iter().map(|status| status.lease));
-                let leases =
-                    leases.into_iter().map(|it| LoadedLease::new(it.lease, it.ttl_ms, Some(it.owner)));
+                let leases = leases
+                    .into_iter()
+                    .map(|it| LoadedLease::new(it.lease, it.ttl_ms, (!it.unowned).then_some(it.owner)));
                 parts.push(Part::Leases(leases.collect()));
             }
             OpResult::Records { mut records, next } => {

@@ -9,6 +9,9 @@ use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::is_default;
 use crate::logic::kv::op::{Command, KvError, Op, Reply, Stamp};
 
+/// The number of requests beyond the limit of a connection that only [`Command::RenewMany`] may use.
+pub(crate) const URGENT_REQUESTS: usize = 64;
+
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {

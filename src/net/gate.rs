@@ -11,8 +11,9 @@ use super::router::{Ask, Responder, Router};
 use crate::logic::access::{Access, User, Users};
 use crate::logic::admission::{Admitted, Principal, Refusal, admit};
 use crate::logic::ids::NodeId;
+use crate::logic::kv::op::Command;
 use crate::logic::raft::message::Envelope;
-use crate::messages::client::{Request, Response, ServerError};
+use crate::messages::client::{Request, RequestBody, Response, ServerError, URGENT_REQUESTS};
 use crate::messages::wire::Packet;
 
 /// Checks the packets of one accepted connection and passes them to the router.
@@ -128,7 +129,11 @@ impl<'a> Gate<'a> {
         if Some(id) <= self.last_cancelled {
             self.outbound.reuse(id);
         }
-        let checked = match Arc::strong_count(&self.in_flight) > self.max_in_flight {
+        let reserve = match request.body {
+            RequestBody::Write { command: Command::RenewMany { .. }, .. } => URGENT_REQUESTS,
+            _ => 0,
+        };
+        let checked = match Arc::strong_count(&self.in_flight) > self.max_in_flight.saturating_add(reserve) {
             true => Err(ServerError::Busy { limit: "unanswered requests per connection".to_owned() }),
             false => {
                 let user = self.login.as_ref().map(Login::principal);

@@ -171,7 +171,7 @@ fn load_step(rng: &mut Rng) -> LoadStep {
 }
 
 pub fn command(rng: &mut Rng) -> Command {
-    match rng.u8(0..13) {
+    match rng.u8(0..14) {
         0 | 1 => {
             Command::Txn(Txn { compare: list(rng, compare), then: list(rng, op), or_else: list(rng, op) })
         }
@@ -185,6 +185,7 @@ pub fn command(rng: &mut Rng) -> Command {
         9 => Command::LimitHistory { bytes: number(rng) },
         10 => Command::Load { attempt: number(rng), step: Box::new(load_step(rng)) },
         11 if rng.bool() => Command::UseLevel { level: number(rng) as u32, closed: rng.bool() },
+        11 => Command::RenewMany { leases: list(rng, lease) },
         _ => Command::Do(op(rng)),
     }
 }
@@ -219,7 +220,7 @@ fn record(rng: &mut Rng) -> Record {
 }
 
 fn op_result(rng: &mut Rng) -> OpResult {
-    match rng.u8(0..10) {
+    match rng.u8(0..11) {
         0 => OpResult::Record(some(rng, record)),
         1 => OpResult::Records { records: list(rng, record), next: blob(rng) },
         2 => OpResult::Version(number(rng)),
@@ -235,6 +236,11 @@ fn op_result(rng: &mut Rng) -> OpResult {
             let events = list(rng, |rng| Event { record: record(rng), previous: some(rng, record) });
             OpResult::Changes { events, upto: number(rng), skip: number(rng) }
         }
+        9 => OpResult::Renewed(list(rng, |rng| match rng.u8(0..3) {
+            0 => Renewal::TtlMs(number(rng)),
+            1 => Renewal::Denied(text(rng)),
+            _ => Renewal::Expired,
+        })),
         _ => OpResult::Done,
     }
 }

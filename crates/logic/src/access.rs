@@ -119,8 +119,10 @@ impl Access {
                 Err("administer the cluster".to_owned())
             }
             Command::Load { .. } | Command::UseLevel { .. } => Err("administer the cluster".to_owned()),
+            Command::Restricted { .. } => Err("administer the cluster".to_owned()),
             Command::Grant { .. } | Command::GrantWithId { .. } => self.check_writer(),
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => self.check_writer(),
+            Command::RenewMany { .. } => self.check_writer(),
         }
     }
 
@@ -201,7 +203,8 @@ fn keys_between(start: &[u8], end: &[u8]) -> String {
     }
 }
 
-fn begins_with_any(key: &[u8], prefixes: &BTreeSet<String>) -> bool {
+/// The store also applies entries with this rule, so a change of the rule needs a feature level.
+pub(crate) fn begins_with_any(key: &[u8], prefixes: &BTreeSet<String>) -> bool {
     let begins = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
     begins(key) || lock_in_braces(key).is_some_and(|name| begins(&[name, b"//"].concat()))
 }

@@ -62,7 +62,7 @@ pub(crate) enum Kind {
     Read,
     /// A read that waits up to this many milliseconds for its key to be deleted, or for changes.
     Wait(u32),
-    /// A command of a session: the client retries it, and it takes effect once.
+    /// A command that the client can retry safely: it belongs to a session, or only renews leases.
     Stamped,
     /// A command without a session: the client waits as long as the outcome may still become known.
     Stateless,

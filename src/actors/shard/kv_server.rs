@@ -9,7 +9,7 @@ mod reading;
 mod redirect;
 mod waiting;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -22,9 +22,11 @@ use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::timings::Timings;
 use crate::logic::admission::{self, Refusal};
-use crate::logic::features::OWNERS;
+use crate::logic::features::{OWNERS, REPLICAS};
 use crate::logic::ids::{LogPosition, ShardId};
-use crate::logic::kv::op::{Command, KvError, LogCommand, Outcome, Stamp};
+use crate::logic::kv::op::{
+    Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
+};
 use crate::logic::kv::{Limits, Sharding, Stats};
 use crate::logic::requests::batching::should_send_batch;
 use crate::logic::requests::clock::LogClock;
@@ -85,6 +87,8 @@ pub struct KvServer {
     proposals: Vec<Proposal>,
     /// Their total size in bytes.
     waiting_bytes: usize,
+    /// Renewals, which are proposed before those commands and without pacing, because a late one loses its lease.
+    renewals: Vec<Proposal>,
     pacer: Pacer,
     linearizable: ReadBatch,
     leased: ReadBatch,
@@ -130,6 +134,7 @@ impl KvServer {
             pending,
             proposals: Vec::new(),
             waiting_bytes: 0,
+            renewals: Vec::new(),
             pacer: Pacer::default(),
             linearizable: ReadBatch::default(),
             leased: ReadBatch::default(),
@@ -159,7 +164,8 @@ impl KvServer {
         }
         match body {
             RequestBody::Write { stamp, command } => {
-                let kind = if stamp.is_some() { Kind::Stamped } else { Kind::Stateless };
+                let is_repeatable = stamp.is_some() || matches!(command, Command::RenewMany { .. });
+                let kind = if is_repeatable { Kind::Stamped } else { Kind::Stateless };
                 self.handle_write(caller(kind).timed(&self.spec.timings.writes), stamp, command);
             }
             RequestBody::Read { op, consistency, wait_ms } => {
@@ -176,7 +182,7 @@ impl KvServer {
         }
     }
 
-    fn handle_write(&mut self, caller: Caller, stamp: Option<Stamp>, command: Command) {
+    fn handle_write(&mut self, caller: Caller, stamp: Option<Stamp>, mut command: Command) {
         if !self.leadership.leads {
             return self.redirect(caller);
         }
@@ -194,10 +200,27 @@ impl KvServer {
             Err(error) => return caller.answer(Err(error)),
         };
         let user = (used >= OWNERS).then(|| caller.user().unwrap_or_default().to_owned());
-        match self.spec.limits.admit(command, &self.expected_stats()) {
-            Ok(command) => self.propose(caller, user, stamp, command),
-            Err(error) => self.reject(caller, error),
-        }
+        // An entry of that level would start a history in the system shard.
+        let can_restrict = used >= REPLICAS && self.replica.shard != ShardId::SYSTEM;
+        let no_growth = match self.spec.limits.check(&mut command, &self.expected_stats()) {
+            Ok(()) => false,
+            Err(error) if can_restrict && self.may_still_fit(&command, &error) => true,
+            Err(error) => return self.reject(caller, error),
+        };
+        let lease_user = caller.user().filter(|_| can_restrict && command.uses_leases());
+        let writable = lease_user.map(|name| self.writable_prefixes(name));
+        self.propose(caller, user, stamp, command.restricted(Restrictions { writable, no_growth }));
+    }
+
+    /// Returns the prefixes that a user may write; none if it was just removed.
+    fn writable_prefixes(&self, user: &str) -> BTreeSet<String> {
+        self.replica
+            .router
+            .users()
+            .borrow()
+            .get(user)
+            .map(|user| user.access.write.clone())
+            .unwrap_or_default()
     }
 
     /// Checks that a request belongs to this shard. `home` returns the shard of its keys. The system shard accepts all
@@ -217,8 +240,12 @@ impl KvServer {
     fn propose(&mut self, caller: Caller, user: Option<String>, stamp: Option<Stamp>, command: Command) {
         let time_ms = self.log_clock.read(self.replica.clock.now());
         let max_value_bytes = command.appends().then_some(self.spec.limits.max_value_bytes);
+        // Nothing may pass the entry that starts the history, because that entry may also close the store.
+        let is_renewal = command.is_renewal() && self.stats.oldest_revision > 0;
         let encoded = LogCommand { time_ms, stamp, max_value_bytes, command, user }.encode();
-        match self.pending.admit(caller, encoded.len()) {
+        let admit = if is_renewal { Pending::admit_urgent } else { Pending::admit };
+        match admit(&mut self.pending, caller, encoded.len()) {
+            Ok(id) if is_renewal => self.renewals.push(Proposal { id, command: encoded }),
             Ok(id) => {
                 self.waiting_bytes += encoded.len();
                 self.proposals.push(Proposal { id, command: encoded });
@@ -274,6 +301,7 @@ impl KvServer {
     }
 
     fn flush_writes(&mut self) {
+        self.propose_renewals();
         let waiting = self.proposals.len();
         if should_send_batch(waiting, self.waiting_bytes, self.pending.len() - waiting) {
             self.propose_some();
@@ -297,9 +325,8 @@ impl KvServer {
                 "slowing down writes: the log approaches raft.max_log_bytes");
         }
         if let Some(limit) = refusal {
-            let (first, count) = (rest[0].id, rest.len() as u64);
             self.waiting_bytes = 0;
-            return self.refuse((first..first + count).map(|id| (id, ProposalError::Busy(limit))));
+            return self.refuse(rest.iter().map(|proposal| (proposal.id, ProposalError::Busy(limit))));
         }
         self.propose_all();
         self.waiting_bytes = rest.iter().map(|proposal| proposal.command.len()).sum();
@@ -307,15 +334,21 @@ impl KvServer {
     }
 
     fn propose_all(&mut self) {
+        self.propose_renewals();
         self.waiting_bytes = 0;
-        if self.proposals.is_empty() {
-            return;
-        }
         let proposals = std::mem::take(&mut self.proposals);
-        // The ids of proposals are consecutive.
-        let (first, count) = (proposals[0].id, proposals.len() as u64);
-        if self.replica.peer.tell(PeerMessage::Propose(proposals)).is_err() {
-            self.refuse((first..first + count).map(|id| (id, ProposalError::NotLeader)));
+        self.send_to_peer(proposals);
+    }
+
+    fn propose_renewals(&mut self) {
+        let renewals = std::mem::take(&mut self.renewals);
+        self.send_to_peer(renewals);
+    }
+
+    fn send_to_peer(&mut self, proposals: Vec<Proposal>) {
+        let ids: Vec<u64> = proposals.iter().map(|proposal| proposal.id).collect();
+        if !ids.is_empty() && self.replica.peer.tell(PeerMessage::Propose(proposals)).is_err() {
+            self.refuse(ids.into_iter().map(|id| (id, ProposalError::NotLeader)));
         }
     }
 
@@ -356,15 +389,33 @@ impl KvServer {
         }
     }
 
-    fn answer_write(&self, caller: Caller, outcome: Outcome) {
-        let Err(error @ KvError::NotOwner { user, .. }) = &outcome else {
-            return caller.answer(to_result(outcome));
-        };
-        let text = error.to_string();
-        if let Some(repeats) = self.rejections.admit(&text) {
+    fn answer_write(&mut self, caller: Caller, outcome: Outcome) {
+        match &outcome {
+            Err(error @ (KvError::NotOwner { .. } | KvError::NotWriter { .. })) => {
+                let text = error.to_string();
+                self.log_denial(&caller, &text);
+                return caller.answer(Err(ServerError::PermissionDenied(text)));
+            }
+            Err(error @ KvError::Limit { max, asked, .. }) if quota::is_full(error) => {
+                return self.reject_growth(caller, asked.saturating_sub(*max));
+            }
+            Ok(Reply { result: OpResult::Renewed(renewals), .. }) => {
+                if let Some(Renewal::Denied(text)) =
+                    renewals.iter().find(|it| matches!(it, Renewal::Denied(_)))
+                {
+                    self.log_denial(&caller, text);
+                }
+            }
+            _ => {}
+        }
+        caller.answer(to_result(outcome));
+    }
+
+    fn log_denial(&self, caller: &Caller, text: &str) {
+        if let Some(repeats) = self.rejections.admit(text) {
+            let user = caller.user().unwrap_or_default();
             tracing::warn!(target: LOG, %user, repeats, "rejected request: {text}");
         }
-        caller.answer(Err(ServerError::PermissionDenied(text)));
     }
 
     /// Answers callers whose entries can never be committed. Their commands were not executed.
@@ -524,7 +575,7 @@ mod tests {
 
     use super::*;
     use crate::logic::ids::{Index, NodeId};
-    use crate::logic::kv::op::{Op, OpResult, Reply};
+    use crate::logic::kv::op::{LeaseId, Op};
     use crate::messages::client::Response;
     use crate::net::router::Responder;
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -787,6 +838,25 @@ mod tests {
             assert_eq!(proposed(&others).await, 1, "the two are applied");
             server.send(puts(1)).await.expect("it runs");
             assert_eq!(proposed(&others).await, 1, "one command does not wait for one in flight");
+        });
+    }
+
+    #[test]
+    fn a_renewal_passes_commands_that_wait_for_space_and_fill_the_table() {
+        run(async {
+            let others = Others::default().start();
+            let mut server = server(&others);
+            server.stats.oldest_revision = 1;
+            server.replica.log_space.set(1 << 30, 1 << 30, Duration::ZERO);
+            let server = server.start();
+            server.send(leads()).await.expect("it runs");
+            server.send(puts(10)).await.expect("it runs");
+            assert_eq!(proposed(&others).await, 0);
+            let mut renewal = puts(1);
+            let command = Command::Renew { lease: LeaseId { shard: ShardId(1), revision: 1 } };
+            renewal.0[0].request.body = RequestBody::Write { stamp: None, command };
+            server.send(renewal).await.expect("it runs");
+            assert_eq!(proposed(&others).await, 1);
         });
     }
 

@@ -80,6 +80,7 @@ impl Clerk {
     }
 
     /// Handles the result of a request to open a session. If there is no session, the commands that wait for it fail.
+    /// If the shard has too many sessions, those that delete or renew are sent without one.
     pub(super) fn on_opened(&mut self, open: &Pending, outcome: Outcome, out: &mut Output) {
         let error = match outcome {
             Ok(Answer::Kv(Reply {
@@ -95,8 +96,17 @@ impl Clerk {
             Err(error) => error,
         };
         let Some(shard) = self.shards.get_mut(&open.shard) else { return };
+        let is_at_limit = matches!(&error, ClerkError::Limit { limit, .. }
+            if Exceeded::of(limit) == Exceeded::Limit(Limit::Leases));
         for serial in std::mem::take(&mut shard.unstamped) {
-            self.finish(serial, Err(error.clone()), out);
+            match self.pending.get_mut(&serial).filter(|pending| is_at_limit && pending.action.is_essential())
+            {
+                Some(pending) => {
+                    pending.needs_session = false;
+                    self.enqueue(serial, out);
+                }
+                None => self.finish(serial, Err(error.clone()), out),
+            }
         }
     }
 

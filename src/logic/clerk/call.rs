@@ -189,11 +189,26 @@ impl Action {
                 Some("send this request directly to a worker")
             }
             Action::Write(Command::Advance) => Some("only the leader may propose `Advance`"),
+            Action::Write(Command::Restricted { .. }) => Some("only the leader may restrict a command"),
             // A node closes the connection when a frame is nested too deeply.
             Action::Write(command) if command.txn().is_some_and(|txn| check_depth(txn).is_err()) => {
                 Some("transactions can be nested at most 12 deep; flatten this one")
             }
             _ => None,
+        }
+    }
+
+    /// Whether the call passes others that wait.
+    pub(super) fn is_urgent(&self) -> bool {
+        matches!(self, Action::Write(Command::RenewMany { .. }))
+    }
+
+    /// Whether the call must work although the shard has no space for another session: it deletes or renews.
+    pub(super) fn is_essential(&self) -> bool {
+        let adds_nothing = |op: &Op| op.is_read() || matches!(op, Op::Delete { .. } | Op::DeleteRange { .. });
+        match self {
+            Action::Write(command @ (Command::Do(_) | Command::Txn(_))) => command.ops().all(adds_nothing),
+            action => matches!(action, Action::Write(Command::Renew { .. } | Command::Revoke { .. })),
         }
     }
 

@@ -98,12 +98,14 @@ impl Clerk {
             }
             pending.stamp = None;
         }
-        let wants_stamp = matches!(pending.action, Action::Write(_)) && pending.owner != Owner::Open;
-        // A closed store opens no session, and the steps of a load recognize their duplicates themselves.
-        let wants_stamp = wants_stamp && !matches!(pending.action, Action::Write(Command::Load { .. }));
-        if wants_stamp && pending.stamp.is_none() && !self.options.stateless {
+        if pending.needs_session && pending.stamp.is_none() && !self.options.stateless {
             pending.state = State::Unstamped;
             shard.unstamped.insert(serial);
+        } else if let Some(leader) =
+            shard.route.leader(&self.endpoints).filter(|_| pending.action.is_urgent())
+        {
+            // The node has a reserve for it beyond the limit of requests in flight.
+            self.transmit(serial, leader, out);
         } else {
             shard.ready.insert(serial);
         }

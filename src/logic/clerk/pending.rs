@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::call::{Action, CallId};
 use super::endpoints::EndpointId;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::LeaseId;
+use crate::logic::kv::op::{Command, LeaseId};
 
 /// How often the time until the next attempt is doubled at most.
 const MAX_DOUBLINGS: u32 = 3;
@@ -63,6 +63,8 @@ pub(super) struct Pending {
     pub(super) was_silent: bool,
     /// Whether an earlier attempt may have been executed.
     pub(super) unknown: bool,
+    /// Whether it is sent in a session, if the clerk uses them.
+    pub(super) needs_session: bool,
     /// Its session and sequence number, once assigned.
     pub(super) stamp: Option<(LeaseId, u64)>,
     /// The number of pauses of this call.
@@ -75,7 +77,14 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn new(owner: Owner, shard: ShardId, action: Action, deadline: Option<Duration>) -> Self {
+        // A closed store opens no session, and the steps of a load recognize their duplicates themselves. Joint
+        // renewals can be repeated, and must not wait for the window.
+        let needs_session = match &action {
+            Action::Write(Command::Load { .. } | Command::RenewMany { .. }) => false,
+            action => matches!(action, Action::Write(_)) && owner != Owner::Open,
+        };
         Pending {
+            needs_session,
             owner,
             shard,
             action,

@@ -8,7 +8,7 @@ use super::{Call, ClerkError};
 use crate::logic::features::REPLICAS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::AdminRequest;
-use crate::messages::client::{Consistency, Request, RequestBody};
+use crate::messages::client::{Consistency, Request, RequestBody, URGENT_REQUESTS};
 
 /// The long reads of a shard may be one in this many requests of a connection. The rest is for the other calls.
 const LONG_READ_SHARE: usize = 16;
@@ -56,7 +56,8 @@ impl Clerk {
     /// Checks that there is room for another call.
     pub(super) fn check_room(&self, call: &Call) -> Result<(), ClerkError> {
         let limit = self.options.max_pending;
-        if self.pending.len() - self.queued >= limit {
+        let reserve = if call.action.is_urgent() { URGENT_REQUESTS } else { 0 };
+        if self.pending.len() - self.queued >= limit.saturating_add(reserve) {
             return Err(ClerkError::Overloaded { limit });
         }
         if self.queued == 0 || !call.action.is_long_read() {

@@ -27,6 +27,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
         Action::Write(
             Command::Grant { .. }
             | Command::Renew { .. }
+            | Command::RenewMany { .. }
             | Command::Revoke { .. }
             | Command::Advance
             | Command::RaiseRevision { .. }
@@ -37,6 +38,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
         ) => true,
         // A retry could grant it again after its end.
         Action::Write(Command::GrantWithId { .. }) => false,
+        Action::Write(Command::Restricted { .. }) => false,
     }
 }
 

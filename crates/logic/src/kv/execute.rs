@@ -23,7 +23,7 @@ enum Decided<'a> {
     Read(OpResult),
 }
 
-/// Whether an operation is in a transaction, which may have to be undone.
+/// Whether an operation may have to be undone, as in a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Within {
     Nothing,
@@ -33,7 +33,10 @@ enum Within {
 impl Machine {
     /// Executes an operation on its own.
     pub(super) fn execute_alone(&mut self, op: &Op) -> Result<OpResult, KvError> {
-        let result = self.execute_op(op, Within::Nothing)?;
+        let before = self.rows.bytes();
+        let within = if self.restrictions.no_growth { Within::Txn } else { Within::Nothing };
+        let result = self.execute_op(op, within)?;
+        self.check_growth(before).inspect_err(|_| self.undo())?;
         self.commit();
         Ok(result)
     }
@@ -45,7 +48,8 @@ impl Machine {
         at_most(Limit::TxnOps, "number of transaction operations", caps::TXN_OPS, txn.len() as u64)?;
         at_most(Limit::TxnBytes, "transaction size", caps::TXN_BYTES, txn.payload() as u64)?;
         let plan = self.plan(txn)?;
-        let result = self.carry_out(plan);
+        let before = self.rows.bytes();
+        let result = self.carry_out(plan).and_then(|result| self.check_growth(before).map(|()| result));
         if result.is_err() {
             self.undo();
             return result;

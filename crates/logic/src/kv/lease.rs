@@ -16,7 +16,7 @@ use super::op::{KvError, LeaseId, Outcome};
 /// A lease.
 #[derive(Clone, Debug)]
 pub(super) struct Lease {
-    /// The [user](super::op::LogCommand::user) of the grant. `None`: all users can use the lease.
+    /// The [user](super::op::LogCommand::user) of the grant. `None`: every user that may write its keys can use it.
     pub(super) owner: Option<String>,
     pub(super) ttl_ms: u64,
     /// The log time of the grant, the last renewal, or the last command of the session.
@@ -94,6 +94,7 @@ pub(super) struct Leases {
     by_deadline: BTreeSet<(u64, LeaseId)>,
     /// The size of all stored replies.
     bytes: u64,
+    sessions: u64,
 }
 
 impl Leases {
@@ -106,9 +107,15 @@ impl Leases {
         self.bytes
     }
 
+    /// Returns the number of leases that are sessions.
+    pub(super) fn sessions(&self) -> u64 {
+        self.sessions
+    }
+
     /// Adds a new lease.
     pub(super) fn add(&mut self, id: LeaseId, lease: Lease) {
         self.bytes += lease.bytes;
+        self.sessions += u64::from(lease.window > 0);
         if lease.window == 0 || !mutant!(DeadSessionsServe) {
             self.by_deadline.insert((lease.deadline_ms(), id));
         }
@@ -145,6 +152,7 @@ impl Leases {
     pub(super) fn remove(&mut self, id: LeaseId) -> bool {
         let Some(lease) = self.table.remove(&id) else { return false };
         self.bytes -= lease.bytes;
+        self.sessions -= u64::from(lease.window > 0);
         self.by_deadline.remove(&(lease.deadline_ms(), id));
         true
     }

@@ -10,7 +10,8 @@
 //! If a configured limit affects the state for longer than one command (the maximum size of a value after appends,
 //! the TTL and window of a session), the server writes it into the log entry. The quota of the whole store is also a
 //! server limit. It is checked against the latest [`Stats`] of the machine, so the commands in flight at that moment
-//! can exceed it. Deletes are always accepted.
+//! can exceed it. Deletes are always accepted. Whether another command makes a full store grow is known only when it is
+//! applied, so the server proposes it with that restriction.
 
 use super::machine::Stats;
 use super::op::{Command, Compare, KvError, Lifetime, LoadStep, Op, Txn};
@@ -46,6 +47,8 @@ pub mod caps {
     pub const SESSION_BYTES: u64 = 16 << 20;
     /// Maximum number of leases, including sessions.
     pub const LEASES: u64 = 1 << 20;
+    /// Maximum number of leases that one command renews. Only the server checks it.
+    pub const RENEWALS: usize = 4096;
     /// Maximum size of the keys and values in the reply to a range, in bytes. At least one record is always returned.
     pub const REPLY_BYTES: u64 = 8 << 20;
     /// Maximum number of records in the reply to a range.
@@ -79,6 +82,12 @@ const MIN_LEASE_TTL_MS: u64 = 500;
 /// Maximum TTL of a key in milliseconds. A longer one is probably a mistake, such as a wrong unit.
 const MAX_KEY_TTL_MS: u64 = 3650 * DAY_MS;
 
+/// The number of sessions that can be opened beyond [`Limits::max_leases`], because clients need one for their writes.
+const SESSION_RESERVE: u64 = 4096;
+
+/// The etcd port of release 5d6c033 recognizes the error of a full store by this text.
+pub(super) const STORE_SIZE: &str = "store size";
+
 /// The name of the configured limit of the store size.
 pub const MAX_STORE_BYTES: &str = "max_store_bytes";
 /// The name of the limit of the unacknowledged replies of a session, both their number and their size.
@@ -106,7 +115,7 @@ pub struct Limits {
     pub session_window: u32,
     /// The TTL of a session in milliseconds. Every command of the session renews it.
     pub session_ttl_ms: u64,
-    /// Maximum number of leases, including sessions.
+    /// Maximum number of leases, including sessions. Sessions have a reserve beyond it.
     pub max_leases: u64,
     /// Maximum TTL of a lease in milliseconds.
     pub max_lease_ttl_ms: u64,
@@ -142,16 +151,26 @@ impl Limits {
     /// # Errors
     /// [`KvError::Limit`], or a [`KvError::Operation`] that contains it.
     pub fn admit(&self, mut command: Command, stats: &Stats) -> Result<Command, KvError> {
+        self.check(&mut command, stats).map(|()| command)
+    }
+
+    /// Like [`admit`](Self::admit), but keeps the command. The size of the store is the last limit that it checks.
+    #[doc(hidden)]
+    pub fn check(&self, command: &mut Command, stats: &Stats) -> Result<(), KvError> {
         // The limits are for clients, which cannot write the cluster map. It must be possible to change it even if the
         // store is full: to add a node with more space, or to remove a user.
         if command.ops().any(|op| !op.is_read() && is_of_cluster_map(op)) {
-            return Ok(command);
+            return Ok(());
         }
-        let growth = match &mut command {
+        let growth = match command {
             Command::Do(op) => self.check_op(op)?,
             Command::Txn(txn) => self.check_txn(txn)?,
             Command::Grant { ttl_ms, window: window @ 1.. } => {
-                at_most(Limit::Leases, "number of leases", self.max_leases, stats.leases + 1)?;
+                // Grants that were in flight together can exceed the limit. They do not use up the reserve.
+                let others = stats.leases.saturating_sub(stats.sessions).min(self.max_leases);
+                if others + stats.sessions >= self.max_leases.saturating_add(SESSION_RESERVE) {
+                    at_most(Limit::Leases, "number of leases", self.max_leases, stats.leases + 1)?;
+                }
                 (*ttl_ms, *window) = (self.session_ttl_ms, self.session_window.min(*window));
                 0
             }
@@ -162,16 +181,30 @@ impl Limits {
                 0
             }
             Command::Load { step, .. } => self.check_load(step, stats)?,
-            Command::Renew { .. } | Command::Revoke { .. } => 0,
+            Command::RenewMany { leases } if leases.len() > caps::RENEWALS => {
+                let (count, most) = (leases.len(), caps::RENEWALS);
+                return Err(KvError::Malformed(format!(
+                    "it renews {count} leases; send at most {most} at a time"
+                )));
+            }
+            Command::Renew { .. } | Command::RenewMany { .. } | Command::Revoke { .. } => 0,
+            Command::Restricted { .. } => {
+                return Err(KvError::Malformed("only the leader may restrict a command".to_owned()));
+            }
             Command::Advance | Command::RaiseRevision { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
         };
         let asked = stats.bytes.saturating_add(growth);
         if growth > 0 && asked > self.max_store_bytes {
-            // The etcd port of release 5d6c033 recognizes the error by this text.
-            return Err(exceeds(&self.store_limit, "store size", self.max_store_bytes, asked));
+            return Err(self.store_is_full(asked));
         }
-        Ok(command)
+        Ok(())
+    }
+
+    /// Returns the error for a command that would let the store grow to `asked` bytes.
+    #[doc(hidden)]
+    pub fn store_is_full(&self, asked: u64) -> KvError {
+        exceeds(&self.store_limit, STORE_SIZE, self.max_store_bytes, asked)
     }
 
     /// Checks a read, and reduces its size limit to that of this server.

@@ -63,7 +63,7 @@ pub struct LoadedLease {
     pub lease: LeaseId,
     /// The time to live in milliseconds.
     pub ttl_ms: u64,
-    /// The user that owns it; empty for the administrators. `None`: all users can use it.
+    /// The user that owns it; empty for the administrators. `None`: every user that may write its keys can use it.
     #[serde(default)]
     pub owner: Option<String>,
 }
@@ -154,6 +154,8 @@ impl Command {
             Command::UseLevel { .. } => true,
             Command::Grant { .. } | Command::GrantWithId { .. } | Command::Compact { .. } => false,
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
+            Command::RenewMany { .. } => false,
+            Command::Restricted { command, .. } => command.passes_load(),
         }
     }
 }

@@ -12,8 +12,8 @@ use super::lease::{Lease, Leases};
 use super::limits::{Limit, at_most, caps};
 use super::load::LastLoad;
 use super::op::{
-    Command, KvError, LeaseId, Lifetime, LoadStep, LogCommand, Op, OpResult, Outcome, Record, Reply,
-    Revision, Stamp,
+    Command, KvError, LeaseId, Lifetime, LoadStep, LogCommand, Op, OpResult, Outcome, Record, Renewal, Reply,
+    Restrictions, Revision, Stamp,
 };
 use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
@@ -48,6 +48,8 @@ pub struct Machine {
     pub(super) max_value_bytes: u64,
     /// The user of the current entry.
     user: Option<String>,
+    /// The restrictions of the current entry.
+    pub(super) restrictions: Restrictions,
     /// The keys that the last entry deleted; see [`deleted`](Self::deleted).
     pub(super) deleted: Vec<Key>,
     /// The cost of the last entry; see [`effort`](Self::effort).
@@ -82,6 +84,9 @@ pub struct Stats {
     /// The feature level whose rules the store follows; 0 before the first [`Command::UseLevel`].
     #[serde(default)]
     pub level: features::Level,
+    /// The number of leases that are sessions.
+    #[serde(default)]
+    pub sessions: u64,
 }
 
 /// A lock that is held.
@@ -115,6 +120,7 @@ impl Machine {
             changes: Vec::new(),
             max_value_bytes: caps::VALUE_BYTES,
             user: None,
+            restrictions: Restrictions::default(),
             deleted: Vec::new(),
             effort: 0,
             unlimited_effort: 0,
@@ -138,9 +144,12 @@ impl Machine {
             return Err(KvError::Loading);
         }
         self.user = command.user;
-        match command.stamp {
-            None => self.execute(command.command),
-            Some(stamp) => self.execute_once(stamp, command.command),
+        let stamp = command.stamp;
+        let (command, restrictions) = command.command.without_restrictions();
+        self.restrictions = restrictions;
+        match stamp {
+            None => self.execute(command),
+            Some(stamp) => self.execute_once(stamp, command),
         }
     }
 
@@ -180,6 +189,7 @@ impl Machine {
         fn is_many(mut removed: impl Iterator) -> bool {
             removed.nth(QUICK_REMOVALS).is_some()
         }
+        let command = if let Command::Restricted { command, .. } = command { command } else { command };
         match command {
             Command::Do(Op::DeleteRange { .. } | Op::Txn(_)) | Command::Txn(_) => {
                 let ranges = command.ops().filter(|op| !op.is_read()).filter_map(Op::bounds);
@@ -195,6 +205,7 @@ impl Machine {
             Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
             Command::Load { step, .. } => matches!(**step, LoadStep::Begin { .. } | LoadStep::Open { .. }),
             Command::RaiseRevision { .. } => self.history.journal().changes.len() > QUICK_REMOVALS,
+            Command::RenewMany { .. } | Command::Restricted { .. } => false,
             Command::Do(_) | Command::Grant { .. } | Command::GrantWithId { .. } | Command::Renew { .. } => {
                 false
             }
@@ -223,6 +234,7 @@ impl Machine {
             history_bytes: self.history.bytes(),
             is_closed: self.last_load.is_closed(),
             level: self.level,
+            sessions: self.leases.sessions(),
         }
     }
 
@@ -315,11 +327,26 @@ impl Machine {
     /// Checks that the user of the current entry may use a lease, if it exists.
     fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
         let Some(user) = self.user.as_ref().filter(|user| !user.is_empty()) else { return Ok(()) };
-        let owner = self.leases.table().get(&lease).and_then(|found| found.owner.as_ref());
-        if owner.is_some_and(|owner| owner != user) && !mutant!(IgnoresOwners) {
-            return Err(KvError::NotOwner { user: user.clone(), lease });
+        match self.leases.table().get(&lease).map(|found| &found.owner) {
+            _ if mutant!(IgnoresOwners) => Ok(()),
+            Some(Some(owner)) if owner != user => Err(KvError::NotOwner { user: user.clone(), lease }),
+            // A revocation deletes the keys, a renewal keeps them, and a foreign key would keep their writer from both.
+            Some(None) if !self.may_write_keys_of(lease) => {
+                Err(KvError::NotWriter { user: user.clone(), lease })
+            }
+            _ => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Renews one lease of a [`Command::RenewMany`].
+    fn renew(&mut self, lease: LeaseId) -> Renewal {
+        self.effort += RECORD_OVERHEAD;
+        if let Err(error) = self.check_owner(lease) {
+            return Renewal::Denied(error.to_string());
+        }
+        self.leases
+            .renew(lease, self.time_ms, 0)
+            .map_or(Renewal::Expired, |found| Renewal::TtlMs(found.ttl_ms))
     }
 
     fn execute_once(&mut self, stamp: Stamp, command: Command) -> Outcome {
@@ -364,6 +391,12 @@ impl Machine {
                 Some(found) => OpResult::Lease { lease, ttl_ms: found.ttl_ms, window: found.window },
                 None => return Err(KvError::LeaseExpired),
             },
+            Command::RenewMany { leases } => {
+                OpResult::Renewed(leases.into_iter().map(|lease| self.renew(lease)).collect())
+            }
+            Command::Restricted { .. } => {
+                return Err(KvError::Malformed("restrictions cannot be nested".to_owned()));
+            }
             Command::Revoke { lease } => {
                 if !self.leases.table().contains_key(&lease) {
                     return Err(KvError::LeaseExpired);

@@ -10,6 +10,7 @@
 //!   the format of keys and values in them.
 //! * [`machine`]: applies commands; exactly-once semantics, expiry. `execute`: conditions, operations, transactions.
 //! * `lease`: leases, and sessions, which are leases that store replies.
+//! * `restrictions`: the rules of a server that an entry carries, because they depend on the contents of the store.
 //! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices.
 //! * `read`: reads, with a size limit and a cursor.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
@@ -60,6 +61,7 @@ pub mod op;
 mod query;
 mod read;
 pub mod reply;
+mod restrictions;
 mod row;
 mod rows;
 mod seed;

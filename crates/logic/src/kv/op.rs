@@ -15,7 +15,9 @@ use super::blob;
 use super::limits::caps;
 pub use super::load::{LoadStatus, LoadStep, LoadedLease};
 pub use super::query::{Changes, Order, Revisions, Select};
-pub use super::reply::{Event, KvError, LeaseStatus, OpResult, Outcome, Record, Reply};
+pub use super::reply::{Event, KvError, LeaseStatus, OpResult, Outcome, Record, Renewal, Reply};
+#[doc(hidden)]
+pub use super::restrictions::Restrictions;
 use crate::features::{self, Level};
 use crate::ids::ShardId;
 use crate::is_default;
@@ -23,6 +25,9 @@ use crate::messagepack;
 
 /// The length of the longest number that an increment can store.
 pub(super) const NUMBER_BYTES: usize = 20;
+
+/// The most that the ID of a lease takes in MessagePack.
+const LEASE_ID_BYTES: usize = 15;
 
 /// The version of a key: 1 after the first put, and one more after each change; 0 if the key does not exist.
 pub type Version = u64;
@@ -607,6 +612,14 @@ pub enum Command {
         #[serde(default)]
         closed: bool,
     },
+    /// Renews several leases of one shard, each with a result of its own. It can be repeated, so it needs no session.
+    RenewMany {
+        /// The leases, at most [`caps::RENEWALS`].
+        leases: Vec<LeaseId>,
+    },
+    /// Executes a command under rules that only the store can check. Only the leader proposes this.
+    #[doc(hidden)]
+    Restricted { command: Box<Command>, restrictions: Restrictions },
 }
 
 impl Command {
@@ -636,6 +649,17 @@ impl Command {
             }
             Command::Load { .. } => features::HISTORY,
             Command::UseLevel { level, .. } => features::REPLICAS.max(*level),
+            Command::RenewMany { .. } => features::REPLICAS,
+            Command::Restricted { command, .. } => command.level().max(features::REPLICAS),
+        }
+    }
+
+    /// Whether the command renews leases. Such a command must not wait behind others.
+    #[doc(hidden)]
+    pub fn is_renewal(&self) -> bool {
+        match self {
+            Command::Restricted { command, .. } => command.is_renewal(),
+            command => matches!(command, Command::Renew { .. } | Command::RenewMany { .. }),
         }
     }
 
@@ -644,12 +668,17 @@ impl Command {
         match self {
             Command::Txn(txn) => Some(txn),
             Command::Do(Op::Txn(txn)) => Some(txn),
+            Command::Restricted { command, .. } => command.txn(),
             _ => None,
         }
     }
 
     /// Returns all operations of the command, with each transaction replaced by its operations.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
+        self.nested().without_transactions()
+    }
+
+    fn nested(&self) -> Nested<'_> {
         let (first, second): (&[Op], &[Op]) = match self {
             Command::Do(op) => (std::slice::from_ref(op), &[]),
             Command::Txn(txn) => (&txn.then, &txn.or_else),
@@ -657,8 +686,10 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => (&[], &[]),
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::Load { .. } => (&[], &[]),
             Command::UseLevel { .. } => (&[], &[]),
+            Command::RenewMany { .. } => (&[], &[]),
+            Command::Restricted { command, .. } => return command.nested(),
         };
-        Nested::new(first, second).without_transactions()
+        Nested::new(first, second)
     }
 
     /// Returns all conditions of the command, including those of nested transactions.
@@ -680,6 +711,10 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
             Command::Load { step, .. } => step.payload(),
+            Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,
+            Command::Restricted { command, restrictions } => {
+                command.payload() + restrictions.writable.iter().flatten().map(String::len).sum::<usize>()
+            }
         }
     }
 }

@@ -95,7 +95,8 @@ impl Machine {
 
 fn lease_status(id: LeaseId, lease: &Lease, time_ms: u64) -> LeaseStatus {
     let left_ms = lease.deadline_ms().saturating_sub(time_ms);
-    LeaseStatus { lease: id, ttl_ms: lease.ttl_ms, left_ms, owner: lease.owner.clone().unwrap_or_default() }
+    let owner = lease.owner.clone().unwrap_or_default();
+    LeaseStatus { lease: id, ttl_ms: lease.ttl_ms, left_ms, owner, unowned: lease.owner.is_none() }
 }
 
 /// Returns the next page of the leases that are not sessions.

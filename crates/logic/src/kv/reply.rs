@@ -71,6 +71,29 @@ pub struct LeaseStatus {
     pub left_ms: u64,
     /// The user that owns it; empty if an administrator has granted it.
     pub owner: String,
+    /// Whether it has no owner, as after an import. Every user that may write all its keys can then use it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unowned: bool,
+}
+
+/// The result for one lease of a [`RenewMany`](super::op::Command::RenewMany).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Renewal {
+    /// The lease was renewed for this many milliseconds.
+    TtlMs(u64),
+    /// The lease does not exist: it expired or was revoked.
+    Expired,
+    /// The user may not use the lease. The text says why.
+    Denied(String),
+}
+
+impl Renewal {
+    /// Returns the most that the result takes in MessagePack.
+    fn size(&self) -> usize {
+        17 + if let Renewal::Denied(text) = self { text.len() } else { 0 }
+    }
 }
 
 /// The reply to a successful command or read.
@@ -160,6 +183,8 @@ pub enum OpResult {
     },
     /// For reading the state of the last load.
     LoadStatus(Box<LoadStatus>),
+    /// For renewing several leases: their results, in the order of the command.
+    Renewed(Vec<Renewal>),
 }
 
 impl OpResult {
@@ -180,6 +205,7 @@ impl OpResult {
             }
             OpResult::Leases { leases, .. } => leases.iter().map(|status| status.owner.len()).sum(),
             OpResult::LoadStatus(status) => status.first_key.len(),
+            OpResult::Renewed(renewals) => renewals.iter().map(Renewal::size).sum(),
             OpResult::DeletedRange(_) | OpResult::Compacted(_) => 0,
         }
     }
@@ -196,7 +222,7 @@ impl OpResult {
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => false,
             OpResult::Selected { .. } | OpResult::Changes { .. } => true,
             OpResult::LeaseStatus { .. } | OpResult::Leases { .. } | OpResult::LoadStatus(_) => true,
-            OpResult::DeletedRange(_) | OpResult::Compacted(_) => false,
+            OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Renewed(_) => false,
         }
     }
 
@@ -367,6 +393,17 @@ pub enum KvError {
     /// Another load has begun since this one did.
     #[error("another restore or import has replaced this one; run only one at a time")]
     LoadReplaced,
+    /// The lease has no owner, and a key that the user may not write. Clients receive this as `PermissionDenied`.
+    #[error(
+        "the user {user} may not use the lease {lease}, which has no owner, without the right to write all its keys; \
+         ask an administrator"
+    )]
+    NotWriter {
+        /// The user that sent the command.
+        user: String,
+        /// The lease.
+        lease: LeaseId,
+    },
 }
 
 impl KvError {
@@ -383,6 +420,7 @@ impl KvError {
             KvError::CrossSlot { first, second } => first.len() + second.len(),
             KvError::ForeignLease { key } | KvError::NotANumber { key } => key.len(),
             KvError::Malformed(text) | KvError::NotOwner { user: text, .. } => text.len(),
+            KvError::NotWriter { user, .. } => user.len(),
             KvError::SessionExpired | KvError::Duplicate | KvError::LeaseExpired => 0,
             KvError::KeyNotFound { key } | KvError::NotEmpty { key } => key.len(),
             KvError::Loading | KvError::LoadReplaced => 0,

@@ -59,6 +59,12 @@ impl Sharding {
     pub fn shard_of_command(self, command: &Command) -> Result<Option<ShardId>, KvError> {
         match command {
             Command::Renew { lease } | Command::Revoke { lease } => return Ok(Some(lease.shard)),
+            Command::RenewMany { leases } if leases.windows(2).any(|pair| pair[0].shard != pair[1].shard) => {
+                let text = "the leases belong to several shards; renew those of each shard separately";
+                return Err(KvError::Malformed(text.to_owned()));
+            }
+            Command::RenewMany { leases } => return Ok(leases.first().map(|lease| lease.shard)),
+            Command::Restricted { command, .. } => return self.shard_of_command(command),
             Command::GrantWithId { lease, .. } => return Ok(Some(lease.shard)),
             Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => {

@@ -68,10 +68,27 @@ impl<C> Pending<C> {
     /// # Errors
     /// The caller, and the name of the limit that would be exceeded.
     pub fn admit(&mut self, caller: C, cost: usize) -> Result<u64, (C, &'static str)> {
-        if self.len() >= self.max_commands {
+        self.admit_within(caller, cost, self.max_commands, self.max_bytes)
+    }
+
+    /// Like [`admit`](Self::admit), with a reserve beyond the limits that other commands cannot take.
+    #[doc(hidden)]
+    pub fn admit_urgent(&mut self, caller: C, cost: usize) -> Result<u64, (C, &'static str)> {
+        let with_reserve = |limit: usize| limit.saturating_add(limit.div_ceil(8));
+        self.admit_within(caller, cost, with_reserve(self.max_commands), with_reserve(self.max_bytes))
+    }
+
+    fn admit_within(
+        &mut self,
+        caller: C,
+        cost: usize,
+        max_commands: usize,
+        max_bytes: usize,
+    ) -> Result<u64, (C, &'static str)> {
+        if self.len() >= max_commands {
             return Err((caller, "pending requests"));
         }
-        if self.bytes.saturating_add(cost) > self.max_bytes && !self.is_empty() {
+        if self.bytes.saturating_add(cost) > max_bytes && !self.is_empty() {
             return Err((caller, "bytes of pending requests"));
         }
         self.next += 1;
@@ -188,6 +205,17 @@ mod tests {
         assert_eq!(pending.admit("e", 0), Err(("e", "pending requests")));
         assert_eq!(pending.refuse(first), Some("a"));
         assert!(pending.admit("b", 60).is_ok());
+    }
+
+    #[test]
+    fn urgent_commands_have_a_bounded_reserve() {
+        let mut pending = table();
+        for cost in [98, 1, 1] {
+            pending.admit("ordinary", cost).expect("the table is not full");
+        }
+        assert_eq!(pending.admit_urgent("a", 14), Err(("a", "bytes of pending requests")));
+        assert!(pending.admit_urgent("b", 13).is_ok());
+        assert_eq!(pending.admit_urgent("c", 0), Err(("c", "pending requests")));
     }
 
     #[test]

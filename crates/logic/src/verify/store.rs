@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::model::{is_between, is_reserved};
+use crate::access::begins_with_any;
 use crate::features::{HISTORY, Level};
 use crate::ids::ShardId;
 use crate::kv::CLOSED_AT_START;
 use crate::kv::op::{
     Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome, Record,
-    Reply, Revision, Select, Stamp,
+    Renewal, Reply, Restrictions, Revision, Select, Stamp,
 };
 use crate::verify::Model;
 
@@ -25,6 +26,7 @@ pub struct StoreModel {
     leases: BTreeMap<LeaseId, Lease>,
     /// The user of the current command.
     user: Option<String>,
+    restrictions: Restrictions,
     /// The number of the last lease; `None` until the history has started.
     last_lease: Option<u64>,
     /// Every change since the history has started, whatever was compacted. TTLs are stored as in the model.
@@ -55,6 +57,7 @@ impl StoreModel {
             level: 0,
             leases,
             user: None,
+            restrictions: Restrictions::default(),
             last_lease: None,
             events: Vec::new(),
             attempt: 0,
@@ -175,10 +178,14 @@ impl StoreModel {
         self.skip();
         self.model.now_ms = self.model.now_ms.max(*time_ms);
         self.check_open(command)?;
-        match stamp {
-            None => self.execute(command),
-            Some(stamp) => self.execute_once(stamp, command),
-        }
+        let (command, restrictions) = command.clone().without_restrictions();
+        self.restrictions = restrictions;
+        let outcome = match stamp {
+            None => self.execute(&command),
+            Some(stamp) => self.execute_once(stamp, &command),
+        };
+        self.restrictions = Restrictions::default();
+        outcome
     }
 
     fn check_open(&self, command: &Command) -> Result<(), KvError> {
@@ -245,10 +252,37 @@ impl StoreModel {
 
     fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
         match (self.user.as_deref(), self.leases.get(&lease).and_then(|lease| lease.owner.as_deref())) {
-            (None | Some(""), _) | (_, None) => Ok(()),
+            (None | Some(""), _) => Ok(()),
+            (Some(user), None) => {
+                let mut keys = self.model.records.values().filter(|it| it.lifetime == Lifetime::Lease(lease));
+                match &self.restrictions.writable {
+                    Some(writable) if keys.any(|record| !begins_with_any(&record.key, writable)) => {
+                        Err(KvError::NotWriter { user: user.to_owned(), lease })
+                    }
+                    _ => Ok(()),
+                }
+            }
             (Some(user), Some(owner)) if user == owner => Ok(()),
             (Some(user), _) => Err(KvError::NotOwner { user: user.to_owned(), lease }),
         }
+    }
+
+    /// Checks that a command does not make the records larger, by executing it on a copy.
+    fn check_growth(&self, command: &Command) -> Result<(), KvError> {
+        let size = |model: &Model| model.records.values().map(|record| record.payload() as u64 + 128).sum();
+        let mut copy = self.model.clone();
+        copy.revision += 1;
+        let _ = copy.execute(command);
+        let (max, asked) = (size(&self.model), size(&copy));
+        if asked > max {
+            return Err(KvError::Limit {
+                limit: "max_store_bytes".into(),
+                what: "store size".into(),
+                max,
+                asked,
+            });
+        }
+        Ok(())
     }
 
     fn execute_once(&mut self, stamp: &Stamp, command: &Command) -> Outcome {
@@ -297,6 +331,9 @@ impl StoreModel {
         }
         let result = match command {
             Command::Do(_) | Command::Txn(_) => {
+                if self.restrictions.no_growth {
+                    self.check_growth(command)?;
+                }
                 let next = u64::from(self.last_lease.is_some());
                 self.model.revision += next;
                 let outcome = self.model.execute(command);
@@ -317,6 +354,17 @@ impl StoreModel {
                 let found = self.leases.get_mut(lease).ok_or(KvError::LeaseExpired)?;
                 found.deadline_ms = self.model.now_ms + found.ttl_ms;
                 OpResult::Lease { lease: *lease, ttl_ms: found.ttl_ms, window: found.window }
+            }
+            Command::RenewMany { leases } => {
+                let renew = |lease: &LeaseId| match self.execute(&Command::Renew { lease: *lease }) {
+                    Ok(Reply { result: OpResult::Lease { ttl_ms, .. }, .. }) => Renewal::TtlMs(ttl_ms),
+                    Err(KvError::LeaseExpired) => Renewal::Expired,
+                    denied => Renewal::Denied(denied.expect_err("a renewal returns its lease").to_string()),
+                };
+                OpResult::Renewed(leases.iter().map(renew).collect())
+            }
+            Command::Restricted { .. } => {
+                return Err(KvError::Malformed("restrictions cannot be nested".to_owned()));
             }
             Command::Revoke { lease } => {
                 self.leases.get(lease).ok_or(KvError::LeaseExpired)?;

@@ -6,7 +6,7 @@ use crate::logic::capacity::{StoreLimit, common_limit};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Stats;
 use crate::logic::kv::limits::Exceeded;
-use crate::logic::kv::op::KvError;
+use crate::logic::kv::op::{Command, KvError};
 use crate::messages::client::ServerError;
 use crate::messages::shard::StoreLimits;
 
@@ -20,6 +20,11 @@ pub(super) struct Quota {
     limit: Option<(NodeId, StoreLimit)>,
     was_near: bool,
     was_full: bool,
+}
+
+/// Whether an error says that the store is full.
+pub(super) fn is_full(error: &KvError) -> bool {
+    matches!(error, KvError::Limit { limit, .. } if Exceeded::of(limit).is_store_size())
 }
 
 impl KvServer {
@@ -45,12 +50,41 @@ impl KvServer {
         self.quota.was_full &= is_near;
     }
 
+    /// Whether a refused command may free as much space as it takes, which only the store can tell. If another program
+    /// has used up the space, the rest of the log is kept for deletes.
+    pub(super) fn may_still_fit(&self, command: &Command, error: &KvError) -> bool {
+        is_full(error)
+            && matches!(command, Command::Do(_) | Command::Txn(_))
+            && self.short_of_space().is_none()
+    }
+
+    /// Returns the node on which another program has used up the space of the store.
+    fn short_of_space(&self) -> Option<NodeId> {
+        self.quota.limit.filter(|(_, limit)| limit.is_far_below(self.stats.bytes)).map(|(node, _)| node)
+    }
+
     /// Answers a command that a limit does not allow.
     pub(super) fn reject(&mut self, caller: Caller, error: KvError) {
-        let is_full = matches!(&error, KvError::Limit { limit, .. } if Exceeded::of(limit).is_store_size());
-        let Some((node, limit)) = self.quota.limit.filter(|_| is_full) else {
-            return caller.answer(Err(ServerError::Refused(error)));
-        };
+        if is_full(&error) {
+            self.warn_of_full_store();
+            // The other program may free the space again, so the client should retry.
+            if let Some(node) = self.short_of_space() {
+                return caller.answer(Err(ServerError::Busy { limit: format!("disk space on {node}") }));
+            }
+        }
+        caller.answer(Err(ServerError::Refused(error)));
+    }
+
+    /// Answers a command that the store has refused, because it would have grown. The store does not know the limit.
+    pub(super) fn reject_growth(&mut self, caller: Caller, growth: u64) {
+        self.warn_of_full_store();
+        let limits = &self.spec.limits;
+        let asked = self.stats.bytes.saturating_add(growth).max(limits.max_store_bytes.saturating_add(1));
+        caller.answer(Err(ServerError::Refused(limits.store_is_full(asked))));
+    }
+
+    fn warn_of_full_store(&mut self) {
+        let Some((node, limit)) = self.quota.limit else { return };
         if !std::mem::replace(&mut self.quota.was_full, true) {
             tracing::warn!(
                 target: LOG,
@@ -59,10 +93,5 @@ impl KvServer {
                 limit.remedy(node)
             );
         }
-        if limit.is_far_below(self.stats.bytes) {
-            // Another program has used up the space and may free it again, so the client should retry.
-            return caller.answer(Err(ServerError::Busy { limit: format!("disk space on {node}") }));
-        }
-        caller.answer(Err(ServerError::Refused(error)));
     }
 }

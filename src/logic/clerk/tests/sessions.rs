@@ -319,3 +319,32 @@ fn a_node_that_lost_its_data_does_not_end_the_sessions() {
     });
     assert_eq!(rig.clerk.sessions().len(), 1);
 }
+
+#[test]
+fn deletes_and_revocations_need_no_session_if_the_shard_has_too_many() {
+    let mut rig = Rig::new(ClerkOptions::default());
+    rig.up(1);
+    rig.call(1, put(None), None);
+    rig.call(2, delete(Some(1)), None);
+    rig.call(3, Action::Write(Command::Revoke { lease: LeaseId { shard: SHARD, revision: 4 } }), None);
+    let open = rig.sent1();
+    let limit = KvError::Limit { limit: "max_leases".into(), what: "leases".into(), max: 1, asked: 2 };
+    rig.answer(&open, refused(limit.clone()));
+    assert_eq!(rig.results(), [(1, Err(limit.into()))]);
+    let sent = rig.sent();
+    assert_eq!(sent.len(), 2);
+    assert!(sent.iter().all(|(_, request)| stamp(request).is_none() && !opens(request)));
+}
+
+#[test]
+fn joint_renewals_wait_neither_for_the_window_nor_for_requests_in_flight() {
+    let mut rig = Rig::session(1);
+    let options = ClerkOptions::default();
+    for id in 0..options.max_pending as u64 {
+        rig.call(id, if id < 2 { put(None) } else { get() }, None);
+    }
+    assert_eq!(rig.sent().len(), options.max_in_flight);
+    let leases = vec![LeaseId { shard: SHARD, revision: 4 }];
+    rig.call(u64::MAX, Action::Write(Command::RenewMany { leases }), None);
+    assert_eq!(stamp(&rig.sent1().1), None);
+}

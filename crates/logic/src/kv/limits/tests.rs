@@ -118,7 +118,28 @@ fn the_server_sets_the_ttl_and_window_of_a_session() {
     for (asked, given) in [(grant(0, 9), grant(5, 6)), (grant(u64::MAX, 2), grant(5, 2))] {
         assert_eq!(limits.admit(asked, &stats), Ok(given));
     }
-    assert_eq!(rejected(&limits, grant(0, 9), &Stats { leases: 2, ..stats }), "max_leases");
+}
+
+#[test]
+fn sessions_have_a_reserve_that_leases_cannot_take() {
+    let (limits, open) = (small(), Command::Grant { ttl_ms: 0, window: 9 });
+    let stats =
+        |others, sessions| Stats { leases: others + sessions, sessions, bytes: 5000, ..Stats::default() };
+    for (others, most) in [(0, SESSION_RESERVE + 2), (2, SESSION_RESERVE), (10_000, SESSION_RESERVE)] {
+        assert!(limits.admit(open.clone(), &stats(others, most - 1)).is_ok(), "{others}");
+        assert_eq!(rejected(&limits, open.clone(), &stats(others, most)), "max_leases");
+    }
+}
+
+#[test]
+fn a_client_can_neither_restrict_a_command_nor_renew_without_bound() {
+    let renew = |count| Command::RenewMany { leases: vec![LeaseId { shard: SHARD, revision: 1 }; count] };
+    let full = Stats { bytes: 5000, leases: 9, ..Stats::default() };
+    assert!(small().admit(renew(caps::RENEWALS), &full).is_ok());
+    let restricted = Command::Restricted { command: Box::new(renew(1)), restrictions: Default::default() };
+    for command in [renew(caps::RENEWALS + 1), restricted] {
+        assert!(matches!(small().admit(command, &full), Err(KvError::Malformed(_))));
+    }
 }
 
 #[test]

@@ -123,7 +123,21 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => (0..40u64).prop_map(|below| Command::Compact { below }),
         1 => Just(Command::use_level(crate::features::REPLICAS)),
         1 => (0..8000u64).prop_map(|bytes| Command::LimitHistory { bytes }),
+        1 => renewals(),
+        8 => (prop_oneof![8 => command(), 1 => renewals()], restrictions())
+            .prop_map(|(command, restrictions)| command.restricted(restrictions)),
     ]
+}
+
+fn renewals() -> impl Strategy<Value = Command> {
+    proptest::collection::vec(lease(), 0..5).prop_map(|leases| Command::RenewMany { leases })
+}
+
+fn restrictions() -> impl Strategy<Value = Restrictions> {
+    let prefixes =
+        proptest::collection::btree_set(proptest::sample::select(KEYS).prop_map(String::from), 0..3);
+    (proptest::option::of(prefixes), any::<bool>())
+        .prop_map(|(writable, no_growth)| Restrictions { writable, no_growth })
 }
 
 /// A step of one of two loads.

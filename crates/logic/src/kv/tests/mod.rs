@@ -5,6 +5,7 @@ mod history;
 mod load;
 mod model;
 mod reads;
+mod restrictions;
 mod sessions;
 mod time;
 mod writes;

@@ -1,0 +1,80 @@
+//! Rules of a server that depend on what the store contains when a command is applied.
+//!
+//! The server cannot check them itself, because other commands may be applied between its check and the entry. So it
+//! writes them into the entry, as [`Command::Restricted`], and every replica checks them.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::limits::{Limit, STORE_SIZE, at_most};
+use super::machine::Machine;
+use super::op::{Command, KvError, LeaseId, Lifetime, Range};
+use crate::access::begins_with_any;
+
+/// What a command may not do.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Restrictions {
+    /// The prefixes that the user may write. It may use a lease without an owner only if they cover all keys of the
+    /// lease. `None`: it may use every such lease.
+    pub writable: Option<BTreeSet<String>>,
+    /// Whether the command fails if it makes the records larger, because the store is full.
+    pub no_growth: bool,
+}
+
+impl Command {
+    /// Returns the command for the log.
+    #[doc(hidden)]
+    pub fn restricted(self, restrictions: Restrictions) -> Command {
+        if restrictions == Restrictions::default() {
+            return self;
+        }
+        Command::Restricted { command: Box::new(self), restrictions }
+    }
+
+    /// The inverse of [`restricted`](Self::restricted).
+    pub(crate) fn without_restrictions(self) -> (Command, Restrictions) {
+        match self {
+            Command::Restricted { command, restrictions } => (*command, restrictions),
+            command => (command, Restrictions::default()),
+        }
+    }
+
+    /// Whether the command renews or revokes a lease, or gives it a key.
+    #[doc(hidden)]
+    pub fn uses_leases(&self) -> bool {
+        self.is_renewal()
+            || matches!(self, Command::Revoke { .. })
+            || self.ops().any(|op| matches!(op.lifetime(), Some(Lifetime::Lease(_))))
+    }
+}
+
+impl Machine {
+    /// Whether the user of the current entry may write all keys of a lease. One lookup covers all keys of a prefix.
+    pub(super) fn may_write_keys_of(&self, lease: LeaseId) -> bool {
+        let Some(writable) = &self.restrictions.writable else { return true };
+        let mut start = Vec::new();
+        while let Some((_, key)) =
+            self.rows.leased_from_key(lease, &start).next().filter(|(of, _)| *of == lease)
+        {
+            let key = key.as_slice();
+            start = match writable.iter().find(|prefix| key.starts_with(prefix.as_bytes())) {
+                Some(prefix) if prefix.is_empty() => break,
+                Some(prefix) => Range::prefix(prefix.as_str()).end.into(),
+                None if begins_with_any(key, writable) => [key, &[0]].concat(),
+                None => return false,
+            };
+        }
+        true
+    }
+
+    /// Checks that the current entry may change the records, which had the size `before`, as it has.
+    pub(super) fn check_growth(&self, before: u64) -> Result<(), KvError> {
+        if !self.restrictions.no_growth {
+            return Ok(());
+        }
+        at_most(Limit::StoreBytes, STORE_SIZE, before, self.rows.bytes())
+    }
+}
