@@ -23,6 +23,7 @@ use crate::logic::raft::Input;
 use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
+use crate::logic::requests::clock::Takeover;
 
 /// Raft peer to host: this replica was permanently removed from the shard.
 #[derive(Clone, Copy, Message)]
@@ -147,6 +148,9 @@ pub struct Leadership {
     pub term: Term,
     /// The leader, if known.
     pub leader: Option<NodeId>,
+    /// If this node has just become the leader: what it knows about the previous one.
+    #[doc(hidden)]
+    pub takeover: Option<Takeover>,
 }
 
 /// The size limits of the store.

@@ -119,7 +119,9 @@ impl Monitor {
     fn receive_role(&mut self, mut roles: UnboundedReceiver<Leadership>, ctx: &mut Context<Self>) {
         let next = async { (roles.recv().await, roles) }.into_actor(self);
         ctx.spawn(next.map(|(role, roles), monitor, ctx| {
-            let Some(Leadership { leads, term, leader }) = role else { return monitor.follow_leader(ctx) };
+            let Some(Leadership { leads, term, leader, .. }) = role else {
+                return monitor.follow_leader(ctx);
+            };
             monitor.gateway.findings.term.fetch_max(term, Ordering::Relaxed);
             monitor.note_leader(leads || leader.is_some(), ctx);
             monitor.receive_role(roles, ctx);

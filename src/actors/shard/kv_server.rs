@@ -29,7 +29,7 @@ use crate::logic::kv::op::{
 };
 use crate::logic::kv::{Limits, Sharding, Stats};
 use crate::logic::requests::batching::should_send_batch;
-use crate::logic::requests::clock::LogClock;
+use crate::logic::requests::clock::{IdleTime, LogClock};
 use crate::logic::requests::expiry::Expiry;
 use crate::logic::requests::pacing::{Pace, Pacer, Room};
 use crate::logic::requests::pending::{Fate, Pending};
@@ -76,6 +76,7 @@ pub struct KvServer {
     leadership: Leadership,
     log_clock: LogClock,
     store_time_ms: u64,
+    idle: IdleTime,
     expiry: Expiry,
     stats: Stats,
     quota: Quota,
@@ -126,6 +127,7 @@ impl KvServer {
             leadership: Leadership::default(),
             log_clock: LogClock::default(),
             store_time_ms: 0,
+            idle: IdleTime::default(),
             expiry: Expiry::default(),
             stats: Stats::default(),
             quota: Quota::default(),
@@ -434,7 +436,7 @@ impl KvServer {
         self.leave_leader();
         self.request_barrier_for_all();
         if now.leads && !led {
-            self.log_clock.start_leading(self.store_time_ms, self.replica.clock.now());
+            self.continue_log_time();
         }
         if !now.leads {
             // A follower that has lost its leader may be cut off.
@@ -454,6 +456,19 @@ impl KvServer {
         self.redirect_waiting();
     }
 
+    /// Continues the log time where the previous leader has stopped.
+    fn continue_log_time(&mut self) {
+        let can_expire = self.expiry.time_left(self.store_time_ms).is_some();
+        let takeover = self.leadership.takeover.filter(|_| can_expire);
+        let idle_ms = takeover.map_or(0, |takeover| self.idle.before(takeover));
+        self.log_clock.start_leading(self.store_time_ms.saturating_add(idle_ms), self.replica.clock.now());
+        // The other replicas measure from the first entry of this leader on, so they need the time before it.
+        if Duration::from_millis(idle_ms) >= EXPIRY_TICK {
+            self.propose(Caller::none(), None, None, Command::Advance);
+            self.propose_all();
+        }
+    }
+
     fn note_applied(&mut self, applied: Applied, ctx: &mut Context<Self>) {
         self.complete(applied.outcomes);
         for caller in self.pending.skip_to(applied.upto.index) {
@@ -461,6 +476,7 @@ impl KvServer {
         }
         self.overtake(applied.upto);
         self.store_time_ms = applied.stats.time_ms;
+        self.idle.observe(applied.upto.index, self.replica.clock.now());
         self.log_clock.observe(self.store_time_ms, self.replica.clock.now());
         self.flush_writes();
         self.expiry.observe(self.store_time_ms, applied.next_deadline);
@@ -628,7 +644,7 @@ mod tests {
     }
 
     fn leads() -> ServerMessage {
-        ServerMessage::Role(Leadership { leads: true, term: 1, leader: None })
+        ServerMessage::Role(Leadership { leads: true, term: 1, ..Leadership::default() })
     }
 
     fn applied(index: Index, next_deadline: Option<u64>) -> Applied {
@@ -786,7 +802,8 @@ mod tests {
                 let request = Request { id, shard: ShardId(1), body };
                 Incoming([Ask { request, reply: reply.clone() }].into())
             };
-            let follows = |leader| ServerMessage::Role(Leadership { leads: false, term: 2, leader });
+            let follows =
+                |leader| ServerMessage::Role(Leadership { leads: false, term: 2, leader, takeover: None });
             server.send(read(1)).await.expect("it runs");
             server.send(follows(Some(NodeId(3)))).await.expect("it runs");
             server.send(follows(None)).await.expect("it runs");

@@ -30,6 +30,7 @@ use crate::logic::ids::{Index, LogPosition, NodeId};
 use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::message::Message as RaftMessage;
 use crate::logic::raft::{self, DataLoss, EntriesWanted, Input, Output, Persist, Raft, Role};
+use crate::logic::requests::clock::Takeover;
 use crate::messages::shard::{
     ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ReplicaRemoved,
     ServerMessage, ShardState, Work,
@@ -229,7 +230,7 @@ impl RaftPeer {
             // The KV server holds back the requests that arrived during the transfer until it learns who leads.
             let (term, leader) = (self.core.term(), self.core.leader());
             self.unsent_leadership =
-                Some(Leadership { leads: self.core.role() == Role::Leader, term, leader });
+                Some(Leadership { leads: self.core.role() == Role::Leader, term, leader, takeover: None });
         }
         self.report_results(accepted, refused, reads);
         let received = self.received.take();
@@ -263,7 +264,11 @@ impl RaftPeer {
                 leader = change.leader.map(|node| node.0), "role changed");
             self.successor = successor.or(self.successor).filter(|_| change.leader.is_none());
             let (leads, leader) = (change.role == Role::Leader, change.leader.or(self.successor));
-            let leadership = Leadership { leads, term: change.term, leader };
+            let takeover = self.core.predecessor().map(|(last_index, silence)| Takeover {
+                last_index,
+                heard_at: self.last_tick.saturating_sub(silence),
+            });
+            let leadership = Leadership { leads, term: change.term, leader, takeover };
             self.unsent_leadership = Some(leadership);
             self.delay_rebalancing();
         }

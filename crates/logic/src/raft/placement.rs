@@ -22,7 +22,7 @@ use super::message::{Births, Message};
 use super::progress::{Mode, Progress};
 use super::quorum;
 use super::replica::{Raft, State};
-use crate::ids::{LogPosition, NodeId};
+use crate::ids::{Index, LogPosition, NodeId};
 
 /// The leader's side.
 impl Raft {
@@ -196,6 +196,13 @@ impl Raft {
     pub(super) fn stop_after_removal(&mut self) {
         self.has_stopped = true;
         self.output.removed = true;
+    }
+
+    /// On a leader: the last index of earlier leaders, and how long ago this replica heard from one of them.
+    #[doc(hidden)]
+    pub fn predecessor(&self) -> Option<(Index, Duration)> {
+        let State::Leader(leading) = &self.state else { return None };
+        Some((leading.first - 1, self.now.saturating_sub(self.heard_at?)))
     }
 
     /// How long this replica has not heard from a leader. Zero on the leader itself.

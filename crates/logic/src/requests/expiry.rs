@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// The longest time without a log entry while keys or leases can expire. The next leader continues from the time of
-/// the last entry, so this limits by how much a change of the leader extends their lives.
-const MAX_IDLE_MS: u64 = 60_000;
+/// The longest time without a log entry while keys or leases can expire. A replica that has restarted does not know
+/// the age of the last entry, so this limits by how much it overestimates, and as the next leader extends, their lives.
+pub(super) const MAX_IDLE_MS: u64 = 10_000;
 
 /// Decides when to propose `Advance`. All times are log times in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]

@@ -142,9 +142,13 @@ impl KvServer {
     /// Returns the log time from which reads count times to live. The store knows only the time of its last entry, which
     /// may be long ago.
     pub(super) fn time_of_reads(&self) -> u64 {
+        let now = self.replica.clock.now();
         match self.leadership.leads {
-            true => self.log_clock.read(self.replica.clock.now()),
-            false => self.following.leader_time_ms,
+            true => self.log_clock.read(now),
+            // A stale read has not asked the leader.
+            false => {
+                self.following.leader_time_ms.max(self.store_time_ms.saturating_add(self.idle.until(now)))
+            }
         }
     }
 
