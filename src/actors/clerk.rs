@@ -5,6 +5,8 @@
 //!
 //! Calls have no timers of their own. One timer is set for the next deadline of the core, rounded up to 5 ms.
 
+pub(crate) mod renewer;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;

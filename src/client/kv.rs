@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 use super::{Client, reply, unexpected_response};
+use crate::actors::clerk::renewer::Renew;
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::op::{
-    Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Reply, Target, Txn, Version,
+    Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn, Version,
 };
 
 /// A lease. Its keys are deleted when it is not renewed in time.
@@ -227,12 +230,28 @@ impl Client {
         self.with_shard(shard).grant_lease(ttl).await
     }
 
-    /// Renews a lease: its time to live starts again.
+    /// Renews a lease: its time to live starts again. Concurrent renewals of a client are sent together, and do not
+    /// wait for its other calls.
     ///
     /// # Errors
     /// See [`ClerkError`]; [`LeaseExpired`](ClerkError::LeaseExpired) if it has already expired.
     pub async fn renew_lease(&self, id: LeaseId) -> Result<Lease, ClerkError> {
-        lease(self.write(Command::Renew { lease: id }).await?)
+        let (reply, renewed) = oneshot::channel();
+        // If the renewer is restarting, the channel closes.
+        let _ = self.runtime.renewals.tell(Renew {
+            user: String::new(),
+            clerk: self.runtime.calls.clone(),
+            shard: self.shard.unwrap_or(id.shard),
+            leases: vec![id],
+            timeout: self.deadline,
+            reply,
+        });
+        match renewed.await.map_err(|_| ClerkError::Maybe)??.renewals.pop() {
+            Some(Renewal::TtlMs(ttl_ms)) => Ok(Lease { id, ttl: Duration::from_millis(ttl_ms) }),
+            Some(Renewal::Expired) => Err(ClerkError::LeaseExpired),
+            Some(Renewal::Denied(text)) => Err(ClerkError::PermissionDenied(text)),
+            _ => Err(unexpected_response()),
+        }
     }
 
     /// Revokes a lease and deletes its keys.

@@ -9,6 +9,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::ClientOptions;
 use super::watch::Lanes;
+use crate::actors::clerk::renewer::{Renew, Renewer};
 use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::Sharding;
@@ -26,6 +27,7 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[derive(Debug)]
 pub(super) struct ClerkRuntime {
     pub(super) calls: Port<Invoke>,
+    pub(super) renewals: Port<Renew>,
     pub(super) sessions: Sessions,
     sharding: Port<KnownSharding>,
     /// Has a receiver for each lock that is held, waited for, or being released.
@@ -75,7 +77,9 @@ impl ClerkRuntime {
         // A client is part of another program, which may starve its thread, and whose process it must not end.
         let root =
             Tree::new("client").start_timeout(Duration::MAX).hang_timeout(Duration::MAX).on_give_up(|_| {});
-        let clerk = root.child(child.slot(&slot));
+        let renewer = ActorSlot::<Renewer>::new("renewer");
+        let clerk =
+            root.child(child.slot(&slot)).child(Child::new("renewer", |_| Renewer::new()).slot(&renewer));
         let sessions = Sessions { calls: slot.port(), open: slot.port() };
         let (tasks, inbox) = mpsc::unbounded_channel();
         let (started, ready) = oneshot::channel();
@@ -98,6 +102,7 @@ impl ClerkRuntime {
         }
         Ok(ClerkRuntime {
             calls: slot.port(),
+            renewals: renewer.port(),
             sessions,
             sharding: slot.port(),
             locks: watch::Sender::new(()),

@@ -14,6 +14,7 @@ use super::assembly::shared::{LocalReplica, Shared};
 use super::config::{Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, ID_PLACEHOLDER, settings};
 use super::exit::Failure;
 use super::security::is_loopback;
+use crate::actors::clerk::renewer::Renewer;
 use crate::actors::common::listener::{LISTENER, Serve, bind, server_on};
 use crate::actors::etcd::{Feed, Gateway, GatewaySpec, Monitor};
 use crate::actors::shard::watch_server::WatchServer;
@@ -164,6 +165,7 @@ pub(super) fn supervisor(
     let (monitor, feed, mirror) =
         (ActorSlot::new("monitor"), ActorSlot::new("feed"), ActorSlot::new("mirror"));
     let LocalReplica { peer, server: replica, watches } = replicas[&keys.shard].clone();
+    let renewer = ActorSlot::<Renewer>::new("renewer");
     let gateway = Gateway::new(GatewaySpec {
         memory: shared.memory.clone(),
         monitor: monitor.port(),
@@ -178,6 +180,7 @@ pub(super) fn supervisor(
         progress_interval: Duration::from_millis(config.etcd.progress_interval_ms),
         router: shared.router.clone(),
         clerks,
+        renewer: renewer.port(),
         client_url: Box::new(move |node, address| client_url(&of_urls, &name, node, node == me, address)),
         watchers: shared.etcd_metrics.watchers(&label),
     });
@@ -214,6 +217,7 @@ pub(super) fn supervisor(
         .child(clerks_supervisor)
         .child(Child::new("monitor", move |_| Monitor::new(gateway.clone())).slot(&monitor))
         .child(watch)
+        .child(Child::new("renewer", |_| Renewer::new()).slot(&renewer))
         .child(server);
     Ok((tree, open))
 }

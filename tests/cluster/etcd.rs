@@ -5,6 +5,7 @@ mod client;
 mod connections;
 mod faults;
 mod import;
+mod leases;
 mod locks;
 mod memory;
 mod ports;

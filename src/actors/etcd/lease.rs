@@ -1,8 +1,6 @@
-//! Leases.
+//! Leases. `keep_alive` has their renewals.
 
-use std::pin::pin;
-
-use futures_util::{StreamExt, stream};
+mod keep_alive;
 
 use super::Client;
 use crate::logic::etcd::keyspace::lease_id;
@@ -10,16 +8,12 @@ use crate::logic::etcd::proto::{
     Done, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
-use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::status::Status;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply};
-use crate::net::etcd::{Requests, Responses};
 
 /// The range of a time to live in seconds. A shorter one is raised.
 const MIN_TTL: i64 = 2;
 const MAX_TTL: i64 = 9_000_000_000;
-
-/// The number of renewals of a stream that are in progress together. A client renews all its leases on one stream.
-const CONCURRENT_RENEWALS: usize = 64;
 
 fn seconds(ms: u64) -> i64 {
     (ms / 1000) as i64
@@ -35,42 +29,14 @@ impl Client<'_> {
             0 => Command::Grant { ttl_ms, window: 0 },
             id => Command::GrantWithId { lease: self.keys.lease(id), ttl_ms },
         };
-        self.lease_response(self.write(command).await?)
-    }
-
-    fn lease_response(self, Reply { revision, result }: Reply) -> Result<LeaseResponse, Status> {
+        let Reply { revision, result } = self.write(command).await?;
         let OpResult::Lease { lease, ttl_ms, .. } = result else { return Err(Status::UNEXPECTED) };
-        // A native lease may be shorter than a second, and 0 means that it has ended.
-        Ok(LeaseResponse { header: self.header(revision), id: lease_id(lease), ttl: seconds(ttl_ms).max(1) })
+        Ok(LeaseResponse { header: self.header(revision), id: lease_id(lease), ttl: seconds(ttl_ms) })
     }
 
     pub(super) async fn revoke(self, Lease { id }: Lease) -> Result<Done, Status> {
         let reply = self.write(Command::Revoke { lease: self.keys.lease(id) }).await?;
         Ok(Done { header: self.header(reply.revision) })
-    }
-
-    pub(super) async fn keep_alive(self, requests: Requests, responses: Responses) -> Result<(), Status> {
-        let requests = stream::unfold(Some(requests), async |requests| {
-            let mut requests = requests?;
-            let request = requests.next::<Lease>().await.transpose()?;
-            let rest = request.is_ok().then_some(requests);
-            Some((request, rest))
-        });
-        let renewals = requests.map(|request| async move { self.renew(request?).await });
-        let mut renewed = pin!(renewals.buffered(CONCURRENT_RENEWALS));
-        while let Some(response) = renewed.next().await {
-            responses.send(&response?).await?;
-        }
-        Ok(())
-    }
-
-    async fn renew(self, Lease { id }: Lease) -> Result<LeaseResponse, Status> {
-        match self.write(Command::Renew { lease: self.keys.lease(id) }).await {
-            Err(error) if error.code == Code::NotFound => {
-                Ok(LeaseResponse { header: self.header(self.revision().await?), id, ttl: 0 })
-            }
-            reply => self.lease_response(reply?),
-        }
     }
 
     pub(super) async fn time_to_live(

@@ -39,6 +39,7 @@ pub(crate) use self::monitor::Monitor;
 use self::monitor::{Detach, Findings};
 use self::restores::Restores;
 use super::clerk::Invoke;
+use super::clerk::renewer::Renew;
 use crate::actors::shard::watching::{FollowLeader, WatchMessage};
 use crate::logic::access::Users;
 use crate::logic::clerk::{Action, Outcome};
@@ -68,6 +69,9 @@ pub(crate) trait Clerks: Send + Sync {
     /// Returns the clerk for a user, or the one with the rights of the node. It may not be running.
     fn get(&self, login: Option<&Login>) -> Port<Invoke>;
 
+    /// Like [`get`](Self::get), for a clerk with connections of its own, on which renewals wait behind no other call.
+    fn for_renewals(&self, login: Option<&Login>) -> Port<Invoke>;
+
     /// Stops the clerks of users that were removed or changed.
     fn retain(&self, users: &Users);
 }
@@ -83,6 +87,7 @@ pub(crate) struct GatewaySpec {
     pub(crate) clerks: Arc<dyn Clerks>,
     pub(crate) memory: Arc<Memory>,
     pub(crate) monitor: Port<Detach>,
+    pub(crate) renewer: Port<Renew>,
     /// The Raft peer, the KV server and the watch server of the replica on this node, if there is one.
     pub(crate) peer: Port<ObservePeer>,
     pub(crate) replica: Port<FollowLeader>,
@@ -341,14 +346,19 @@ impl<'a> Client<'a> {
     async fn execute(self, action: Action) -> Result<Reply, Status> {
         match self.call(action).await? {
             Answer::Kv(reply) => {
-                self.gateway.revision.fetch_max(reply.revision, Ordering::Relaxed);
-                if self.gateway.restores.is_due(reply.revision) {
-                    Box::pin(self.gateway.check_restores(reply.revision)).await;
-                }
+                self.note_revision(reply.revision).await;
                 Ok(reply)
             }
             Answer::Rejected(error) => Err(error.into()),
             Answer::Admin(_) | Answer::MapReduce(_) | Answer::ReadIndex { .. } => Err(Status::UNEXPECTED),
+        }
+    }
+
+    /// Records the revision of a reply, for the headers of responses.
+    async fn note_revision(self, revision: Revision) {
+        self.gateway.revision.fetch_max(revision, Ordering::Relaxed);
+        if self.gateway.restores.is_due(revision) {
+            Box::pin(self.gateway.check_restores(revision)).await;
         }
     }
 

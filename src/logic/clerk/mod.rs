@@ -34,6 +34,7 @@
 //! | `dispatch` | from a call to a request |
 //! | `reads` | reads at any replica; turns and cancellation of long reads |
 //! | `answers` | from a response to the result, or to a retry |
+//! | `renewals` | joining the renewals of many callers, before they become calls |
 //!
 //! The clerk opens no connections, reads no clock, and does not know its callers: `actors::clerk` does that. It does
 //! not split calls that concern several shards; each call is for one shard.
@@ -46,6 +47,7 @@ mod dispatch;
 mod endpoints;
 mod pending;
 mod reads;
+pub(crate) mod renewals;
 mod route;
 mod rules;
 mod session;

@@ -1,4 +1,5 @@
-//! The clerks of the gateway: one with the rights of the node, and one for each other user that has made a call.
+//! The clerks of the gateway: one with the rights of the node, and one for each other user that has made a call. Each
+//! of them that has renewed a lease has a second one for that.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,12 +20,19 @@ pub(super) struct UserClerks {
     router: Arc<Router>,
     supervisor: TreeRef,
     own: ActorSlot<ClerkActor>,
+    own_renewals: ActorSlot<ClerkActor>,
     users: Mutex<Table>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    Calls,
+    Renewals,
 }
 
 #[derive(Default)]
 struct Table {
-    by_name: BTreeMap<String, UserClerk>,
+    by_name: BTreeMap<(String, Purpose), UserClerk>,
     /// The number of the last clerk.
     last: u64,
 }
@@ -57,53 +65,75 @@ impl UserClerks {
             router: shared.router.clone(),
             supervisor: supervisor.handle(),
             own: ActorSlot::new("clerk"),
+            own_renewals: ActorSlot::new("renewals"),
             users: Mutex::default(),
         });
-        let own = clerks.child("clerk", None).slot(&clerks.own);
+        let own = clerks.child("clerk", None, Purpose::Calls).slot(&clerks.own);
         (clerks, supervisor.child(own))
     }
 
-    fn child(&self, name: &str, login: Option<&Login>) -> Child<ClerkActor> {
+    fn child(&self, name: &str, login: Option<&Login>, purpose: Purpose) -> Child<ClerkActor> {
         let (mut settings, router) = (self.settings.clone(), self.router.clone());
         if let Some(Login { user, .. }) = login {
             settings.token = Token::on_behalf_of(user);
             // Only writers may open a session, and transactions that only read need none.
             settings.clerk.stateless = user.access.write.is_empty();
         }
+        settings.clerk.stateless |= purpose == Purpose::Renewals;
         Child::new(name, move |_| ClerkActor::new(settings.clone()).within_node(router.clone()))
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
         self.users.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl Clerks for UserClerks {
-    fn get(&self, login: Option<&Login>) -> Port<Invoke> {
-        let Some(login) = login else { return self.own.port() };
+    /// Returns the clerk with the rights of the node.
+    fn own(&self, purpose: Purpose) -> Port<Invoke> {
+        if purpose == Purpose::Calls {
+            return self.own.port();
+        }
+        let port = self.own_renewals.port();
+        if !port.is_up() {
+            self.supervisor.start_child(self.child("renewals", None, purpose).slot(&self.own_renewals));
+        }
+        port
+    }
+
+    fn clerk(&self, login: Option<&Login>, purpose: Purpose) -> Port<Invoke> {
+        let Some(login) = login else { return self.own(purpose) };
         // A call may have begun before its user was removed. It must not start a clerk that nothing would stop.
         if !login.is_current(&self.router.users().borrow()) {
             return ActorSlot::<ClerkActor>::vacant("clerk").port();
         }
         if login.user.access.admin {
-            return self.own.port();
+            return self.own(purpose);
         }
-        let mut table = self.table();
-        if table.by_name.get(&login.name).is_none_or(|clerk| clerk.login != *login) {
+        let (mut table, key) = (self.table(), (login.name.clone(), purpose));
+        if table.by_name.get(&key).is_none_or(|clerk| clerk.login != *login) {
             table.last += 1;
             let name = format!("clerk-{}", table.last);
             let clerk = UserClerk { login: login.clone(), slot: ActorSlot::new(name.as_str()), name };
-            if let Some(outdated) = table.by_name.insert(login.name.clone(), clerk) {
+            if let Some(outdated) = table.by_name.insert(key.clone(), clerk) {
                 self.supervisor.stop_child(outdated.name);
             }
         }
-        let clerk = &table.by_name[&login.name];
+        let clerk = &table.by_name[&key];
         let port = clerk.slot.port();
         if !port.is_up() {
             // This has no effect if it is starting or restarting. After a restart of the supervisor it is not.
-            self.supervisor.start_child(self.child(&clerk.name, Some(login)).slot(&clerk.slot));
+            self.supervisor.start_child(self.child(&clerk.name, Some(login), purpose).slot(&clerk.slot));
         }
         port
+    }
+}
+
+impl Clerks for UserClerks {
+    fn get(&self, login: Option<&Login>) -> Port<Invoke> {
+        self.clerk(login, Purpose::Calls)
+    }
+
+    fn for_renewals(&self, login: Option<&Login>) -> Port<Invoke> {
+        self.clerk(login, Purpose::Renewals)
     }
 
     fn retain(&self, users: &Users) {
