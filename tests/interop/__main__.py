@@ -22,6 +22,7 @@ import check_differential
 import check_etcdctl
 import check_import
 import check_kubernetes
+import check_leases
 import check_patroni
 import check_restart
 from support import Context, Failure
@@ -39,6 +40,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "restart": check_restart.run,
     "grpcio": check_clients.run_grpcio,
     "coredns": check_coredns.run,
+    "leases": check_leases.run,
     "rust": check_clients.run_rust,
     "kubeadm": check_kubernetes.run_kubeadm,
     "kubernetes": check_kubernetes.run,
@@ -59,6 +61,7 @@ def main() -> int:
     parser.add_argument("--requests", type=int, help="of the differential test (default: 5000; with --full, 100000)")
     parser.add_argument("--seed", type=int, help="of the differential test (default: 1; with --full, random)")
     parser.add_argument("--objects", type=int, help="of import-kubernetes (default: 300; with --full, 5000)")
+    parser.add_argument("--leases", type=int, help="of the part leases (default: 10000; with --full, 100000)")
     options = parser.parse_args()
     options.requests = options.requests or (100_000 if options.full else 5000)
     if options.seed is None:
@@ -72,6 +75,7 @@ def main() -> int:
         context = Context(options.binary.resolve(), options.tools.resolve(), directory, options.requests, options.seed)
         context.is_full = options.full
         context.objects = options.objects or (5000 if options.full else 300)
+        context.leases = options.leases or (100_000 if options.full else 10_000)
         try:
             summary = PARTS[part](context)
         except Failure as failure:

@@ -85,6 +85,7 @@ class Context:
         self.binary, self.tools, self.directory, self.requests, self.seed = binary, tools, directory, requests, seed
         self.is_full = False
         self.objects = 0
+        self.leases = 0
         self.processes: list[subprocess.Popen[bytes]] = []
         self.reserved: list[socket.socket] = []
 
