@@ -1,5 +1,6 @@
 //! Measures the store with a million keys of 256 bytes: the processor time per operation, and the latency of writes
-//! while another thread writes a snapshot. `cargo bench --bench store`
+//! while another thread writes a snapshot. Then compares a page of a list with one of a small store.
+//! `cargo bench --bench store`
 //!
 //! All figures are processor time of the thread, so other load on the machine affects them only through the caches.
 
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::logic::ids::ShardId;
-use quorate::logic::kv::op::{Command, LeaseId, LogCommand, Op, Stamp};
+use quorate::logic::kv::op::{Command, LeaseId, LogCommand, Op, Range, Select, Stamp};
 use quorate::logic::kv::snapshot::DEFAULT_CHUNK_BYTES;
 use quorate::logic::kv::{Machine, Restorer};
 
@@ -44,6 +45,47 @@ fn main() {
     });
     println!("{:<32} {took:>10.1?}", "state hash");
     while_a_snapshot_is_written(&mut machine, &entries);
+    drop(machine);
+    [1000, KEYS].into_iter().for_each(pages_of_a_list);
+}
+
+/// Measures counted pages of 500 keys, as Kubernetes reads them: the first at the current revision, and the others at
+/// the revision of the first, while the store changes. The history is long, and has a checkpoint for every deleted key.
+fn pages_of_a_list(keys: u64) {
+    let mut machine = Machine::new(SHARD);
+    let mut random = fastrand::Rng::with_seed(1);
+    let encoded = |command| LogCommand::new(1, None, command).encode();
+    let delete = |key| encoded(Command::Do(Op::Delete { key: name(key) }));
+    apply(&mut machine, &encoded(Command::LimitHistory { bytes: u64::MAX }));
+    (0..2 * keys).for_each(|key| apply(&mut machine, &encoded_put(key, None)));
+    (0..keys).for_each(|key| apply(&mut machine, &delete(2 * key + 1)));
+    let listed = machine.stats().revision;
+    println!("a page of a list of {keys} keys");
+    let mut changes = 0;
+    for (what, at, later_changes) in [
+        ("  now", 0, 0),
+        ("  100 changes ago", listed, 100),
+        ("  1,000 changes ago", listed, 1000),
+        ("  10,000 changes ago", listed, 10_000),
+    ] {
+        // Most changes are updates. One in ten creates or deletes a key.
+        for change in changes..later_changes {
+            let key = 2 * random.u64(0..keys);
+            match change % 20 {
+                0 => apply(&mut machine, &delete(key)),
+                1 => apply(&mut machine, &encoded_put(key + 1, None)),
+                _ => apply(&mut machine, &encoded_put(key, None)),
+            }
+        }
+        changes = later_changes;
+        let page = |number: u64| {
+            let range =
+                Range { start: name(number * 1000 % (2 * keys)), max_keys: 500, ..Range::prefix("user/") };
+            Op::Select(Box::new(Select { range, at, count: true, ..Select::default() }))
+        };
+        let pages: Vec<Op> = (0..2000).map(page).collect();
+        timed(what, &pages, |op| drop(black_box(machine.read(op))));
+    }
 }
 
 fn insert_all(machine: &mut Machine, keys: &[u64]) {

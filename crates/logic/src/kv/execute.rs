@@ -9,6 +9,7 @@ use super::machine::Machine;
 use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
 use super::select::Stop;
+use crate::features;
 
 /// What a transaction decides before its first write.
 struct Plan<'a> {
@@ -240,7 +241,11 @@ impl Machine {
     /// Executes a selection within the effort that the entry has left.
     fn select(&mut self, select: &Select) -> Result<OpResult, KvError> {
         let most = caps::TXN_EFFORT.saturating_sub(self.effort) / RECORD_OVERHEAD;
-        let (result, steps) = match self.source().select(select, most) {
+        let selected = match self.level >= features::REPLICAS {
+            true => self.source().select(select, most),
+            false => self.source().select_by_scan(select, most),
+        };
+        let (result, steps) = match selected {
             Ok(selected) => selected,
             Err(Stop::Rejected(error)) => return Err(error),
             Err(Stop::TooLong) => (OpResult::Done, most + 1),

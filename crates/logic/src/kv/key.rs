@@ -9,6 +9,9 @@ use crate::cluster::RESERVED_KEYS;
 /// Maximum length of an inline key, which makes [`Key`] three words long.
 const INLINE: usize = 22;
 
+/// The first key after the reserved ones.
+pub(super) const RESERVED_END: &[u8] = b"_quorate0";
+
 /// A key. Short keys are stored inline in the nodes of an index, so a comparison stays within the node, and copying a
 /// shared node changes no reference counts.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::blob;
-use super::key::{Key, is_reserved, quoted};
+use super::key::{Key, RESERVED_END, is_reserved, quoted};
 use super::lease::Lease;
 use super::limits::{Limit, at_most, caps};
 use super::machine::Machine;
@@ -129,7 +129,7 @@ impl LoadStep {
 
 /// Whether an operation concerns only keys of the cluster itself.
 fn is_of_cluster(start: &[u8], end: Option<&[u8]>) -> bool {
-    is_reserved(start) && end.is_none_or(|end| is_reserved(end) || end == b"_quorate0")
+    is_reserved(start) && end.is_none_or(|end| is_reserved(end) || end == RESERVED_END)
 }
 
 impl Op {

@@ -14,7 +14,7 @@
 //! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices.
 //! * `read`: reads, with a size limit and a cursor.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
-//!   them, with the arguments in `query`.
+//!   them, with the arguments in `query`. `walk` finds and counts the records of a selection, and `sorting` sorts them.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
 //! * `seed`: builds a store from data that comes from elsewhere. `load`: fills a running one, through its log.
 //! * [`state_hash`]: a hash that detects diverging replicas.
@@ -68,8 +68,10 @@ mod seed;
 mod select;
 pub mod slot;
 pub mod snapshot;
+mod sorting;
 pub mod state_hash;
 mod tree;
+mod walk;
 
 #[doc(hidden)]
 pub use changes::{Excerpt, Found, Position};
@@ -84,6 +86,8 @@ pub use mirror::Mirror;
 pub use seed::{Seed, SeedSession};
 pub use slot::Sharding;
 pub use snapshot::{Frozen, RestoreError, Restorer};
+#[doc(hidden)]
+pub use sorting::Sortings;
 pub use state_hash::StateHash;
 #[doc(hidden)]
 pub use tree::PREFETCH_KEYS;

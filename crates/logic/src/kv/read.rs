@@ -53,6 +53,9 @@ impl Machine {
             _ if self.last_load.is_closed() && !op.passes_load() => Err(KvError::Loading),
             Op::Get { key } => Ok(self.get(key)),
             Op::Range(range) => Ok(read_range(self.rows.map(), self.time_ms, range)),
+            Op::Select(select) if steps == QUICK_STEPS && self.source().needs_sortings(select) => {
+                return None;
+            }
             Op::Select(select) => match self.source().select(select, steps) {
                 Ok((result, _)) => Ok(result),
                 Err(Stop::Rejected(error)) => Err(error),
@@ -115,7 +118,7 @@ pub(super) fn list_leases(
 /// The records of a reply, up to the limits of a range, but at least one.
 pub(super) struct Page {
     pub(super) records: Vec<Record>,
-    most: usize,
+    pub(super) most: usize,
     /// The bytes that are left for keys and values.
     budget: u64,
     keys_only: bool,

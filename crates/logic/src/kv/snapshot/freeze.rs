@@ -21,6 +21,7 @@ use crate::kv::op::{KvError, LeaseId, Outcome, Range, Reply, Revision, Select};
 use crate::kv::read::{list_leases, read_range};
 use crate::kv::row::Row;
 use crate::kv::select::{Source, Stop};
+use crate::kv::sorting::Sortings;
 use crate::kv::state_hash::StateHash;
 use crate::kv::tree::Tree;
 
@@ -90,8 +91,15 @@ impl Frozen {
     /// # Errors
     /// If the history does not have its revision.
     pub fn select(&self, select: &Select) -> Outcome {
-        match self.source().select(select, u64::MAX) {
-            Ok((result, _)) => Ok(Reply { revision: self.revision, result }),
+        self.select_with(select, &mut Sortings::default())
+    }
+
+    /// Like [`select`](Self::select), but sorts a long selection only once if all its pages get the same `sortings`.
+    /// These must belong to one shard.
+    #[doc(hidden)]
+    pub fn select_with(&self, select: &Select, sortings: &mut Sortings) -> Outcome {
+        match sortings.select(self.source(), select) {
+            Ok(result) => Ok(Reply { revision: self.revision, result }),
             Err(Stop::Rejected(error)) => Err(error),
             Err(Stop::TooLong) => unreachable!("no read takes that long"),
         }

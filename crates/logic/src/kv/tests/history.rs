@@ -272,8 +272,9 @@ fn a_lease_has_any_number_of_keys_and_their_deletion_is_read_in_parts() {
     let lease = rig.grant(10, 0);
     rig.all((0..KEYS).map(|key| put_for(&format!("{key:05}"), "", Lifetime::Lease(lease))));
     let is_slow = |rig: &Rig, command| rig.machine.is_slow(&LogCommand::new(2000, None, command));
-    let count = Op::Select(Box::new(Select { count_only: true, ..Select::default() }));
-    assert!(rig.machine.read_quickly(&count).is_none());
+    let is_quick = |select| rig.machine.read_quickly(&Op::Select(Box::new(select))).is_some();
+    assert!(is_quick(Select { count_only: true, ..Select::default() }));
+    assert!(!is_quick(Select { created: Revisions { min: 0, max: 1 }, ..Select::default() }));
     assert!(is_slow(&rig, Command::Advance) && is_slow(&rig, Command::Revoke { lease }));
     assert!(
         is_slow(&rig, Command::Do(Op::delete_prefix("")))

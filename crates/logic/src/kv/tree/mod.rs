@@ -2,7 +2,8 @@
 //!
 //! A leaf has only a pointer and four bytes for each record, since the key is in the record. `sorted` searches a node
 //! by these four bytes, so a lookup usually reads a single record. `node` keeps the tree balanced, `scan` iterates, and
-//! `prefetch` overlaps the cache misses of several lookups.
+//! `prefetch` overlaps the cache misses of several lookups. Each branch knows the number of its records, so a count
+//! visits only the two ends of its range.
 
 mod node;
 mod prefetch;
@@ -19,16 +20,24 @@ use super::row::Row;
 #[derive(Clone, Default)]
 pub(super) struct Tree {
     root: Node,
-    len: usize,
 }
 
 impl Tree {
     pub(super) fn len(&self) -> usize {
-        self.len
+        self.root.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
+    }
+
+    /// Returns the number of records from `start` to before `end`; an empty `end` means no upper bound.
+    pub(super) fn count(&self, start: &[u8], end: &[u8]) -> usize {
+        match end {
+            [] => self.len() - self.root.below(start),
+            _ if end <= start => 0,
+            _ => self.root.below(end) - self.root.below(start),
+        }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
@@ -55,13 +64,11 @@ impl Tree {
         if let Some(split) = self.root.put(place, Bounds::ALL, &mut old, make) {
             self.root = Node::above(std::mem::take(&mut self.root), split);
         }
-        self.len += usize::from(old.is_none());
         old
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<Row> {
         let old = self.root.remove(key, Bounds::ALL)?;
-        self.len -= 1;
         if let Some(child) = self.root.only_child() {
             self.root = child.clone();
         }

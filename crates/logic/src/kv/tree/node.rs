@@ -16,7 +16,8 @@ const MIN_ENTRIES: usize = CAPACITY / 3;
 #[derive(Clone)]
 pub(super) enum Node {
     Leaf(Arc<Sorted<Row>>),
-    Branch(Arc<Branch>),
+    /// With the number of its records. That fits into the padding beside the pointer, which a lookup loads anyway.
+    Branch(Arc<Branch>, u32),
 }
 
 /// Each separator is the upper bound of the child at its position, and the lower bound of the next one.
@@ -49,8 +50,9 @@ impl Node {
     }
 
     fn branch(separators: Vec<Key>, children: Vec<Node>, bounds: Bounds<'_>) -> Node {
+        let len = children.iter().map(Node::len).sum::<usize>();
         let (separators, children) = (Sorted::new(separators, bounds), children.into_iter().collect());
-        Node::Branch(Arc::new(Branch { separators, children }))
+        Node::Branch(Arc::new(Branch { separators, children }), len as u32)
     }
 
     /// Returns a new root for a root that was split.
@@ -60,15 +62,34 @@ impl Node {
 
     pub(super) fn only_child(&self) -> Option<&Node> {
         match self {
-            Node::Branch(branch) if branch.children.len() == 1 => branch.children.first(),
+            Node::Branch(branch, _) if branch.children.len() == 1 => branch.children.first(),
             _ => None,
+        }
+    }
+
+    /// Returns the number of records.
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Node::Leaf(leaf) => leaf.entries().len(),
+            Node::Branch(_, len) => *len as usize,
+        }
+    }
+
+    /// Returns the number of records below a key.
+    pub(super) fn below(&self, key: &[u8]) -> usize {
+        match self {
+            Node::Leaf(leaf) => leaf.below(key),
+            Node::Branch(branch, _) => {
+                let at = branch.separators.upto(key);
+                branch.children[..at].iter().map(Node::len).sum::<usize>() + branch.children[at].below(key)
+            }
         }
     }
 
     fn entries(&self) -> usize {
         match self {
             Node::Leaf(leaf) => leaf.entries().len(),
-            Node::Branch(branch) => branch.separators.entries().len(),
+            Node::Branch(branch, _) => branch.separators.entries().len(),
         }
     }
 
@@ -76,14 +97,14 @@ impl Node {
     pub(super) fn touch(&self) -> u32 {
         match self {
             Node::Leaf(leaf) => leaf.touch(),
-            Node::Branch(branch) => branch.separators.touch(),
+            Node::Branch(branch, _) => branch.separators.touch(),
         }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
         match self {
             Node::Leaf(leaf) => Some(&leaf.entries()[leaf.search(key).ok()?]),
-            Node::Branch(branch) => branch.children[branch.separators.upto(key)].get(key),
+            Node::Branch(branch, _) => branch.children[branch.separators.upto(key)].get(key),
         }
     }
 
@@ -93,7 +114,7 @@ impl Node {
                 let at = leaf.search(key).ok()?;
                 Some(Arc::make_mut(leaf).entry_mut(at))
             }
-            Node::Branch(branch) => {
+            Node::Branch(branch, _) => {
                 let at = branch.separators.upto(key);
                 Arc::make_mut(branch).children[at].get_mut(key)
             }
@@ -129,11 +150,13 @@ impl Node {
                 content.rows.insert(at, make(None));
                 (content, at)
             }
-            Node::Branch(branch) => {
+            Node::Branch(branch, len) => {
                 let Branch { separators, children } = Arc::make_mut(branch);
                 let at = if let Place::Key(key) = place { separators.upto(key) } else { children.len() - 1 };
                 let within = bounds.of_child(separators.entries(), at);
-                let (separator, right) = children[at].put(place, within, old, make)?;
+                let split = children[at].put(place, within, old, make);
+                *len += u32::from(old.is_none());
+                let (separator, right) = split?;
                 if !separators.is_full() {
                     separators.insert(at, separator);
                     children.insert(at + 1, right);
@@ -160,11 +183,12 @@ impl Node {
                 let at = leaf.search(key).ok()?;
                 Some(Arc::make_mut(leaf).remove(at))
             }
-            Node::Branch(branch) => {
+            Node::Branch(branch, len) => {
                 let branch = Arc::make_mut(branch);
                 let at = branch.separators.upto(key);
                 let old =
                     branch.children[at].remove(key, bounds.of_child(branch.separators.entries(), at))?;
+                *len -= 1;
                 if branch.children[at].entries() < MIN_ENTRIES {
                     branch.join(at.saturating_sub(1), bounds);
                 }
@@ -209,7 +233,7 @@ impl Content {
     fn of(node: &mut Node) -> Content {
         match node {
             Node::Leaf(leaf) => Content { rows: Arc::make_mut(leaf).drain().collect(), ..Content::default() },
-            Node::Branch(branch) => {
+            Node::Branch(branch, _) => {
                 let Branch { separators, children } = Arc::make_mut(branch);
                 let (separators, children) = (separators.drain().collect(), children.drain(..).collect());
                 Content { rows: Vec::new(), separators, children }

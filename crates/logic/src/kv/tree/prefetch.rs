@@ -35,7 +35,7 @@ impl Tree {
             black_box(paths.iter().fold(0, |sum, (_, node)| sum ^ node.touch()));
             // All leaves have the same depth, so all paths end in the same round.
             paths.retain(|(key, node)| match *node {
-                Node::Branch(branch) => {
+                Node::Branch(branch, _) => {
                     *node = &branch.children[branch.separators.upto(key)];
                     true
                 }

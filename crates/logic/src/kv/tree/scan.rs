@@ -58,7 +58,7 @@ impl Tree {
         loop {
             match node {
                 Node::Leaf(leaf) => return (leaf, bounds),
-                Node::Branch(branch) => {
+                Node::Branch(branch, _) => {
                     let at = choose(&branch.separators);
                     (node, bounds) = (&branch.children[at], bounds.of_child(branch.separators.entries(), at));
                 }

@@ -25,7 +25,8 @@ fn key(random: &mut Rng) -> Vec<u8> {
 
 /// Returns the depth of a node and the number of its leaves.
 fn shape(node: &Node) -> (usize, usize) {
-    let Node::Branch(branch) = node else { return (0, 1) };
+    let Node::Branch(branch, _) = node else { return (0, 1) };
+    assert_eq!(node.len(), branch.children.iter().map(Node::len).sum::<usize>());
     let shapes: Vec<_> = branch.children.iter().map(shape).collect();
     assert!(shapes.len() >= 2 && shapes.iter().all(|(depth, _)| *depth == shapes[0].0), "{shapes:?}");
     (shapes[0].0 + 1, shapes.iter().map(|(_, leaves)| leaves).sum())
@@ -40,6 +41,7 @@ fn compare(tree: &Tree, model: &Model, random: &mut Rng) {
         let (start, end) = (key(random), key(random));
         assert_eq!(tree.get(&start).map(Row::version), model.get(&start).copied());
         let within = model.keys().filter(|key| **key >= start && (end.is_empty() || **key < end));
+        assert_eq!(tree.count(&start, &end), within.clone().count(), "{start:?} {end:?}");
         assert!(tree.between(&start, &end).map(Row::key).eq(within.clone()), "{start:?} {end:?}");
         assert!(tree.between_reversed(&start, &end).map(Row::key).eq(within.rev()), "{start:?} {end:?}");
     }
