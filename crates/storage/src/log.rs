@@ -90,6 +90,8 @@ pub struct Log {
     pub(super) offset: u64,
     /// Whether nothing was written since the log was opened. The last segment may end with a torn frame.
     pub(super) is_reopened: bool,
+    /// The segments that do not note their successor, because of a crash.
+    pub(super) without_note: Vec<u32>,
     /// Sequence number of the next frame.
     pub(super) seq: u64,
     pub(super) spares: Spares,
@@ -202,6 +204,7 @@ impl Log {
                 format!("a batch of {bytes} bytes exceeds the limit of {MAX_FRAME} bytes for one log frame");
             return Err(StorageError::Refused(text));
         }
+        self.add_missing_notes()?;
         let active = self.segments.back().expect("an open log has a segment");
         let fits = self.offset + bytes <= active.end() && active.block == self.options.block;
         match (fits, self.is_reopened) {

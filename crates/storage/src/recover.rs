@@ -69,7 +69,11 @@ pub(super) fn open(
     let mut segments = VecDeque::new();
     // New memory for each segment would take longer to touch than the segment takes to check.
     let mut buffer = Vec::new();
+    let mut without_note = Vec::new();
     for id in ids {
+        if !segments.is_empty() && !replay.is_followed {
+            without_note.push(id - 1);
+        }
         let mut image = load(&*disk, id, buffer)?;
         segments.push_back(replay.segment(&mut image)?);
         buffer = image.bytes;
@@ -89,6 +93,7 @@ pub(super) fn open(
         active: last.map_or_else(String::new, |last| segment_name(last.id)),
         offset: end,
         is_reopened: last.is_some(),
+        without_note,
         seq: seq.unwrap_or(1),
         spares,
         buffer: Vec::new(),

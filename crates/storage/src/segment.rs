@@ -3,7 +3,7 @@
 //! A file becomes a segment in these steps, each durable before the next: fill it with zeros (or recycle one), write
 //! the header and the first frame, rename it, and note its existence in the last block of the previous segment. So a
 //! file with the name of a segment always has its full length and a valid beginning. A crash in between leaves a spare
-//! file, and a lost newest segment is detected.
+//! file, and a lost newest segment is detected. A note that a crash has prevented is added before the next frame.
 
 use std::io;
 
@@ -179,7 +179,9 @@ impl Log {
         if !mutant!(NameBeforeHead) {
             self.name_segment(&spare.name, &name)?;
         }
-        self.note_successor(id)?;
+        if let Some(last) = self.segments.back().copied() {
+            self.note_successor(last, segment)?;
+        }
         self.segments.push_back(segment);
         self.active = name;
         self.offset = head;
@@ -221,12 +223,22 @@ impl Log {
         self.buffer = out;
     }
 
-    /// Notes in the last segment that another one follows it. The new segment must be durable.
-    fn note_successor(&mut self, id: u32) -> Result<(), StorageError> {
-        let Some(last) = self.segments.back().copied() else { return Ok(()) };
+    /// Adds the notes that were missing when the log was opened.
+    pub(super) fn add_missing_notes(&mut self) -> Result<(), StorageError> {
+        for id in std::mem::take(&mut self.without_note) {
+            // It may have been released since.
+            if let Some(at) = self.segments.iter().position(|segment| segment.id == id) {
+                self.note_successor(self.segments[at], self.segments[at + 1])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes in a segment that another one follows it. That one must be durable.
+    fn note_successor(&mut self, last: SegmentHeader, next: SegmentHeader) -> Result<(), StorageError> {
         let mut note = vec![0; FRAME_HEADER];
-        note.extend_from_slice(&id.to_le_bytes());
-        frame::seal(&mut note, 0, last.salt, self.seq, last.block);
+        note.extend_from_slice(&next.id.to_le_bytes());
+        frame::seal(&mut note, 0, last.salt, next.first_seq, last.block);
         let name = segment_name(last.id);
         self.disk.write_durable(&name, last.end(), &note).map_err(|error| self.fail("write", &name, &error))
     }

@@ -140,6 +140,28 @@ fn a_missing_or_swapped_segment_is_detected() {
     assert!(matches!(open(&path), Err(StorageError::Damaged { file, .. }) if file == *last));
 }
 
+#[test]
+fn a_segment_whose_note_a_crash_has_prevented_is_missed_once_it_has_a_write() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path();
+    let append = |index, length| {
+        let (mut log, _) = open(path).expect("an undamaged log");
+        log.append(&[Batch { entries: vec![entry(index, length)], ..Batch::new(ShardId(1)) }])
+            .expect("written");
+    };
+    append(1, 10_000);
+    let (first, second) = (path.join("00000001.wal"), path.join("00000002.wal"));
+    let without_note = fs::read(&first).expect("a file");
+    append(2, 10_000);
+    // The crash leaves the header and the first frame of the new segment.
+    let mut begun = fs::read(&second).expect("a file");
+    begun[1024..].fill(0);
+    fs::write(&first, without_note).and_then(|()| fs::write(&second, begun)).expect("ours");
+    append(2, 10);
+    fs::remove_file(second).expect("ours");
+    assert!(matches!(open(path), Err(StorageError::Damaged { file, .. }) if file == "00000002.wal"));
+}
+
 fn set_length(file: &Path, length: u64) {
     let file = fs::OpenOptions::new().write(true).open(file).expect("ours");
     file.set_len(length).expect("enough space");
