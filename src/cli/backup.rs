@@ -14,7 +14,7 @@ use super::progress::Progress;
 use super::signals::Signals;
 use super::text::counted;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{self, BackupError, Summary, Target};
+use crate::node::maintenance::backup::{self, BackupError, Contents, Summary, Target};
 use crate::node::maintenance::check::{self, Checked};
 
 #[derive(Debug, clap::Subcommand)]
@@ -38,6 +38,8 @@ pub(super) enum Command {
     /// The cluster must have no keys, and can have another number of shards. It keeps its own users, and gets those of
     /// the backup with their old tokens. Clients wait until the command has finished; with a backup from an earlier
     /// release, keep them away yourself. If the command is interrupted, run it again.
+    ///
+    /// The snapshot of one of several etcd ports fills only the shard of that port, if it is read from a file.
     #[command(after_help = "Examples:
   quorate restore monday.backup
   zstd -d < monday.backup.zst | quorate restore -")]
@@ -161,17 +163,17 @@ impl Drop for Unfinished {
 }
 
 fn restore(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
-    let mut keys = 0;
+    let mut surveyed = Contents::default();
     if file != Path::new("-") {
         // Check the whole file first, so that a damaged one is not restored in part.
         let _waiting = Progress::waiting(format!("checking {}", file.display()));
-        keys = backup::verify(BufReader::new(input::open(Some(file))?.1))?;
+        surveyed = backup::survey(BufReader::new(input::open(Some(file))?.1))?;
     }
     let from = BufReader::new(input::open(Some(file))?.1);
-    let progress = Progress::bar("restoring", keys);
+    let progress = Progress::bar("restoring", surveyed.keys);
     let report = |keys: u64| progress.set(keys, format!("{keys} keys"));
-    let restored =
-        cluster.run(async |client| Ok(backup::restore_with_summary(client, from, &report).await?))?;
+    let restored = cluster
+        .run(async |client| Ok(backup::restore_with_summary(client, from, &surveyed, &report).await?))?;
     drop(progress);
     warn(&restored);
     let value = json!({"keys": restored.keys, "users": restored.users, "warnings": restored.warnings});

@@ -56,7 +56,8 @@ pub(super) struct Args {
     /// User of etcd, whose password is in ETCDCTL_PASSWORD
     #[arg(long, value_name = "NAME")]
     etcd_user: Option<String>,
-    /// Remove what an unfinished import or restore has written, and serve clients again
+    /// Remove what an unfinished import or restore has written, and serve clients; also opens a cluster that has
+    /// started closed
     #[arg(long, conflicts_with_all = ["from_etcd", "port"])]
     cancel: bool,
     #[command(flatten)]

@@ -11,13 +11,16 @@ use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::cluster::{Target, probe};
+use super::cluster::Target;
 use super::migrate;
 use super::node::load;
 use super::output;
 use super::signals::{Signals, watch};
+use crate::client::Client;
 use crate::launcher::{Console, Launcher, Notice, Order, Outcome, Settings, check_addresses};
+use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::op::Range;
 use crate::node::config::{Config, WARNED_VARIABLE};
 use crate::node::etcd;
 use crate::node::exit::{self, Failure};
@@ -327,10 +330,17 @@ fn wait_until_ready(config: &Config) -> impl Future<Output = Result<(), Failure>
     async move {
         let client = target.client(timeout, true).await?;
         // The cluster knows the number of shards better than the configuration, once it has been created.
-        probe(&client, ShardId(1)).await?;
+        wait_for_leader(&client, ShardId(1)).await?;
         for shard in client.sharding().await?.all().skip(1) {
-            probe(&client, shard).await?;
+            wait_for_leader(&client, shard).await?;
         }
         Ok(())
     }
+}
+
+/// Reads a key of the cluster itself, which also a shard serves that is closed for a restore.
+async fn wait_for_leader(client: &Client, shard: ShardId) -> Result<(), Failure> {
+    let any = Range { max_keys: 1, keys_only: true, ..Range::prefix(RESERVED_KEYS) };
+    client.with_shard(shard).range(any).await?;
+    Ok(())
 }

@@ -143,8 +143,8 @@ pub enum ServerError {
 impl ServerError {
     /// Returns the answer for an error of the store. Clients wait for the end of a load.
     pub(crate) fn of_store(error: KvError) -> ServerError {
-        const LOADING: &str = "requests while a restore or import is unfinished (if it was interrupted, repeat it, or \
-                               run `quorate import --cancel`)";
+        const LOADING: &str = "requests while a restore or import is unfinished (run or repeat it, or open the \
+                               empty store with `quorate import --cancel`)";
         match error {
             KvError::Loading => ServerError::Busy { limit: LOADING.to_owned() },
             error => ServerError::Refused(error),

@@ -9,6 +9,7 @@ mod leases;
 mod locks;
 mod memory;
 mod ports;
+mod restores;
 mod security;
 mod tools;
 mod watches;

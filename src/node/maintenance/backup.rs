@@ -15,6 +15,7 @@ use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,10 +25,10 @@ use crate::client::Client;
 use crate::logic::access::Users;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
-use crate::logic::features::HISTORY;
+use crate::logic::features::{HISTORY, REPLICAS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Lifetime, Op, Range, Revision};
-use crate::logic::kv::quoted;
+use crate::logic::kv::{Sharding, quoted};
 use crate::logic::messagepack;
 use crate::messages::admin::{NodeStatus, ReplicaRole};
 use crate::messages::backup::{ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, Part, SavedKey, ShardSaver};
@@ -349,13 +350,48 @@ fn unreadable(error: io::Error) -> BackupError {
 /// # Errors
 /// See [`BackupError`].
 pub fn verify(from: impl Read) -> Result<u64, BackupError> {
-    let (mut reader, mut found) = (Reader::new(from)?, 0);
+    Ok(survey(from)?.keys)
+}
+
+/// What a backup has. The default stands for one that cannot be read in advance, and may have keys of all shards.
+#[derive(Default)]
+pub(crate) struct Contents {
+    pub keys: u64,
+    /// Whether it is the snapshot of an etcd port: it has one of several shards, and all its keys have the same tag.
+    is_of_port: bool,
+    first_key: Option<Bytes>,
+    /// The shard of its first lease.
+    leases_of: Option<ShardId>,
+}
+
+impl Contents {
+    /// Whether a restore fills this shard.
+    fn fills(&self, sharding: Sharding, shard: ShardId) -> bool {
+        let of_port = self.first_key.as_ref().map(|key| sharding.shard_of(key)).or(self.leases_of);
+        !self.is_of_port || of_port == Some(shard)
+    }
+}
+
+/// Like [`verify`], but returns what a restore needs to know.
+pub(crate) fn survey(from: impl Read) -> Result<Contents, BackupError> {
+    let mut reader = Reader::new(from)?;
+    let mut contents = Contents::default();
+    let mut saved_shards = 0;
     loop {
         match reader.part()? {
-            Part::Records(records) if !reader.has_revisions => found += records.len() as u64,
-            Part::Keys(records) if reader.has_revisions => found += records.len() as u64,
-            Part::Shard { .. } | Part::Leases(_) if reader.has_revisions => {}
-            Part::End { keys } => return check_count(found, keys),
+            Part::Records(records) if !reader.has_revisions => contents.keys += records.len() as u64,
+            Part::Keys(records) if reader.has_revisions => {
+                contents.keys += records.len() as u64;
+                contents.first_key = contents.first_key.or(records.first().map(|record| record.key.clone()));
+            }
+            Part::Shard { shards, .. } if reader.has_revisions => {
+                saved_shards += 1;
+                contents.is_of_port = saved_shards == 1 && shards > 1;
+            }
+            Part::Leases(leases) if reader.has_revisions => {
+                contents.leases_of = contents.leases_of.or(leases.first().map(|first| first.lease.shard));
+            }
+            Part::End { keys } => return check_count(contents.keys, keys).map(|_| contents),
             _ => return Err(misplaced_part()),
         }
     }
@@ -379,20 +415,24 @@ fn check_count(found: u64, keys: u64) -> Result<u64, BackupError> {
 /// # Errors
 /// See [`BackupError`].
 pub async fn restore(client: &Client, from: impl Read, progress: &dyn Fn(u64)) -> Result<u64, BackupError> {
-    restore_with_summary(client, from, progress).await.map(Summary::logged)
+    restore_with_summary(client, from, &Contents::default(), progress).await.map(Summary::logged)
 }
 
-/// Like [`restore`], but returns the warnings.
+/// Like [`restore`], but returns the warnings, and leaves alone the shards for which the backup has no `contents`.
 pub(crate) async fn restore_with_summary(
     client: &Client,
     from: impl Read,
+    contents: &Contents,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let mut reader = Reader::new(from)?;
     // A load would not add the prefix.
     if reader.has_revisions && !client.has_key_prefix() {
-        return loading::restore(client, reader, progress).await;
+        let mut summary = loading::restore(client, reader, contents, progress).await?;
+        summary.warnings.extend(closed_shards(client).await);
+        return Ok(summary);
     }
+    open_new_shards(client).await?;
     prepare(client, reader.id).await?;
     let put = |SavedKey(key, value, ttl_ms)| {
         client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
@@ -428,6 +468,32 @@ pub(crate) async fn restore_with_summary(
         None => {}
     }
     Ok(summary)
+}
+
+/// Returns a warning if shards are still closed after a restore or an import. It leaves out those that do not answer.
+pub(super) async fn closed_shards(client: &Client) -> Option<String> {
+    let shards = client.sharding().await.ok()?.all();
+    let statuses = join_all(shards.clone().map(|shard| client.load_status(shard))).await;
+    let closed = shards.zip(statuses).filter(|(_, status)| status.as_ref().is_ok_and(|status| status.closed));
+    let closed: Vec<_> = closed.map(|(shard, _)| shard.0.to_string()).collect();
+    (!closed.is_empty()).then(|| {
+        format!(
+            "these shards are still closed: {}; restore or import the keys of the other ports, then open the rest \
+             with `quorate import --cancel`",
+            closed.join(", ")
+        )
+    })
+}
+
+/// Opens the shards that have started closed, because ordinary puts cannot fill them.
+async fn open_new_shards(client: &Client) -> Result<(), BackupError> {
+    let map = client.cluster().await?;
+    for shard in Sharding::new(map.shards).all().filter(|_| map.level >= REPLICAS) {
+        if client.load_status(shard).await?.is_closed_since_start() {
+            client.begin_load(shard, 0).await?.open(0).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns a revision that is higher than those of all lost entries: the time in microseconds since 1970.

@@ -20,6 +20,7 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Lifetime, LoadedLease, Range, Record, Revision};
 use crate::logic::kv::{Sharding, quoted};
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::backup::closed_shards;
 
 /// The time to live of a lease that keys have, but that etcd has lost, in seconds.
 const LOST_LEASE_TTL: i64 = 3600;
@@ -51,6 +52,7 @@ type Leases = BTreeMap<i64, i64>;
 
 /// The shard that is being filled.
 struct Destination {
+    client: Client,
     keys: Keyspace,
     loader: Loader,
 }
@@ -116,7 +118,11 @@ fn record(keys: &Keyspace, kv: KeyValue) -> Record {
 
 impl Destination {
     async fn begin(client: &Client, keys: &Keyspace) -> Result<Destination, Failure> {
-        Ok(Destination { keys: keys.clone(), loader: client.begin_load(keys.shard, 0).await? })
+        Ok(Destination {
+            client: client.clone(),
+            keys: keys.clone(),
+            loader: client.begin_load(keys.shard, 0).await?,
+        })
     }
 
     async fn add(&mut self, kv: KeyValue) -> Result<(), Failure> {
@@ -147,7 +153,7 @@ impl Destination {
                 Lifetime::Forever | Lifetime::Ttl(_) => None,
             }));
         }
-        let warnings = Vec::from_iter(lost.first().map(|first| {
+        let mut warnings = Vec::from_iter(lost.first().map(|first| {
             format!("etcd has keys whose lease does not exist, such as the lease {first:x}; they expire in an hour")
         }));
         let count = leases.len() as u64;
@@ -157,6 +163,7 @@ impl Destination {
             self.loader.add_lease(lease).await?;
         }
         let revision = self.loader.open(after).await?;
+        warnings.extend(closed_shards(&self.client).await);
         Ok(Imported { keys, leases: count, source_revision, revision, warnings })
     }
 }

@@ -180,8 +180,8 @@ fn slowed_down(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
 fn closed(asked: &[NodeResponse<NodeStatus>]) -> impl Iterator<Item = String> {
     leaders(asked).into_iter().filter(|(_, (_, leader))| leader.is_closed).map(|(shard, _)| {
         format!(
-            "{shard} serves no clients until a restore or import has finished; if that was interrupted, repeat it or \
-             run `quorate import --cancel`"
+            "{shard} serves no clients until a restore or import has finished; run or repeat it, or open the empty \
+             shard with `quorate import --cancel`"
         )
     })
 }

@@ -23,17 +23,17 @@ use crate::common::{self, Cluster, project_file};
 const SNAPSHOT: &[u8] = include_bytes!("snapshot.db");
 const PAGE: usize = 4096;
 
-fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
+pub(super) fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
     common::run(&mut common::quorate(&cluster.addresses, args))
 }
 
-fn succeed(cluster: &Cluster, args: &[&str]) -> Value {
+pub(super) fn succeed(cluster: &Cluster, args: &[&str]) -> Value {
     let (code, stdout, stderr) = run(cluster, &[args, &["--json", "--timeout", "60s"]].concat());
     assert_eq!(code, Some(0), "{stdout}{stderr}");
     serde_json::from_str(&stdout).expect("JSON")
 }
 
-fn text(path: &Path) -> &str {
+pub(super) fn text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
@@ -181,7 +181,7 @@ async fn a_snapshot_of_etcd_is_imported_saved_through_the_port_and_restored() {
     assert_ne!(after["cluster_id"], before["cluster_id"]);
 }
 
-async fn snapshot(etcd: &Etcd) -> Result<Vec<u8>, String> {
+pub(super) async fn snapshot(etcd: &Etcd) -> Result<Vec<u8>, String> {
     let (mut lines, mut saved) = (etcd.stream("maintenance/snapshot", &["{}"]).await, Vec::new());
     loop {
         match lines.next().await {

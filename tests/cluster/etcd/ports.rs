@@ -10,7 +10,7 @@ use crate::common::Cluster;
 use crate::common::wait::wait_until;
 
 /// Returns the settings of the ports `main` and `events`, which are in different shards of four.
-fn two_ports(main: &Port, events: &Port) -> String {
+pub(super) fn two_ports(main: &Port, events: &Port) -> String {
     main.config(&format!(
         "name = \"main\"\n[[etcd.ports]]\nname = \"events\"\naddress = \"{}\"",
         events.of("{id}")

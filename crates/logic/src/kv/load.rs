@@ -92,6 +92,14 @@ pub struct LoadStatus {
     pub first_key: Bytes,
 }
 
+impl LoadStatus {
+    /// Whether the store has started closed, and no restore or import has begun since.
+    #[doc(hidden)]
+    pub fn is_closed_since_start(&self) -> bool {
+        self.closed && self.attempt == CLOSED_AT_START
+    }
+}
+
 /// What a store remembers of its last load. It is replicated state.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LastLoad {

@@ -6,7 +6,7 @@ use std::io::Read;
 use futures_util::future::try_join_all;
 
 use super::{
-    BackupError, MARKER, Reader, Summary, check_count, has_data, is_backup_id, misplaced_part,
+    BackupError, Contents, MARKER, Reader, Summary, check_count, has_data, is_backup_id, misplaced_part,
     unused_revision, users,
 };
 use crate::client::{Client, Loader};
@@ -35,11 +35,13 @@ struct Restore {
 pub(super) async fn restore(
     client: &Client,
     mut reader: Reader<impl Read>,
+    contents: &Contents,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let map = client.cluster().await?;
     let (sharding, first_lease) = (Sharding::new(map.shards), unused_revision());
-    let loaders = begin(client, &map.cluster, sharding, reader.id).await?;
+    let filled = sharding.all().filter(|shard| contents.fills(sharding, *shard)).collect();
+    let loaders = begin(client, &map.cluster, filled, reader.id).await?;
     let (saved, renamed) = (BTreeMap::new(), BTreeMap::new());
     let mut restore = Restore { sharding, loaders, keeps_ids: true, saved, renamed, last_lease: first_lease };
     let (mut summary, mut read, mut newest) = (Summary::default(), 0, 0);
@@ -92,13 +94,13 @@ pub(super) async fn restore(
 async fn begin(
     client: &Client,
     cluster: &str,
-    sharding: Sharding,
+    filled: Vec<ShardId>,
     backup: u64,
 ) -> Result<BTreeMap<ShardId, Loader>, BackupError> {
-    let statuses = try_join_all(sharding.all().map(|shard| client.load_status(shard))).await?;
+    let statuses = try_join_all(filled.iter().map(|shard| client.load_status(*shard))).await?;
     let is_repeated = statuses.iter().any(|status| status.closed && status.backup == backup);
     let mut shards = Vec::new();
-    for (shard, status) in sharding.all().zip(statuses) {
+    for (shard, status) in filled.into_iter().zip(statuses) {
         if status.closed || !status.has_keys {
             shards.push(shard);
         // An attempt that was interrupted at its very end has opened some shards.
