@@ -160,6 +160,17 @@ impl EtcdClient {
         Ok(())
     }
 
+    /// Whether etcd has authentication enabled. A client without a password may be the user in its certificate, and
+    /// etcd 3.4 has no `AuthStatus`. But only an etcd with authentication refuses a login as failed.
+    pub(crate) async fn has_authentication(&self) -> bool {
+        if self.login.is_some() {
+            return !self.token.borrow().is_empty();
+        }
+        let nobody = AuthenticateRequest::default();
+        let answer = self.call_once::<AuthenticateResponse>(Method::Authenticate, &nobody).await;
+        answer.is_err_and(|status| status == Status::AUTH_FAILED)
+    }
+
     /// Makes a call with one response.
     pub(crate) async fn call<A: Message + Default>(
         &self,

@@ -25,6 +25,11 @@ use crate::node::maintenance::backup::closed_shards;
 /// The time to live of a lease that keys have, but that etcd has lost, in seconds.
 const LOST_LEASE_TTL: i64 = 3600;
 
+/// The warning for a source that has authentication enabled.
+const DROPPED_AUTHENTICATION: &str = "etcd has authentication enabled, but its users and roles were not imported. \
+    Unless the nodes have security.certificates or etcd.client_authority, any client may write every key, even with a \
+    wrong password. Set one of them, and add the users with `quorate user add`";
+
 /// What an import is doing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {

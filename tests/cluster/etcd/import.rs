@@ -239,8 +239,25 @@ async fn a_snapshot_and_an_import_need_a_user_who_may_read_everything() {
         assert!(etcd.keys(range("\0", "\0")).await.is_empty(), "the cluster stays open");
     }
     let (code, _, stderr) = import(&tls, "root", &admin);
-    assert_eq!(code, Some(0), "{stderr}");
+    assert!(code == Some(0) && stderr.contains("etcd has authentication enabled"), "{stderr}");
     assert_eq!(etcd.call("kv/range", range("secret", "")).await["kvs"][0]["value"], b64("1"));
+}
+
+#[test]
+fn the_database_of_a_member_and_its_authentication_are_imported_with_warnings() {
+    // Turns the only entry of the bucket `auth` into that of `auth enable`. The sizes of its key and value precede it.
+    let mut database = SNAPSHOT[..SNAPSHOT.len() - 32].to_vec();
+    let key = database.windows(12).position(|bytes| bytes == b"authRevision").expect("etcd has written it");
+    database[key - 8..key + 12].copy_from_slice(b"\x0b\0\0\0\x01\0\0\0authEnabled\x01");
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("db");
+    std::fs::write(&file, database).expect("written");
+    let imported = succeed(&Cluster::start(1, ""), &["import", "--from-etcd", text(&file)]);
+    let warnings = imported["warnings"].to_string();
+    assert!(
+        warnings.contains("etcdctl snapshot save") && warnings.contains("quorate user add"),
+        "{warnings}"
+    );
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Imports a snapshot of etcd, or the database of a stopped member.
 //!
 //! The bucket `key` has every change since the last compaction, by revision, so replaying it gives the keys without
-//! holding them in memory. `lease` has the leases, and `meta` the revision of that compaction.
+//! holding them in memory. `lease` has the leases, `meta` the revision of that compaction, and `auth` whether
+//! clients must log in.
 
 use std::io::{Read, Seek, SeekFrom};
 
@@ -10,7 +11,7 @@ use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use super::bolt::{Bolt, Cursor, Error, damaged};
-use super::{Destination, Imported, Leases, Stage, unfinished};
+use super::{DROPPED_AUTHENTICATION, Destination, Imported, Leases, Stage, unfinished};
 use crate::client::Client;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::proto::KeyValue;
@@ -19,6 +20,11 @@ use crate::logic::kv::op::Revision;
 use crate::messages::backup::ANY_FORMAT;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::REVISION_GAP;
+
+/// The warning for a file without a hash. Only the log of the member, which has another format, shows what it lacks.
+const NOT_A_SNAPSHOT: &str = "the file is the database of a member, not a snapshot. If the member was killed, is \
+    still running or lagged behind, the last acknowledged writes are missing. To be sure, start etcd again, run \
+    `etcdctl snapshot save`, and import that file into an empty cluster";
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredLease {
@@ -35,6 +41,7 @@ pub(crate) struct Snapshot<R> {
     /// The number of changes, and the revision after them.
     changes: u64,
     revision: Revision,
+    warnings: Vec<String>,
 }
 
 impl From<Error> for Failure {
@@ -102,19 +109,21 @@ impl<R: Read + Seek> Snapshot<R> {
         let length = file.seek(SeekFrom::End(0))?;
         // Says first what else is wrong with the file.
         Bolt::open(&mut file, length)?;
+        let mut warnings = Vec::new();
         match length % 512 {
-            0 => {}
+            0 => warnings.push(NOT_A_SNAPSHOT.to_owned()),
             32 => check_hash(&mut file, length - 32)?,
             _ => return damaged("it is truncated, or has further bytes at its end"),
         }
         let bolt = Bolt::open(file, length)?;
-        let mut snapshot = Snapshot { bolt, leases: Leases::new(), changes: 0, revision: 1 };
+        let mut snapshot = Snapshot { bolt, leases: Leases::new(), changes: 0, revision: 1, warnings };
         let mut changes = snapshot.changes()?;
         while let Some(change) = snapshot.next_change(&mut changes)? {
             (snapshot.changes, snapshot.revision) = (snapshot.changes + 1, change.mod_revision as Revision);
         }
         snapshot.read_compactions()?;
         snapshot.read_leases()?;
+        snapshot.read_authentication()?;
         Ok(snapshot)
     }
 
@@ -157,6 +166,16 @@ impl<R: Read + Seek> Snapshot<R> {
         Ok(())
     }
 
+    fn read_authentication(&mut self) -> Result<(), Error> {
+        let Some(mut cursor) = self.bolt.bucket("auth")? else { return Ok(()) };
+        while let Some(entry) = self.bolt.next(&mut cursor)? {
+            if entry.key == b"authEnabled" && self.bolt.value(&entry)? == [1] {
+                self.warnings.push(DROPPED_AUTHENTICATION.to_owned());
+            }
+        }
+        Ok(())
+    }
+
     fn read_leases(&mut self) -> Result<(), Error> {
         let Some(mut cursor) = self.bolt.bucket("lease")? else { return Ok(()) };
         while let Some(entry) = self.bolt.next(&mut cursor)? {
@@ -194,7 +213,10 @@ pub(crate) async fn from_file(
                 progress(Stage::Copying(copied, snapshot.changes));
             }
         }
-        destination.finish(snapshot.leases, snapshot.revision, snapshot.revision + REVISION_GAP - 1).await
+        let after = snapshot.revision + REVISION_GAP - 1;
+        let mut imported = destination.finish(snapshot.leases, snapshot.revision, after).await?;
+        imported.warnings.extend(snapshot.warnings);
+        Ok(imported)
     };
     copy.await.map_err(unfinished)
 }
