@@ -382,3 +382,12 @@ fn a_renewed_certificate_keeps_its_hosts() {
         certificates.transport(&certificates.node());
     }
 }
+
+#[tokio::test]
+async fn a_user_who_is_added_at_once_does_not_replace_the_first_administrator() {
+    let cluster = Cluster::start_secure(1, "");
+    cluster.add_user("app", &["--read", "a"]);
+    let users = cluster.client().await.cluster().await.expect("the map").users;
+    assert!(users.keys().eq(["admin", "app"]), "{:?}", users.keys());
+    assert!(cluster.data_dir(NodeId(1)).join("admin-token").exists());
+}

@@ -103,6 +103,9 @@ impl ControllerSpec {
             )),
             AdminRequest::ChangeCluster(change) => {
                 self.check_leads().await?;
+                if matches!(change, ClusterChange::AddUser { .. }) {
+                    self.ensure_first_user().await?;
+                }
                 self.change(change).await.map(answer)
             }
             _ => Err(ServerError::Invalid("not for the shard controller".to_owned())),
@@ -214,6 +217,21 @@ impl ControllerSpec {
             // Another leader may have created the user already.
             Err(error) => tracing::debug!(target: LOG, %error, "cannot add the first user; will retry"),
         }
+    }
+
+    /// Creates the first administrator now, if it is due. A cluster with any other user would never get one.
+    async fn ensure_first_user(&self) -> Result<(), ServerError> {
+        let Some(first) = self.first_token.clone().filter(|_| self.router.level() >= USERS) else {
+            return Ok(());
+        };
+        if self.newest().await?.0.users.is_empty() {
+            self.clone().add_first_user(first).await;
+            if self.newest().await?.0.users.is_empty() {
+                let limit = format!("users before {FIRST_USER} is created; see the log of the leader");
+                return Err(ServerError::Busy { limit });
+            }
+        }
+        Ok(())
     }
 
     /// Returns the newest map and the version of its key. Even the leader may not have received that map yet.

@@ -13,7 +13,7 @@ pub(super) async fn restore(client: &Client, saved: &Users, summary: &mut Summar
     if saved.is_empty() && !existing.is_empty() {
         summary.warnings.push("the backup has no users; add them with `quorate user add`".to_owned());
     }
-    // A cluster that has any user no longer creates an administrator, so those come first.
+    // A cluster of an earlier release creates no administrator once it has any user, so those come first.
     let mut users: Vec<_> = saved.iter().collect();
     users.sort_by_key(|(_, user)| !user.access.admin);
     for (name, user) in users {
