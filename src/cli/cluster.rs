@@ -20,7 +20,7 @@ use crate::node::exit::Failure;
 use crate::node::monitoring::cluster_status::{NodeResponse, ask_all};
 use crate::node::security;
 
-/// Addresses of nodes, separated by commas. `--endpoints` overrides it.
+/// Addresses of nodes, separated by commas or spaces. `--endpoints` overrides it.
 pub(super) const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
 /// The path of the certificates. `--certificates` overrides it.
 pub(super) const CERTIFICATES_VARIABLE: &str = "QUORATE_CERTIFICATES";
@@ -83,9 +83,14 @@ pub(super) fn parse_node(text: &str) -> Result<NodeId, String> {
     }
 }
 
-/// Parses an element of a list of addresses. It is empty after a trailing comma.
+/// Parses what is between two commas in a list of addresses: any number of them, which spaces separate.
 pub(super) fn parse_endpoint(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() { Ok(String::new()) } else { notation::parse_endpoint(text) }
+    Ok(text.split_whitespace().map(notation::parse_endpoint).collect::<Result<Vec<_>, _>>()?.join(" "))
+}
+
+/// Returns the addresses in the results of [`parse_endpoint`].
+pub(super) fn each_endpoint(parsed: &[String]) -> Vec<String> {
+    parsed.iter().flat_map(|part| part.split_whitespace()).map(str::to_owned).collect()
 }
 
 /// The address of a cluster.
@@ -160,7 +165,7 @@ impl ClusterArgs {
         if !endpoints.is_empty() && endpoints.iter().all(String::is_empty) {
             return Err(Failure::usage("the list of endpoints is empty; write HOST:PORT,HOST:PORT,..."));
         }
-        endpoints.retain(|endpoint| !endpoint.is_empty());
+        endpoints = each_endpoint(&endpoints);
         if endpoints.is_empty() {
             // The local cluster may have another name, so none is expected.
             endpoints = Target::of(&Config::local()).endpoints;
@@ -262,6 +267,9 @@ mod tests {
         let target = args(&[]).locate(environment()).expect("good");
         assert_eq!(target.endpoints, ["b:2", "c:3"]);
         assert_eq!(target.cluster, "");
+        let spaced = parse_endpoint(" a:1  http://b:2\n").expect("good");
+        assert_eq!(args(&[&spaced, "c:3"]).locate(None).expect("good").endpoints, ["a:1", "b:2", "c:3"]);
+        assert_eq!(args(&[]).locate(Some("b:2 c:3".into())).expect("good").endpoints, ["b:2", "c:3"]);
         let target = args(&[]).locate(Some(String::new())).expect("good");
         assert_eq!(target.endpoints, ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]);
         for bad in ["a", "a:", "a:0", ":1", ","] {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::cluster::{CERTIFICATES_VARIABLE, ClusterArgs, parse_node};
+use super::cluster::{CERTIFICATES_VARIABLE, ClusterArgs, each_endpoint, parse_node};
 use super::group::{ChangeArgs, group_name};
 use super::output;
 use super::text::aligned;
@@ -153,7 +153,7 @@ impl Args {
         }
         config.internal.level = self.level.min(NEWEST);
         if !self.join.is_empty() {
-            config.cluster.join = self.join;
+            config.cluster.join = each_endpoint(&self.join);
         }
         if let Some(address) = &self.address {
             config.node.address.clone_from(address);

@@ -69,9 +69,7 @@ pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Translatio
             );
         }
         // A history tells by itself whether its store has versions.
-        ("verify", ..) => {
-            line.rewrite("--model", |model| ["versioned", "append"].contains(&model).then(Vec::new));
-        }
+        ("verify", ..) => line.rewrite("--model", |_| Some(Vec::new())),
         _ => {}
     }
     if WITH_GROUP.contains(&name(0)) {
@@ -228,6 +226,7 @@ mod tests {
             ("bench put --threads 1", "bench put", 0),
             ("bench --threads 4 put", "bench put", 1),
             ("verify --model append h", "verify h", 0),
+            ("verify h --model=other", "verify h", 0),
             ("chaos --node 1 hang node/group-12/kv 1s", "chaos --node 1 hang node/shard-1/kv 1s", 0),
             ("chaos panic node/front/listener", "chaos panic node/server/listener", 0),
         ] {
@@ -248,7 +247,7 @@ mod tests {
             "mr run wc --memory 512",
             "mr worker --memory 16777216",
             "bench put --threads many",
-            "verify --model other h",
+            "verify h --model",
         ] {
             assert_eq!(translated(line), (line.to_owned(), 0));
         }
