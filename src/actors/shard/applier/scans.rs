@@ -2,13 +2,16 @@
 //! dropped when its client has gone, and runs on another thread if it proves to be slow.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use actix::prelude::*;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{ANSWER_OVERHEAD, ANSWER_SLICE, Applier, SEARCH_OVERHEAD};
 use crate::actors::shard::reads::{Scan, Scans};
 use crate::logic::ids::Index;
+use crate::logic::kv::Sortings;
 use crate::logic::kv::op::{Op, Outcome};
 use crate::logic::scans::is_long;
 use crate::messages::client::{Answer, ServerError};
@@ -26,6 +29,8 @@ pub(super) struct ScanQueues {
     long: Queue,
     /// Those that wait for the other thread.
     slow: Queue,
+    /// What those keep for their next pages.
+    sortings: Arc<Mutex<Sortings>>,
     has_turn: bool,
     is_thread_busy: bool,
 }
@@ -137,7 +142,9 @@ impl Applier {
         let time_ms = self.state.machine.stats().time_ms;
         let (done, read) = oneshot::channel();
         self.scans.is_thread_busy = true;
-        self.replica.background.run(move || drop(done.send(frozen.select(&select))));
+        let sortings = self.scans.sortings.clone();
+        let execute = move || frozen.select_with(&select, &mut sortings.lock());
+        self.replica.background.run(move || drop(done.send(execute())));
         ctx.spawn(read.into_actor(self).map(move |outcome, applier, ctx| {
             answer(scan, outcome.expect("a read does not panic"), time_ms);
             applier.scans.is_thread_busy = false;
