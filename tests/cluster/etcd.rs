@@ -2,6 +2,7 @@
 
 mod bounds;
 mod client;
+mod compaction;
 mod connections;
 mod faults;
 mod import;

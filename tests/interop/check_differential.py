@@ -11,7 +11,7 @@ Exceptions, with their reasons:
 5. Events at the revision of the last compaction are not compared for watchers that start there: etcd has lost their
    previous values, and its deletions.
 6. Nothing is compacted at revision 1 or below, and no read in a transaction has a negative revision. etcd accepts the
-   former once, although it removes nothing, and takes the latter for compacted.
+   former only once, although it removes nothing, and takes the latter for compacted.
 7. Leases are compared with = and != only, or with 0; Quorate refuses an order of lease IDs. So all IDs in a range with
    such a condition are positive.
 8. A transaction does not both put and delete a key. etcd misses some such overlaps and then sends two events, where

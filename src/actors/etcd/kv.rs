@@ -13,7 +13,7 @@ use crate::logic::etcd::proto::{
 use crate::logic::etcd::range::{self, Page};
 use crate::logic::etcd::status::Status;
 use crate::logic::etcd::txn::{self, Incomplete};
-use crate::logic::kv::op::{Command, Op, OpResult, Record, Reply, Revision};
+use crate::logic::kv::op::{Command, Op, OpResult, Range, Record, Reply, Revision, Select};
 use crate::net::budget::Share;
 use crate::net::etcd::{Requests, Responses};
 
@@ -185,6 +185,12 @@ impl Client<'_> {
         let below = request.revision.max(0) as Revision;
         match self.write(Command::Compact { below }).await? {
             Reply { revision, result: OpResult::Compacted(true) } => {
+                Ok(Done { header: self.header(revision) })
+            }
+            // In etcd, the first revision of a new store can be compacted, although nothing precedes it.
+            _ if (0..=1).contains(&request.revision) => {
+                let first = Select { at: 1, ..Range::version_of(&self.keys.all().start).into() };
+                let Reply { revision, .. } = self.read(Op::Select(Box::new(first))).await?;
                 Ok(Done { header: self.header(revision) })
             }
             _ => Err(Status::COMPACTED),
