@@ -53,8 +53,7 @@ impl Client {
     /// # Errors
     /// See [`RequestError`].
     pub async fn try_read(&self, op: Op) -> Result<Reply, RequestError> {
-        let read = Action::Read { op, consistency: self.consistency, wait_ms: 0, node: self.node };
-        detailed_reply(self.call(read).await?)
+        detailed_reply(self.call(self.read_action(op, 0)).await?)
     }
 
     /// Like [`write`](Self::write), with more detailed errors.

@@ -275,8 +275,7 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the operation is not a read.
     pub async fn read(&self, op: Op) -> Result<Reply, ClerkError> {
-        let read = Action::Read { op, consistency: self.consistency, wait_ms: 0, node: self.node };
-        self.call(read).await.and_then(reply)
+        self.call(self.read_action(op, 0)).await.and_then(reply)
     }
 }
 

@@ -134,6 +134,7 @@ pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, W
 use crate::actors::clerk::{ClerkSettings, Invoke};
 use crate::logic::clerk::{Action, ClerkError, ClerkOptions};
 use crate::logic::notation::parse_endpoint;
+use crate::logic::scans;
 use crate::messages::client::Answer;
 use crate::net::NetSettings;
 use crate::net::transport::{TcpTransport, Transport};
@@ -288,9 +289,26 @@ impl Client {
         Client { fail_fast: true, ..self.clone() }
     }
 
-    /// Returns a clone of this client with another consistency for reads.
+    /// Returns a clone of this client with another consistency for reads. With the default, watches and reads of many
+    /// keys are spread over the replicas, as all reads are with [`Consistency::Replica`].
     pub fn with_consistency(&self, consistency: Consistency) -> Client {
         Client { consistency, node: None, ..self.clone() }
+    }
+
+    /// Whether the reads of this client may return old data.
+    pub(crate) fn reads_stale(&self) -> bool {
+        self.consistency == Consistency::Stale
+    }
+
+    /// Returns the call for a read that may wait at the server for this many milliseconds.
+    fn read_action(&self, op: Op, wait_ms: u32) -> Action {
+        // For a small read, the leader would do about as much work to give a follower its read index.
+        let is_costly = scans::is_long(&op) || wait_ms > 0;
+        let consistency = match self.consistency {
+            Consistency::Linearizable if is_costly => Consistency::Replica,
+            other => other,
+        };
+        Action::Read { op, consistency, wait_ms, node: self.node }
     }
 
     /// Returns a clone of this client that reads the local state of this node, which may be stale. Meant for

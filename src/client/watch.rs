@@ -266,12 +266,11 @@ impl Watch {
 
 /// Repeats a poll until it has an answer, or an error that will not pass.
 async fn poll(seat: &Seat, changes: Changes, wait: Duration) -> Result<Reply, RequestError> {
-    let Client { consistency, node, .. } = seat.client;
     // A poll within a revision does not wait, not even at a replica that has not reached that revision.
     let is_ahead = |reply: &Reply| changes.skip > 0 && reply.revision <= changes.after;
     loop {
         let op = Op::Changes(Box::new(changes.clone()));
-        let read = Action::Read { op, consistency, wait_ms: wait.as_millis() as u32, node };
+        let read = seat.client.read_action(op, wait.as_millis() as u32);
         match seat.call(read, wait).await.map_err(RequestError::from).and_then(detailed_reply) {
             Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_DELAY).await,
             Ok(reply) if is_ahead(&reply) => tokio::time::sleep(RETRY_DELAY).await,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::client::{Consistency, Lifetime, Op, OpResult, Record};
+use quorate::client::{Consistency, Lifetime, Op, OpResult, Range, Record, WatchOptions};
 use quorate::logic::clerk::Action;
 use quorate::logic::ids::NodeId;
 use quorate::messages::client::Answer;
@@ -132,5 +132,38 @@ fn followers_apply_a_write_without_waiting_for_a_heartbeat() {
             let commit = |node| scene.cluster.watch().replica(node, |replica| replica.commit);
             assert_eq!(commit(scene.follower), commit(scene.leader));
         }
+    });
+}
+
+#[test]
+fn long_reads_and_watches_are_spread_over_the_replicas() {
+    simulate(async || {
+        let scene = Scene::start().await;
+        let mut watches = Vec::new();
+        for _ in 0..30 {
+            watches.push(scene.reader.watch(WatchOptions::key("key")).await.expect("the watch starts"));
+        }
+        let write = async {
+            scene.cluster.run_for(SECOND).await;
+            for node in scene.cluster.nodes() {
+                let status = scene.writer.status(node).await.expect("the node answers");
+                assert!(status.shards[0].watchers > 0, "{node} has no watcher");
+            }
+            // The watchers of a follower that is cut off continue elsewhere.
+            scene.cluster.isolate(scene.follower, true);
+            scene.writer.put("key", "second").await.expect("the write succeeds");
+        };
+        let batches =
+            tokio::time::timeout(5 * SECOND, join_all(watches.iter_mut().map(|watch| watch.next())));
+        let (batches, ()) = tokio::join!(batches, write);
+        for batch in batches.expect("no watcher waits for the end of its poll") {
+            assert_eq!(batch.expect("a batch").expect("no error").events[0].record.value, "second");
+        }
+
+        scene.cluster.isolate(scene.follower, false);
+        scene.cluster.run_for(3 * SECOND).await;
+        scene.separate_reader_from_leader();
+        let counts = join_all((0..30).map(|_| scene.reader.count(Range::prefix("k"), 0))).await;
+        assert!(counts.contains(&Ok(1)), "{counts:?}");
     });
 }
