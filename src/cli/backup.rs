@@ -13,6 +13,7 @@ use super::output::{self, unwritable};
 use super::progress::Progress;
 use super::signals::Signals;
 use super::text::counted;
+use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::{self, BackupError, Contents, Summary, Target};
 use crate::node::maintenance::check::{self, Checked};
@@ -30,6 +31,9 @@ pub(super) enum Command {
     Backup {
         /// File to write; `-` for standard output
         file: PathBuf,
+        /// Save what the reachable replicas have, even without a leader; the latest writes may be missing
+        #[arg(long)]
+        stale: bool,
         #[command(flatten)]
         cluster: ClusterArgs,
     },
@@ -68,14 +72,15 @@ pub(super) enum Command {
 impl Command {
     pub(super) fn run(self) -> Result<u8, Failure> {
         match self {
-            Self::Backup { file, cluster } => save(&file, &cluster),
+            Self::Backup { file, stale, cluster } => save(&file, stale, &cluster),
             Self::Restore { file, cluster } => restore(&file, &cluster),
             Self::Check { dir, json } => check(&dir, json),
         }
     }
 }
 
-fn save(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
+fn save(file: &Path, is_stale: bool, cluster: &ClusterArgs) -> Result<u8, Failure> {
+    let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
     let progress = Progress::bar("saving", 0);
     let report = |keys: u64, all: u64| {
         progress.set_length(all);
@@ -83,8 +88,9 @@ fn save(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
     };
     if file == Path::new("-") {
         let mut out = Target::Stream(Box::new(BufWriter::new(io::stdout())));
-        let saved =
-            cluster.run(async |client| Ok(backup::save_with_summary(client, &mut out, &report).await?))?;
+        let saved = cluster.run(async |client| {
+            Ok(backup::save_with_summary(&client.with_consistency(consistency), &mut out, &report).await?)
+        })?;
         drop(progress);
         warn(&saved);
         return Ok(exit::OK);
@@ -97,7 +103,8 @@ fn save(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let mut out = Target::File(BufWriter::new(created.map_err(|error| unwritable(file, &error))?));
     let saved = cluster.run(async |client| {
         let mut signals = Signals::listen()?;
-        let save = async { Ok(backup::save_with_summary(client, &mut out, &report).await?) };
+        let client = client.with_consistency(consistency);
+        let save = async { Ok(backup::save_with_summary(&client, &mut out, &report).await?) };
         signals.interruptible(save, || "interrupted; no backup was written").await
     })?;
     fs::rename(&unfinished.0, &path).map_err(|error| unwritable(file, &error))?;

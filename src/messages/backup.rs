@@ -79,6 +79,7 @@ pub(crate) struct ShardSaver {
     /// The number of shards; `None` for formats 1 and 2.
     shards: Option<u32>,
     copy: u64,
+    has_begun: bool,
     revision: Revision,
     /// The keys that are left.
     range: Option<Range>,
@@ -92,7 +93,21 @@ impl ShardSaver {
     /// Saves these keys as of this revision or a later one.
     pub(crate) fn new(shards: Option<u32>, range: Range, revision: Revision) -> ShardSaver {
         let (range, has_all_leases) = (Some(Range { max_bytes: PART_BYTES, ..range }), shards.is_none());
-        ShardSaver { shards, copy: 0, revision, range, has_all_leases, leases: BTreeSet::new(), keys: 0 }
+        ShardSaver {
+            shards,
+            copy: 0,
+            has_begun: false,
+            revision,
+            range,
+            has_all_leases,
+            leases: BTreeSet::new(),
+            keys: 0,
+        }
+    }
+
+    /// Returns a saver that reads the same copy again.
+    pub(crate) fn restart(self, range: Range) -> ShardSaver {
+        ShardSaver { copy: self.copy, ..ShardSaver::new(self.shards, range, self.revision) }
     }
 
     /// Returns the next request, unless the shard is complete.
@@ -110,9 +125,10 @@ impl ShardSaver {
         let AdminReply::Backup { copy, reply: Reply { revision, result } } = reply else {
             return Err(unexpected());
         };
-        let shards = self.shards.filter(|_| self.copy == 0);
+        let shards = self.shards.filter(|_| !self.has_begun);
         let mut parts = Vec::from_iter(shards.map(|shards| Part::Shard { shards, revision }));
         self.copy = copy;
+        self.has_begun = true;
         match result {
             OpResult::Leases { leases, more } => {
                 self.has_all_leases = !more;

@@ -10,6 +10,7 @@ mod leases;
 mod locks;
 mod memory;
 mod ports;
+mod reads;
 mod restores;
 mod security;
 mod tools;

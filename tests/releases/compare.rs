@@ -11,6 +11,9 @@ const TTL_TOLERANCE_MS: u64 = 30 * 60 * 1000;
 /// Collections whose contents are there only for moments, on some machines or with some seeds.
 const TRANSIENT: &[&str] = &["kinds", "missing", "moves", "notes", "receiving"];
 
+/// Fields at the top of etcd's answers that a release did not fill.
+const ADDED_TO_ETCD: &[&str] = &["compact_revision", "hash_revision", "dbSizeQuota"];
+
 /// What must be the same in two outputs.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -18,7 +21,7 @@ pub enum Compare {
     /// The lines, or the values of their JSON fields.
     Values,
     /// The JSON of each line, except for Raft's term. etcd's API leaves out fields that are false, 0 or empty, so a
-    /// further field is no addition.
+    /// further field is an addition only if [`ADDED_TO_ETCD`] lists it.
     Etcd,
     /// The names and types of JSON fields.
     Types,
@@ -61,7 +64,12 @@ fn same_line(old: &str, new: &str) -> Result<(), String> {
 
 fn same_answer(old: &str, new: &str) -> Result<(), String> {
     let parse = |line| serde_json::from_str(line).ok().map(without_terms);
-    let is_same = parse(new).is_some_and(|new| Some(new) == parse(old));
+    let is_same = parse(old).zip(parse(new)).is_some_and(|(old, mut new): (Value, Value)| {
+        if let Some(fields) = new.as_object_mut() {
+            fields.retain(|name, _| old.get(name).is_some() || !ADDED_TO_ETCD.contains(&name.as_str()));
+        }
+        old == new
+    });
     if is_same { Ok(()) } else { Err(format!("{old} has become {new}")) }
 }
 
@@ -180,6 +188,8 @@ fn additions_are_allowed_and_all_other_changes_are_found() {
     assert!(!accepts(Compare::Etcd, answer, r#"{"header":{"revision":"6","raft_term":"2"}}"#));
     assert!(!accepts(Compare::Etcd, answer, r#"{"header":{"revision":"5"},"succeeded":true}"#));
     assert!(!accepts(Compare::Etcd, answer, ""));
+    assert!(accepts(Compare::Etcd, answer, r#"{"header":{"revision":"5"},"hash_revision":"5"}"#));
+    assert!(!accepts(Compare::Etcd, r#"{"hash_revision":"4"}"#, r#"{"hash_revision":"5"}"#));
     let metric = r#"m{a="1",b="2"} 3"#;
     assert!(accepts(Compare::Metrics, metric, r#"m{a="4",b="5",new="6"} 7"#));
     assert!(!accepts(Compare::Metrics, metric, r#"m{a="1",renamed="2"} 3"#));

@@ -55,16 +55,7 @@ impl Client<'_> {
     }
 
     pub(super) async fn status(self) -> Result<StatusResponse, Status> {
-        let mut shard = self.shard_status(self.gateway.spec.router.me().node).await?;
-        // A node without a replica reports the state of one that has it.
-        if let (None, Some(map)) = (&shard, self.gateway.spec.router.map()) {
-            for node in map.replicas(self.keys.shard) {
-                if shard.is_none() {
-                    shard = self.shard_status(node).await.unwrap_or_default();
-                }
-            }
-        }
-        let shard = shard.ok_or(Status::NO_LEADER)?;
+        let shard = self.nearest_status().await?;
         // Kubernetes takes 0 for an error.
         let db_size = (shard.bytes + shard.history_bytes).max(1) as i64;
         Ok(StatusResponse {
@@ -75,8 +66,23 @@ impl Client<'_> {
             raft_index: shard.commit,
             raft_term: shard.term,
             raft_applied_index: shard.applied,
+            errors: Vec::from_iter(shard.leader.is_none().then(|| Status::NO_LEADER.message.to_string())),
             db_size_in_use: db_size,
+            db_size_quota: shard.limit.map_or(0, |limit| i64::try_from(limit.bytes).unwrap_or(i64::MAX)),
         })
+    }
+
+    /// Returns the status of the replica on this node, or else of another one.
+    async fn nearest_status(self) -> Result<ShardStatus, Status> {
+        let mut shard = self.shard_status(self.gateway.spec.router.me().node).await?;
+        if let (None, Some(map)) = (&shard, self.gateway.spec.router.map()) {
+            for node in map.replicas(self.keys.shard) {
+                if shard.is_none() {
+                    shard = self.shard_status(node).await.unwrap_or_default();
+                }
+            }
+        }
+        shard.ok_or(Status::NO_LEADER)
     }
 
     async fn shard_status(self, node: NodeId) -> Result<Option<ShardStatus>, Status> {
@@ -119,13 +125,22 @@ impl Client<'_> {
     pub(super) async fn hash(self, request: RevisionRequest) -> Result<HashKvResponse, Status> {
         let all = Select { at: request.revision.max(0) as Revision, ..self.keys.all().into() };
         let mut pages = Pages::new(self, Op::Select(Box::new(all)), true);
-        let (mut hasher, mut header) = (crc32fast::Hasher::new(), None);
+        let mut hasher = crc32fast::Hasher::new();
+        let mut current = None;
         while let Some((page, revision)) = pages.next().await? {
-            header = header.or(self.header(revision));
+            current.get_or_insert(revision);
             for record in page.records {
                 hasher.update(&self.keys.key_value(record).encode_length_delimited_to_vec());
             }
         }
-        Ok(HashKvResponse { header, hash: hasher.finalize() })
+        let current = current.expect("there is a first page");
+        let oldest = self.nearest_status().await?.oldest_revision as i64;
+        Ok(HashKvResponse {
+            header: self.header(current),
+            hash: hasher.finalize(),
+            // As in etcd, -1 means that nothing was compacted.
+            compact_revision: if oldest > 1 { oldest } else { -1 },
+            hash_revision: if request.revision > 0 { request.revision } else { current as i64 },
+        })
     }
 }

@@ -29,13 +29,15 @@ pub(super) struct Pages<'a> {
     local_from: Option<Revision>,
     /// Whether the replica of this node has failed to answer.
     is_remote: bool,
+    /// Whether that replica also answers without a leader, even if it lacks the revision.
+    is_local: bool,
 }
 
 impl<'a> Pages<'a> {
-    /// A local read sees at least the changes that the gateway has already shown to a client.
+    /// While there is a leader, a local read sees at least the changes that the gateway has already shown to a client.
     pub(super) fn new(client: Client<'a>, first: Op, is_local: bool) -> Self {
         let local_from = is_local.then(|| client.gateway.revision.load(Ordering::Relaxed));
-        Pages { client, next: Some(first), local_from, is_remote: false }
+        Pages { client, next: Some(first), local_from, is_remote: false, is_local }
     }
 
     /// Returns the next page, with the current revision.
@@ -48,6 +50,7 @@ impl<'a> Pages<'a> {
         self.is_remote |= self.local_from.is_some() && local.is_none();
         let Reply { revision, result } = match local {
             Some(reply) => reply,
+            None if self.is_local => Box::pin(self.client.read_newest(range::one_page(&op))).await?,
             None => self.client.read(range::one_page(&op)).await?,
         };
         let page = Page::try_from(result)?;

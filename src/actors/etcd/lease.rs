@@ -68,7 +68,7 @@ impl Client<'_> {
     pub(super) async fn leases(self) -> Result<LeaseLeasesResponse, Status> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let Reply { revision, result } = self.read(Op::Leases { after }).await?;
+            let Reply { revision, result } = self.read_newest(Op::Leases { after }).await?;
             let OpResult::Leases { leases, more } = result else { return Err(Status::UNEXPECTED) };
             all.extend(leases.iter().map(|status| Lease { id: lease_id(status.lease) }));
             if !more {

@@ -7,10 +7,12 @@
 //!
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (members and status),
 //! `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is restored.
+//! `isolated` has the reads that need no majority.
 
 mod cluster;
 mod concurrency;
 mod feed;
+mod isolated;
 mod kv;
 mod lease;
 mod monitor;
@@ -376,9 +378,7 @@ impl<'a> Client<'a> {
 
     /// Reads from the replica of this node. Returns `None` if that lacks the revision `least`, or cannot answer.
     async fn read_locally(self, op: Op, least: Revision) -> Option<Reply> {
-        let node = Some(self.gateway.spec.router.me().node);
-        let local = Action::Read { op, consistency: Consistency::Stale, wait_ms: 0, node };
-        self.execute(local).await.ok().filter(|reply| reply.revision >= least)
+        self.read_stale(op).await.ok().filter(|reply| reply.revision >= least)
     }
 
     /// Returns a read that has only a revision as its result. Unlike a get, it waits until the history has started.

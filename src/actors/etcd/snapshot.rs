@@ -23,11 +23,21 @@ const PAGE_BYTES: usize = 4 << 20;
 /// etcdctl finds the hash by the length of the file modulo this.
 const BLOCK: usize = 512;
 
+/// A copy of the shard, with its first parts and the size of all.
+struct Measured {
+    node: NodeId,
+    saver: ShardSaver,
+    parts: Option<Vec<Part>>,
+    bytes: usize,
+    keys: u64,
+}
+
 /// Sends the bytes of a snapshot.
 struct Sender {
     responses: Responses,
     hasher: Context,
-    length: usize,
+    /// The number of bytes that follow, without the hash at the end.
+    remaining: usize,
 }
 
 impl Sender {
@@ -36,8 +46,8 @@ impl Sender {
         while !bytes.is_empty() {
             let blob = bytes.split_to(bytes.len().min(BLOB_BYTES));
             self.hasher.update(&blob);
-            self.length += blob.len();
-            self.responses.send(&SnapshotResponse { blob }).await?;
+            self.remaining = self.remaining.saturating_sub(blob.len());
+            self.responses.send(&SnapshotResponse { remaining_bytes: self.remaining as u64, blob }).await?;
         }
         Ok(())
     }
@@ -49,36 +59,56 @@ impl Client<'_> {
         self.login.map_or(Ok(()), |login| login.check(&Op::Range(self.keys.all())))?;
         let _memory = responses.reserve_for_pages(PAGE_BYTES + self.gateway.spec.max_request_bytes).await?;
         let router = &self.gateway.spec.router;
-        let (map, revision) = (router.map().ok_or(Status::NO_LEADER)?, self.revision().await?);
-        let (me, mut failure, mut started) = (router.me().node, Status::NO_LEADER, None);
-        for node in [me].into_iter().chain(map.replicas(self.keys.shard).filter(|node| *node != me)) {
-            let mut saver = ShardSaver::new(Some(map.shards), self.keys.all(), revision);
-            match self.next_parts(node, &mut saver).await {
-                Ok(parts) => started = Some((node, saver, parts)),
-                Err(status) => failure = status,
+        let map = router.map().ok_or(Status::NO_LEADER)?;
+        let revision = match self.gateway.own().read_while_led(Op::LoadStatus).await {
+            Some(reply) => reply?.revision,
+            None => {
+                tracing::warn!("saving a snapshot without a leader; it may lack the latest writes");
+                0
             }
-            if started.is_some() {
+        };
+        let me = router.me().node;
+        let mut started = Err(Status::NO_LEADER);
+        for node in [me].into_iter().chain(map.replicas(self.keys.shard).filter(|node| *node != me)) {
+            let saver = ShardSaver::new(Some(map.shards), self.keys.all(), revision);
+            started = self.measure(node, saver).await;
+            if started.is_ok() {
                 break;
             }
         }
-        let (node, mut saver, mut parts) = started.ok_or(failure)?;
+        let Measured { node, mut saver, mut parts, bytes, keys } = started?;
         // All keys of a port give no right to the hashes of tokens.
         let users = match self.login {
             Some(login) if login.user.access.admin => map.users.clone(),
             _ => Users::new(),
         };
         let begin = Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() };
-        let mut sender = Sender { responses, hasher: Context::new(&SHA256), length: 0 };
-        sender.send([FORMAT_3, &begin.encode(), &Part::Users(users).encode()].concat()).await?;
+        let head = [FORMAT_3, &begin.encode(), &Part::Users(users).encode()].concat();
+        let mut tail = Part::End { keys }.encode();
+        let length = (head.len() + bytes + tail.len()).next_multiple_of(BLOCK);
+        tail.resize(length - head.len() - bytes, 0);
+        let mut sender = Sender { responses, hasher: Context::new(&SHA256), remaining: length };
+        sender.send(head).await?;
         while let Some(page) = parts {
             for encoded in page.into_iter().map(|part| part.encode()) {
                 sender.send(encoded).await?;
             }
             parts = self.next_parts(node, &mut saver).await?;
         }
-        sender.send(Part::End { keys: saver.keys }.encode()).await?;
-        sender.send(vec![0; sender.length.next_multiple_of(BLOCK) - sender.length]).await?;
+        sender.send(tail).await?;
         sender.send(sender.hasher.clone().finish().as_ref().to_vec()).await
+    }
+
+    /// Has a node take a copy of the shard, and reads it once, because each response says how much follows.
+    async fn measure(self, node: NodeId, mut saver: ShardSaver) -> Result<Measured, Status> {
+        let mut bytes = 0;
+        while let Some(parts) = self.next_parts(node, &mut saver).await? {
+            bytes += parts.iter().map(|part| part.encode().len()).sum::<usize>();
+        }
+        let keys = saver.keys;
+        let mut saver = saver.restart(self.keys.all());
+        let parts = self.next_parts(node, &mut saver).await?;
+        Ok(Measured { node, saver, parts, bytes, keys })
     }
 
     async fn next_parts(self, node: NodeId, saver: &mut ShardSaver) -> Result<Option<Vec<Part>>, Status> {

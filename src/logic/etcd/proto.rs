@@ -213,12 +213,19 @@ messages! {
         5 raft_index as "raftIndex": u64 [uint64],
         6 raft_term as "raftTerm": u64 [uint64],
         7 raft_applied_index as "raftAppliedIndex": u64 [uint64],
+        8 errors: Vec<String> [string, repeated],
         9 db_size_in_use as "dbSizeInUse": i64 [int64],
+        12 db_size_quota as "dbSizeQuota": i64 [int64],
     }
     AlarmRequest { 1 action: i32 [int32] of GET | ACTIVATE | DEACTIVATE }
     MoveLeaderRequest { 1 target_id as "targetID": u64 [uint64] }
-    HashKvResponse { 1 header: Option<ResponseHeader> [message, optional], 2 hash: u32 [uint32] }
-    SnapshotResponse { 3 blob: Bytes [bytes = "bytes"] }
+    HashKvResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+        2 hash: u32 [uint32],
+        3 compact_revision: i64 [int64],
+        4 hash_revision: i64 [int64],
+    }
+    SnapshotResponse { 2 remaining_bytes: u64 [uint64], 3 blob: Bytes [bytes = "bytes"] }
 
     AuthenticateRequest { 1 name: String [string], 2 password: String [string] }
     AuthenticateResponse { 1 header: Option<ResponseHeader> [message, optional], 2 token: String [string] }

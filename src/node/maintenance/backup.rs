@@ -42,6 +42,7 @@ const MAX_PUTS_IN_FLIGHT: usize = 512;
 const MAX_ATTEMPTS: usize = 5;
 /// A key that exists in the new cluster during a restore of format 1 or 2. Its value is the id of the backup.
 const MARKER: &str = "quorate-restore";
+const MAY_BE_OLD: &str = "the backup may be old: it has what the reachable replicas have applied, and may lack acknowledged writes";
 const HALF_RESTORED: &str =
     "the backup was taken before a restore had finished, so it may lack keys and users";
 
@@ -119,7 +120,8 @@ fn unwritable(error: io::Error) -> BackupError {
 }
 
 /// Saves all keys and users, and returns the number of keys. `progress` is called with the number of saved keys and an
-/// estimate of the total. Warnings are logged.
+/// estimate of the total. Warnings are logged. With a client that makes stale reads, the backup needs no leader, and may
+/// lack the latest writes.
 ///
 /// # Errors
 /// See [`BackupError`]. After an error, the written data is unusable.
@@ -139,11 +141,15 @@ pub(crate) async fn save_with_summary(
 ) -> Result<Summary, BackupError> {
     let mut warnings = Vec::new();
     let mut map = client.cluster().await?;
-    // The keys can be saved even if the system shard has no leader.
-    match client.cluster_at(u64::MAX).await {
-        Ok(newest) => map = newest,
-        Err(_) if map.users.is_empty() => {}
-        Err(error) => warnings.push(format!("the latest changes of users may be missing: {error}")),
+    if client.reads_stale() {
+        warnings.push(MAY_BE_OLD.to_owned());
+    } else {
+        // The keys can be saved even if the system shard has no leader.
+        match client.cluster_at(u64::MAX).await {
+            Ok(newest) => map = newest,
+            Err(_) if map.users.is_empty() => {}
+            Err(error) => warnings.push(format!("the latest changes of users may be missing: {error}")),
+        }
     }
     let was_restoring = is_restoring(client).await;
     let users = map.users.len() as u64;
@@ -202,7 +208,10 @@ async fn save_shard(
     let begin = out.position()?;
     // The backup must include all writes that were acknowledged before it began.
     let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
-    let revision = client.read(Op::Range(any)).await?.revision;
+    let revision = match client.reads_stale() {
+        true => 0,
+        false => client.read(Op::Range(any)).await.map_err(suggest_stale)?.revision,
+    };
     let mut tried = BTreeSet::new();
     for attempt in 1.. {
         // The shard may have moved to nodes that joined after the backup began.
@@ -223,8 +232,16 @@ async fn save_shard(
     unreachable!("the last attempt returns")
 }
 
-/// Returns the best replica to read from, with its number of keys. Prefers followers, and replicas that were not
-/// tried yet. `down` has the nodes that did not answer before: waiting for them again would delay every shard.
+fn suggest_stale(mut error: ClerkError) -> ClerkError {
+    if let ClerkError::Timeout { cause, .. } = &mut error {
+        cause.push_str("; `quorate backup --stale` saves what the reachable replicas have");
+    }
+    error
+}
+
+/// Returns the best replica to read from, with its number of keys. Prefers replicas that were not tried yet, and
+/// followers, or for a stale backup the newest replica.
+/// `down` has the nodes that did not answer before: waiting for them again would delay every shard.
 async fn replica(
     client: &Client,
     map: &ClusterMap,
@@ -242,7 +259,7 @@ async fn replica(
         let best = replicas.min_by_key(|(node, status)| {
             (
                 tried.contains(node),
-                status.known_role() != Some(ReplicaRole::Follower),
+                status.known_role() != Some(ReplicaRole::Follower) && !client.reads_stale(),
                 std::cmp::Reverse(status.applied),
             )
         });

@@ -30,7 +30,7 @@ struct Copy {
     shard: ShardId,
     store: Arc<Frozen>,
     read_at: Instant,
-    /// Whether the last page was read. The client may read it again if the response was lost.
+    /// Whether the latest read was of the last page. The client may repeat it, or start over.
     is_complete: bool,
 }
 
@@ -53,10 +53,8 @@ impl Copies {
         let reply =
             read.map_err(|error| ServerError::Invalid(format!("the copy cannot be read: {error}")))?;
         let reply = reply.map_err(ServerError::of_store)?;
-        if matches!(&reply.result, OpResult::Records { next, .. } if next.is_empty())
-            && let Some(read) = self.0.lock().get_mut(&copy)
-        {
-            read.is_complete = true;
+        if let Some(read) = self.0.lock().get_mut(&copy) {
+            read.is_complete = matches!(&reply.result, OpResult::Records { next, .. } if next.is_empty());
         }
         Ok(Answer::Admin(Box::new(AdminReply::Backup { copy, reply })))
     }

@@ -1,0 +1,114 @@
+//! Reads at the replica of a node: without a majority, with many clients, and for maintenance.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::client::{Etcd, number, put, range, text, with};
+use super::{Port, single_node};
+use crate::common::wait::wait_until;
+use crate::common::{Cluster, quorate, run};
+
+/// Returns the bytes of a snapshot, after checking what each response says about the rest.
+async fn snapshot(etcd: &Etcd) -> Vec<u8> {
+    const HASH_BYTES: usize = 32;
+    let mut responses = etcd.stream("maintenance/snapshot", &["{}"]).await;
+    let mut bytes = Vec::new();
+    let mut lengths = Vec::new();
+    while let Ok(response) = responses.next().await {
+        bytes.extend(BASE64_STANDARD.decode(response["blob"].as_str().expect("a blob")).expect("base64"));
+        lengths.push(bytes.len() + number(&response["remaining_bytes"]) as usize);
+    }
+    assert_eq!(lengths.pop(), Some(bytes.len()), "the hash is last");
+    assert!(lengths.iter().all(|length| length + HASH_BYTES == bytes.len()), "{lengths:?}");
+    assert_eq!(bytes.len() % 512, HASH_BYTES);
+    bytes
+}
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    bytes.windows(text.len()).any(|window| window == text.as_bytes())
+}
+
+#[tokio::test]
+async fn the_last_node_serves_what_its_replica_has() {
+    let port = Port::reserve();
+    let mut cluster = Cluster::start_without_launcher(3, &port.config("")).await;
+    let leader = cluster.leader(&cluster.client().await).await;
+    let survivor = cluster.nodes().find(|node| *node != leader).expect("a follower");
+    let etcd = Etcd::connect(&port.of(survivor.0)).await;
+    let serializable = || with(range("k", "l"), json!({"serializable": true}));
+    etcd.call("lease/grant", json!({"ID": 7, "TTL": 1000})).await;
+    for round in 0..20 {
+        let value = format!("value {round}");
+        etcd.call("kv/put", put("key", &value)).await;
+        let read = etcd.call("kv/range", serializable()).await;
+        assert_eq!(text(&read["kvs"][0]["value"]), value, "a client reads its own writes");
+    }
+    // The replica may not learn that this write is committed.
+    etcd.call("kv/put", put("last", "")).await;
+    for node in cluster.nodes().filter(|node| *node != survivor) {
+        cluster.kill_node(node);
+    }
+
+    let (read, hash, leases, saved) = tokio::join!(
+        etcd.call("kv/range", serializable()),
+        etcd.call("maintenance/hashkv", json!({})),
+        etcd.call("lease/leases", json!({})),
+        snapshot(&etcd),
+    );
+    assert_eq!(text(&read["kvs"][0]["value"]), "value 19");
+    assert_eq!(hash["hash_revision"], hash["header"]["revision"]);
+    assert_eq!(leases["leases"], json!([{"ID": "7"}]));
+    assert!(contains(&saved, "value 19"));
+    wait_until("the status says that there is no leader", async || {
+        etcd.call("maintenance/status", json!({})).await["errors"] == json!(["etcdserver: no leader"])
+    })
+    .await;
+
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file = directory.path().join("backup");
+    let backup = |option: &[&str]| run(quorate(&cluster.addresses, &["backup"]).args(option).arg(&file));
+    let (code, _, errors) = backup(&["--timeout", "500ms"]);
+    assert!(code != Some(0) && !file.exists(), "{errors}");
+    let (code, _, errors) = backup(&["--stale"]);
+    assert!(code == Some(0) && errors.contains("the backup may be old"), "{errors}");
+    assert!(contains(&std::fs::read(&file).expect("the backup exists"), "value 19"));
+}
+
+#[tokio::test]
+async fn maintenance_calls_report_sizes_and_revisions() {
+    let (_cluster, etcd, _port) = single_node("").await;
+    let mut revision = 0;
+    for key in ["a", "b", "c", "d"] {
+        revision = number(&etcd.call("kv/put", put(key, &key.repeat(400_000))).await["header"]["revision"]);
+    }
+    assert!(snapshot(&etcd).await.len() > 1_600_000);
+    let revisions = async |at: i64| {
+        let hash = etcd.call("maintenance/hashkv", json!({"revision": at})).await;
+        (number(&hash["compact_revision"]), number(&hash["hash_revision"]))
+    };
+    assert_eq!(revisions(0).await, (-1, revision));
+    etcd.call("kv/compaction", json!({"revision": revision - 2})).await;
+    assert_eq!(revisions(revision - 1).await, (revision - 2, revision - 1));
+    let status = etcd.call("maintenance/status", json!({})).await;
+    assert!(number(&status["dbSizeQuota"]) > number(&status["dbSize"]), "{status}");
+    assert!(status["errors"].is_null(), "{status}");
+}
+
+#[tokio::test]
+async fn many_listers_are_all_served() {
+    const KEYS: usize = 2000;
+    let (cluster, etcd, port) = single_node("").await;
+    let native = cluster.client().await;
+    for written in join_all((0..KEYS).map(|key| native.put(format!("d/{key:07}"), ""))).await {
+        written.expect("the write succeeds");
+    }
+    let list = async |_| {
+        let etcd = Etcd::connect(&port.of(1)).await;
+        let page = || etcd.call("kv/range", with(range("d/", "d0"), json!({"limit": 10})));
+        join_all((0..10).map(|_| page())).await
+    };
+    let (pages, _) = tokio::join!(join_all((0..30).map(list)), etcd.call("kv/put", put("small", "")));
+    assert!(pages.iter().flatten().all(|page| number(&page["count"]) == KEYS as i64));
+}
