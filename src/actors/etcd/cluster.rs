@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use actix_supervision::AskError;
 use prost::Message;
+use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
 use super::kv::Pages;
 use super::{Client, REQUEST_TIMEOUT};
+use crate::actors::shard::watching::FollowLeader;
 use crate::logic::clerk::Action;
 use crate::logic::etcd::VERSION;
 use crate::logic::etcd::proto::{
@@ -21,7 +23,7 @@ use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
 use crate::messages::client::Answer;
 use crate::messages::shard::ObservePeer;
 
-/// How often `MoveLeader` looks whether the new leader has taken over.
+/// How often a node without a replica, which hears of no election, asks whether the new leader has taken over.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Client<'_> {
@@ -103,14 +105,22 @@ impl Client<'_> {
         }
         let request = AdminRequest::TransferLeader { to: Some(target) };
         self.call(Action::Admin { request, node: None }).await?;
-        let takeover = async {
-            while !matches!(self.shard_status(target).await, Ok(Some(shard)) if shard.leader == Some(target))
-            {
-                sleep(TRANSFER_INTERVAL).await;
-            }
-        };
-        timeout(REQUEST_TIMEOUT, takeover).await.map_err(|_| Status::TIMED_OUT)?;
+        timeout(REQUEST_TIMEOUT, self.wait_for_leader(target)).await.map_err(|_| Status::TIMED_OUT)?;
         Ok(Done { header: self.gateway.last_header() })
+    }
+
+    async fn wait_for_leader(self, target: NodeId) {
+        let (sender, mut roles) = unbounded_channel();
+        // Without a replica on this node, the channel ends at once.
+        let _ = self.gateway.spec.replica.tell(FollowLeader(sender));
+        while let Some(role) = roles.recv().await {
+            if role.leader == Some(target) {
+                return;
+            }
+        }
+        while !matches!(self.shard_status(target).await, Ok(Some(shard)) if shard.leader == Some(target)) {
+            sleep(TRANSFER_INTERVAL).await;
+        }
     }
 
     /// There are no alarms to list or to clear: a full store accepts writes again as soon as it has space.

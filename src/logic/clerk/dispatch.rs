@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::ClerkError;
+use super::backoff;
 use super::call::{Action, Call, Destination, Outcome};
 use super::core::{Clerk, Output, Shard};
 use super::endpoints::EndpointId;
@@ -246,6 +247,13 @@ impl Clerk {
             }
         };
         if let Some(target) = target {
+            // The node would refuse it, and meanwhile it would keep queued writes from being sent.
+            if let Some(pending) = self.pending.get(&serial).filter(|pending| pending.action.is_prompt_read())
+                && !self.endpoints.has_capacity(target)
+            {
+                let pause = backoff::pause(pending.pauses, &mut self.rng);
+                return self.pause(serial, pause);
+            }
             self.transmit(serial, target, out);
         } else if fail_fast {
             let node = if let Destination::Node(node) = destination { Some(node) } else { None };

@@ -71,6 +71,7 @@ impl Handler<FollowLeader> for KvServer {
     type Result = ();
 
     fn handle(&mut self, FollowLeader(follower): FollowLeader, _: &mut Self::Context) {
+        self.followers.retain(|follower| !follower.is_closed());
         if follower.send(self.leadership).is_ok() {
             self.followers.push(follower);
         }

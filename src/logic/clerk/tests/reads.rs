@@ -137,3 +137,19 @@ fn a_flood_of_long_reads_leaves_room_for_other_calls() {
     rig.call(LISTERS + 2, list(), Some(ms(900)));
     assert!(matches!(rig.result(), Err(ClerkError::Overloaded { .. })), "the queue moves too slowly");
 }
+
+#[test]
+fn reads_at_the_replica_of_the_leader_do_not_starve_writes() {
+    for consistency in [Consistency::Replica, Consistency::Stale] {
+        let mut rig = rig(REPLICAS);
+        let read =
+            || Action::Read { op: Op::Get { key: key("k") }, consistency, wait_ms: 0, node: Some(NodeId(1)) };
+        (0..1024).for_each(|id| rig.call(id, read(), None));
+        rig.call(1024, put(None), None);
+        (1025..2000).for_each(|id| rig.call(id, read(), None));
+        let sent = rig.sent();
+        assert_eq!(sent.len(), 1024);
+        rig.answer(&sent[0], absent());
+        assert!(matches!(rig.sent1().1.body, RequestBody::Write { .. }));
+    }
+}
