@@ -96,6 +96,7 @@ func main() {
 	connect := func() *clientv3.Client { return must(clientv3.New(clientv3.Config{Endpoints: flag.Args()})) }
 	h := &holder{client: connect(), renewals: make([]atomic.Int64, *count)}
 	h.holdAll(*ttl)
+	expect(h.lost.Load(), 0, "leases lost while others were granted")
 	fmt.Println("ready")
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
 		h.waitForRenewals()
