@@ -139,8 +139,8 @@ impl KvServer {
         self.send_to_applier(batch, commit.index);
     }
 
-    /// Returns the log time from which reads count times to live. The store knows only the time of its last entry, which
-    /// may be long ago.
+    /// Returns the log time from which reads count times to live. The store knows only the time of its last entry,
+    /// which may be long ago.
     pub(super) fn time_of_reads(&self) -> u64 {
         let now = self.replica.clock.now();
         match self.leadership.leads {
