@@ -42,7 +42,7 @@ const MAX_PUTS_IN_FLIGHT: usize = 512;
 const MAX_ATTEMPTS: usize = 5;
 /// A key that exists in the new cluster during a restore of format 1 or 2. Its value is the id of the backup.
 const MARKER: &str = "quorate-restore";
-const MAY_BE_OLD: &str = "the backup may be old: it has what the reachable replicas have applied, and may lack acknowledged writes";
+const MAY_BE_OLD: &str = "the backup may be old: the reachable replicas may lack acknowledged writes";
 const HALF_RESTORED: &str =
     "the backup was taken before a restore had finished, so it may lack keys and users";
 
@@ -120,8 +120,8 @@ fn unwritable(error: io::Error) -> BackupError {
 }
 
 /// Saves all keys and users, and returns the number of keys. `progress` is called with the number of saved keys and an
-/// estimate of the total. Warnings are logged. With a client that makes stale reads, the backup needs no leader, and may
-/// lack the latest writes.
+/// estimate of the total. Warnings are logged. With a client that makes stale reads, the backup needs no leader, and
+/// may lack the latest writes.
 ///
 /// # Errors
 /// See [`BackupError`]. After an error, the written data is unusable.
