@@ -15,7 +15,7 @@ use super::wait::wait_until;
 /// The most that lists keep only so that they need not read it twice.
 const SPARE_BYTES: usize = 64 << 20;
 
-/// A share above this size gets at most three quarters of its budget, so that large requests do not keep small ones out.
+/// A share above this size gets at most three quarters of its budget, so that small requests still get in.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// The budget that is used up.

@@ -146,7 +146,8 @@ fn notes(config: &Config, plan: &CapacityPlan, open_files: u64) -> Vec<String> {
     let connections = (allowed < if is_default { FEW_CONNECTIONS } else { wanted }).then(|| {
         format!(
             "accepts only {allowed} connections instead of limits.max_connections = {wanted}, because its process may \
-             open only {open_files} files, or has too little memory; raise that limit (ulimit -Hn), or give it more memory"
+             open only {open_files} files, or has too little memory; raise that limit (ulimit -Hn), or give it \
+             more memory"
         )
     });
     connections.into_iter().collect()

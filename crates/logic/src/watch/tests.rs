@@ -303,7 +303,8 @@ proptest! {
             round.for_each(|step| execute(&mut rig, &mut followers, step));
         }
         for (first, follower) in first.into_iter().zip(followers) {
-            let (all, _) = rig.read(&Excerpt { changes: Changes { max_bytes: 0, ..first }, found: None }).expect("nothing is compacted");
+            let whole = Excerpt { changes: Changes { max_bytes: 0, ..first }, found: None };
+            let (all, _) = rig.read(&whole).expect("nothing is compacted");
             prop_assert_eq!(follower.events, all);
         }
     }

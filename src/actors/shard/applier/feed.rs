@@ -12,7 +12,7 @@ use crate::logic::kv::op::{Command, Outcome, Revision};
 /// What each change that a read may look at counts for in a slice of answers, in bytes.
 const CHANGE_OVERHEAD: usize = 16;
 
-/// The approximate memory that an entry adds beside its bytes, and that a copy of the store needs for what changes next.
+/// The approximate memory that an entry adds beside its bytes, and that a copy of the store adds.
 const ENTRY_BYTES: u64 = 256;
 const COPY_BYTES: u64 = 8 << 10;
 
