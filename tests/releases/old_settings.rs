@@ -49,6 +49,7 @@ fn the_reference_gives_the_defaults_and_one_warning() {
     expected.cluster.nodes = old.cluster.nodes.clone();
     expected.raft.max_log_bytes = 512 << 20;
     expected.runtime.arbiters = 1;
+    expected.limits.max_connections = 1024;
     assert_eq!(old, expected);
     let [warning] = &old.warnings[..] else { panic!("{:?}", old.warnings) };
     let (_, keys) = warning.split_once("can be removed: ").expect("a list");

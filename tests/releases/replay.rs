@@ -128,6 +128,9 @@ async fn replay(name: &str, releases: Vec<PathBuf>) {
         for line in recording.steps.iter_mut().flat_map(|step| &mut step.output) {
             CORRECTIONS.iter().for_each(|(wrong, right)| *line = line.replace(wrong, right));
         }
+        if release.ends_with("5d6c033") && name == "etcd" {
+            claim_repeated_locks(&mut recording.steps);
+        }
         let mut replay = Replay::prepare(&recording, &path).await;
         for (number, step) in recording.steps.iter().enumerate() {
             if let Err(problem) = replay.check(step).await {
@@ -138,6 +141,33 @@ async fn replay(name: &str, releases: Vec<PathBuf>) {
                     replay.logs()
                 );
             }
+        }
+    }
+}
+
+/// 5d6c033 granted a `Lock` or `Campaign` whose key existed without writing the key, so an earlier call could still
+/// delete it. All such calls of its recording repeat earlier ones. Now each takes exactly one revision and one version.
+fn claim_repeated_locks(steps: &mut [Step]) {
+    /// The revision of the first port at the first of these calls. The second port stays below it.
+    const FIRST: u64 = 58;
+    let number = regex::Regex::new(r#""(revision|mod_revision|version)":"(\d+)""#).expect("it is valid");
+    let mut claims = 0;
+    for Step { action, output, .. } in steps {
+        let Action::Post { path, .. } = action else { continue };
+        claims += u64::from(["/v3/election/campaign", "/v3/lock/lock"].contains(&path.as_str()));
+        let shows_claimed_key = claims > 0 && path == "/v3/election/observe";
+        for line in output {
+            let corrected = number.replace_all(line, |found: &regex::Captures<'_>| {
+                let recorded: u64 = found[2].parse().expect("digits");
+                let more = match &found[1] {
+                    "revision" if recorded >= FIRST => claims,
+                    "mod_revision" if shows_claimed_key => claims,
+                    "version" => shows_claimed_key.into(),
+                    _ => 0,
+                };
+                format!(r#""{}":"{}""#, &found[1], recorded + more)
+            });
+            *line = corrected.into_owned();
         }
     }
 }
