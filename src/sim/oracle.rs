@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::actors::shard::observer::Observation;
-use crate::logic::ids::{Index, ShardId};
+use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::op::{
     Changes, Command, Event, LeaseId, Lifetime, LogCommand, OpResult, Range, Record, Revision, Select,
 };
@@ -20,6 +20,8 @@ struct Shard {
     applied: Index,
     /// The highest revision whose changes any replica has forgotten.
     forgotten: Revision,
+    /// How often the replica of each node has started or installed a snapshot.
+    loads: BTreeMap<NodeId, u64>,
 }
 
 impl Oracle {
@@ -27,11 +29,17 @@ impl Oracle {
     ///
     /// # Errors
     /// A message, if the replica counts its revisions differently.
-    pub(super) fn observe(&mut self, shard: ShardId, seen: &Observation<'_>) -> Result<(), String> {
+    pub(super) fn observe(
+        &mut self,
+        shard: ShardId,
+        node: NodeId,
+        seen: &Observation<'_>,
+    ) -> Result<(), String> {
         if shard == ShardId::SYSTEM {
             return Ok(());
         }
-        let new = || Shard { model: StoreModel::new(shard), applied: 0, forgotten: 0 };
+        let new =
+            || Shard { model: StoreModel::new(shard), applied: 0, forgotten: 0, loads: BTreeMap::new() };
         let known = self.0.entry(shard).or_insert_with(new);
         match seen {
             Observation::Output { output, .. } => {
@@ -44,6 +52,7 @@ impl Oracle {
                     return Err(format!("{shard} has revision {found} at {position}, expected {expected}"));
                 }
             }
+            Observation::Loaded { .. } => *known.loads.entry(node).or_default() += 1,
             _ => {}
         }
         Ok(())
@@ -54,9 +63,9 @@ impl Oracle {
         self.0.get(&shard).map_or(0, |known| known.model.model.revision)
     }
 
-    /// Returns the highest revision whose changes any replica has forgotten.
-    pub(super) fn forgotten(&self, shard: ShardId) -> Revision {
-        self.0.get(&shard).map_or(0, |known| known.forgotten)
+    /// Returns how often the replica of a node has started or installed a snapshot.
+    pub(super) fn loads(&self, shard: ShardId, node: NodeId) -> u64 {
+        self.0.get(&shard).and_then(|known| known.loads.get(&node).copied()).unwrap_or(0)
     }
 
     /// Whether a lease exists in the newest committed state.

@@ -225,7 +225,7 @@ impl State {
             shard_view.note_committed(&output.committed);
         }
         self.report(broken.into_iter().map(|(rule, what)| (rule, format!("{shard}: {what}"))).collect());
-        if let Some(Err(what)) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, seen)) {
+        if let Some(Err(what)) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, node, seen)) {
             self.report(vec![(watchers::RULE.to_owned(), what)]);
         }
         if self.timeline.is_some()

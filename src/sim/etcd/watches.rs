@@ -1,5 +1,6 @@
 //! Watches all keys of the clients, and resumes at another node when a stream fails or is silent. The watcher must get
-//! each committed event once, in order and in whole revisions, and progress must not pass an event that it lacks.
+//! each committed event once, in order and in whole revisions, and progress must not pass an event that it lacks. It
+//! may be cancelled only if it resumes below a compaction, or its node has no replica that has applied every entry.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -8,6 +9,7 @@ use super::caller::{Caller, Stream};
 use super::{Shared, end_of, revision_of};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{Empty, Event, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{self, Changes, Revision};
 use crate::sim::trace::Kind;
 
@@ -31,6 +33,14 @@ fn events(shared: &Shared, after: Revision, upto: Revision, previous: bool) -> V
 
 fn revision(event: &Event) -> Revision {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision as Revision)
+}
+
+/// Returns a number that changes when the replica of a node restarts or installs a snapshot. Returns `None` unless the
+/// node is known to be a voter, because the replica of any other node may be missing.
+fn replica(shared: &Shared, node: NodeId) -> Option<u64> {
+    let shard = shared.keys.shard;
+    let is_voter = shared.cluster.members(shard).first().is_some_and(|voters| voters.contains(&node));
+    is_voter.then(|| shared.oracle(|oracle| oracle.loads(shard, node)))
 }
 
 /// Whether a watcher at this position has all events that are committed.
@@ -79,6 +89,8 @@ impl Watcher {
         let shared = self.caller.shared.clone();
         // The revision that the answer to the open request for progress must reach.
         let mut requested = None;
+        // The replica of the node, from the moment at which the watcher needs nothing that is compacted.
+        let mut follows = None;
         while let Some(response) = stream.next::<WatchResponse>().await {
             let at = revision_of(&response.header);
             if at > shared.revision().max(1) {
@@ -88,6 +100,11 @@ impl Watcher {
             if response.canceled {
                 let oldest = response.compact_revision as Revision;
                 self.caller.note(Kind::Failed, format!("the watch after {after} is compacted at {oldest}"));
+                if follows.is_some() && follows == replica(&shared, stream.node) {
+                    return Err(format!(
+                        "it has kept up until revision {after}, but is compacted at {oldest}"
+                    ));
+                }
                 self.position.set(None);
                 return shared.oracle(|oracle| oracle.check_compacted(shared.keys.shard, after + 1, oldest));
             }
@@ -98,7 +115,13 @@ impl Watcher {
             }
             let upto = if response.created { after } else { response.events.last().map_or(at, revision) };
             self.check_events(response.events, after, upto)?;
-            self.position.set(Some(after.max(upto)));
+            let position = after.max(upto);
+            self.position.set(Some(position));
+            if follows.is_none()
+                && position + 1 >= shared.oracle(|oracle| oracle.compacted(shared.keys.shard))
+            {
+                follows = replica(&shared, stream.node);
+            }
             match self.caller.random.u8(0..60) {
                 0 => break,
                 1..6 if requested.is_none() => {
@@ -117,7 +140,7 @@ impl Watcher {
         let shared = &self.caller.shared;
         let mut expected = events(shared, after, upto, self.wants_previous);
         // A compaction removes the values before its revision.
-        let oldest = shared.oracle(|oracle| oracle.forgotten(shared.keys.shard)) + 1;
+        let oldest = shared.oracle(|oracle| oracle.compacted(shared.keys.shard));
         for (expected, found) in expected.iter_mut().zip(&found) {
             if found.prev_kv.is_none() && revision(found) <= oldest {
                 expected.prev_kv = None;
