@@ -50,6 +50,7 @@ use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{AuthStatusResponse, AuthenticateResponse, Done, Empty, ResponseHeader};
 use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::txn;
 use crate::logic::features::HISTORY;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Command, Op, Range, Reply, Revision};
@@ -62,6 +63,9 @@ use crate::net::wait::Unfinished;
 
 /// The time that a request to the store may take, as in etcd. A change of the leader takes much less.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The memory for the records of one reply of the store, if they are short.
+const RANGES_BYTES: usize = 16 << 20;
 
 /// How long a call waits for a clerk before it has it started again. Its supervisor may have restarted meanwhile.
 const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
@@ -267,6 +271,26 @@ fn unary<'a, Q: Message + Default + 'a, A: Message + 'a>(
 }
 
 impl<'a> Client<'a> {
+    /// Like [`unary`], but first waits for memory if the response may have many records. Once a change is executed, it
+    /// is too late for that.
+    fn unary_with_ranges<Q: Message + Default + 'a, A: Message + 'a>(
+        self,
+        mut requests: Requests,
+        responses: Responses,
+        has_ranges: fn(&Q) -> bool,
+        handle: impl AsyncFnOnce(Q) -> Result<A, Status> + 'a,
+    ) -> LocalBoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let request = requests.only().await?;
+            let bytes = RANGES_BYTES.min(self.gateway.spec.memory.pages.limit() / 2);
+            let _memory = match has_ranges(&request) {
+                true => Some(Box::pin(responses.reserve_for_pages(bytes)).await?),
+                false => None,
+            };
+            responses.send(&handle(request).await?).await
+        })
+    }
+
     /// Each call has a future of its own size.
     fn serve(
         self,
@@ -277,8 +301,12 @@ impl<'a> Client<'a> {
         match method {
             Method::Range => Box::pin(self.range(input, output)),
             Method::Put => unary(input, output, move |request| self.put(request)),
-            Method::DeleteRange => unary(input, output, move |request| self.delete(request)),
-            Method::Txn => unary(input, output, move |request| self.txn(request)),
+            Method::DeleteRange => {
+                self.unary_with_ranges(input, output, txn::returns_range, move |request| self.delete(request))
+            }
+            Method::Txn => {
+                self.unary_with_ranges(input, output, txn::returns_ranges, move |request| self.txn(request))
+            }
             Method::Compact => unary(input, output, move |request| self.compact(request)),
             Method::Watch => Box::pin(self.watch(input, output)),
             Method::LeaseGrant => unary(input, output, move |request| self.grant(request)),

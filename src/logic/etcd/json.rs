@@ -1,5 +1,7 @@
 //! The JSON form of messages: bytes in base64, 64-bit numbers as strings, and no fields with their default value.
 
+use std::collections::BTreeMap;
+
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
 use bytes::Bytes;
@@ -12,7 +14,32 @@ use super::status::Status;
 pub(crate) trait Json: Default + PartialEq {
     fn read(value: &Value, names: &[&str]) -> Result<Self, String>;
 
-    fn write(&self, names: &[&str]) -> Value;
+    /// Returns the text. As a [`Value`], a short record would take a kilobyte.
+    fn write(&self, names: &[&str]) -> String;
+}
+
+/// The text of each field of a message, by its name.
+pub(crate) type Fields = BTreeMap<&'static str, String>;
+
+/// A message.
+pub(crate) trait Object {
+    fn fields(&self) -> Fields;
+}
+
+/// Returns the text of an object.
+pub(super) fn object(fields: Fields) -> String {
+    enclose('{', fields.into_iter().map(|(name, text)| ["\"", name, "\":", &text].concat()), '}')
+}
+
+fn enclose(open: char, items: impl Iterator<Item = String>, close: char) -> String {
+    let mut text = String::from(open);
+    for (position, item) in items.enumerate() {
+        text.extend((position > 0).then_some(','));
+        text.reserve(item.len() + 1);
+        text += &item;
+    }
+    text.push(close);
+    text
 }
 
 /// Converts a request from JSON to protobuf.
@@ -23,8 +50,8 @@ pub(super) fn to_protobuf<M: Json + Message>(text: &[u8]) -> Result<Bytes, Statu
 }
 
 /// Converts a response from protobuf to JSON.
-pub(super) fn from_protobuf<M: Json + Message>(encoded: Bytes) -> Value {
-    M::decode(encoded).expect("the gateway has encoded it").write(&[])
+pub(super) fn from_protobuf<M: Object + Message + Default>(encoded: Bytes) -> Fields {
+    M::decode(encoded).expect("the gateway has encoded it").fields()
 }
 
 /// Reads a field, whose name may also be in camel case. Unknown fields are ignored.
@@ -42,9 +69,9 @@ pub(super) fn read_field<T: Json>(
     }
 }
 
-pub(super) fn write_field<T: Json>(object: &mut Map<String, Value>, name: &str, value: &T, names: &[&str]) {
+pub(super) fn write_field<T: Json>(object: &mut Fields, name: &'static str, value: &T, names: &[&str]) {
     if *value != T::default() {
-        object.insert(name.to_owned(), value.write(names));
+        object.insert(name, value.write(names));
     }
 }
 
@@ -71,8 +98,8 @@ impl Json for i64 {
         number(value)
     }
 
-    fn write(&self, _: &[&str]) -> Value {
-        self.to_string().into()
+    fn write(&self, _: &[&str]) -> String {
+        format!("\"{self}\"")
     }
 }
 
@@ -81,8 +108,8 @@ impl Json for u64 {
         number(value)
     }
 
-    fn write(&self, _: &[&str]) -> Value {
-        self.to_string().into()
+    fn write(&self, _: &[&str]) -> String {
+        format!("\"{self}\"")
     }
 }
 
@@ -91,8 +118,8 @@ impl Json for u32 {
         number(value)
     }
 
-    fn write(&self, _: &[&str]) -> Value {
-        (*self).into()
+    fn write(&self, _: &[&str]) -> String {
+        self.to_string()
     }
 }
 
@@ -105,8 +132,8 @@ impl Json for i32 {
         }
     }
 
-    fn write(&self, names: &[&str]) -> Value {
-        names.get(*self as usize).map_or(Value::from(*self), |name| Value::from(*name))
+    fn write(&self, names: &[&str]) -> String {
+        names.get(*self as usize).map_or_else(|| self.to_string(), |name| format!("\"{name}\""))
     }
 }
 
@@ -115,8 +142,8 @@ impl Json for bool {
         value.as_bool().ok_or_else(|| "expected true or false".to_owned())
     }
 
-    fn write(&self, _: &[&str]) -> Value {
-        (*self).into()
+    fn write(&self, _: &[&str]) -> String {
+        self.to_string()
     }
 }
 
@@ -125,8 +152,8 @@ impl Json for String {
         value.as_str().map(str::to_owned).ok_or_else(|| "expected a string".to_owned())
     }
 
-    fn write(&self, _: &[&str]) -> Value {
-        self.as_str().into()
+    fn write(&self, _: &[&str]) -> String {
+        Value::from(self.as_str()).to_string()
     }
 }
 
@@ -138,8 +165,8 @@ impl Json for Bytes {
         decoded.map(Bytes::from).ok_or_else(|| "expected a string in base64".to_owned())
     }
 
-    fn write(&self, _: &[&str]) -> Value {
-        BASE64_STANDARD.encode(self).into()
+    fn write(&self, _: &[&str]) -> String {
+        ["\"", &BASE64_STANDARD.encode(self), "\""].concat()
     }
 }
 
@@ -148,8 +175,8 @@ impl<T: Json> Json for Option<T> {
         T::read(value, names).map(Some)
     }
 
-    fn write(&self, names: &[&str]) -> Value {
-        self.as_ref().map_or(Value::Null, |value| value.write(names))
+    fn write(&self, names: &[&str]) -> String {
+        self.as_ref().map_or_else(|| "null".to_owned(), |value| value.write(names))
     }
 }
 
@@ -158,7 +185,7 @@ impl<T: Json> Json for Vec<T> {
         value.as_array().ok_or("expected an array")?.iter().map(|value| T::read(value, names)).collect()
     }
 
-    fn write(&self, names: &[&str]) -> Value {
-        self.iter().map(|value| value.write(names)).collect()
+    fn write(&self, names: &[&str]) -> String {
+        enclose('[', self.iter().map(|value| value.write(names)), ']')
     }
 }

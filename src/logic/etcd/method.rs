@@ -1,9 +1,8 @@
 //! The calls of the API, by their paths in gRPC and in JSON.
 
 use bytes::Bytes;
-use serde_json::Value;
 
-use super::json::{from_protobuf, to_protobuf};
+use super::json::{Fields, from_protobuf, to_protobuf};
 use super::proto::*;
 use super::status::{Code, Status};
 
@@ -14,7 +13,7 @@ struct Description {
     /// The paths in JSON, without the version.
     json: &'static [&'static str],
     request: fn(&[u8]) -> Result<Bytes, Status>,
-    response: fn(Bytes) -> Value,
+    response: fn(Bytes) -> Fields,
 }
 
 macro_rules! methods {
@@ -121,7 +120,7 @@ impl Method {
         (METHODS[self as usize].request)(text)
     }
 
-    pub(crate) fn response_to_json(self, encoded: Bytes) -> Value {
+    pub(crate) fn response_to_json(self, encoded: Bytes) -> Fields {
         (METHODS[self as usize].response)(encoded)
     }
 }

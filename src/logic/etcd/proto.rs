@@ -4,9 +4,9 @@
 //! the same way. Enumerations are numbers, with their names for JSON.
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::json::{Json, read_field, write_field};
+use super::json::{Fields, Json, Object, object, read_field, write_field};
 
 /// Defines messages. A field has a number, a name, its name in JSON if that differs, a type, the type for prost, and
 /// the names of its values if it is an enumeration.
@@ -20,7 +20,7 @@ macro_rules! messages {
             $(#[prost($($kind)*, tag = $tag)] pub(crate) $field: $type,)*
         }
 
-        #[allow(unused_mut, unused_variables, reason = "a message may have no fields")]
+        #[allow(unused_variables, reason = "a message may have no fields")]
         impl Json for $name {
             fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
                 let object = value.as_object().ok_or("expected an object")?;
@@ -29,15 +29,22 @@ macro_rules! messages {
                 })
             }
 
-            fn write(&self, _: &[&str]) -> Value {
-                let mut object = Map::new();
+            fn write(&self, _: &[&str]) -> String {
+                object(self.fields())
+            }
+        }
+
+        #[allow(unused_mut, reason = "a message may have no fields")]
+        impl Object for $name {
+            fn fields(&self) -> Fields {
+                let mut object = Fields::new();
                 $(write_field(
                     &mut object,
                     [$($json,)? stringify!($field)][0],
                     &self.$field,
                     &[$($(stringify!($value)),+)?],
                 );)*
-                Value::Object(object)
+                object
             }
         }
     )*};

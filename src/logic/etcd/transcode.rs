@@ -5,9 +5,9 @@
 //! other fields are kept for the end.
 
 use bytes::{Buf, BytesMut};
-use serde_json::{Map, Value};
 
 use super::framing::{PREFIX, next_field};
+use super::json::{Fields, object};
 use super::method::Method;
 use super::status::{Code, Status};
 
@@ -29,8 +29,8 @@ struct Open {
     /// Its bytes that have not been converted.
     left: usize,
     /// The name of the list that the text is within.
-    list: Option<String>,
-    others: Map<String, Value>,
+    list: Option<&'static str>,
+    others: Fields,
 }
 
 impl Transcoder {
@@ -65,26 +65,26 @@ impl Transcoder {
             return if arrived.len() > MAX_FIELD_BYTES { Err(too_large) } else { Ok(None) };
         }
         self.buffer.advance(start);
-        let value = self.method.response_to_json(self.buffer.split_to(length).freeze());
+        let fields = self.method.response_to_json(self.buffer.split_to(length).freeze());
         if self.buffer.is_empty() {
             // An idle stream must not keep the memory of its largest message.
             self.buffer = BytesMut::new();
         }
         let (before, after) = if self.method.is_stream() { ("{\"result\":", "}\n") } else { ("", "") };
         if self.open.is_none() && length == left {
-            return Ok(Some(format!("{before}{value}{after}")));
+            return Ok(Some([before, &object(fields), after].concat()));
         }
         let mut text = if self.open.is_none() { format!("{before}{{") } else { String::new() };
-        let open = self.open.get_or_insert_with(|| Open { left, list: None, others: Map::new() });
+        let open = self.open.get_or_insert_with(|| Open { left, list: None, others: Fields::new() });
         open.left -= length;
-        open.append(value, &mut text);
+        open.append(fields, &mut text);
         if let Some(Open { list, others, .. }) = self.open.take_if(|open| open.left == 0) {
             text += match (list, others.is_empty()) {
                 (None, _) => "",
                 (Some(_), true) => "]",
                 (Some(_), false) => "],",
             };
-            text += &Value::Object(others).to_string()[1..];
+            text += &object(others)[1..];
             text += after;
         }
         Ok(Some(text))
@@ -92,10 +92,9 @@ impl Transcoder {
 }
 
 impl Open {
-    fn append(&mut self, piece: Value, text: &mut String) {
-        let Value::Object(fields) = piece else { unreachable!("a message is an object") };
+    fn append(&mut self, fields: Fields, text: &mut String) {
         for (name, value) in fields {
-            if !value.is_array() {
+            if !value.starts_with('[') {
                 self.others.insert(name, value);
                 continue;
             }
@@ -104,8 +103,7 @@ impl Open {
                 Some(_) => *text += &format!("],\"{name}\":["),
                 None => *text += &format!("\"{name}\":["),
             }
-            let elements = value.to_string();
-            *text += &elements[1..elements.len() - 1];
+            *text += &value[1..value.len() - 1];
             self.list = Some(name);
         }
     }
@@ -148,8 +146,12 @@ mod tests {
                 text.extend(std::iter::from_fn(|| transcoder.pop().expect("no field is too large")));
                 assert!(transcoder.buffered() < 2 * PIECE_BYTES + value_bytes);
             }
-            let converted: Value = serde_json::from_str(&text).expect("it is one object");
-            assert_eq!(converted, Method::Range.response_to_json(encoded.into()), "{records} records");
+            let parse =
+                |text: &str| serde_json::from_str::<serde_json::Value>(text).expect("it is one object");
+            assert!(
+                parse(&text) == parse(&object(Method::Range.response_to_json(encoded.into()))),
+                "{records} records"
+            );
         }
     }
 }

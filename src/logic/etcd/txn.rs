@@ -45,6 +45,21 @@ fn translate_nested(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Re
     Ok(txn)
 }
 
+/// Whether the result of a transaction may have many records.
+pub(crate) fn returns_ranges(request: &TxnRequest) -> bool {
+    request.success.iter().chain(&request.failure).any(|op| match operation(op) {
+        Ok(Operation::Range(range)) => !range.range_end.is_empty() && !range.count_only && range.limit != 1,
+        Ok(Operation::Delete(delete)) => returns_range(delete),
+        Ok(Operation::Txn(nested)) => returns_ranges(nested),
+        Ok(Operation::Put(_)) | Err(_) => false,
+    })
+}
+
+/// Whether the result of a deletion may have many records.
+pub(crate) fn returns_range(delete: &DeleteRangeRequest) -> bool {
+    delete.prev_kv && !delete.range_end.is_empty()
+}
+
 enum Operation<'a> {
     Range(&'a proto::RangeRequest),
     Put(&'a PutRequest),

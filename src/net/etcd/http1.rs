@@ -13,6 +13,9 @@ use super::connection::{Fault, IDLE_TIMEOUT, Io, Respond};
 use super::incoming::Incoming;
 use super::stop::Stop;
 
+/// The most that hyper reads ahead. It also limits the head of a request.
+const BUFFER_BYTES: usize = 64 << 10;
+
 /// Serves a connection until it ends.
 pub(super) async fn serve(io: Io<'_>, respond: Respond<'_>, stop: &Stop) -> Result<(), Fault> {
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
@@ -23,6 +26,9 @@ pub(super) async fn serve(io: Io<'_>, respond: Respond<'_>, stop: &Stop) -> Resu
         Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_TIMEOUT)
+            // Otherwise hyper copies a response into a buffer that counts for no budget, and keeps that.
+            .writev(true)
+            .max_buf_size(BUFFER_BYTES)
             .serve_connection(TokioIo::new(io), service)
     );
     let ended = tokio::select! {

@@ -33,7 +33,7 @@ impl Messages {
                 return Ok(Some(self.running.backlog().charge(text.into())));
             }
             match self.transcoder.buffered() {
-                // It is there as bytes, as values and as text.
+                // It is there as bytes, decoded, and as text.
                 bytes if bytes > LARGE_BYTES => self.share.resize(4 * bytes)?,
                 bytes => self.share.set(bytes),
             }

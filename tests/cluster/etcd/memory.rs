@@ -10,6 +10,8 @@ use prost::Message;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::client::{Etcd, frame, number, put, range, with};
 use super::{Port, RANGE, RangeRequest, single_node};
@@ -98,6 +100,34 @@ async fn lists_watches_and_large_writes_are_served_or_refused_within_the_limit()
     }
     assert!(cluster.log().contains("does not read"), "{}", cluster.log());
     drop(stalled);
+}
+
+#[tokio::test]
+async fn responses_in_json_stay_within_the_limit_over_http1_and_with_many_short_records() {
+    let (cluster, etcd, port) = single_node(LIMIT).await;
+    let native = cluster.client().await;
+    for first in (0..30_000).step_by(1000) {
+        native
+            .batch((first..first + 1000).map(|number| Op::put(format!("k{number}"), "")).collect())
+            .await
+            .expect("written");
+    }
+    native.put("large", vec![b'v'; 1_400_000]).await.expect("written");
+    // Each connection stays open after its response.
+    let body = range("large", "").to_string();
+    let request =
+        format!("POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let (mut connections, mut response) = (Vec::new(), vec![0; 1_800_000]);
+    for _ in 0..150 {
+        let mut connection = TcpStream::connect(port.of(1)).await.expect("connected");
+        connection.write_all(request.as_bytes()).await.expect("sent");
+        connection.read_exact(&mut response).await.expect("most of the value");
+        connections.push(connection);
+    }
+    let txn = json!({"success": [{"request_range": range("k", "l")}]}).to_string();
+    let served = join_all((0..30).map(|_| is_served(&etcd, "/v3/kv/txn", txn.clone()))).await;
+    let peak = peak_mib(&cluster, NodeId(1));
+    assert!(served.contains(&true) && peak <= 256, "{peak} MiB");
 }
 
 #[tokio::test]
