@@ -94,8 +94,9 @@ impl Watchers {
 
 async fn until_waiting(cluster: &Cluster, client: &Client, condition: impl Fn(u64) -> bool) {
     loop {
-        let status = client.status(cluster.leader(client).await).await.expect("the leader answers");
-        if condition(status.shards[0].watchers) {
+        let statuses = join_all(cluster.nodes().map(|node| client.status(node))).await;
+        if condition(statuses.into_iter().map(|status| status.expect("it answers").shards[0].watchers).sum())
+        {
             return;
         }
         sleep(Duration::from_millis(50)).await;
@@ -127,7 +128,7 @@ async fn latency(client: &Client) {
     let (mut answers, mut events) = (Vec::new(), Vec::new());
     for _ in 0..LATENCY_ROUNDS {
         let put = async {
-            // In this time the poll reaches the leader.
+            // In this time the poll reaches its replica.
             sleep(Duration::from_millis(2)).await;
             let began = Instant::now();
             client.put("latency", "value").await.expect("the cluster serves");

@@ -38,6 +38,11 @@ async fn client(cluster: &Cluster) -> Client {
     cluster.client().await.with_deadline(TIMEOUT)
 }
 
+/// Returns a client whose watches are not spread over the replicas.
+fn at_leader(client: &Client) -> Client {
+    client.with_consistency(Consistency::Lease)
+}
+
 async fn status(client: &Client, node: NodeId) -> ShardStatus {
     client.status(node).await.expect("the node answers").shards.remove(0)
 }
@@ -121,7 +126,7 @@ async fn an_idle_watcher_survives_compaction_and_the_loss_of_leaders() {
     let mut cluster = Cluster::start_without_launcher(3, "").await;
     let client = client(&cluster).await;
     let options = WatchOptions::key("idle").progress(Duration::from_secs(10));
-    let mut watch = client.watch(options).await.expect("it starts");
+    let mut watch = at_leader(&client).watch(options).await.expect("it starts");
     let (reached, events) = (Cell::new(0), RefCell::new(Vec::new()));
     let follow = async {
         while events.borrow().is_empty() {
@@ -166,7 +171,7 @@ async fn a_poll_ends_early_when_its_cursor_ages_or_its_leader_is_deposed() {
         let ends_early = async {
             until_watchers(&client, leader, 1).await;
             let options = WatchOptions::key("k").progress(Duration::from_secs(10));
-            let batch = next_later(client.watch(options).await.expect("it starts"));
+            let batch = next_later(at_leader(&client).watch(options).await.expect("it starts"));
             until_watchers(&client, leader, 2).await;
             put(&client, "other", "").await;
             let last = put(&client, "other", "").await;
@@ -273,7 +278,9 @@ async fn removing_a_user_or_a_permission_ends_its_watches() {
 
 #[tokio::test]
 async fn a_watcher_that_never_reads_holds_nothing_and_delays_no_other() {
-    let cluster = Cluster::start_without_launcher(1, SHORT).await;
+    // This node keeps less for watchers that lag than is written below.
+    let cluster =
+        Cluster::start_without_launcher(1, &format!("{SHORT}[node]\nmax_memory_bytes = \"256MiB\"")).await;
     let (client, node) = (client(&cluster).await, NodeId(1));
     let mut unread = client.watch(WatchOptions::key("k")).await.expect("it starts");
     let mut updates = client.list_and_watch(WatchOptions::key("k")).await.expect("it starts");
@@ -286,7 +293,7 @@ async fn a_watcher_that_never_reads_holds_nothing_and_delays_no_other() {
 
     let mut reading = client.watch(WatchOptions::key("k")).await.expect("it starts");
     for _ in 0..64 {
-        let revision = put(&client, "k", vec![0; 64 << 10]).await;
+        let revision = put(&client, "k", vec![0; 640 << 10]).await;
         assert_eq!(next(&mut reading).await.expect("a batch").upto, revision);
     }
     wait_until("a short history", async || status(&client, node).await.history_bytes <= 1 << 20).await;

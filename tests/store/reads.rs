@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use quorate::client::{Consistency, Lifetime, Op, OpResult, Range, Record, WatchOptions};
 use quorate::logic::clerk::Action;
 use quorate::logic::ids::NodeId;
+use quorate::logic::kv::op::Command;
 use quorate::messages::client::Answer;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate::{Client, Error};
@@ -140,8 +141,9 @@ fn long_reads_and_watches_are_spread_over_the_replicas() {
     simulate(async || {
         let scene = Scene::start().await;
         let mut watches = Vec::new();
-        for _ in 0..30 {
-            watches.push(scene.reader.watch(WatchOptions::key("key")).await.expect("the watch starts"));
+        for number in 0..30 {
+            let range = Range { start: "key".into(), end: format!("key{number}").into(), ..Range::default() };
+            watches.push(scene.reader.watch(WatchOptions::from(range)).await.expect("the watch starts"));
         }
         let write = async {
             scene.cluster.run_for(SECOND).await;
@@ -165,5 +167,28 @@ fn long_reads_and_watches_are_spread_over_the_replicas() {
         scene.separate_reader_from_leader();
         let counts = join_all((0..30).map(|_| scene.reader.count(Range::prefix("k"), 0))).await;
         assert!(counts.contains(&Ok(1)), "{counts:?}");
+    });
+}
+
+#[test]
+fn a_watcher_stays_at_one_replica_so_that_no_compaction_overtakes_it_between_two_polls() {
+    simulate(async || {
+        let scene = Scene::start().await;
+        let mut watch = scene.reader.watch(WatchOptions::key("key")).await.expect("the watch starts");
+        let put = async || {
+            scene.writer.write(Command::Do(Op::put("key", ""))).await.expect("the write succeeds").revision
+        };
+        for _ in 0..20 {
+            let first = put().await;
+            assert_eq!(watch.next().await.expect("a batch").expect("no error").upto, first);
+            let mut written = vec![put().await, put().await];
+            scene.writer.write(Command::Compact { below: written[1] }).await.expect("it is compacted");
+            scene.cluster.run_for(SECOND / 10).await;
+            while !written.is_empty() {
+                for event in watch.next().await.expect("a batch").expect("it is not overtaken").events {
+                    assert_eq!(event.revision(), written.remove(0));
+                }
+            }
+        }
     });
 }

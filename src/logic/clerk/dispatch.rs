@@ -231,7 +231,7 @@ impl Clerk {
             }
             Destination::Replica(_) if self.endpoints.up().next().is_none() => return,
             Destination::Replica(node) => {
-                let Some(replica) = self.choose_replica(pending.shard, node) else {
+                let Some(replica) = self.choose_replica(serial, node) else {
                     return self.send_to_leader(serial, out);
                 };
                 Some(replica)

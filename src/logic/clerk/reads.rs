@@ -7,6 +7,7 @@ use super::pending::{State, request_id};
 use super::{Call, ClerkError};
 use crate::logic::features::REPLICAS;
 use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::op::Op;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Consistency, Request, RequestBody, URGENT_REQUESTS};
 
@@ -19,16 +20,24 @@ const AVOID_TIMEOUTS: u32 = 3;
 /// The choice of a replica.
 impl Clerk {
     /// Returns the node for a read that any replica may answer; `None` if it must go to the leader.
-    pub(super) fn choose_replica(&mut self, id: ShardId, preferred: Option<NodeId>) -> Option<EndpointId> {
+    pub(super) fn choose_replica(&mut self, serial: u64, preferred: Option<NodeId>) -> Option<EndpointId> {
+        let pending = self.pending.get(&serial)?;
         let endpoints = &self.endpoints;
         // The queue of the leader is in order with the writes, so that neither can starve the other.
         let is_able = |to: &EndpointId| endpoints.supports(*to, REPLICAS) && endpoints.has_capacity(*to);
         if let Some(node) = preferred {
             return endpoints.of_node(node).filter(is_able);
         }
-        let shard = self.shards.entry(id).or_default();
+        let shard = self.shards.entry(pending.shard).or_default();
         shard.avoided.retain(|_, until| *until > self.now);
         let candidates = || endpoints.up().filter(is_able).filter(|to| !shard.avoided.contains_key(to));
+        // The polls of a watch go to one replica, which keeps what a compaction removes between two of them.
+        if let Action::Read { op: Op::Changes(changes), .. } = &pending.action {
+            let mix = |seed: u64, number: u64| fastrand::Rng::with_seed(seed ^ number).u64(..);
+            let range = changes.start.iter().chain(&changes.end);
+            let seed = range.fold(self.options.seed, |seed, byte| mix(seed, (*byte).into()));
+            return candidates().max_by_key(|to| mix(seed, to.0.into()));
+        }
         let count = candidates().count();
         candidates().nth(self.rng.usize(0..count.max(1)))
     }
