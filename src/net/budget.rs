@@ -18,6 +18,9 @@ const SPARE_BYTES: usize = 64 << 20;
 /// A share above this size gets at most three quarters of its budget, so that small requests still get in.
 const SMALL_BYTES: usize = 64 << 10;
 
+/// The memory for work above which watchers get a larger part. Unlike requests, they leave no copies on their way.
+const AMPLE_BYTES: usize = 64 << 20;
+
 /// The budget that is used up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exhausted {
@@ -37,6 +40,7 @@ pub(crate) struct Memory {
     pub(crate) responses: Arc<Budget>,
     /// For the pages of lists and of large revisions.
     pub(crate) pages: Arc<Budget>,
+    /// For watchers, and for the calls that stay open, such as streams.
     pub(crate) watchers: Arc<Budget>,
     work: Work,
     /// Notified when a budget becomes short, or ends to be overdrawn.
@@ -68,7 +72,7 @@ pub(crate) struct Share {
 }
 
 impl Memory {
-    /// Each budget has a quarter of the memory for work, but always room for a few of the largest requests.
+    /// Each budget has at least a quarter of the memory for work, and room for a few of the largest requests.
     pub(crate) fn new(work: Work, max_request_bytes: usize) -> Arc<Memory> {
         let (changed, least) = (Arc::<Notify>::default(), max_request_bytes.saturating_mul(4));
         let budget = |refusal| {
@@ -108,7 +112,9 @@ impl Memory {
 
 impl Budget {
     pub(crate) fn limit(&self) -> usize {
-        ((self.work)() / 4).max(self.least)
+        let work = (self.work)();
+        let more = if self.refusal == Exhausted::Watchers { work.saturating_sub(AMPLE_BYTES) } else { 0 };
+        (work / 4).saturating_add(more.saturating_mul(2)).max(self.least)
     }
 
     pub(crate) fn refusal(&self) -> Exhausted {

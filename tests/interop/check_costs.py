@@ -21,7 +21,7 @@ from support import DEADLINE_S, Cluster, Context, Failure, execute, expect, wait
 
 FEW = 1000
 PAGE = 500
-ROUNDS = 5
+ROUNDS = 7
 STREAMS_PER_CONNECTION = 4000
 
 
@@ -65,14 +65,16 @@ def processor_ns(cluster: Cluster) -> int:
 
 
 def cost_us(cluster: Cluster, step: Callable[[], object], count: int) -> float:
-    """Returns the processor time of a step: the median of several rounds."""
-    costs = []
-    for _ in range(ROUNDS):
-        before = processor_ns(cluster)
-        for _ in range(count):
-            step()
-        costs.append((processor_ns(cluster) - before) / count / 1000)
-    return statistics.median(costs)
+    before = processor_ns(cluster)
+    for _ in range(count):
+        step()
+    return (processor_ns(cluster) - before) / count / 1000
+
+
+def compare_costs(what: str, few: Callable[[], float], many: Callable[[], float]) -> str:
+    """Measures in turns, because the speed of a shared machine changes. Compares the medians."""
+    rounds = [(few(), many()) for _ in range(ROUNDS)]
+    return compare(what, statistics.median(it[0] for it in rounds), statistics.median(it[1] for it in rounds), 2)
 
 
 def compare(what: str, few: float, many: float, most: float) -> str:
@@ -84,9 +86,10 @@ def compare(what: str, few: float, many: float, most: float) -> str:
 
 def pages(context: Context) -> list[str]:
     """Reads the first page of a list, and a later one at its revision, as Kubernetes does."""
-    cluster, many = Cluster(context, "pages"), 1_000_000 if context.is_full else 100_000
-    client, costs = Client(cluster.etcd[1]), []
+    many, costs = 1_000_000 if context.is_full else 100_000, []
     for count in (FEW, many):
+        cluster = Cluster(context, f"pages-{count}")
+        client = Client(cluster.etcd[1])
         client.fill("list/", count)
         first = {**prefix("list/"), "limit": PAGE}
         answer = client.call("kv/range", first)
@@ -94,10 +97,13 @@ def pages(context: Context) -> list[str]:
         later = {**first, "key": b64(f"list/{PAGE:07}"), "revision": answer["header"]["revision"]}
         for number in range(100):
             client.put(f"list/{number * count // 100:07}", "v" * 100)
-        costs.append([cost_us(cluster, partial(client.call, "kv/range", page), 40) for page in (first, later)])
-    context.stop_all()
+        # The other cluster may take longer to fill than a connection may stay idle.
+        steps = [partial(Client(cluster.etcd[1]).call, "kv/range", page) for page in (first, later)]
+        costs.append([partial(cost_us, cluster, step, 40) for step in steps])
     names = [f"µs for a {which} page of {FEW} and of {many} keys" for which in ("first", "later")]
-    return [compare(name, few, large, 2) for name, few, large in zip(names, *costs, strict=True)]
+    results = [compare_costs(name, few, large) for name, few, large in zip(names, *costs, strict=True)]
+    context.stop_all()
+    return results
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
@@ -138,25 +144,22 @@ class Watchers:
 
 def puts(context: Context) -> list[str]:
     """Puts a key among those of idle watchers, which share streams or have one each."""
-    cluster, many = Cluster(context, "watchers"), 100_000 if context.is_full else 20_000
-    client, results = Client(cluster.etcd[1]), []
+    many, results, connections = 100_000 if context.is_full else 20_000, [], []
 
-    def cost(count: int, per_stream: int) -> float:
+    def prepare(count: int, per_stream: int) -> Callable[[], float]:
+        cluster = Cluster(context, f"watchers-{count}-{per_stream}")
         keys = [b"w/%06d" % number for number in range(count)]
         parts = (keys[first : first + STREAMS_PER_CONNECTION] for first in range(0, count, STREAMS_PER_CONNECTION))
-        connections = [Watchers(cluster.etcd[1], part, per_stream) for part in parts]
-        wait_for(f"{count} watchers", lambda: cluster.shards()[1]["watchers"] == count)
-        measured = cost_us(cluster, lambda: client.put("w/000500/other"), 400)
-        for connection in connections:
-            connection.socket.shutdown(socket.SHUT_RDWR)
-            connection.socket.close()
-        wait_for("the watchers to leave", lambda: not cluster.shards()[1].get("watchers"))
-        return measured
+        connections.extend([Watchers(cluster.etcd[1], part, per_stream) for part in parts])
+        wait_for(f"{count} watchers", lambda: cluster.shards()[1].get("watchers") == count)
+        return partial(cost_us, cluster, partial(Client(cluster.etcd[1]).put, "w/000500/other"), 300)
 
     for per_stream in (STREAMS_PER_CONNECTION, 1):
         what = f"µs for a put beside {FEW} and {many} watchers, {per_stream} on a stream"
-        results.append(compare(what, cost(FEW, per_stream), cost(many, per_stream), 2))
-    context.stop_all()
+        results.append(compare_costs(what, prepare(FEW, per_stream), prepare(many, per_stream)))
+        context.stop_all()
+    for connection in connections:
+        connection.socket.close()
     return results
 
 

@@ -74,7 +74,9 @@ pub(crate) struct Requests {
     max_bytes: usize,
     /// The length of the last request, which is probably still in use.
     last_bytes: usize,
+    /// The memory of the messages, and that of the call itself.
     share: Share,
+    _call: Share,
 }
 
 impl Requests {
@@ -83,17 +85,20 @@ impl Requests {
         method: Method,
         is_json: bool,
         max_bytes: usize,
-        budget: &Arc<Budget>,
+        memory: &Memory,
     ) -> Result<Requests, Status> {
         // Leases must not end because of other calls.
         let is_urgent = matches!(method, Method::LeaseKeepAlive | Method::LeaseRevoke);
-        let mut share = if is_urgent { budget.urgent_share() } else { budget.share() };
-        share.resize(CALL_BYTES).map_err(|refusal| overloaded(method, refusal))?;
+        let of = |budget: &Arc<Budget>| if is_urgent { budget.urgent_share() } else { budget.share() };
+        let share = of(&memory.requests);
+        // Idle streams must not keep out the other calls.
+        let mut call = of(if method.has_time_limit() { &memory.requests } else { &memory.watchers });
+        call.resize(CALL_BYTES).map_err(|refusal| overloaded(method, refusal))?;
         // Strangers may make this call.
         let max_bytes = if method == Method::Authenticate { max_bytes.min(CALL_BYTES) } else { max_bytes };
         // Base64 adds a third, and the names of the fields add more.
         let deframer = if is_json { Deframer::json(2 * max_bytes) } else { Deframer::grpc(max_bytes) };
-        Ok(Requests { body, deframer, method, is_json, max_bytes, last_bytes: 0, share })
+        Ok(Requests { body, deframer, method, is_json, max_bytes, last_bytes: 0, share, _call: call })
     }
 
     /// Returns the next request; `None` after the last one. Cancel-safe.
@@ -109,7 +114,7 @@ impl Requests {
                 )?)?));
             }
             let bytes = (self.last_bytes + self.deframer.buffered()).saturating_sub(INCLUDED_BYTES);
-            self.share.resize(CALL_BYTES + bytes).map_err(|refusal| overloaded(self.method, refusal))?;
+            self.share.resize(bytes).map_err(|refusal| overloaded(self.method, refusal))?;
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
                 Some(frame) => self.deframer.push(&frame.map_err(|_| GONE)?.into_data().unwrap_or_default()),
                 None if self.deframer.buffered() == 0 => return Ok(None),
@@ -157,7 +162,7 @@ impl From<Exhausted> for Status {
             ),
             Exhausted::Watchers => Status::fixed(
                 Code::ResourceExhausted,
-                "this node has too many watchers; spread them over the nodes, or give the node more memory",
+                "this node has too many watchers and streams; spread them over the nodes, or give it more memory",
             ),
         }
     }

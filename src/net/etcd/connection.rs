@@ -308,7 +308,7 @@ impl EtcdPort {
         let credentials = Credentials { token, common_name: peer.common_name.clone() };
         let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
-        let requests = Requests::new(body, method, is_json, self.max_request_bytes, &self.memory.requests)?;
+        let requests = Requests::new(body, method, is_json, self.max_request_bytes, &self.memory)?;
         let call = |responses| Call { method, credentials, needs_leader, requests, responses };
         let work = |responses| {
             let work = self.service.clone().call(call(responses));

@@ -172,7 +172,7 @@ async fn a_revision_that_exceeds_all_budgets_reaches_its_watchers() {
 }
 
 #[tokio::test]
-async fn a_watcher_beyond_the_memory_is_refused_and_its_stream_goes_on() {
+async fn watchers_beyond_the_memory_are_refused_and_other_calls_and_watchers_go_on() {
     let (_cluster, etcd, _port) = single_node(LIMIT).await;
     let create = |key: &str| json!({"create_request": range(key, "")});
     let requests: Vec<_> = [create("k")].into_iter().chain(vec![create(&"x".repeat(30_000)); 300]).collect();
@@ -181,6 +181,15 @@ async fn a_watcher_beyond_the_memory_is_refused_and_its_stream_goes_on() {
         last = stream.next().await.expect("a response");
     }
     assert!(last["cancel_reason"].to_string().contains("too many watchers"), "{last}");
+    // Streams take the rest of that budget, but none of the memory for other calls.
+    let (mut open, request) = (Vec::new(), [create("idle")]);
+    loop {
+        let mut stream = etcd.stream("watch", &request).await;
+        if !stream.next().await.is_ok_and(|created| created["canceled"].is_null()) {
+            break;
+        }
+        open.push(stream);
+    }
     etcd.call("kv/put", put("k", "")).await;
     stream.events(1).await;
 }
