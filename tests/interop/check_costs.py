@@ -116,12 +116,16 @@ class Watchers:
     def __init__(self, address: str, keys: list[bytes], per_stream: int) -> None:
         host, port = address.split(":")
         self.socket, self.lock = socket.create_connection((host, int(port))), threading.Lock()
+        self.has_settings = threading.Event()
         threading.Thread(target=self.read, daemon=True).start()
         fields = {":method": "POST", ":scheme": "http", ":path": "/etcdserverpb.Watch/Watch"}
         fields |= {":authority": "localhost", "content-type": "application/grpc"}
         head = b"".join(b"\0%c%s%c%s" % (len(k), k.encode(), len(v), v.encode()) for k, v in fields.items())
         window = struct.pack(">I", 1 << 30)
-        frames = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", frame(4, 0, 0, b"\0\4" + window), frame(8, 0, 0, window)]
+        self.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0, b"\0\4" + window) + frame(8, 0, 0, window))
+        # Until then, a stream may send only 64 KiB.
+        expect(self.has_settings.wait(DEADLINE_S), True, "the settings of the node")
+        frames = []
         for number, key in enumerate(keys):
             stream = 2 * (number // per_stream) + 1
             if number % per_stream == 0:
@@ -140,6 +144,7 @@ class Watchers:
                 payload = reader.read(int.from_bytes(head[:3], "big"))
                 if head[3] in (4, 6) and not head[4] & 1:
                     self.send(frame(head[3], 1, 0, payload if head[3] == 6 else b""))
+                    self.has_settings.set()
 
 
 def puts(context: Context) -> list[str]:
