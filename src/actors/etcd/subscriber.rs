@@ -29,13 +29,13 @@ impl Gateway {
     /// Subscribes at the replica of this node, or else at the mirror.
     pub(super) async fn subscribe(&self) -> Subscriber {
         let (spec, me) = (&self.spec, self.spec.router.me().node);
-        let has_replica =
+        let expects_replica =
             spec.router.map().is_some_and(|map| map.replicas(spec.keys.shard).any(|node| node == me));
-        if has_replica && !spec.watches.is_up() {
+        if expects_replica && !spec.watches.is_up() {
             let _ = timeout(START_TIMEOUT, spec.watches.up()).await;
         }
-        // A replica that is leaving the shard would fall silent.
-        let server = if has_replica && spec.watches.is_up() { &spec.watches } else { &spec.mirror };
+        // A replica that the map no longer has follows the log until it is deleted, which ends its subscriptions.
+        let server = if spec.watches.is_up() { &spec.watches } else { &spec.mirror };
         server.up().await;
         let (sender, deliveries) = unbounded_channel();
         let subscriber =

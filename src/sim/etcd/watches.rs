@@ -91,6 +91,8 @@ impl Watcher {
         let mut requested = None;
         // The replica of the node, from the moment at which the watcher needs nothing that is compacted.
         let mut follows = None;
+        // A stream that has begun without a replica goes on polling another node.
+        let began_with_replica = replica(&shared, stream.node).is_some();
         while let Some(response) = stream.next::<WatchResponse>().await {
             let at = revision_of(&response.header);
             if at > shared.revision().max(1) {
@@ -118,6 +120,7 @@ impl Watcher {
             let position = after.max(upto);
             self.position.set(Some(position));
             if follows.is_none()
+                && began_with_replica
                 && position + 1 >= shared.oracle(|oracle| oracle.compacted(shared.keys.shard))
             {
                 follows = replica(&shared, stream.node);
