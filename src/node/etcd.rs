@@ -169,6 +169,7 @@ pub(super) fn supervisor(
     let gateway = Gateway::new(GatewaySpec {
         memory: shared.memory.clone(),
         monitor: monitor.port(),
+        revisions: monitor.port(),
         peer,
         replica,
         watches,

@@ -156,7 +156,7 @@ def puts(context: Context) -> list[str]:
         keys = [b"w/%06d" % number for number in range(count)]
         parts = (keys[first : first + STREAMS_PER_CONNECTION] for first in range(0, count, STREAMS_PER_CONNECTION))
         connections.extend([Watchers(cluster.etcd[1], part, per_stream) for part in parts])
-        wait_for(f"{count} watchers", lambda: cluster.shards()[1].get("watchers") == count)
+        wait_for(f"{count} watchers", lambda: cluster.shards().get(1, {}).get("watchers") == count)
         return partial(cost_us, cluster, partial(Client(cluster.etcd[1]).put, "w/000500/other"), 300)
 
     for per_stream in (STREAMS_PER_CONNECTION, 1):

@@ -38,7 +38,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::feed::Feed;
 pub(crate) use self::monitor::Monitor;
-use self::monitor::{Detach, Findings};
+use self::monitor::{AskRevision, Detach, Findings};
 use self::restores::Restores;
 use super::clerk::Invoke;
 use super::clerk::renewer::Renew;
@@ -93,6 +93,7 @@ pub(crate) struct GatewaySpec {
     pub(crate) clerks: Arc<dyn Clerks>,
     pub(crate) memory: Arc<Memory>,
     pub(crate) monitor: Port<Detach>,
+    pub(crate) revisions: Port<AskRevision>,
     pub(crate) renewer: Port<Renew>,
     /// The Raft peer, the KV server and the watch server of the replica on this node, if there is one.
     pub(crate) peer: Port<ObservePeer>,

@@ -1,5 +1,5 @@
 //! The monitor: follows the leader and the users, for the headers of responses and for calls that must end when they
-//! change. It also runs what calls leave behind when they end.
+//! change. It also reads the revision for new watchers, and runs what calls leave behind when they end.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use actix::prelude::*;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::time::timeout;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{sleep, timeout};
 
 use super::Gateway;
 use crate::actors::shard::watching::FollowLeader;
-use crate::logic::kv::op::Op;
+use crate::logic::kv::op::{Op, Revision};
 use crate::messages::shard::Leadership;
 
 /// The time without a leader after which clients are told. They do not notice an ordinary election.
@@ -25,6 +25,9 @@ const ELECTION_GRACE: Duration = Duration::from_secs(3);
 
 /// How often a node without a replica asks the leader for a sign of life, and how long it waits for one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long new watchers wait for the leader before they start at the revision of this node.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the monitor has found. Only the monitor writes it, and every call reads it.
 #[derive(Default)]
@@ -51,12 +54,46 @@ impl Findings {
 #[rtype(result = "()")]
 pub(crate) struct Detach(pub(super) BoxFuture<'static, ()>);
 
+/// To the monitor: read the revision of the store. All that wait share one read, because after the failure of another
+/// node its streams arrive at once. The channel closes if no replica answers.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct AskRevision(pub(super) oneshot::Sender<Current>);
+
+/// The revision of the store at some moment after it was asked for.
+#[derive(Clone, Copy)]
+pub(super) struct Current {
+    pub(super) revision: Revision,
+    /// Whether the leader has confirmed it. Otherwise it is only what this node knows.
+    pub(super) is_confirmed: bool,
+}
+
+impl Gateway {
+    /// Without a leader, a node still serves what it has.
+    async fn current(self: Arc<Self>) -> Option<Current> {
+        if !self.findings.is_leaderless()
+            && let Ok(Ok(revision)) = timeout(LEADER_TIMEOUT, self.own().revision()).await
+        {
+            return Some(Current { revision, is_confirmed: true });
+        }
+        let Some(revision) = self.own().local_revision().await else {
+            // The streams ask again at once.
+            sleep(LEADER_TIMEOUT).await;
+            return None;
+        };
+        Some(Current { revision: revision.max(self.revision.load(Ordering::Relaxed)), is_confirmed: false })
+    }
+}
+
 /// The monitor of a port.
 pub(crate) struct Monitor {
     gateway: Arc<Gateway>,
     /// The timer that was started when the leader was lost.
     grace: Option<SpawnHandle>,
     detached: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// Those that wait for the next read of the revision. The running one may have begun too early for them.
+    asking: Vec<oneshot::Sender<Current>>,
+    is_reading: bool,
 }
 
 /// Runs the detached work. As futures of the actor, all of them would be polled whenever one wakes.
@@ -78,7 +115,31 @@ impl ActorFuture<Monitor> for RunDetached {
 
 impl Monitor {
     pub(crate) fn new(gateway: Arc<Gateway>) -> Monitor {
-        Monitor { gateway, grace: None, detached: FuturesUnordered::new() }
+        Monitor {
+            gateway,
+            grace: None,
+            detached: FuturesUnordered::new(),
+            asking: Vec::new(),
+            is_reading: false,
+        }
+    }
+
+    fn read_revision(&mut self, ctx: &mut Context<Self>) {
+        if self.is_reading || self.asking.is_empty() {
+            return;
+        }
+        self.is_reading = true;
+        let asking = std::mem::take(&mut self.asking);
+        let current = self.gateway.clone().current().into_actor(self);
+        ctx.spawn(current.map(move |current, monitor, ctx| {
+            if let Some(current) = current {
+                for reply in asking {
+                    let _ = reply.send(current);
+                }
+            }
+            monitor.is_reading = false;
+            monitor.read_revision(ctx);
+        }));
     }
 
     fn note_leader(&mut self, is_known: bool, ctx: &mut Context<Self>) {
@@ -157,5 +218,14 @@ impl Handler<Detach> for Monitor {
 
     fn handle(&mut self, Detach(work): Detach, _: &mut Context<Self>) {
         self.detached.push(work);
+    }
+}
+
+impl Handler<AskRevision> for Monitor {
+    type Result = ();
+
+    fn handle(&mut self, AskRevision(reply): AskRevision, ctx: &mut Context<Self>) {
+        self.asking.push(reply);
+        self.read_revision(ctx);
     }
 }

@@ -4,14 +4,14 @@ mod events;
 
 use std::future::pending;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
 use super::Client;
+use super::monitor::{AskRevision, Current};
 use super::subscriber::Subscriber;
 use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
 use crate::logic::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -26,12 +26,6 @@ use crate::net::etcd::{Requests, Responses};
 const REQUESTS_PER_TURN: usize = 256;
 const REQUEST_BYTES_PER_TURN: usize = 32 << 10;
 
-/// How long a new watcher waits for the leader before it starts at the revision of this node.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The pause after no replica has told its revision.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
 struct Stream<'a> {
     client: Client<'a>,
     subscriber: Subscriber,
@@ -40,14 +34,6 @@ struct Stream<'a> {
     responses: Responses,
     /// The last request to the watch server for progress, until it is answered.
     asked: Option<(Revision, u64)>,
-}
-
-/// The revision of the store when requests arrived.
-#[derive(Clone, Copy)]
-struct Current {
-    revision: Revision,
-    /// Whether the leader has confirmed it. Otherwise it is only what this node knows.
-    is_confirmed: bool,
 }
 
 /// What ends the wait of a stream.
@@ -124,19 +110,16 @@ impl Client<'_> {
         Turn::Current(batch, current)
     }
 
-    /// Without a leader, a node still serves what it has.
     async fn current(self) -> Current {
+        let monitor = &self.gateway.spec.revisions;
         loop {
-            if !self.gateway.findings.is_leaderless()
-                && let Ok(Ok(revision)) = timeout(LEADER_TIMEOUT, self.revision()).await
-            {
-                return Current { revision, is_confirmed: true };
+            monitor.up().await;
+            let (reply, current) = oneshot::channel();
+            // If no replica answers, or the monitor restarts, the channel closes.
+            let _ = monitor.tell(AskRevision(reply));
+            if let Ok(current) = current.await {
+                return current;
             }
-            if let Some(revision) = self.local_revision().await {
-                let shown = self.gateway.revision.load(Ordering::Relaxed);
-                return Current { revision: revision.max(shown), is_confirmed: false };
-            }
-            sleep(RETRY_DELAY).await;
         }
     }
 }
