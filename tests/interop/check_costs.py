@@ -12,6 +12,7 @@ import socket
 import statistics
 import struct
 import threading
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -182,6 +183,8 @@ def traffic(context: Context) -> list[str]:
         before = transferred()
         for number in range(count):
             client.put(f"k{number % 10}", "v" * 1000)
+            # Both runs need the same pace: if the next put does not follow at once, a message announces the commit.
+            time.sleep(0.005)
             for watch in watches:
                 expect(len(json.loads(watch.readline())["result"]["events"]), 1, "the events of a put")
         return (transferred() - before) / count
