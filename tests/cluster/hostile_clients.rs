@@ -797,19 +797,32 @@ async fn unread_responses(target: &mut AttackedCluster) -> String {
     format!("dropped after 200 and after {sent} requests")
 }
 
-/// Sends several large reads at once, and reads all responses.
+/// Sends several large reads at once, and reads all responses. Together they exceed the queue of the connection, so
+/// whether the node asks for a repetition depends on how fast this client reads. It must never close the connection.
 async fn pipelined_requests(target: &mut AttackedCluster) -> String {
     const REQUESTS: usize = 6;
-    let requests = encode(&Packet::Request(request(1, read(read_all())))).repeat(REQUESTS);
+    let one = encode(&Packet::Request(request(1, read(read_all()))));
     let mut raw = target.connect_to_leader().await;
-    raw.send(&requests).await;
-    let mut answered = 0;
-    while let Some(Packet::Response(response)) = raw.next_reply().await {
-        assert!(response.result.is_ok(), "{:?}", response.result);
-        answered += 1;
-        if answered == REQUESTS {
-            break;
+    raw.send(&one.repeat(REQUESTS)).await;
+    let mut refused = 0;
+    for _ in 0..REQUESTS {
+        let Some(Packet::Response(response)) = raw.next_reply().await else {
+            panic!("a response is missing")
+        };
+        match response.result {
+            Ok(_) => {}
+            Err(ServerError::Busy { limit }) if limit == "net.queue_bytes" => refused += 1,
+            Err(error) => panic!("{error:?}"),
         }
     }
-    format!("{answered} of {REQUESTS} answered")
+    assert!(refused <= REQUESTS - 2, "the queue has room for two responses");
+    for _ in 0..refused {
+        raw.send(&one).await;
+        let reply = raw.next_reply().await;
+        assert!(
+            matches!(reply, Some(Packet::Response(response)) if response.result.is_ok()),
+            "the queue is empty"
+        );
+    }
+    format!("{REQUESTS} answered, {refused} of them after a repetition")
 }
