@@ -43,7 +43,7 @@ pub(crate) struct Memory {
     /// For watchers, and for the calls that stay open, such as streams.
     pub(crate) watchers: Arc<Budget>,
     work: Work,
-    /// Notified when a budget becomes short, or ends to be overdrawn.
+    /// Notified when a budget becomes short, or is no longer overdrawn.
     changed: Arc<Notify>,
 }
 

@@ -1,7 +1,7 @@
 //! Clients of etcd's API. They speak gRPC to the real port, give up calls at random times, and repeat them at other
 //! nodes. Each answer is checked against the committed state in the oracle.
 //!
-//! * `caller`: makes calls, and gives them up.
+//! * `caller`: makes calls, and cancels some of them.
 //! * `keys`, `leases`, `locks`, `watches`: what each client does at the same time, with its rules.
 
 mod caller;

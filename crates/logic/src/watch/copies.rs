@@ -7,10 +7,10 @@ use std::time::Duration;
 use crate::kv::op::{Outcome, Revision};
 use crate::kv::{Excerpt, Frozen, Journal};
 
-/// A copy is kept for this time, for the polls that are on their way.
+/// How long a copy is kept at least, for the polls that are on their way.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
-/// A copy is dropped after this time, even if a watcher needs it: that watcher does not read promptly.
+/// How long a copy is kept at most. A watcher that needs it for longer does not read promptly.
 pub(super) const LONGEST: Duration = Duration::from_secs(60);
 
 /// The copies, which are numbered from 0 in the order of their compactions.

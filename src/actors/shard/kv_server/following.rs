@@ -24,7 +24,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long they then wait for the replica to apply it.
 const MAX_LAG: Duration = Duration::from_millis(200);
 
-/// For this time after it has applied a read index, a follower accepts polls without asking for another.
+/// How long a follower accepts polls without a new read index, after it has applied one.
 const CURRENT_FOR: Duration = Duration::from_secs(1);
 
 /// The reads that wait at a follower.
