@@ -2,7 +2,7 @@
 
 use super::{Client, unexpected_response};
 use crate::logic::clerk::{Action, ClerkError};
-use crate::logic::cluster::{ClusterChange, ClusterMap};
+use crate::logic::cluster::{CatalogChange, ClusterChange, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Range, Reply, Revision};
 use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, Latencies, NodeStatus};
@@ -74,6 +74,15 @@ impl Client {
         self.cluster_map(AdminRequest::ChangeCluster(change)).await
     }
 
+    /// Like [`change_cluster`](Self::change_cluster), for the catalog. Repetitions of `request` have no effect.
+    pub(crate) async fn change_catalog(
+        &self,
+        request: u64,
+        change: CatalogChange,
+    ) -> Result<ClusterMap, ClerkError> {
+        self.cluster_map(AdminRequest::ChangeCatalog { request, change }).await
+    }
+
     /// Reads keys of the client's shard (see [`with_shard`](Self::with_shard)) from a consistent copy that `node`
     /// keeps. Pass `copy` = 0 to create a copy once the replica has reached `revision`, and the returned number for
     /// further pages.
@@ -105,6 +114,7 @@ impl Client {
     async fn cluster_map(&self, request: AdminRequest) -> Result<ClusterMap, ClerkError> {
         match self.admin(None, request).await? {
             AdminReply::Cluster(map) => Ok(*map),
+            AdminReply::Refused(error) => Err(ClerkError::Invalid(error.to_string())),
             _ => Err(unexpected_response()),
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::logic::capacity::StoreLimit;
-use crate::logic::cluster::{ClusterChange, ClusterMap, CommittedMembers};
+use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap, CommittedMembers};
 use crate::logic::features::Level;
 use crate::logic::ids::{Index, NodeId, ShardId, Term};
 use crate::logic::kv::HeldLock;
@@ -57,6 +57,14 @@ pub enum AdminRequest {
         /// The last lease of the previous page.
         #[serde(default)]
         after: Option<LeaseId>,
+    },
+    /// Like `ChangeCluster`, for the catalog. Needs feature level [`REPLICAS`](crate::logic::features::REPLICAS).
+    #[doc(hidden)]
+    ChangeCatalog {
+        /// A random number by which a repetition is recognized; 0 if the change may take effect twice.
+        request: u64,
+        /// The change.
+        change: CatalogChange,
     },
 }
 
@@ -128,6 +136,9 @@ pub enum AdminReply {
     Done,
     /// To `Latencies`.
     Latencies(Latencies),
+    /// To `ChangeCatalog`, if the change is not possible. Otherwise the reply is `Cluster`.
+    #[doc(hidden)]
+    Refused(CatalogError),
 }
 
 /// The numbers of requests that a node has answered since it started, by their duration. Element `i` counts those that

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Request, Response};
 use crate::logic::access::Token;
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 use crate::logic::is_default;
@@ -53,6 +53,9 @@ pub enum Packet {
     /// From a client to a node that supports feature level 7: the client no longer waits for the read with this ID. The
     /// read still gets a response.
     Cancel(u64),
+    /// From feature level 7 on, precedes each `Map`: the catalog that belongs to it, or a newer one.
+    #[doc(hidden)]
+    Catalog(Box<Catalog>),
 }
 
 /// Introduces the side that opened the connection.

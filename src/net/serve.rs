@@ -18,6 +18,8 @@ use super::outbound::{Outbound, SendError};
 use super::router::{Announcement, Router};
 use super::settings::NetSettings;
 use super::translator::Translator;
+use crate::logic::cluster::Catalog;
+use crate::logic::features::REPLICAS;
 use crate::messages::wire::Packet;
 
 /// How long an announcement waits before the next attempt if the send queue is full.
@@ -118,7 +120,12 @@ async fn run(
             // that have moved must find each other first.
             let has_map = peer != Peer::Client && matches!(announcement, Announcement::Founded(_));
             let nodes = has_map.then(|| Packet::Nodes(router.nodes()));
-            let mut packets = nodes.into_iter().chain(router.packet_for(&announcement, peer));
+            let catalog = (has_map && router.level() >= REPLICAS).then(|| router.catalog());
+            let catalog = catalog.map(|catalog| Packet::Catalog(Box::new(Catalog::clone(&catalog))));
+            // A map must not arrive without its catalog.
+            let update =
+                router.packet_for(&announcement, peer).filter(|_| !has_map || !router.catalog().is_awaited);
+            let mut packets = nodes.into_iter().chain(catalog).chain(update);
             if packets.any(|packet| outbound.try_send(packet) == Err(SendError::Full)) {
                 // There may be no further change for a long time, so the peer must get this one.
                 announcements.mark_changed();

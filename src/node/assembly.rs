@@ -44,7 +44,7 @@ use crate::actors::common::timings::Timings;
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::shard::raft_peer::Suspect;
 use crate::compat;
-use crate::logic::cluster::{ClusterMap, all_shards, system_shard};
+use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
 use crate::logic::founding::Founding;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::messages::wire::{Hello, Packet};
@@ -149,7 +149,7 @@ impl Node {
         let registry = Registry::new(environment.random());
         let public_registry = compat::supervision::Registry::wrap(&registry);
         let watchdog = environment.start_watchdog(&config, &public_registry).map_err(no_thread)?;
-        let router = router(&config, id, store, map);
+        let router = router(&config, id, store, map, files.read_catalog()?);
         let host_state = host_state(&config, &router, &recovered)?;
         let clock = environment.clock();
         let thread = |name| environment.background(name).map_err(no_thread);
@@ -295,7 +295,12 @@ async fn assemble(
         snapshots: shared.storage.snapshots.clone(),
         snapshot_writer: shared.snapshot_writer.clone(),
         disk: environment.background("cluster-map").map_err(no_thread)?,
-        save: Arc::new(move |map| files.write_map(map).map_err(|error| error.to_string())),
+        save: {
+            let router = shared.router.clone();
+            Arc::new(move |map| {
+                files.write_map_and_catalog(map, &router.catalog()).map_err(|error| error.to_string())
+            })
+        },
         replicas: compat::supervision::SupervisorRef::wrap(root.handle()),
         assemble: replica,
         links: compat::supervision::SupervisorRef::wrap(links.handle()),
@@ -347,7 +352,7 @@ async fn assemble(
 
 /// Creates the router. It accepts the nodes of the map, each with the data directory that is recorded there. Before the
 /// cluster exists, it accepts only founders.
-fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>) -> Arc<Router> {
+fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, catalog: Catalog) -> Arc<Router> {
     let me = Identity {
         cluster: config.cluster.id.clone(),
         node: id,
@@ -357,6 +362,7 @@ fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>) -> A
     };
     let nodes = config.cluster.nodes.iter().map(|node| (node.id, node.address.clone()));
     let router = Router::new(me, nodes);
+    router.adopt_catalog(catalog);
     match map {
         Some(map) => drop(router.adopt(map)),
         None => router.announce_founders(0),
@@ -380,8 +386,14 @@ fn host_state(config: &Config, router: &Router, recovered: &Recovered) -> Result
         };
         (shard, (presence, incarnation))
     });
-    let founding =
-        map.is_none().then(|| Founding::new(me.node, me.store, shards, me.level, config.founding_groups()));
+    let founding = map.is_none().then(|| {
+        let founding = Founding::new(me.node, me.store, shards, me.level, config.founding_groups());
+        if config.member.found_with_majority {
+            founding.by_majority(config.initial_catalog())
+        } else {
+            founding
+        }
+    });
     Ok(HostState::new(replicas, founding))
 }
 
@@ -421,7 +433,10 @@ fn controller(shared: &Arc<Shared>, system: &ShardPorts) -> Child<Controller> {
         router: shared.router.clone(),
         first_token: has_users.then(token),
     };
-    Child::new("controller", move |_| Controller::new(spec.clone())).slot(&controller).unlimited_restarts()
+    let description = config.description(shared.node, shared.router.me().store);
+    Child::new("controller", move |_| Controller::new(spec.clone()).describing(description.clone()))
+        .slot(&controller)
+        .unlimited_restarts()
 }
 
 /// Returns the function with which the host actor stops the node.
@@ -510,8 +525,12 @@ fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: Node
 fn handle_link_event(shared: &Shared, to: NodeId, event: LinkEvent) {
     if let LinkEvent::Packets(packets) = &event {
         for packet in packets {
-            if let Packet::Nodes(nodes) = packet {
-                shared.router.suggest_addresses(nodes);
+            match packet {
+                Packet::Nodes(nodes) => shared.router.suggest_addresses(nodes),
+                Packet::Catalog(catalog) if !catalog.is_awaited => {
+                    shared.router.adopt_catalog(Catalog::clone(catalog))
+                }
+                _ => {}
             }
         }
     }

@@ -22,12 +22,13 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use xxhash_rust::xxh3::xxh3_64;
 
 pub use problems::{ConfigProblem, ConfigProblems};
 pub(crate) use rules::{check_address, check_level, check_listening};
 
 use super::text_input;
-use crate::logic::cluster::{Groups, founding_groups};
+use crate::logic::cluster::{Catalog, Description, Groups, Profile, founding_groups};
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::raft;
@@ -54,6 +55,7 @@ pub(crate) const WARNED_VARIABLE: &str = "QUORATE_CONFIG_WARNED";
 pub struct Config {
     pub cluster: ClusterConfig,
     pub node: NodeConfig,
+    pub member: MemberConfig,
     pub listen: ListenConfig,
     pub raft: RaftConfig,
     pub security: SecurityConfig,
@@ -109,6 +111,21 @@ pub struct NodeConfig {
     pub address: String,
     pub max_disk_bytes: u64,
     pub max_memory_bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct MemberConfig {
+    pub name: String,
+    pub client_urls: Vec<String>,
+    pub found_with_majority: bool,
+    /// The profiles with which a majority creates the cluster.
+    #[serde(skip)]
+    pub(crate) founders: Vec<Profile>,
+    /// Whether the node joins only a cluster that expects it.
+    #[serde(skip)]
+    pub(crate) was_added: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -353,6 +370,19 @@ impl Config {
     /// Returns the replica groups with which the cluster is created.
     pub fn founding_groups(&self) -> Groups {
         founding_groups(self.cluster.shards, self.cluster.nodes.iter().map(|node| (node.id, node.group)))
+    }
+
+    /// Returns the catalog with which a majority of the founders creates the cluster.
+    pub(crate) fn initial_catalog(&self) -> Catalog {
+        let cluster_id = xxh3_64(self.cluster.id.as_bytes());
+        Catalog { number: 1, cluster_id, profiles: self.member.founders.clone(), ..Catalog::default() }
+    }
+
+    /// Returns what a node with this data directory tells the cluster about itself.
+    pub(crate) fn description(&self, id: NodeId, store: u64) -> Description {
+        let of_node = |text: &String| text.replace(ID_PLACEHOLDER, &id.0.to_string());
+        let MemberConfig { name, client_urls, .. } = &self.member;
+        Description { store, name: of_node(name), client_urls: client_urls.iter().map(of_node).collect() }
     }
 
     /// Returns the data directory of a node: its own `data_dir` if set, else `node.data_dir` with the node id filled

@@ -183,6 +183,8 @@ pub(super) fn supervisor(
         clerks,
         renewer: renewer.port(),
         client_url: Box::new(move |node, address| client_url(&of_urls, &name, node, node == me, address)),
+        description: config.description(me, shared.router.me().store),
+        is_further_port: is_further,
         watchers: shared.etcd_metrics.watchers(&label),
     });
     let metrics = shared.etcd_metrics.of_port(&label);

@@ -130,7 +130,10 @@ impl Runner {
                 let number = arguments.plain(1).parse().expect("a number");
                 let nodes: BTreeSet<NodeId> = ids(arguments.plain(2)).into_iter().collect();
                 for node in self.nodes(arguments.plain(0)) {
-                    self.step(node, Input::Place(Placement { number, nodes: nodes.clone() }));
+                    self.step(
+                        node,
+                        Input::Place(Placement { number, nodes: nodes.clone(), ..Placement::default() }),
+                    );
                 }
             }
             "ask" => {

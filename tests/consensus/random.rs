@@ -398,7 +398,7 @@ impl World {
         let some: BTreeSet<NodeId> = self.all.clone().into_iter().filter(|_| self.rng.bool()).collect();
         if self.rng.bool() && !some.is_empty() {
             let number = self.placement.as_ref().map_or(0, |newest| newest.number) + 1;
-            self.placement = Some(Placement { number, nodes: some });
+            self.placement = Some(Placement { number, nodes: some, ..Placement::default() });
         }
         for node in self.all.clone() {
             if self.chance(0.5) {

@@ -17,7 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
+pub use self::catalog::{CATALOG_KEY, Catalog, CatalogChange, CatalogError, Configuration};
+#[doc(hidden)]
 pub use self::leaving::{CommittedMembers, REPLACED_KEY, Replaced};
+#[doc(hidden)]
+pub use self::profiles::{Description, MemberChange, MemberError, Profile, address_of};
 pub use self::rebalance::rebalance;
 use super::access::{User, Users};
 use super::features::{Level, USERS};
@@ -25,7 +29,9 @@ use super::ids::{GroupId, NodeId, ShardId};
 use super::is_default;
 use super::raft::membership::Placement;
 
+mod catalog;
 mod leaving;
+mod profiles;
 mod rebalance;
 
 /// A change that leaves fewer replicas than this must be confirmed: three replicas survive the loss of one.
@@ -83,7 +89,8 @@ pub type Groups = BTreeMap<GroupId, BTreeSet<NodeId>>;
 pub struct Member {
     /// The `host:port` at which other nodes reach it.
     pub address: String,
-    /// The ID of its data directory. A node with another data directory is another node.
+    /// The ID of its data directory. A node with another data directory is another node. 0: not known yet, because
+    /// a majority of the founders has created the cluster.
     pub store: u64,
     /// Whether the node was removed from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -307,6 +314,7 @@ impl ClusterMap {
         found.map_or_else(Placement::default, |(since, group)| Placement {
             number: since.max(group.since),
             nodes: group.nodes.clone(),
+            learners: BTreeSet::new(),
         })
     }
 
@@ -444,6 +452,9 @@ impl ClusterMap {
     }
 
     fn admit(&mut self, store: u64, address: &str, replace: Option<NodeId>) -> Result<(), String> {
+        if store == 0 {
+            return Err("the ID of a data directory cannot be 0".to_owned());
+        }
         if let Some(node) = self.node_of(store) {
             self.member(node)?;
             self.nodes.entry(node).and_modify(|member| member.address = address.to_owned());

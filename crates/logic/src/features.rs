@@ -26,7 +26,7 @@ pub const JOB_OPTIONS: Level = HISTORY;
 /// Adds linearizable reads at followers, and the renewal of many leases with one command.
 /// With [`Command::UseLevel`](super::kv::op::Command::UseLevel), a store can start closed, a compaction erases the
 /// values that its revision has replaced, and a transaction can count any number of keys.
-/// Entries carry the restrictions of users and of a full store.
+/// Entries carry the restrictions of users and of a full store. The cluster has a catalog beside its map.
 pub const REPLICAS: Level = 7;
 /// The highest level that this program supports.
 pub const NEWEST: Level = REPLICAS;

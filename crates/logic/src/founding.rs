@@ -7,12 +7,15 @@
 //!
 //! Two founders never start with different data directories of a third one: each needs the agreement of all others,
 //! and a founder that has started does not agree to anything else.
+//!
+//! A cluster may choose to start with a majority all the same ([`Founding::by_majority`]). Its initial map then has no
+//! data directories, so that it is the same whichever founders take part. Each node enters its own afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::cluster::Groups;
+use super::cluster::{Catalog, Groups};
 use super::features::Level;
 use super::ids::NodeId;
 
@@ -26,6 +29,8 @@ pub struct Founding {
     level: Level,
     groups: Groups,
     others: BTreeMap<NodeId, Option<Peer>>,
+    /// The initial catalog, if a majority is enough.
+    catalog: Option<Catalog>,
 }
 
 /// Another founder, while there is a connection to it.
@@ -41,7 +46,27 @@ impl Founding {
     /// founders, including this node.
     pub fn new(node: NodeId, store: u64, shards: u32, level: Level, groups: Groups) -> Founding {
         let others = groups.values().flatten().filter(|other| **other != node).map(|other| (*other, None));
-        Founding { node, store, shards, level, others: others.collect(), groups }
+        Founding { node, store, shards, level, others: others.collect(), groups, catalog: None }
+    }
+
+    /// Lets a majority of the founders create the cluster, with this catalog.
+    #[doc(hidden)]
+    pub fn by_majority(self, catalog: Catalog) -> Founding {
+        Founding { catalog: Some(catalog), ..self }
+    }
+
+    /// Returns the initial catalog, if a majority of the founders may create the cluster.
+    #[doc(hidden)]
+    pub fn catalog(&self) -> Option<&Catalog> {
+        self.catalog.as_ref()
+    }
+
+    /// Like [`agreed`](Self::agreed), but a majority is enough if the cluster allows that.
+    #[doc(hidden)]
+    pub fn agreed_by_majority(&self) -> Option<BTreeMap<NodeId, u64>> {
+        let digest = self.digest();
+        let agreeing = 1 + self.others.values().flatten().filter(|peer| peer.digest == digest).count();
+        self.stores().filter(|all| self.catalog.is_some() && 2 * agreeing > all.len())
     }
 
     /// Handles a new connection to another founder with this data directory.
@@ -78,6 +103,9 @@ impl Founding {
     }
 
     fn stores(&self) -> Option<BTreeMap<NodeId, u64>> {
+        if self.catalog.is_some() {
+            return Some(self.others.keys().chain([&self.node]).map(|node| (*node, 0)).collect());
+        }
         let others = self.others.iter().map(|(node, peer)| Some((*node, peer.as_ref()?.store)));
         others.chain([Some((self.node, self.store))]).collect()
     }
@@ -96,6 +124,9 @@ impl Founding {
         for (node, store) in stores {
             hash.update(&node.0.to_le_bytes());
             hash.update(&store.to_le_bytes());
+        }
+        for profile in self.catalog.iter().flat_map(|catalog| &catalog.profiles) {
+            hash.update(&profile.id.to_le_bytes());
         }
         hash.digest().max(1)
     }
@@ -154,6 +185,20 @@ mod tests {
             Founding::new(NodeId(1), 5, 1, 1, [(GroupId(1), [NodeId(1)].into())].into()).agreed().is_some(),
             "a single founder does not wait"
         );
+    }
+
+    #[test]
+    fn a_majority_agrees_only_where_that_is_allowed_and_always_on_the_same() {
+        let [mut one, mut two] = [founder(1, 11), founder(2, 12)];
+        connect_all(&mut [&mut one, &mut two]);
+        assert_eq!(one.agreed_by_majority(), None);
+        let [mut one, mut two, mut three] =
+            [1, 2, 3].map(|id| founder(id, id).by_majority(Catalog::default()));
+        assert_eq!(one.agreed_by_majority(), None);
+        connect_all(&mut [&mut one, &mut two]);
+        connect_all(&mut [&mut two, &mut three]);
+        assert!(one.agreed().is_none() && one.agreed_by_majority().is_some());
+        assert_eq!(one.agreed_by_majority(), three.agreed_by_majority());
     }
 
     #[test]

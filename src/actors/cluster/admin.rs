@@ -144,7 +144,10 @@ impl Admin {
                 ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
             }
             AdminRequest::Chaos(chaos) => caller.answer(self.chaos(chaos)),
-            AdminRequest::Cluster | AdminRequest::ClusterAt { .. } | AdminRequest::ChangeCluster(_) => {
+            AdminRequest::Cluster
+            | AdminRequest::ClusterAt { .. }
+            | AdminRequest::ChangeCluster(_)
+            | AdminRequest::ChangeCatalog { .. } => {
                 caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));
             }
         }

@@ -21,8 +21,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::store::{LocalStore, StoreError};
 use crate::logic::access::{Access, Token, User, Users};
-use crate::logic::cluster::{ClusterChange, ClusterMap, MAP_KEY, REPLACED_KEY, Replaced};
-use crate::logic::features::USERS;
+use crate::logic::cluster::{
+    CATALOG_KEY, Catalog, CatalogChange, CatalogError, ClusterChange, ClusterMap, Configuration, Description,
+    MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
+};
+use crate::logic::features::{REPLICAS, USERS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Op, Version};
 use crate::logic::messagepack;
@@ -81,12 +84,26 @@ pub struct Controller {
     spec: ControllerSpec,
     /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
     none_replaced_at: Arc<AtomicU64>,
+    /// What the catalog should say about this node.
+    description: Option<Description>,
+}
+
+/// A change that a client or the controller itself asks for.
+#[derive(Debug)]
+enum Change {
+    Map(ClusterChange),
+    Catalog(u64, CatalogChange),
 }
 
 impl Controller {
     /// Creates a controller.
     pub fn new(spec: ControllerSpec) -> Self {
-        Controller { spec, none_replaced_at: Arc::default() }
+        Controller { spec, none_replaced_at: Arc::default(), description: None }
+    }
+
+    /// Makes the controller keep this description of its node in the catalog.
+    pub(crate) fn describing(self, description: Description) -> Self {
+        Controller { description: Some(description), ..self }
     }
 }
 
@@ -107,6 +124,11 @@ impl ControllerSpec {
                     self.ensure_first_user().await?;
                 }
                 self.change(change).await.map(answer)
+            }
+            AdminRequest::ChangeCatalog { request, change } => {
+                self.check_leads().await?;
+                let refusal = |error| Answer::Admin(Box::new(AdminReply::Refused(error)));
+                Ok(self.commit(Change::Catalog(request, change)).await?.map_or_else(refusal, answer))
             }
             _ => Err(ServerError::Invalid("not for the shard controller".to_owned())),
         }
@@ -155,18 +177,29 @@ impl ControllerSpec {
             return;
         }
         let change = ClusterChange::Admit { store: me.store, address, replace: None };
+        self.propose(AdminRequest::ChangeCluster(change), map.system_shard()).await;
+    }
+
+    /// Updates the catalog if this node has another name or other URLs than before.
+    async fn describe(self, description: Description) {
+        let (map, node) = (self.router.map(), self.router.me().node);
+        let Some(map) = map.filter(|map| map.level >= REPLICAS && map.is_member(node)) else { return };
+        let catalog = self.router.catalog();
+        if !catalog.is_awaited && !catalog.has_description(&map, node, &description) {
+            let change = CatalogChange::Member(MemberChange::Describe { node, description });
+            self.propose(AdminRequest::ChangeCatalog { request: 0, change }, map.system_shard()).await;
+        }
+    }
+
+    /// Asks the leader for a change that concerns this node, without waiting for another node.
+    async fn propose(self, request: AdminRequest, shard: ShardId) {
         if self.check_leads().await.is_ok() {
-            if let Err(error) = self.change(change).await {
-                tracing::warn!(
-                    target: LOG,
-                    %error,
-                    "cannot change the address of this node in the cluster map; will retry"
-                );
+            if let Err(error) = self.serve(request).await {
+                tracing::warn!(target: LOG, %error, "cannot change the entry of this node in the cluster map; will retry");
             }
             return;
         }
-        let body = RequestBody::Admin(AdminRequest::ChangeCluster(change));
-        let request = Request { id: 0, shard: map.system_shard(), body };
+        let request = Request { id: 0, shard, body: RequestBody::Admin(request) };
         for link in self.router.connected().into_iter().filter_map(|node| self.router.outbound(node)) {
             // Only the leader accepts it. Until the map changes, the request is repeated.
             let _ = link.try_send(request.clone());
@@ -245,6 +278,18 @@ impl ControllerSpec {
         Ok((stored.filter(|map| map.number > known.number).unwrap_or(known), version))
     }
 
+    /// Returns the newest catalog. It changes only together with the map.
+    async fn catalog(&self) -> Result<Catalog, ServerError> {
+        let known = self.router.catalog();
+        let stored = self.store.get(CATALOG_KEY.into()).await.map_err(|_| ServerError::Unknown)?;
+        let stored = stored.and_then(|record| messagepack::from_slice::<Catalog>(&record.value).ok());
+        match stored.filter(|stored| stored.supersedes(&known)) {
+            Some(stored) => Ok(stored),
+            None if known.is_awaited => Err(ServerError::Unknown),
+            None => Ok(Catalog::clone(&known)),
+        }
+    }
+
     /// Returns the nodes that were replaced and are not removed yet. They change only together with the map.
     async fn replaced(&self) -> Result<Replaced, ServerError> {
         let stored = self.store.get(replaced_key()).await.map_err(|_| ServerError::Unknown)?;
@@ -287,46 +332,71 @@ impl ControllerSpec {
 
     /// Makes a change and returns the new map.
     async fn change(&self, change: ClusterChange) -> Result<ClusterMap, ServerError> {
+        self.commit(Change::Map(change)).await?.map_err(|error| ServerError::Invalid(error.to_string()))
+    }
+
+    /// Makes a change. Returns the new map, or why the change is not possible.
+    async fn commit(&self, change: Change) -> Result<Result<ClusterMap, CatalogError>, ServerError> {
         for _ in 0..MAX_ATTEMPTS {
             // If leadership is lost in between, the client repeats the change.
-            let (newest, version) = self.newest().await?;
-            let replaced = self.replaced().await?;
-            let changed = newest.change_with_replaced(&change, &self.down(&newest), &replaced);
-            let (next, next_replaced) = changed.map_err(ServerError::Invalid)?;
-            if next.number > newest.number {
-                if let ClusterChange::Remove { node } = change
+            let (map, version) = self.newest().await?;
+            let newest =
+                Configuration { map, catalog: self.catalog().await?, replaced: self.replaced().await? };
+            if newest.catalog.number > newest.map.number {
+                // Another change has come in between.
+                continue;
+            }
+            let down = self.down(&newest.map);
+            let next = match &change {
+                Change::Map(change) => newest.change_map(change, &down),
+                Change::Catalog(request, change) => newest.change_catalog(*request, change, &down),
+            };
+            let next = match next {
+                Ok(next) => next,
+                Err(error) => return Ok(Err(error)),
+            };
+            if next.map.number > newest.map.number {
+                if let Change::Map(ClusterChange::Remove { node }) = change
                     && !mutant!(RemovesVoters)
-                    && let Some(shard) = self.shard_that_needs(&newest, node).await
+                    && let Some(shard) = self.shard_that_needs(&newest.map, node).await
                 {
                     // Clients of all versions retry after this error, so they wait for replicas that are moving.
                     let limit = format!("moving replicas: {node} has not left {shard} yet");
                     return Err(ServerError::Busy { limit });
                 }
-                let mut ops = record(&newest, &next);
-                ops.extend((next_replaced != replaced).then(|| record_replaced(&next_replaced)));
                 let version =
                     if mutant!(OverwritesConfigurations) { self.newest().await?.1 } else { version };
-                match self.store.change((newest_key(), version), ops).await {
+                match self.store.change((newest_key(), version), record(&newest, &next)).await {
                     Ok(()) => {
-                        tracing::info!(target: LOG, number = next.number, ?change, "cluster map changed")
+                        tracing::info!(target: LOG, number = next.map.number, ?change, "cluster map changed")
                     }
                     Err(StoreError::Outdated) => continue,
                     Err(StoreError::Refused(error)) => return Err(ServerError::Refused(error)),
                     Err(StoreError::Unavailable(_)) => return Err(ServerError::Unknown),
                 }
             }
-            self.router.adopt(next.clone());
-            return Ok(next);
+            self.router.adopt_catalog(next.catalog);
+            self.router.adopt(next.map.clone());
+            return Ok(Ok(next.map));
         }
         Err(ServerError::Busy { limit: "concurrent cluster changes".to_owned() })
     }
 }
 
-/// Returns the operations that write the next map and keep the current one.
-fn record(before: &ClusterMap, next: &ClusterMap) -> Vec<Op> {
+/// Returns the operations that write the next configuration and keep the current map.
+fn record(before: &Configuration, next: &Configuration) -> Vec<Op> {
     let encode = |map: &ClusterMap| rmp_serde::to_vec_named(map).expect("a map is plain data");
-    let mut ops = vec![Op::put(newest_key(), encode(next)), Op::put(key_of(before.number), encode(before))];
-    ops.extend(before.number.checked_sub(KEPT_MAPS).map(|old| Op::Delete { key: key_of(old) }));
+    let number = before.map.number;
+    let mut ops =
+        vec![Op::put(newest_key(), encode(&next.map)), Op::put(key_of(number), encode(&before.map))];
+    ops.extend(number.checked_sub(KEPT_MAPS).map(|old| Op::Delete { key: key_of(old) }));
+    ops.extend((next.replaced != before.replaced).then(|| record_replaced(&next.replaced)));
+    if next.catalog != before.catalog {
+        ops.push(Op::put(
+            CATALOG_KEY,
+            rmp_serde::to_vec_named(&next.catalog).expect("a catalog is plain data"),
+        ));
+    }
     ops
 }
 
@@ -360,6 +430,9 @@ impl Actor for Controller {
         ctx.run_interval(CHECK_INTERVAL, |controller, ctx| {
             ctx.spawn(controller.spec.clone().raise_level().into_actor(controller));
             ctx.spawn(controller.spec.clone().update_address().into_actor(controller));
+            if let Some(description) = controller.description.clone() {
+                ctx.spawn(controller.spec.clone().describe(description).into_actor(controller));
+            }
             let remove_replaced =
                 controller.spec.clone().remove_replaced(controller.none_replaced_at.clone());
             ctx.spawn(remove_replaced.into_actor(controller));
@@ -386,8 +459,9 @@ impl Handler<Incoming> for Controller {
                 continue;
             };
             // Dropped after a change, the caller must hear that it may have taken effect.
-            let kind =
-                if matches!(request, AdminRequest::ChangeCluster(_)) { Kind::Stateless } else { Kind::Read };
+            let is_change =
+                matches!(request, AdminRequest::ChangeCluster(_) | AdminRequest::ChangeCatalog { .. });
+            let kind = if is_change { Kind::Stateless } else { Kind::Read };
             let caller = Caller::new(ask.reply, ask.request.id, kind);
             let spec = self.spec.clone();
             ctx.spawn(async move { caller.answer(spec.serve(request).await) }.into_actor(self));

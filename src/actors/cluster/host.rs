@@ -91,13 +91,17 @@ pub struct Host {
     is_joining: bool,
     /// The number of the newest map that is on disk or being written.
     saved: u64,
+    /// The number of periodic checks in a row at which a majority of the founders has agreed.
+    majority_checks: u32,
 }
 
 impl Host {
     /// Creates a host that continues the work of the previous one after a restart.
     pub fn new(spec: HostSpec) -> Self {
-        let saved = spec.router.map().map_or(0, |map| map.number);
-        Host { spec, is_joining: false, saved }
+        // A catalog that is awaited must be written when it arrives, although the map may be the same.
+        let saved =
+            spec.router.map().filter(|_| !spec.router.catalog().is_awaited).map_or(0, |map| map.number);
+        Host { spec, is_joining: false, saved, majority_checks: 0 }
     }
 
     /// Tells the other founders which nodes this one is connected to, and creates the cluster once all of them are
@@ -107,7 +111,10 @@ impl Host {
             return;
         };
         self.spec.router.announce_founders(founding.digest());
-        if let Some(stores) = founding.agreed() {
+        // The wait gives the other founders the time to object: they may belong to a cluster that exists already.
+        let majority = founding.agreed_by_majority().filter(|_| self.majority_checks > 1);
+        if let Some(stores) = founding.agreed().or(majority) {
+            self.spec.router.adopt_catalog(founding.catalog().cloned().unwrap_or_default());
             let member = |(node, store)| {
                 (node, Member { address: self.spec.router.address(node), store, removed: false })
             };
@@ -176,7 +183,7 @@ impl Host {
             // If the link exists already, nothing happens.
             self.spec.links.inner().start_child((self.spec.link)(node));
         }
-        if map.number > self.saved {
+        if map.number > self.saved && !self.spec.router.catalog().is_awaited {
             let before = std::mem::replace(&mut self.saved, map.number);
             let saved = self.save(ClusterMap::clone(&map));
             ctx.spawn(saved.into_actor(self).map(move |saved, host, _| {
@@ -288,7 +295,11 @@ impl Actor for Host {
             }
         }
         self.reconcile(ctx);
-        ctx.run_interval(TICK, |host, ctx| host.reconcile(ctx));
+        ctx.run_interval(TICK, |host, ctx| {
+            let majority = host.spec.host_state.founding().and_then(|founding| founding.agreed_by_majority());
+            host.majority_checks = majority.map_or(0, |_| host.majority_checks + 1);
+            host.reconcile(ctx);
+        });
     }
 }
 

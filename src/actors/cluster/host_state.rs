@@ -121,7 +121,8 @@ impl HostState {
         let missing: Vec<String> = founding.missing().iter().map(NodeId::to_string).collect();
         (!missing.is_empty()).then(|| {
             let names = missing.join(", ");
-            format!("waits for {names}: all configured nodes must be running to create the cluster")
+            let needed = if founding.catalog().is_some() { "most" } else { "all" };
+            format!("waits for {names}: {needed} configured nodes must be running to create the cluster")
         })
     }
 

@@ -1,4 +1,4 @@
-//! The members of the cluster, and the state of this node.
+//! The state of this node, and the leader of its shard.
 
 use std::time::Duration;
 
@@ -13,8 +13,7 @@ use crate::actors::shard::watching::FollowLeader;
 use crate::logic::clerk::Action;
 use crate::logic::etcd::VERSION;
 use crate::logic::etcd::proto::{
-    AlarmRequest, Done, HashKvResponse, Member, MemberListResponse, MoveLeaderRequest, RevisionRequest,
-    StatusResponse,
+    AlarmRequest, Done, HashKvResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
 };
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
@@ -27,28 +26,6 @@ use crate::messages::shard::ObservePeer;
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Client<'_> {
-    pub(super) async fn members(self) -> Result<MemberListResponse, Status> {
-        let spec = &self.gateway.spec;
-        let member = |(node, address): (NodeId, String)| Member {
-            id: node.0,
-            name: node.to_string(),
-            client_urls: vec![(spec.client_url)(node, &address)],
-            peer_urls: vec![format!("quorate://{address}")],
-        };
-        let members = spec.router.nodes().into_iter().map(member).collect();
-        Ok(MemberListResponse { header: self.gateway.last_header(), members })
-    }
-
-    /// Lists the members for a client that has not logged in. Patroni chooses the node for its login from their URLs.
-    pub(super) fn client_urls(self) -> MemberListResponse {
-        let spec = &self.gateway.spec;
-        let member = |(node, address): (NodeId, String)| Member {
-            client_urls: vec![(spec.client_url)(node, &address)],
-            ..Member::default()
-        };
-        MemberListResponse { header: None, members: spec.router.nodes().into_iter().map(member).collect() }
-    }
-
     /// Returns whether this node answers, and its replica if it has one. That needs neither a leader nor data: a node
     /// that fails a probe of liveness is restarted, which would not help it to catch up.
     pub(super) async fn is_alive(self) -> bool {
@@ -58,18 +35,20 @@ impl Client<'_> {
 
     pub(super) async fn status(self) -> Result<StatusResponse, Status> {
         let shard = self.nearest_status().await?;
+        let (catalog, me) = (self.gateway.spec.router.catalog(), self.gateway.spec.router.me().node);
         // Kubernetes takes 0 for an error.
         let db_size = (shard.bytes + shard.history_bytes).max(1) as i64;
         Ok(StatusResponse {
             header: self.header(shard.revision),
             version: VERSION.to_owned(),
             db_size,
-            leader: shard.leader.map_or(0, |leader| leader.0),
+            leader: shard.leader.map_or(0, |leader| catalog.member_id(leader)),
             raft_index: shard.commit,
             raft_term: shard.term,
             raft_applied_index: shard.applied,
             errors: Vec::from_iter(shard.leader.is_none().then(|| Status::NO_LEADER.message.to_string())),
             db_size_in_use: db_size,
+            is_learner: catalog.learners().contains(&me),
             db_size_quota: shard.limit.map_or(0, |limit| i64::try_from(limit.bytes).unwrap_or(i64::MAX)),
         })
     }
@@ -87,7 +66,7 @@ impl Client<'_> {
         shard.ok_or(Status::NO_LEADER)
     }
 
-    async fn shard_status(self, node: NodeId) -> Result<Option<ShardStatus>, Status> {
+    pub(super) async fn shard_status(self, node: NodeId) -> Result<Option<ShardStatus>, Status> {
         let request = Action::Admin { request: AdminRequest::Status, node: Some(node) };
         let Answer::Admin(reply) = self.call(request).await? else { return Err(Status::UNEXPECTED) };
         let AdminReply::Status(status) = *reply else { return Err(Status::UNEXPECTED) };
@@ -99,7 +78,8 @@ impl Client<'_> {
         if self.login.is_some_and(|login| !login.user.access.admin) {
             return Err(Status::PERMISSION_DENIED);
         }
-        let (target, map) = (NodeId(request.target_id), self.gateway.spec.router.map());
+        let target = self.node_of(request.target_id).ok_or(Status::BAD_TRANSFEREE)?;
+        let map = self.gateway.spec.router.map();
         if !map.is_some_and(|map| map.replicas(self.keys.shard).into_iter().any(|node| node == target)) {
             return Err(Status::BAD_TRANSFEREE);
         }

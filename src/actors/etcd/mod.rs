@@ -5,7 +5,7 @@
 //! they send to: the clerks, the watch server of the replica, and the actors of this module. `monitor` follows the
 //! leader and the users. `feed` polls the changes, if the node has no replica.
 //!
-//! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (members and status),
+//! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
 //! `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is restored.
 //! `isolated` has the reads that need no majority.
 
@@ -15,6 +15,7 @@ mod feed;
 mod isolated;
 mod kv;
 mod lease;
+mod members;
 mod monitor;
 mod restores;
 mod snapshot;
@@ -45,6 +46,7 @@ use super::clerk::renewer::Renew;
 use crate::actors::shard::watching::{FollowLeader, WatchMessage};
 use crate::logic::access::Users;
 use crate::logic::clerk::{Action, Outcome};
+use crate::logic::cluster::Description;
 use crate::logic::etcd::auth::{Login, Policy};
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::method::Method;
@@ -54,6 +56,7 @@ use crate::logic::etcd::txn;
 use crate::logic::features::HISTORY;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Command, Op, Range, Reply, Revision};
+use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::shard::ObservePeer;
 use crate::net::budget::Memory;
@@ -103,6 +106,10 @@ pub(crate) struct GatewaySpec {
     pub(crate) mirror: Port<WatchMessage>,
     /// Returns the URL of the port of a node, given the address at which other nodes reach it.
     pub(crate) client_url: Box<UrlOf>,
+    /// What this node tells the cluster about itself.
+    pub(crate) description: Description,
+    /// Whether this is one of `etcd.ports`, whose URLs the members do not announce.
+    pub(crate) is_further_port: bool,
     /// The number of watchers, for monitoring.
     pub(crate) watchers: IntGauge,
 }
@@ -113,7 +120,8 @@ type UrlOf = dyn Fn(NodeId, &str) -> String + Send + Sync;
 pub(crate) struct Gateway {
     spec: GatewaySpec,
     findings: Findings,
-    cluster_id: OnceLock<u64>,
+    /// The IDs of the cluster and of this member.
+    ids: OnceLock<(u64, u64)>,
     restores: Restores,
     clean_ups: Unfinished,
     /// The highest revision in a reply of the store.
@@ -134,7 +142,7 @@ impl Gateway {
         Arc::new(Gateway {
             spec,
             findings: Findings::default(),
-            cluster_id: OnceLock::new(),
+            ids: OnceLock::new(),
             restores: Restores::default(),
             clean_ups: Unfinished::default(),
             revision: AtomicU64::new(0),
@@ -150,14 +158,20 @@ impl Gateway {
         self.spec.router.users().borrow().clone()
     }
 
-    /// Returns a number that is the same on all nodes, and changes when the cluster is restored or recovered.
-    fn cluster_id(&self) -> u64 {
-        if let Some(id) = self.cluster_id.get() {
-            return *id;
+    /// Returns the IDs of the cluster and of this member. That of the cluster changes when it is recovered.
+    fn ids(&self) -> (u64, u64) {
+        if let Some(ids) = self.ids.get() {
+            return *ids;
         }
-        let Some(map) = self.spec.router.map() else { return 0 };
-        let first = map.nodes.values().next().map_or(0, |member| member.store);
-        *self.cluster_id.get_or_init(|| xxh3_64([first, map.recovery].map(u64::to_be_bytes).as_flattened()))
+        let (catalog, me) = (self.spec.router.catalog(), self.spec.router.me().node);
+        let Some(map) = self.spec.router.map().filter(|_| !catalog.is_awaited) else { return (0, me.0) };
+        let mixed = |id: u64| xxh3_64([id, map.recovery].map(u64::to_be_bytes).as_flattened());
+        let cluster_id = match catalog.cluster_id {
+            0 => mixed(map.nodes.values().next().map_or(0, |member| member.store)),
+            id if map.recovery == 0 => id,
+            id => mixed(id),
+        };
+        *self.ids.get_or_init(|| (cluster_id, catalog.member_id(me)))
     }
 
     /// Lets work finish although its call has ended.
@@ -167,10 +181,10 @@ impl Gateway {
     }
 
     fn header(&self, revision: Revision) -> ResponseHeader {
-        let (cluster_id, raft_term) = (self.cluster_id(), self.findings.term());
+        let ((cluster_id, member_id), raft_term) = (self.ids(), self.findings.term());
         ResponseHeader {
             cluster_id: cluster_id ^ self.restores.last(),
-            member_id: self.spec.router.me().node.0,
+            member_id,
             revision: revision as i64,
             raft_term,
         }
@@ -181,14 +195,20 @@ impl Gateway {
         Some(self.header(self.revision.load(Ordering::Relaxed)))
     }
 
-    /// Waits until the cluster exists, and all its nodes have the operations that the gateway uses.
+    /// Whether the cluster exists, this node has its catalog, and all nodes have the operations that the gateway uses.
+    fn has_cluster(&self) -> bool {
+        self.spec.router.level() >= HISTORY && !self.spec.router.catalog().is_awaited
+    }
+
     async fn wait_for_cluster(&self) -> Result<(), Status> {
         let router = &self.spec.router;
-        let wait = router.wait_until(|| (router.level() >= HISTORY).then_some(()));
-        timeout(REQUEST_TIMEOUT, wait).await.map_err(|_| match router.map() {
-            None => Status::NO_LEADER,
-            Some(_) => {
-                Status::fixed(Code::Unavailable, "a node has an older version; `quorate status` names it")
+        let wait = router.wait_until(|| self.has_cluster().then_some(()));
+        timeout(REQUEST_TIMEOUT, wait).await.map_err(|_| {
+            match router.map().filter(|map| map.level < HISTORY) {
+                None => Status::NO_LEADER,
+                Some(_) => {
+                    Status::fixed(Code::Unavailable, "a node has an older version; `quorate status` names it")
+                }
             }
         })
     }
@@ -196,7 +216,7 @@ impl Gateway {
     async fn serve(&self, call: Call) -> Result<(), Status> {
         let Call { method, credentials, needs_leader, mut requests, responses } = call;
         // Rare steps are boxed here and below, because the future of every call is allocated and copied.
-        if self.spec.router.level() < HISTORY {
+        if !self.has_cluster() {
             Box::pin(self.wait_for_cluster()).await?;
         }
         if method == Method::Authenticate {
@@ -315,7 +335,11 @@ impl<'a> Client<'a> {
             Method::LeaseKeepAlive => Box::pin(self.keep_alive(input, output)),
             Method::LeaseTimeToLive => unary(input, output, move |request| self.time_to_live(request)),
             Method::LeaseLeases => unary(input, output, move |Empty {}| self.leases()),
-            Method::MemberList => unary(input, output, move |Empty {}| self.members()),
+            Method::MemberList => unary(input, output, move |request| self.members(request)),
+            Method::MemberAdd => unary(input, output, move |request| self.add_member(request)),
+            Method::MemberRemove => unary(input, output, move |request| self.remove_member(request)),
+            Method::MemberUpdate => unary(input, output, move |request| self.update_member(request)),
+            Method::MemberPromote => unary(input, output, move |request| self.promote_member(request)),
             Method::Status => unary(input, output, move |Empty {}| self.status()),
             Method::Alarm => unary(input, output, move |request| self.alarm(request)),
             Method::HashKv => unary(input, output, move |request| self.hash(request)),
@@ -346,9 +370,20 @@ impl<'a> Client<'a> {
     /// Passes a request to a clerk. Dropping the receiver cancels it.
     fn invoke(self, clerk: &Port<Invoke>, action: Action) -> oneshot::Receiver<Outcome> {
         let (reply, outcome) = oneshot::channel();
-        let (shard, deadline) = (Some(self.keys.shard), Some(REQUEST_TIMEOUT));
+        let is_for_controller = matches!(
+            action,
+            Action::Admin {
+                request: AdminRequest::ChangeCatalog { .. }
+                    | AdminRequest::ChangeCluster(_)
+                    | AdminRequest::ClusterAt { .. },
+                ..
+            }
+        );
+        let (shard, deadline) = (Some(self.keys.shard).filter(|_| !is_for_controller), Some(REQUEST_TIMEOUT));
+        // The controller answers `Busy` until a member has left.
+        let fail_fast = !is_for_controller;
         // If the clerk is gone, the channel closes.
-        let _ = clerk.tell(Invoke { shard, action, deadline, fail_fast: true, reply });
+        let _ = clerk.tell(Invoke { shard, action, deadline, fail_fast, reply });
         outcome
     }
 

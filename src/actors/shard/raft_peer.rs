@@ -102,6 +102,8 @@ pub struct RaftPeer {
     rebalance_at: Duration,
     /// The number of the last placement without this node for which it has tried to hand over leadership.
     handed_over: u64,
+    /// The number of the last map whose placement the core has.
+    checked_map: u64,
     /// How large the store may grow on other members, and when they reported it.
     store_limits: BTreeMap<NodeId, (StoreLimit, Duration)>,
 }
@@ -154,6 +156,7 @@ impl RaftPeer {
             successor: None,
             rebalance_at: Duration::ZERO,
             handed_over: 0,
+            checked_map: 0,
             store_limits: BTreeMap::new(),
         }
     }
@@ -176,6 +179,7 @@ impl RaftPeer {
     fn flush(&mut self, ctx: &mut Context<Self>) {
         self.flushing = false;
         self.tick();
+        self.check_map();
         self.limit_log();
         let output = self.core.ready();
         let commit = self.core.commit();

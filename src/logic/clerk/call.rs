@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::ClerkError;
-use crate::logic::features::{FIRST, HISTORY, Level};
+use crate::logic::features::{FIRST, HISTORY, Level, REPLICAS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
@@ -93,7 +93,8 @@ impl Action {
                 request:
                     AdminRequest::TransferLeader { .. }
                     | AdminRequest::ClusterAt { .. }
-                    | AdminRequest::ChangeCluster(_),
+                    | AdminRequest::ChangeCluster(_)
+                    | AdminRequest::ChangeCatalog { .. },
                 ..
             } => Destination::Leader,
             Action::Admin { .. } => Destination::Any,
@@ -138,6 +139,7 @@ impl Action {
             Action::Admin {
                 request: AdminRequest::Latencies | AdminRequest::BackupLeases { .. }, ..
             } => HISTORY,
+            Action::Admin { request: AdminRequest::ChangeCatalog { .. }, .. } => REPLICAS,
             Action::Admin { .. } | Action::MapReduce(_) => FIRST,
         }
     }

@@ -15,7 +15,10 @@ use crate::messages::client::Answer;
 pub(super) fn is_retryable(action: &Action) -> bool {
     match action {
         Action::Read { .. } | Action::MapReduce(_) => true,
-        Action::Admin { request: AdminRequest::ChangeCluster(_), .. } => true,
+        Action::Admin {
+            request: AdminRequest::ChangeCluster(_) | AdminRequest::ChangeCatalog { .. },
+            ..
+        } => true,
         Action::Admin { .. } => !action.has_effect(),
         Action::Write(Command::Do(op)) => op.is_read() || mutant!(RetriesWithoutSession),
         Action::Write(Command::Txn(txn)) => {

@@ -48,7 +48,11 @@ methods! {
     LeaseTimeToLive "/etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive" | "kv/lease/timetolive":
         LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse,
     LeaseLeases "/etcdserverpb.Lease/LeaseLeases" "lease/leases" | "kv/lease/leases": Empty -> LeaseLeasesResponse,
-    MemberList "/etcdserverpb.Cluster/MemberList" "cluster/member/list": Empty -> MemberListResponse,
+    MemberList "/etcdserverpb.Cluster/MemberList" "cluster/member/list": MemberListRequest -> MemberListResponse,
+    MemberAdd "/etcdserverpb.Cluster/MemberAdd" "cluster/member/add": MemberAddRequest -> MemberAddResponse,
+    MemberRemove "/etcdserverpb.Cluster/MemberRemove" "cluster/member/remove": MemberRequest -> MemberListResponse,
+    MemberUpdate "/etcdserverpb.Cluster/MemberUpdate" "cluster/member/update": MemberRequest -> MemberListResponse,
+    MemberPromote "/etcdserverpb.Cluster/MemberPromote" "cluster/member/promote": MemberRequest -> MemberListResponse,
     Status "/etcdserverpb.Maintenance/Status" "maintenance/status": Empty -> StatusResponse,
     Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm": AlarmRequest -> Done,
     Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment": Empty -> Done,
@@ -68,7 +72,6 @@ methods! {
 
 /// The calls for which Quorate has a command of its own: the beginnings of their paths, and the advice.
 const REPLACED: &[(&str, &str, &str)] = &[
-    ("/etcdserverpb.Cluster/", "cluster/", "use `quorate node` to change the members"),
     ("/etcdserverpb.Auth/", "auth/", "use `quorate user`, and security.certificates in the configuration"),
     ("/etcdserverpb.KV/RangeStream", "kv/rangestream", "use Range"),
 ];

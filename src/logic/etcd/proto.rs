@@ -207,7 +207,21 @@ messages! {
         2 name: String [string],
         3 peer_urls as "peerURLs": Vec<String> [string, repeated],
         4 client_urls as "clientURLs": Vec<String> [string, repeated],
+        5 is_learner as "isLearner": bool [bool],
     }
+    MemberListRequest { 1 linearizable: bool [bool] }
+    MemberAddRequest {
+        1 peer_urls as "peerURLs": Vec<String> [string, repeated],
+        2 is_learner as "isLearner": bool [bool],
+    }
+    MemberAddResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+        2 member: Option<Member> [message, optional],
+        3 members: Vec<Member> [message, repeated],
+    }
+    /// The request of `MemberUpdate`, and without URLs that of `MemberRemove` and `MemberPromote`.
+    MemberRequest { 1 id as "ID": u64 [uint64], 2 peer_urls as "peerURLs": Vec<String> [string, repeated] }
+    /// Also the response of `MemberUpdate`, `MemberRemove` and `MemberPromote`.
     MemberListResponse {
         1 header: Option<ResponseHeader> [message, optional],
         2 members: Vec<Member> [message, repeated],
@@ -222,6 +236,7 @@ messages! {
         7 raft_applied_index as "raftAppliedIndex": u64 [uint64],
         8 errors: Vec<String> [string, repeated],
         9 db_size_in_use as "dbSizeInUse": i64 [int64],
+        10 is_learner as "isLearner": bool [bool],
         12 db_size_quota as "dbSizeQuota": i64 [int64],
     }
     AlarmRequest { 1 action: i32 [int32] of GET | ACTIVATE | DEACTIVATE }

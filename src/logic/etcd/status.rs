@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::{CatalogError, MemberError};
 use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::KvError;
 
@@ -69,6 +70,13 @@ impl Status {
         TOO_LARGE: InvalidArgument "request is too large",
         USER_EMPTY: InvalidArgument "user name is empty",
         AUTH_FAILED: InvalidArgument "authentication failed, invalid user ID or password",
+        BAD_MEMBER_URLS: InvalidArgument "given member URLs are invalid",
+        MEMBER_NOT_FOUND: NotFound "member not found",
+        MEMBER_EXISTS: FailedPrecondition "member ID already exist",
+        PEER_URL_EXISTS: FailedPrecondition "Peer URLs already exists",
+        NOT_LEARNER: FailedPrecondition "can only promote a learner member",
+        LEARNER_NOT_READY: FailedPrecondition "can only promote a learner member which is in sync with leader",
+        TOO_FEW_MEMBERS: FailedPrecondition "re-configuration failed due to not enough started members",
         LEASE_NOT_FOUND: NotFound "requested lease not found",
         LEASE_EXISTS: FailedPrecondition "lease already exists",
         AUTH_NOT_ENABLED: FailedPrecondition "authentication is not enabled",
@@ -111,6 +119,30 @@ impl From<KvError> for Status {
             KvError::FutureRevision { .. } => Status::FUTURE_REVISION,
             KvError::LeaseExists { .. } => Status::LEASE_EXISTS,
             _ => ClerkError::from(error).into(),
+        }
+    }
+}
+
+impl From<MemberError> for Status {
+    fn from(error: MemberError) -> Status {
+        match error {
+            MemberError::NotFound => Status::MEMBER_NOT_FOUND,
+            MemberError::IdExists => Status::MEMBER_EXISTS,
+            MemberError::BadUrls => Status::BAD_MEMBER_URLS,
+            MemberError::UrlExists => Status::PEER_URL_EXISTS,
+            MemberError::NotLearner => Status::NOT_LEARNER,
+            MemberError::LearnerNotReady => Status::LEARNER_NOT_READY,
+            MemberError::NoMajority => Status::TOO_FEW_MEMBERS,
+            error => Status::new(Code::FailedPrecondition, error.to_string()),
+        }
+    }
+}
+
+impl From<CatalogError> for Status {
+    fn from(error: CatalogError) -> Status {
+        match error {
+            CatalogError::Member(error) => error.into(),
+            error => Status::new(Code::FailedPrecondition, error.to_string()),
         }
     }
 }

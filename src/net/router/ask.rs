@@ -73,7 +73,10 @@ impl Ask {
     pub fn service(&self) -> Service {
         match &self.request.body {
             RequestBody::Admin(
-                AdminRequest::Cluster | AdminRequest::ClusterAt { .. } | AdminRequest::ChangeCluster(_),
+                AdminRequest::Cluster
+                | AdminRequest::ClusterAt { .. }
+                | AdminRequest::ChangeCluster(_)
+                | AdminRequest::ChangeCatalog { .. },
             ) => Service::Controller,
             RequestBody::Admin(_) => Service::Admin,
             RequestBody::MapReduce(request) if request.is_for_worker() => Service::Worker,

@@ -6,7 +6,7 @@ use tokio::sync::{Notify, watch};
 
 use super::Router;
 use crate::logic::access::Users;
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::features::{FIRST, Level};
 use crate::messages::wire::Packet;
 use crate::net::handshake::Peer;
@@ -32,6 +32,7 @@ pub(super) struct ClusterState {
     /// Notified when `announcements` changes. Connections do not wait for the channel itself; see [`wait_until`].
     announced: Notify,
     users: watch::Sender<Arc<Users>>,
+    catalog: watch::Sender<Arc<Catalog>>,
 }
 
 /// The cluster map.
@@ -44,8 +45,9 @@ impl Router {
         if map.shards != self.me.shards || self.map().is_some_and(|known| known.number >= map.number) {
             return false;
         }
+        let catalog = self.catalog();
         for (node, member) in &map.nodes {
-            peers.entry(*node).or_default().adopt(member.store, &member.address);
+            peers.entry(*node).or_default().adopt(member, catalog.fixes_address(*node));
         }
         self.set_users(&map.users);
         self.announce(|latest| {
@@ -53,6 +55,25 @@ impl Router {
             true
         });
         true
+    }
+
+    /// Adopts a newer catalog. It must precede its map.
+    pub(crate) fn adopt_catalog(&self, catalog: Catalog) {
+        let is_new = self.cluster.catalog.send_if_modified(|known| {
+            let is_new = catalog.supersedes(known)
+                || (catalog.is_awaited && self.map().is_none() && known.number == 0);
+            if is_new {
+                *known = Arc::new(catalog);
+            }
+            is_new
+        });
+        // A node that has joined has the map already.
+        self.announce(|_| is_new);
+    }
+
+    /// Returns the catalog of the newest cluster map, or a newer one.
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        self.cluster.catalog.borrow().clone()
     }
 
     /// Sets the users. [`adopt`](Self::adopt) does so too; call this in a process without a cluster map.

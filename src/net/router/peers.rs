@@ -1,6 +1,7 @@
 //! The other nodes: their addresses, data directories, feature levels and links, and which of them may connect.
 
 use super::Router;
+use crate::logic::cluster::Member;
 use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 use crate::messages::wire::Hello;
@@ -39,11 +40,11 @@ impl PeerEntry {
     }
 
     /// Records what a cluster map says about the node.
-    pub(super) fn adopt(&mut self, store: u64, address: &str) {
-        self.store = Some(store);
-        match self.address.is_empty() {
-            true => address.clone_into(&mut self.address),
-            false => self.suggest_address(address),
+    pub(super) fn adopt(&mut self, member: &Member, is_address_fixed: bool) {
+        self.store = Some(member.store).filter(|store| *store != 0).or(self.store);
+        match self.address.is_empty() || is_address_fixed {
+            true => self.address.clone_from(&member.address),
+            false => self.suggest_address(&member.address),
         }
     }
 
@@ -105,7 +106,7 @@ impl Router {
             return;
         }
         entry.other_addresses.clear();
-        if entry.address == address {
+        if entry.address == address || self.catalog().fixes_address(node) {
             return;
         }
         entry.address = address.to_owned();

@@ -78,6 +78,7 @@ pub(super) fn check(
     rules.job_limits();
     rules.names();
     rules.nodes();
+    rules.member();
     rules.etcd();
 }
 
@@ -183,6 +184,23 @@ impl Rules<'_> {
             address.is_some_and(|address| !address.contains([',', '/']) && check_address(address).is_ok());
         if !url.is_empty() && !is_valid {
             self.report(path, "must be one URL with a port, such as \"https://etcd-{id}.example.org:2379\"");
+        }
+    }
+
+    fn member(&mut self) {
+        let member = &self.config.member;
+        if member.name.len() > 255 {
+            self.report("member.name", "must have at most 255 bytes");
+        }
+        if member.client_urls.len() > 16 {
+            self.report("member.client_urls", "must have at most 16 URLs");
+        }
+        for (position, url) in member.client_urls.iter().enumerate() {
+            if url.len() > 280 || !url.contains("://") {
+                let message =
+                    "must be a URL of at most 280 bytes, such as \"https://etcd-{id}.example.org:2379\"";
+                self.report(&format!("member.client_urls[{position}]"), message);
+            }
         }
     }
 

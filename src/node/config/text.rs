@@ -21,6 +21,7 @@ pub(super) static SCHEMA: LazyLock<Table> = LazyLock::new(|| {
     let text = include_str!("../../../config/reference.toml");
     let mut schema: Table = text.parse().expect("the reference is TOML");
     schema["cluster"]["join"] = vec![""].into();
+    schema["member"]["client_urls"] = vec![""].into();
     let port: Table = "address = ''\nclient_url = ''\nname = ''".parse().expect("it is TOML");
     schema["etcd"]["ports"] = vec![port].into();
     schema
@@ -70,6 +71,7 @@ pub(super) fn defaults() -> Table {
     for list in ["nodes", "join"] {
         values["cluster"][list] = Value::Array(Vec::new());
     }
+    values["member"]["client_urls"] = Value::Array(Vec::new());
     values["etcd"]["ports"] = Value::Array(Vec::new());
     values
 }

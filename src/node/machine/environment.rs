@@ -18,7 +18,7 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::{Config, WARNED_VARIABLE, settings};
@@ -120,6 +120,18 @@ pub trait NodeFiles: Send + Sync {
     /// # Errors
     /// If the map cannot be written.
     fn write_map(&self, map: &ClusterMap) -> Result<(), Failure>;
+
+    /// Reads the catalog that was written with the map.
+    #[doc(hidden)]
+    fn read_catalog(&self) -> Result<Catalog, Failure> {
+        Ok(Catalog::default())
+    }
+
+    /// Like [`write_map`](Self::write_map), and replaces the catalog at the same moment.
+    #[doc(hidden)]
+    fn write_map_and_catalog(&self, map: &ClusterMap, _catalog: &Catalog) -> Result<(), Failure> {
+        self.write_map(map)
+    }
 
     /// Whether the log was created.
     ///

@@ -8,7 +8,8 @@ use tokio::time::timeout;
 
 use crate::client::{Client, ClientOptions};
 use crate::logic::clerk::ClerkError;
-use crate::logic::cluster::ClusterChange;
+use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange, MemberChange};
+use crate::logic::features::REPLICAS;
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::{Failure, UNAVAILABLE};
@@ -73,7 +74,12 @@ pub async fn join(
         );
         return Err(Failure::usage(text));
     }
-    let joined = client.change_cluster(ClusterChange::Admit { store, address, replace }).await;
+    let joined = if config.member.was_added {
+        let description = config.description(NodeId(0), store);
+        client.change_catalog(0, CatalogChange::Member(MemberChange::Start { address, description })).await
+    } else {
+        client.change_cluster(ClusterChange::Admit { store, address, replace }).await
+    };
     let map = joined.map_err(|error| match error {
         // Another attempt would be refused, too.
         ClerkError::Invalid(reason) => Failure::usage(format!("the cluster refuses this node: {reason}")),
@@ -82,7 +88,8 @@ pub async fn join(
     let node =
         map.node_of(store).ok_or_else(|| Failure::internal("the cluster map does not list this node"))?;
     // The map comes first: a directory with an identity but no map would be that of a founder.
-    RealFiles(dir.clone()).write_map(&map)?;
+    let catalog = Catalog { is_awaited: map.level >= REPLICAS, ..Catalog::default() };
+    RealFiles(dir.clone()).write_map_and_catalog(&map, &catalog)?;
     drop(DataDir::open(dir, &map.cluster, node)?);
     tracing::info!(target: LOG, "joined cluster {:?} as {node}", map.cluster);
     Ok((map.cluster, node))

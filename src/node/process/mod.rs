@@ -2,6 +2,7 @@
 //!
 //! * [`run`]: runs one node until a signal or a failure ends it.
 //! * [`join`]: adds a new node to a running cluster.
+//! * `member`: runs a node that knows the others by names and peer URLs.
 //! * `listen`: the address to listen on, if others reach the node at another one.
 //! * [`logging`]: the log of the process. [`background_writer`]: output that never blocks the caller.
 
@@ -10,4 +11,5 @@ pub mod background_writer;
 pub mod join;
 pub(super) mod listen;
 pub mod logging;
+pub(crate) mod member;
 pub mod run;

@@ -101,7 +101,11 @@ pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
         drop(starting);
         tracing::info!(target: LOG, node = id.0, version = env!("CARGO_PKG_VERSION"), "node is up");
         let (outcome, is_down) = tokio::select! {
-            failure = node.failed() => (Err(failure), timeout(STOP_TIMEOUT, node.stop_now()).await),
+            failure = node.failed() => match failure.code {
+                // The rest of the cluster works, so the calls at this node can finish.
+                REMOVED => (Err(failure), timeout(STOP_TIMEOUT, node.stop()).await),
+                _ => (Err(failure), timeout(STOP_TIMEOUT, node.stop_now()).await),
+            },
             () = &mut stop => (Ok(()), timeout(STOP_TIMEOUT, node.stop()).await),
         };
         if is_down.is_err() {

@@ -34,6 +34,9 @@ pub struct Placement {
     pub number: u64,
     /// The nodes that should be the voters.
     pub nodes: BTreeSet<NodeId>,
+    /// The nodes that should have a replica without a vote.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub learners: BTreeSet<NodeId>,
 }
 
 impl Membership {

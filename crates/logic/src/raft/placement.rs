@@ -34,11 +34,12 @@ impl Raft {
 
     /// Takes the next step towards the placement, if there is one.
     pub(super) fn follow_placement(&mut self) {
-        let Some(Placement { number, nodes }) = &self.placement else { return };
+        let Some(Placement { number, nodes, learners }) = &self.placement else { return };
         let current = self.history.current();
         let is_old = *number < current.placement && !mutant!(FollowsOldPlacement);
+        let lasting: BTreeSet<NodeId> = learners.difference(nodes).copied().collect();
         let is_there =
-            *number == current.placement && current.learners.is_empty() && current.voters == *nodes;
+            *number == current.placement && current.learners == lasting && current.voters == *nodes;
         if is_old || is_there || current.is_joint() || nodes.is_empty() {
             return;
         }
@@ -49,13 +50,13 @@ impl Raft {
         let current = self.history.current();
         let missing: BTreeSet<NodeId> = wanted.difference(&current.voters).copied().collect();
         let silent = missing.iter().copied().find(|node| self.is_silent(*node));
-        let learners: BTreeSet<NodeId> =
-            missing.iter().copied().filter(|node| Some(*node) != silent).collect();
+        let learners = missing.iter().chain(lasting.difference(&current.voters)).copied();
+        let learners: BTreeSet<NodeId> = learners.filter(|node| Some(*node) != silent).collect();
         let same_voters = Membership { learners, placement: number, ..current.clone() };
         if *current != same_voters {
             self.append_membership(same_voters);
         } else if self.are_ready(&wanted) {
-            let (outgoing, learners) = (current.voters.clone(), BTreeSet::new());
+            let (outgoing, learners) = (current.voters.clone(), &lasting - &current.voters);
             let joint =
                 Membership { voters: wanted, outgoing, learners, placement: number, ..current.clone() };
             self.append_membership(joint);

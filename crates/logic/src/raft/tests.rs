@@ -540,7 +540,7 @@ fn time_until_moved(wanted: &[u64], dead: &[u64]) -> Option<Duration> {
     };
     heartbeat(&mut raft, &[]);
     let (before, wanted) = (raft.membership().voters.clone(), voters(wanted).voters);
-    raft.step(Input::Place(Placement { number: 1, nodes: wanted.clone() }));
+    raft.step(Input::Place(Placement { number: 1, nodes: wanted.clone(), ..Placement::default() }));
     let mut time = Duration::ZERO;
     while raft.membership().voters == before && time < 2 * timeouts.placement {
         time += timeouts.heartbeat;

@@ -19,13 +19,22 @@ const FIRST_REBALANCE: Duration = Duration::from_secs(10);
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(60);
 
 impl RaftPeer {
+    /// Follows a new map at once: operators wait for changes of the members.
+    pub(super) fn check_map(&mut self) {
+        if self.replica.router.map().is_some_and(|map| map.number > self.checked_map) {
+            self.check_membership();
+        }
+    }
+
     /// Runs about once a second.
     pub(super) fn check_membership(&mut self) {
+        let Some(map) = self.replica.router.map() else { return self.report_removal() };
+        self.checked_map = map.number;
         if self.removed.is_some() {
             return self.report_removal();
         }
-        let Some(map) = self.replica.router.map() else { return };
-        let placement = map.placement(self.replica.shard);
+        let learners = self.replica.router.catalog().learners();
+        let placement = Placement { learners, ..map.placement(self.replica.shard) };
         if self.core.leaderless_for() >= LEADERLESS {
             self.ask_whether_removed(placement.nodes.clone());
         }

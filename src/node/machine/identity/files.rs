@@ -1,12 +1,15 @@
-//! Two files in the data directory: the newest cluster map that the node knows, and the record that it has a log.
+//! Two files in the data directory: the newest cluster map that the node knows, with its catalog, and
+//! the record that it has a log.
 //!
 //! After a restart the map tells the node where its peers are and that the cluster exists. If the log is missing
 //! although it was recorded, it was lost, and the node's votes with it.
 
 use std::path::PathBuf;
 
+use serde::de::DeserializeOwned;
+
 use super::{damage, io_error, read_text, write_durably};
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::storage::{is_full, replace_file};
@@ -16,6 +19,8 @@ const LOG: &str = "quorate::node::identity::files";
 
 pub(super) const MAP_FILE: &str = "cluster-map";
 const MAP_HEADER: &str = "# The nodes of the cluster. Written by this node; do not edit or delete.\n";
+const CATALOG_HEADER: &str =
+    "# The map and the catalog of the cluster. Written by this node; do not edit or delete.\n";
 pub(super) const LOG_NOTE_FILE: &str = "log-begun";
 const LOG_NOTE: &str =
     "# This node has a log and does not start without it. Written once; do not edit or delete.\n";
@@ -24,21 +29,49 @@ const LOG_NOTE: &str =
 #[derive(Clone, Debug)]
 pub struct RealFiles(pub PathBuf);
 
-impl NodeFiles for RealFiles {
-    fn read_map(&self) -> Result<Option<ClusterMap>, Failure> {
+impl RealFiles {
+    /// Reads a line of the file of the map, not counting comments. `None` if there is no file, or no such line after
+    /// the first.
+    fn read_line<T: DeserializeOwned>(&self, number: usize) -> Result<Option<T>, Failure> {
         let path = self.0.join(MAP_FILE);
         let Some(text) = read_text(&path)? else { return Ok(None) };
-        let line = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
-        let (crc, json) = line.split_once(' ').unwrap_or_default();
-        if crc != checksum(json) {
+        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        // A catalog that is cut off must not pass for an empty one.
+        if number > 0 && lines.len() == 1 && !text.starts_with(CATALOG_HEADER) {
+            return Ok(None);
+        }
+        let (crc, json) = lines.get(number).and_then(|line| line.split_once(' ')).unwrap_or_default();
+        if crc != checksum(json) || json.is_empty() {
             return Err(damage(&path, "checksum mismatch"));
         }
         serde_json::from_str(json).map(Some).map_err(|error| damage(&path, &error.to_string()))
     }
+}
+
+impl NodeFiles for RealFiles {
+    fn read_map(&self) -> Result<Option<ClusterMap>, Failure> {
+        self.read_line(0)
+    }
 
     fn write_map(&self, map: &ClusterMap) -> Result<(), Failure> {
-        let json = serde_json::to_string(map).expect("a map is plain data");
-        write_durably(&self.0, MAP_FILE, &format!("{MAP_HEADER}{} {json}\n", checksum(&json)))
+        self.write_map_and_catalog(map, &self.read_catalog()?)
+    }
+
+    fn read_catalog(&self) -> Result<Catalog, Failure> {
+        Ok(self.read_line(1)?.unwrap_or_default())
+    }
+
+    fn write_map_and_catalog(&self, map: &ClusterMap, catalog: &Catalog) -> Result<(), Failure> {
+        let line = |json: serde_json::Result<String>| {
+            let json = json.expect("the configuration is plain data");
+            format!("{} {json}\n", checksum(&json))
+        };
+        let map = line(serde_json::to_string(map));
+        let text = match *catalog == Catalog::default() {
+            true => format!("{MAP_HEADER}{map}"),
+            false => format!("{CATALOG_HEADER}{map}{}", line(serde_json::to_string(catalog))),
+        };
+        write_durably(&self.0, MAP_FILE, &text)
     }
 
     fn has_log(&self) -> Result<bool, Failure> {
@@ -95,7 +128,14 @@ mod tests {
             files.write_map(&map).expect("written");
             assert_eq!(files.read_map().expect("good"), Some(map));
         }
+        let (map, catalog) = (files.read_map().expect("good"), Catalog { number: 2, ..Catalog::default() });
+        let map = map.expect("it was written");
+        files.write_map_and_catalog(&map, &catalog).and_then(|()| files.write_map(&map)).expect("written");
+        assert_eq!(files.read_catalog().expect("good"), catalog, "a new map keeps it");
         let path = root.path().join(MAP_FILE);
+        let whole = fs::read_to_string(&path).expect("a file");
+        fs::write(&path, whole.split_inclusive('\n').take(2).collect::<String>()).expect("written");
+        assert_eq!(files.read_catalog().expect_err("cut off").code, DAMAGED);
         let bad = fs::read_to_string(&path).expect("a file").replace("b:1", "c:1");
         fs::write(&path, bad).expect("written");
         assert_eq!(files.read_map().expect_err("damaged").code, DAMAGED);

@@ -1,0 +1,139 @@
+//! The catalog: the part of the cluster configuration that only nodes receive.
+//!
+//! Every user may read the [`ClusterMap`], and its fields are fixed. The catalog changes in the same transaction as the
+//! map, and travels and is stored with it. It stays empty below feature level [`REPLICAS`], because older nodes would
+//! lose it.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::profiles::{MemberChange, MemberError, Profile};
+use super::{ClusterChange, ClusterMap, Replaced};
+use crate::features::REPLICAS;
+use crate::ids::NodeId;
+
+/// The key of the newest catalog in the system shard.
+pub const CATALOG_KEY: &str = "_quorate/cluster/catalog";
+
+/// The number of requests whose repetitions are recognized.
+const REMEMBERED_REQUESTS: usize = 256;
+
+/// See the module documentation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Catalog {
+    /// The number of the map with which it last changed; 0 if it never has.
+    pub number: u64,
+    /// Whether this only stands in for the catalog, on a node that has joined and has not received it yet. Such a node
+    /// must not conclude anything from what the catalog lacks.
+    pub is_awaited: bool,
+    /// The ID by which clients of etcd know the cluster; 0 if it is derived from the map.
+    pub cluster_id: u64,
+    /// The members that have a profile.
+    pub profiles: Vec<Profile>,
+    /// The IDs of the last requests that have changed the configuration.
+    pub requests: VecDeque<u64>,
+}
+
+impl Catalog {
+    /// Whether a node that has `known` should replace it with this catalog.
+    pub fn supersedes(&self, known: &Catalog) -> bool {
+        !self.is_awaited && (known.is_awaited || self.number > known.number)
+    }
+}
+
+/// A change of the catalog, and with it of the map.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum CatalogChange {
+    /// Changes nothing. The answer has the newest map.
+    Nothing,
+    /// Changes a member.
+    Member(MemberChange),
+}
+
+/// Why a [`CatalogChange`] is not possible.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum CatalogError {
+    /// A reason that callers need not tell apart, with its remedy.
+    #[error("{0}")]
+    Invalid(String),
+    /// See [`MemberError`].
+    #[error(transparent)]
+    Member(#[from] MemberError),
+}
+
+impl From<String> for CatalogError {
+    fn from(reason: String) -> Self {
+        CatalogError::Invalid(reason)
+    }
+}
+
+/// All that the shard controller changes in one transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Configuration {
+    /// The map.
+    pub map: ClusterMap,
+    /// The catalog.
+    pub catalog: Catalog,
+    /// The nodes that are removed as soon as they have left all shards.
+    pub replaced: Replaced,
+}
+
+impl Configuration {
+    /// Returns the configuration after a change of the map. `down` are the nodes that do not answer.
+    ///
+    /// # Errors
+    /// See [`ClusterMap::change`].
+    pub fn change_map(&self, change: &ClusterChange, down: &BTreeSet<NodeId>) -> Result<Self, CatalogError> {
+        let (map, replaced) = self.map.change_with_replaced(change, down, &self.replaced)?;
+        let mut next = Configuration { map, catalog: self.catalog.clone(), replaced };
+        next.map.number = self.map.number;
+        next.follow_map_change(change)?;
+        Ok(self.succeed_with(next))
+    }
+
+    /// Returns the configuration after a change of the catalog. A repetition of a recent `request` has no effect; 0 is
+    /// for changes that may take effect twice.
+    ///
+    /// # Errors
+    /// If the change is not possible.
+    pub fn change_catalog(
+        &self,
+        request: u64,
+        change: &CatalogChange,
+        down: &BTreeSet<NodeId>,
+    ) -> Result<Self, CatalogError> {
+        let mut next = self.clone();
+        match change {
+            _ if self.catalog.requests.contains(&request) => {}
+            CatalogChange::Nothing => {}
+            _ if self.map.level < REPLICAS => {
+                let text = "some node has an older version, or cannot be reached; `quorate status` names it";
+                return Err(CatalogError::Invalid(text.to_owned()));
+            }
+            CatalogChange::Member(change) => next.change_member(change, down)?,
+        }
+        if request != 0 && next != *self {
+            let requests = &mut next.catalog.requests;
+            requests.drain(..(requests.len() + 1).saturating_sub(REMEMBERED_REQUESTS));
+            requests.push_back(request);
+        }
+        Ok(self.succeed_with(next))
+    }
+
+    /// Completes a changed configuration, which still has the numbers of this one.
+    fn succeed_with(&self, mut next: Configuration) -> Configuration {
+        next.replaced.retain(|node| next.map.is_unassigned(*node));
+        next.reconcile_profiles(&self.catalog);
+        if next != *self {
+            next.map.number += 1;
+        }
+        if next.catalog != self.catalog {
+            next.catalog.number = next.map.number;
+        }
+        next
+    }
+}

@@ -1,0 +1,173 @@
+//! Lists and changes the members of the cluster.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::{Client, REQUEST_TIMEOUT};
+use crate::logic::clerk::Action;
+use crate::logic::cluster::{CatalogChange, ClusterChange, MemberChange, MemberError, Profile};
+use crate::logic::etcd::proto::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
+};
+use crate::logic::etcd::status::Status;
+use crate::logic::ids::NodeId;
+use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
+use crate::messages::client::Answer;
+use crate::net::tls::random_secret;
+
+/// How long a promotion waits for the member to vote. kubeadm gives the whole call two seconds.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often it asks the member.
+const PROMOTION_INTERVAL: Duration = Duration::from_millis(20);
+
+fn random_id() -> u64 {
+    u64::from_le_bytes(*random_secret().first_chunk().expect("a secret is long")).max(1)
+}
+
+impl Client<'_> {
+    /// Makes a change with the rights of the node, and returns when this node has the result. The caller has checked
+    /// that the client may make it.
+    pub(super) async fn change_catalog(self, change: CatalogChange) -> Result<(), Status> {
+        self.configure(AdminRequest::ChangeCatalog { request: random_id(), change }).await
+    }
+
+    async fn configure(self, request: AdminRequest) -> Result<(), Status> {
+        let Answer::Admin(reply) = self.gateway.own().call(Action::Admin { request, node: None }).await?
+        else {
+            return Err(Status::UNEXPECTED);
+        };
+        let number = match *reply {
+            AdminReply::Cluster(map) => map.number,
+            AdminReply::Refused(error) => return Err(error.into()),
+            _ => return Err(Status::UNEXPECTED),
+        };
+        let router = &self.gateway.spec.router;
+        let arrival = router.wait_until(|| router.map().filter(|map| map.number >= number));
+        timeout(REQUEST_TIMEOUT, arrival).await.map(drop).map_err(|_| Status::TIMED_OUT)
+    }
+
+    /// Checks that the client may administer the cluster. A trusted certificate is not enough if there are users.
+    pub(super) fn check_admin(self) -> Result<(), Status> {
+        match self.login.map_or(!self.gateway.spec.policy.has_users, |login| login.user.access.admin) {
+            true => Ok(()),
+            false => Err(Status::PERMISSION_DENIED),
+        }
+    }
+
+    async fn change_member(self, change: MemberChange) -> Result<(), Status> {
+        self.check_admin()?;
+        self.change_catalog(CatalogChange::Member(change)).await
+    }
+
+    fn profiles(self) -> Vec<Profile> {
+        let router = &self.gateway.spec.router;
+        router.map().map(|map| router.catalog().members(&map)).unwrap_or_default()
+    }
+
+    /// Returns the node of the member with this ID, as far as this node knows.
+    pub(super) fn node_of(self, id: u64) -> Option<NodeId> {
+        self.profiles().into_iter().find(|profile| profile.id == id)?.node
+    }
+
+    fn member_list(self) -> MemberListResponse {
+        let spec = &self.gateway.spec;
+        let member = |profile: Profile| {
+            let Profile { id, node, mut name, mut peer_urls, mut client_urls, is_learner } = profile;
+            if let Some(node) = node {
+                let (address, own) = (spec.router.address(node), &spec.description);
+                // The catalog has this only a moment after the start.
+                if node == spec.router.me().node && !own.client_urls.is_empty() {
+                    client_urls.clone_from(&own.client_urls);
+                }
+                // Without client URLs, a member with peer URLs has not started yet.
+                if spec.is_further_port || (client_urls.is_empty() && peer_urls.is_empty()) {
+                    client_urls = vec![(spec.client_url)(node, &address)];
+                }
+                if peer_urls.is_empty() {
+                    peer_urls.push(format!("quorate://{address}"));
+                }
+                if name.is_empty() {
+                    name = node.to_string();
+                }
+            }
+            Member { id, name, peer_urls, client_urls, is_learner }
+        };
+        let mut members: Vec<Member> = self.profiles().into_iter().map(member).collect();
+        members.sort_by_key(|member| member.id);
+        MemberListResponse { header: self.gateway.last_header(), members }
+    }
+
+    pub(super) async fn members(self, request: MemberListRequest) -> Result<MemberListResponse, Status> {
+        // Without a leader, the list is what operators need most. Earlier releases have answered then, too.
+        if request.linearizable && !self.gateway.findings.is_leaderless() {
+            self.configure(AdminRequest::ClusterAt { number: u64::MAX }).await?;
+        }
+        Ok(self.member_list())
+    }
+
+    /// Lists the members for a client that has not logged in. Patroni chooses the node for its login from their URLs.
+    pub(super) fn client_urls(self) -> MemberListResponse {
+        let urls = |Member { client_urls, .. }| Member { client_urls, ..Member::default() };
+        MemberListResponse {
+            header: None,
+            members: self.member_list().members.into_iter().map(urls).collect(),
+        }
+    }
+
+    pub(super) async fn add_member(self, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
+        let (MemberAddRequest { peer_urls, is_learner }, id) = (request, random_id());
+        self.change_member(MemberChange::Add { id, peer_urls: peer_urls.clone(), is_learner }).await?;
+        let MemberListResponse { header, members } = self.member_list();
+        let member = Some(Member { id, peer_urls, is_learner, ..Member::default() });
+        Ok(MemberAddResponse { header, member, members })
+    }
+
+    pub(super) async fn update_member(self, request: MemberRequest) -> Result<MemberListResponse, Status> {
+        self.change_member(MemberChange::Update { id: request.id, peer_urls: request.peer_urls }).await?;
+        Ok(self.member_list())
+    }
+
+    /// Returns when the member can be switched off. If the client gives up, the cluster completes the removal.
+    pub(super) async fn remove_member(self, request: MemberRequest) -> Result<MemberListResponse, Status> {
+        self.change_member(MemberChange::Remove { id: request.id }).await?;
+        if let Some(node) = self.node_of(request.id) {
+            self.configure(AdminRequest::ChangeCluster(ClusterChange::Remove { node })).await?;
+        }
+        Ok(self.member_list())
+    }
+
+    pub(super) async fn promote_member(self, request: MemberRequest) -> Result<MemberListResponse, Status> {
+        self.check_admin()?;
+        self.change_catalog(CatalogChange::Nothing).await?;
+        let learners = self.gateway.spec.router.catalog().learners();
+        let learner = self.node_of(request.id).filter(|node| learners.contains(node));
+        if let Some(node) = learner
+            && timeout(PROMOTION_TIMEOUT, self.has_caught_up(node)).await != Ok(true)
+        {
+            return Err(MemberError::LearnerNotReady.into());
+        }
+        self.change_member(MemberChange::Promote { id: request.id }).await?;
+        if let Some(node) = learner {
+            // The cluster completes the promotion in any case.
+            let _ = timeout(PROMOTION_TIMEOUT, self.wait_for_vote(node)).await;
+        }
+        Ok(self.member_list())
+    }
+
+    /// Whether a node has nine tenths of the committed log, as etcd requires.
+    async fn has_caught_up(self, node: NodeId) -> bool {
+        let Ok(Some(learner)) = self.shard_status(node).await else { return false };
+        let Some(leader) = learner.leader.filter(|_| learner.applied > 0) else { return false };
+        matches!(self.shard_status(leader).await, Ok(Some(leader)) if learner.last >= leader.commit / 10 * 9)
+    }
+
+    async fn wait_for_vote(self, node: NodeId) {
+        let votes = |shard: ShardStatus| {
+            shard.role != "learner" && shard.is_membership_committed && !shard.is_changing
+        };
+        while !self.shard_status(node).await.is_ok_and(|shard| shard.is_some_and(votes)) {
+            sleep(PROMOTION_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Runs a node that knows the members of its cluster as etcd does: by names and peer URLs.
+
+use std::collections::BTreeMap;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::run::{join_and_run, run};
+use crate::logic::cluster::{Profile, address_of};
+use crate::logic::ids::NodeId;
+use crate::node::config::{ClusterNode, Config};
+use crate::node::exit::Failure;
+use crate::node::machine::environment::NodeFiles;
+use crate::node::machine::identity::{DataDir, RealFiles};
+
+/// How a node without data finds its cluster. It has no effect on later starts.
+#[derive(Clone, Debug)]
+pub(crate) struct Bootstrap {
+    /// Tells new clusters with the same members apart.
+    pub(crate) token: String,
+    /// The peer URLs of all members, by name. `member.name` is that of this node.
+    pub(crate) members: BTreeMap<String, Vec<String>>,
+    /// Whether the node was added to a running cluster. Otherwise these members create one.
+    pub(crate) cluster_exists: bool,
+}
+
+/// Runs the node that owns `node.data_dir`. If that has no cluster yet, first creates or joins one. The values of
+/// `cluster.id`, `cluster.nodes`, `cluster.join` and `node.address` are replaced.
+///
+/// # Errors
+/// As for [`join_and_run`].
+pub(crate) fn run_member(mut config: Config, bootstrap: &Bootstrap) -> Result<(), Failure> {
+    (config.cluster.nodes, config.cluster.join, config.node.address) = Default::default();
+    let dir = config.node.data_dir.clone();
+    if let Some((cluster, node)) = DataDir::owner(&dir)?
+        && RealFiles(dir).read_map()?.is_some()
+    {
+        config.cluster.id = cluster;
+        return run(&config, node);
+    }
+    let founders = bootstrap.founders()?;
+    let name = &config.member.name;
+    let Some(own) = founders.iter().position(|(_, profile)| profile.name == *name) else {
+        return Err(Failure::usage(format!("the initial cluster has no member with the name {name:?}")));
+    };
+    let (mut nodes, profiles): (Vec<ClusterNode>, Vec<Profile>) = founders.into_iter().unzip();
+    if bootstrap.cluster_exists {
+        config.node.address = nodes.remove(own).address;
+        if nodes.is_empty() {
+            return Err(Failure::usage("the initial cluster exists, but lists no other member to join"));
+        }
+        config.cluster.join = nodes.into_iter().map(|node| node.address).collect();
+        config.member.was_added = true;
+        return join_and_run(config, None);
+    }
+    let ids: Vec<u8> = profiles.iter().flat_map(|profile| profile.id.to_be_bytes()).collect();
+    config.cluster.id = format!("{:x}", xxh3_64(&ids));
+    let id = nodes[own].id;
+    (config.cluster.nodes, config.member.founders, config.member.found_with_majority) =
+        (nodes, profiles, true);
+    run(&config, id)
+}
+
+impl Bootstrap {
+    /// Returns the same on all members, whatever the order of their lists.
+    fn founders(&self) -> Result<Vec<(ClusterNode, Profile)>, Failure> {
+        let founder = |(id, (name, urls)): (NodeId, (&String, &Vec<String>))| {
+            let mut peer_urls = urls.clone();
+            peer_urls.sort();
+            let addresses: Option<Vec<String>> = peer_urls.iter().map(|url| address_of(url)).collect();
+            let Some(address) = addresses.and_then(|all| all.into_iter().next()) else {
+                let text = format!(
+                    "the peer URLs of {name:?} must have the form http://HOST:PORT or https://HOST:PORT"
+                );
+                return Err(Failure::usage(text));
+            };
+            let member_id = xxh3_64(format!("{} {}", peer_urls.join(","), self.token).as_bytes());
+            let profile = Profile {
+                id: member_id,
+                node: Some(id),
+                name: name.clone(),
+                peer_urls,
+                ..Profile::default()
+            };
+            Ok((ClusterNode { id, address, ..ClusterNode::default() }, profile))
+        };
+        (1..).map(NodeId).zip(&self.members).map(founder).collect()
+    }
+}
