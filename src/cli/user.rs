@@ -69,7 +69,7 @@ impl Args {
         match self.action {
             Action::Add { name, read, write, jobs, admin } => {
                 let (read, write) = (read.into_iter().collect(), write.into_iter().collect());
-                let access = Access { read, write, jobs, admin };
+                let access = Access { read, write, jobs, admin, ..Access::default() };
                 let token = Token::new(random_secret());
                 let user = User { token: token.digest(), access };
                 let change = ClusterChange::AddUser { name: name.clone(), user };

@@ -2,18 +2,37 @@
 //!
 //! Tokens are long and random, so a plain hash of them can be public: the users are part of the cluster
 //! [configuration](super::cluster::ClusterMap), which every node has and every user may read.
+//!
+//! `accounts` has passwords and roles, `password` the tokens for passwords, and `ranges` the keys of roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::accounts::{
+    Account, AccountChange, AccountError, Accounts, MAX_NAME_BYTES, Permission, ROOT, Roster, Secret,
+};
+#[doc(hidden)]
+pub use self::password::{PASSWORD_COSTS, PasswordHash};
+#[doc(hidden)]
+pub use self::ranges::{KeyRange, KeyRanges};
 use super::hex;
-use super::kv::op::{Command, Compare, Op, Range, Txn};
+use super::kv::op::{Command, Compare, Op, Range, Target, Txn};
 use super::kv::quoted;
+
+mod accounts;
+mod password;
+mod ranges;
 
 /// The beginning of a token that only names a user.
 const ON_BEHALF: &str = "user:";
+/// The beginning of a token that consists of a name and a password.
+const LOGIN: &str = "password:";
+/// bcrypt ignores the rest of a longer password.
+#[doc(hidden)]
+pub const PASSWORD_BYTES: usize = 72;
 
 /// The users of a cluster, by name.
 pub type Users = BTreeMap<String, User>;
@@ -42,52 +61,100 @@ pub struct Access {
     /// Whether the user may do everything, including changes to the cluster and its users.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub admin: bool,
+    /// The keys that the user may read through its roles.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "KeyRanges::is_empty")]
+    pub readable: KeyRanges,
+    /// The keys that the user may write through its roles. It need not be allowed to read them.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "KeyRanges::is_empty")]
+    pub writable: KeyRanges,
+    /// Whether the user was added without a token, as in etcd. It then needs no permission to grant leases, and they
+    /// have no owner.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub etcd_rules: bool,
 }
 
 /// The secret that authenticates a user. Its `Debug` output hides it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Token(String);
+pub struct Token {
+    text: String,
+    /// For a client within a node, the ID of that node's data directory. The handshake has a field for it.
+    #[serde(skip)]
+    store: u64,
+}
 
 impl Token {
+    fn of_text(text: String) -> Token {
+        Token { text, store: 0 }
+    }
+
     /// Creates a token from random bytes.
     pub fn new(random: [u8; 32]) -> Token {
-        Token(hex::write(&random))
+        Token::of_text(hex::write(&random))
     }
 
     /// Returns the token with which a client that has the rights of a node restricts itself to those of a user. It is
     /// no secret, and gives no other client any rights.
     #[doc(hidden)]
     pub fn on_behalf_of(user: &User) -> Token {
-        Token(format!("{ON_BEHALF}{}", user.token))
+        Token::of_text(format!("{ON_BEHALF}{}", user.token))
+    }
+
+    /// Returns the token with which a client presents a password.
+    #[doc(hidden)]
+    pub fn of_password(name: &str, password: &[u8]) -> Token {
+        let password = &password[..password.len().min(PASSWORD_BYTES)];
+        Token::of_text(format!("{LOGIN}{}:{}", hex::write(name.as_bytes()), hex::write(password)))
+    }
+
+    /// The inverse of [`of_password`](Self::of_password).
+    #[doc(hidden)]
+    pub fn password(&self) -> Option<(String, Vec<u8>)> {
+        let (name, password) = self.text.strip_prefix(LOGIN)?.split_once(':')?;
+        Some((String::from_utf8(hex::read(name)?).ok()?, hex::read(password)?))
+    }
+
+    /// Marks the client as a part of the node with this data directory.
+    #[doc(hidden)]
+    pub fn within_node(self, store: u64) -> Token {
+        Token { store, ..self }
+    }
+
+    /// Returns the argument of [`within_node`](Self::within_node), or 0.
+    #[doc(hidden)]
+    pub fn store(&self) -> u64 {
+        self.store
     }
 
     /// Returns the digest of the user, if this is a token from [`on_behalf_of`](Self::on_behalf_of).
     #[doc(hidden)]
     pub fn represented(&self) -> Option<&str> {
-        self.0.strip_prefix(ON_BEHALF)
+        self.text.strip_prefix(ON_BEHALF)
     }
 
     /// Returns the secret as text.
     pub fn expose(&self) -> &str {
-        &self.0
+        &self.text
     }
 
     /// Whether the token is empty, that is, the client sent none.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.text.is_empty()
     }
 
     /// Returns the SHA-256 hash of the token in hexadecimal, which is what the cluster stores.
     pub fn digest(&self) -> String {
-        hex::write(digest(&SHA256, self.0.as_bytes()).as_ref())
+        hex::write(digest(&SHA256, self.text.as_bytes()).as_ref())
     }
 }
 
 impl From<&str> for Token {
     fn from(text: &str) -> Token {
         // A token from a file may begin with a byte order mark. That of UTF-16 arrives as replacement characters.
-        Token(text.trim_start_matches(['\u{feff}', char::REPLACEMENT_CHARACTER]).trim().to_owned())
+        Token::of_text(text.trim_start_matches(['\u{feff}', char::REPLACEMENT_CHARACTER]).trim().to_owned())
     }
 }
 
@@ -100,7 +167,14 @@ impl std::fmt::Debug for Token {
 /// Returns the name and the user with this token.
 pub fn user_of<'a>(users: &'a Users, token: &Token) -> Option<(&'a str, &'a User)> {
     let digest = token.digest();
-    users.iter().find(|(_, user)| user.token == digest).map(|(name, user)| (name.as_str(), user))
+    // The token for a password ends with the name.
+    let name = token.text.split_once('.').and_then(|(_, name)| String::from_utf8(hex::read(name)?).ok());
+    let named = name.and_then(|name| users.get_key_value(&name));
+    named
+        .into_iter()
+        .chain(users)
+        .find(|(_, user)| user.token == digest)
+        .map(|(name, user)| (name.as_str(), user))
 }
 
 impl Access {
@@ -126,9 +200,14 @@ impl Access {
         }
     }
 
-    /// Only writers need leases and sessions.
+    /// Whether the user may have leases and sessions. Only writers need them.
+    #[doc(hidden)]
+    pub fn may_have_leases(&self) -> bool {
+        self.admin || self.etcd_rules || !self.write.is_empty() || !self.writable.is_empty()
+    }
+
     fn check_writer(&self) -> Result<(), String> {
-        if self.write.is_empty() { Err("write".to_owned()) } else { Ok(()) }
+        if self.may_have_leases() { Ok(()) } else { Err("write".to_owned()) }
     }
 
     fn check_txn(&self, txn: &Txn) -> Result<(), String> {
@@ -148,7 +227,9 @@ impl Access {
             Op::LoadStatus => Err("administer the cluster".to_owned()),
             Op::Leases { .. } => Err("list the leases".to_owned()),
             Op::DeleteRange { start, end } => {
-                match self.write.iter().any(|prefix| covers(prefix, start, end)) {
+                match self.write.iter().any(|prefix| covers(prefix, start, end))
+                    || self.writable.covers(start, end)
+                {
                     true => Ok(()),
                     false => Err(format!("delete {}", keys_between(start, end))),
                 }
@@ -156,19 +237,27 @@ impl Access {
             _ if let Some((start, end)) = op.bounds() => self.check_range(start, end),
             _ if op.is_read() => self.check_key(op.key()),
             _ if begins_with_any(op.key(), &self.write) => Ok(()),
+            // Its result is the new value.
+            Op::Incr { key, .. } if self.writable.contains(key) => self.check_key(key),
+            _ if self.writable.contains(op.key()) => Ok(()),
             _ => Err(format!("write {}", quoted(op.key()))),
         }
     }
 
     fn check_compare(&self, compare: &Compare) -> Result<(), String> {
         match compare.range_end.is_empty() {
+            // A write tells, too, whether its key exists.
+            true if compare.target == Target::Version(0) && self.writable.contains(&compare.key) => Ok(()),
             true => self.check_key(&compare.key),
             false => self.check_range(&compare.key, &compare.range_end),
         }
     }
 
     fn check_key(&self, key: &[u8]) -> Result<(), String> {
-        match begins_with_any(key, &self.read) || begins_with_any(key, &self.write) {
+        match begins_with_any(key, &self.read)
+            || begins_with_any(key, &self.write)
+            || self.readable.contains(key)
+        {
             true => Ok(()),
             false => Err(format!("read {}", quoted(key))),
         }
@@ -179,9 +268,11 @@ impl Access {
         let contains = |prefix: &String| covers(prefix, start, end);
         let is_in_queue = |name: &[u8]| {
             let queue = Range::prefix([b"{", name, b"}//"].concat());
-            !end.is_empty() && end <= &queue.end[..] && self.check_key(start).is_ok()
+            let has_prefix = begins_with_any(start, &self.read) || begins_with_any(start, &self.write);
+            !end.is_empty() && end <= &queue.end[..] && has_prefix
         };
         match self.read.iter().chain(&self.write).any(contains)
+            || self.readable.covers(start, end)
             || lock_in_braces(start).is_some_and(is_in_queue)
         {
             true => Ok(()),
@@ -219,7 +310,6 @@ fn lock_in_braces(key: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::op::Target;
 
     fn access(read: &[&str], write: &[&str]) -> Access {
         let set = |prefixes: &[&str]| prefixes.iter().map(ToString::to_string).collect();

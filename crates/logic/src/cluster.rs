@@ -23,8 +23,8 @@ pub use self::leaving::{CommittedMembers, REPLACED_KEY, Replaced};
 #[doc(hidden)]
 pub use self::profiles::{Description, MemberChange, MemberError, Profile, address_of};
 pub use self::rebalance::rebalance;
-use super::access::{User, Users};
-use super::features::{Level, USERS};
+use super::access::{MAX_NAME_BYTES, User, Users};
+use super::features::{Level, REPLICAS, USERS};
 use super::ids::{GroupId, NodeId, ShardId};
 use super::is_default;
 use super::raft::membership::Placement;
@@ -40,7 +40,7 @@ const SAFE_REPLICAS: usize = 3;
 const MAX_REPLICAS: usize = 31;
 /// Maximum number of nodes that a cluster can ever have, including removed ones.
 const MAX_NODES: usize = 4096;
-/// Maximum size of all users together, in bytes. The configuration must stay small because it is sent to every node.
+/// Maximum size of all users that were added with a token, in bytes. Each of the earlier maps that are kept has them.
 const MAX_USER_BYTES: usize = 128 << 10;
 /// The prefix of keys that only the cluster itself writes.
 pub const RESERVED_KEYS: &str = "_quorate/";
@@ -187,7 +187,8 @@ pub enum ClusterChange {
     },
     /// Adds a user.
     AddUser {
-        /// The name: 1 to 64 letters, digits, dots, dashes and underscores.
+        /// The name: 1 to 512 bytes without spaces or control characters. Below feature level 7: 1 to 64 letters,
+        /// digits, dots, dashes and underscores.
         name: String,
         /// The hash of the token, and the permissions.
         user: User,
@@ -707,10 +708,22 @@ impl ClusterMap {
             return Err("some nodes run a version that does not support users; upgrade them first".to_owned());
         }
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
+        if self.level >= REPLICAS {
+            if name.is_empty()
+                || name.len() > MAX_NAME_BYTES
+                || name.contains(|c: char| c.is_control() || c.is_whitespace())
+            {
+                return Err(format!(
+                    "a user name has 1 to {MAX_NAME_BYTES} bytes, without spaces or control characters"
+                ));
+            }
+        } else if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
             return Err(
                 "a user name consists of 1 to 64 letters, digits, dots, dashes and underscores".to_owned()
             );
+        }
+        if user.access.etcd_rules || !user.access.readable.is_empty() || !user.access.writable.is_empty() {
+            return Err("a user gets ranges of keys only through roles; see `quorate role`".to_owned());
         }
         if self.users.get(name).is_some_and(|known| known != user) {
             return Err(format!("user {name} already exists; remove it first, or choose another name"));
@@ -720,7 +733,8 @@ impl ClusterMap {
             let prefixes = user.access.read.iter().chain(&user.access.write);
             prefixes.map(|prefix| prefix.len() + 8).sum::<usize>()
         };
-        let bytes: usize = self.users.iter().map(|(name, user)| 128 + name.len() + prefixes(user)).sum();
+        let with_tokens = self.users.iter().filter(|(_, user)| !user.access.etcd_rules);
+        let bytes: usize = with_tokens.map(|(name, user)| 128 + name.len() + prefixes(user)).sum();
         if bytes > MAX_USER_BYTES {
             return Err(
                 "the users and their key prefixes are too large in total; remove some first".to_owned()

@@ -27,6 +27,7 @@ pub const JOB_OPTIONS: Level = HISTORY;
 /// With [`Command::UseLevel`](super::kv::op::Command::UseLevel), a store can start closed, a compaction erases the
 /// values that its revision has replaced, and a transaction can count any number of keys.
 /// Entries carry the restrictions of users and of a full store. The cluster has a catalog beside its map.
+/// Users can have passwords and roles, and share leases.
 pub const REPLICAS: Level = 7;
 /// The highest level that this program supports.
 pub const NEWEST: Level = REPLICAS;

@@ -350,7 +350,7 @@ impl<'a> Client<'a> {
             }
             Method::AuthStatus => unary(input, output, async move |Empty {}| {
                 let enabled = self.gateway.spec.policy.has_users;
-                Ok(AuthStatusResponse { header: self.gateway.last_header(), enabled })
+                Ok(AuthStatusResponse { header: self.gateway.last_header(), enabled, auth_revision: 0 })
             }),
             Method::Authenticate => unreachable!("it is served before the client is known"),
             Method::Lock => unary(input, output, move |request| self.lock(request)),

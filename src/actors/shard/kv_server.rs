@@ -9,7 +9,7 @@ mod reading;
 mod redirect;
 mod waiting;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -209,20 +209,23 @@ impl KvServer {
             Err(error) if can_restrict && self.may_still_fit(&command, &error) => true,
             Err(error) => return self.reject(caller, error),
         };
-        let lease_user = caller.user().filter(|_| can_restrict && command.uses_leases());
-        let writable = lease_user.map(|name| self.writable_prefixes(name));
-        self.propose(caller, user, stamp, command.restricted(Restrictions { writable, no_growth }));
+        let lease_user =
+            caller.user().filter(|_| can_restrict && (command.uses_leases() || command.grants_lease()));
+        let restrictions = lease_user.map(|name| self.lease_restrictions(name, &command)).unwrap_or_default();
+        self.propose(caller, user, stamp, command.restricted(Restrictions { no_growth, ..restrictions }));
     }
 
-    /// Returns the prefixes that a user may write; none if it was just removed.
-    fn writable_prefixes(&self, user: &str) -> BTreeSet<String> {
-        self.replica
-            .router
-            .users()
-            .borrow()
-            .get(user)
-            .map(|user| user.access.write.clone())
-            .unwrap_or_default()
+    /// Returns the rules for a user's leases. A user that was just removed may write no key.
+    fn lease_restrictions(&self, user: &str, command: &Command) -> Restrictions {
+        let access = self.replica.router.users().borrow().get(user).map(|user| user.access.clone());
+        let access = access.unwrap_or_default();
+        let shared = Restrictions { shares_leases: access.etcd_rules, ..Restrictions::default() };
+        match command.grants_lease() {
+            true => shared,
+            false => {
+                Restrictions { writable: Some(access.write), writable_ranges: access.writable, ..shared }
+            }
+        }
     }
 
     /// Checks that a request belongs to this shard. `home` returns the shard of its keys. The system shard accepts all

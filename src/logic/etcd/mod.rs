@@ -5,12 +5,14 @@
 //! * [`proto`]: the messages. [`json`]: their form in JSON. [`method`]: the calls. [`status`]: their errors.
 //! * [`framing`]: finds the messages in a stream of bytes, and refuses those above the limits.
 //! * [`authority`]: overwrites a header that h2 would refuse. [`auth`]: who the client is.
+//! * [`accounts`]: users and roles in etcd's forms.
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
 //! * [`watch`]: the watchers of a stream. [`transcode`]: converts long responses to JSON.
 //! * [`fuzz`]: the entry points of the fuzz targets.
 //!
 //! The translation has no replicated state. `net::etcd` serves the connections, and `actors::etcd` makes the requests.
 
+pub(crate) mod accounts;
 pub(crate) mod auth;
 pub(crate) mod authority;
 pub(crate) mod framing;

@@ -251,7 +251,49 @@ messages! {
 
     AuthenticateRequest { 1 name: String [string], 2 password: String [string] }
     AuthenticateResponse { 1 header: Option<ResponseHeader> [message, optional], 2 token: String [string] }
-    AuthStatusResponse { 1 header: Option<ResponseHeader> [message, optional], 2 enabled: bool [bool] }
+    AuthStatusResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+        2 enabled: bool [bool],
+        3 auth_revision as "authRevision": u64 [uint64],
+    }
+    UserAddOptions { 1 no_password: bool [bool] }
+    UserAddRequest {
+        1 name: String [string],
+        2 password: String [string],
+        3 options: Option<UserAddOptions> [message, optional],
+        4 hashed_password as "hashedPassword": String [string],
+    }
+    /// The request of `UserChangePassword`.
+    PasswordRequest {
+        1 name: String [string],
+        2 password: String [string],
+        3 hashed_password as "hashedPassword": String [string],
+    }
+    /// The request of `UserGet`, `UserDelete` and `RoleAdd`.
+    NameRequest { 1 name: String [string] }
+    /// The request of `RoleGet` and `RoleDelete`.
+    RoleRequest { 1 role: String [string] }
+    /// The request of `UserGrantRole`.
+    UserRoleRequest { 1 user: String [string], 2 role: String [string] }
+    RevokeRoleRequest { 1 name: String [string], 2 role: String [string] }
+    Permission {
+        1 kind as "permType": i32 [int32] of READ | WRITE | READWRITE,
+        2 key: Bytes [bytes = "bytes"],
+        3 range_end: Bytes [bytes = "bytes"],
+    }
+    GrantPermissionRequest { 1 name: String [string], 2 perm: Option<Permission> [message, optional] }
+    RevokePermissionRequest {
+        1 role: String [string],
+        2 key: Bytes [bytes = "bytes"],
+        3 range_end: Bytes [bytes = "bytes"],
+    }
+    /// The response of `UserGet` and `RoleList`.
+    RolesResponse { 1 header: Option<ResponseHeader> [message, optional], 2 roles: Vec<String> [string, repeated] }
+    UsersResponse { 1 header: Option<ResponseHeader> [message, optional], 2 users: Vec<String> [string, repeated] }
+    RoleGetResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+        2 perm: Vec<Permission> [message, repeated],
+    }
 
     /// Without a value, also the request of `Lock`.
     CampaignRequest {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced};
+use crate::access::{AccountChange, AccountError, Accounts, ROOT};
 use crate::features::REPLICAS;
 use crate::ids::NodeId;
 
@@ -34,6 +35,8 @@ pub struct Catalog {
     pub profiles: Vec<Profile>,
     /// The IDs of the last requests that have changed the configuration.
     pub requests: VecDeque<u64>,
+    /// Passwords and roles, and whether logins are on.
+    pub accounts: Accounts,
 }
 
 impl Catalog {
@@ -51,6 +54,8 @@ pub enum CatalogChange {
     Nothing,
     /// Changes a member.
     Member(MemberChange),
+    /// Changes a user or a role.
+    Account(AccountChange),
 }
 
 /// Why a [`CatalogChange`] is not possible.
@@ -63,6 +68,9 @@ pub enum CatalogError {
     /// See [`MemberError`].
     #[error(transparent)]
     Member(#[from] MemberError),
+    /// See [`AccountError`].
+    #[error(transparent)]
+    Account(#[from] AccountError),
 }
 
 impl From<String> for CatalogError {
@@ -92,6 +100,12 @@ impl Configuration {
         let mut next = Configuration { map, catalog: self.catalog.clone(), replaced };
         next.map.number = self.map.number;
         next.follow_map_change(change)?;
+        if let ClusterChange::RemoveUser { name } = change {
+            if name == ROOT && self.catalog.accounts.is_enabled {
+                return Err(AccountError::RootIsNeeded.into());
+            }
+            next.catalog.accounts.users.remove(name);
+        }
         Ok(self.succeed_with(next))
     }
 
@@ -115,6 +129,10 @@ impl Configuration {
                 return Err(CatalogError::Invalid(text.to_owned()));
             }
             CatalogChange::Member(change) => next.change_member(change, down)?,
+            CatalogChange::Account(change) => {
+                next.catalog.accounts.choose_salt(&self.map);
+                next.catalog.accounts.apply(&mut next.map.users, change)?;
+            }
         }
         if request != 0 && next != *self {
             let requests = &mut next.catalog.requests;

@@ -327,7 +327,11 @@ impl Machine {
     /// Checks that the user of the current entry may use a lease, if it exists.
     fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
         let Some(user) = self.user.as_ref().filter(|user| !user.is_empty()) else { return Ok(()) };
-        match self.leases.table().get(&lease).map(|found| &found.owner) {
+        let owner = self.leases.table().get(&lease).map(|found| {
+            let is_shared = self.restrictions.shares_leases && found.window == 0;
+            found.owner.as_ref().filter(|owner| !(is_shared && owner.is_empty()))
+        });
+        match owner {
             _ if mutant!(IgnoresOwners) => Ok(()),
             Some(Some(owner)) if owner != user => Err(KvError::NotOwner { user: user.clone(), lease }),
             // A revocation deletes the keys, a renewal keeps them, and a foreign key would keep their writer from both.
@@ -465,7 +469,7 @@ impl Machine {
         };
         let window = window.min(caps::SESSION_WINDOW);
         let mut granted = Lease::new(ttl_ms, window, self.time_ms);
-        granted.owner = self.user.clone();
+        granted.owner = self.user.clone().filter(|_| window > 0 || !self.restrictions.shares_leases);
         self.leases.add(lease, granted);
         Ok(OpResult::Lease { lease, ttl_ms, window })
     }

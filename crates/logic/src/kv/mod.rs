@@ -46,7 +46,7 @@
 //!
 //! In the code, `mutant!(...)` is a bug that a test can enable. It is `false` in normal builds.
 
-mod blob;
+pub(crate) mod blob;
 mod changes;
 mod execute;
 mod history;

@@ -713,7 +713,8 @@ impl Command {
             Command::Load { step, .. } => step.payload(),
             Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,
             Command::Restricted { command, restrictions } => {
-                command.payload() + restrictions.writable.iter().flatten().map(String::len).sum::<usize>()
+                let prefixes: usize = restrictions.writable.iter().flatten().map(String::len).sum();
+                command.payload() + prefixes + restrictions.writable_ranges.bytes()
             }
         }
     }

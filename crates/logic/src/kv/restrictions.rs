@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::limits::{Limit, STORE_SIZE, at_most};
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Lifetime, Range};
-use crate::access::begins_with_any;
+use crate::access::{KeyRanges, begins_with_any};
 
 /// What a command may not do.
 #[doc(hidden)]
@@ -22,6 +22,13 @@ pub struct Restrictions {
     pub writable: Option<BTreeSet<String>>,
     /// Whether the command fails if it makes the records larger, because the store is full.
     pub no_growth: bool,
+    /// The keys that the user may write in addition to those of `writable`.
+    #[serde(default)]
+    pub writable_ranges: KeyRanges,
+    /// Whether the user shares leases as in etcd: those that it grants have no owner, and those of administrators count
+    /// as having none. Sessions always have an owner.
+    #[serde(default)]
+    pub shares_leases: bool,
 }
 
 impl Command {
@@ -40,6 +47,12 @@ impl Command {
             Command::Restricted { command, restrictions } => (*command, restrictions),
             command => (command, Restrictions::default()),
         }
+    }
+
+    /// Whether the command grants a lease that is not a session.
+    #[doc(hidden)]
+    pub fn grants_lease(&self) -> bool {
+        matches!(self, Command::Grant { window: 0, .. } | Command::GrantWithId { .. })
     }
 
     /// Whether the command renews or revokes a lease, or gives it a key.
@@ -64,7 +77,11 @@ impl Machine {
                 Some(prefix) if prefix.is_empty() => break,
                 Some(prefix) => Range::prefix(prefix.as_str()).end.into(),
                 None if begins_with_any(key, writable) => [key, &[0]].concat(),
-                None => return false,
+                None => match self.restrictions.writable_ranges.end_after(key) {
+                    Some(end) if end.is_empty() => break,
+                    Some(end) => end.to_vec(),
+                    None => return false,
+                },
             };
         }
         true

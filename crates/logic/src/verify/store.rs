@@ -148,7 +148,8 @@ impl StoreModel {
     }
 
     fn grant(&mut self, lease: LeaseId, ttl_ms: u64, window: u32) -> OpResult {
-        let (owner, deadline_ms) = (self.user.clone(), self.model.now_ms + ttl_ms);
+        let owner = if self.restrictions.shares_leases && window == 0 { None } else { self.user.clone() };
+        let deadline_ms = self.model.now_ms + ttl_ms;
         let granted = Lease { owner, ttl_ms, deadline_ms, window, acked_below: 1, replies: BTreeMap::new() };
         self.leases.insert(lease, granted);
         self.model.leases.insert(lease);
@@ -251,10 +252,15 @@ impl StoreModel {
     }
 
     fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
-        match (self.user.as_deref(), self.leases.get(&lease).and_then(|lease| lease.owner.as_deref())) {
+        let owner = match self.leases.get(&lease).map(|lease| (lease.owner.as_deref(), lease.window)) {
+            Some((Some(""), 0)) if self.restrictions.shares_leases => None,
+            found => found.and_then(|(owner, _)| owner),
+        };
+        match (self.user.as_deref(), owner) {
             (None | Some(""), _) => Ok(()),
             (Some(user), None) => {
-                let mut keys = self.model.records.values().filter(|it| it.lifetime == Lifetime::Lease(lease));
+                let leased = self.model.records.values().filter(|it| it.lifetime == Lifetime::Lease(lease));
+                let mut keys = leased.filter(|it| !self.restrictions.writable_ranges.contains(&it.key));
                 match &self.restrictions.writable {
                     Some(writable) if keys.any(|record| !begins_with_any(&record.key, writable)) => {
                         Err(KvError::NotWriter { user: user.to_owned(), lease })

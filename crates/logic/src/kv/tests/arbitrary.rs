@@ -136,8 +136,17 @@ fn renewals() -> impl Strategy<Value = Command> {
 fn restrictions() -> impl Strategy<Value = Restrictions> {
     let prefixes =
         proptest::collection::btree_set(proptest::sample::select(KEYS).prop_map(String::from), 0..3);
-    (proptest::option::of(prefixes), any::<bool>())
-        .prop_map(|(writable, no_growth)| Restrictions { writable, no_growth })
+    let bound = || proptest::sample::select(KEYS).prop_map(bytes::Bytes::from);
+    let range = (bound(), bound()).prop_map(|(start, end)| crate::access::KeyRange(start, end));
+    let ranges = proptest::collection::vec(range, 0..3).prop_map(crate::access::KeyRanges::from);
+    (proptest::option::of(prefixes), any::<bool>(), ranges, any::<bool>()).prop_map(
+        |(writable, no_growth, writable_ranges, shares_leases)| Restrictions {
+            writable,
+            no_growth,
+            writable_ranges,
+            shares_leases,
+        },
+    )
 }
 
 /// A step of one of two loads.

@@ -5,11 +5,11 @@ use crate::kv::limits::caps;
 
 fn as_writer_of(prefixes: &[&str], command: Command) -> Command {
     let writable = Some(prefixes.iter().map(ToString::to_string).collect());
-    command.restricted(Restrictions { writable, no_growth: false })
+    command.restricted(Restrictions { writable, ..Restrictions::default() })
 }
 
 fn without_growth(command: Command) -> Command {
-    command.restricted(Restrictions { writable: None, no_growth: true })
+    command.restricted(Restrictions { no_growth: true, ..Restrictions::default() })
 }
 
 #[test]
