@@ -167,14 +167,14 @@ fn authority(dir: &Path) -> Result<(String, Issuer<'static, KeyPair>), Failure> 
     Ok((certificate, Issuer::new(params, key)))
 }
 
-fn valid_for(params: &mut CertificateParams, days: u64) {
+pub(super) fn valid_for(params: &mut CertificateParams, days: u64) {
     let now = date_time_ymd(1970, 1, 1) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     params.not_before = now - MAX_CLOCK_SKEW;
     params.not_after = now + Duration::from_secs(days * 86_400);
 }
 
 /// Replaces a file atomically, so that nodes never read a part of it.
-fn write(path: &Path, text: &str, secret: bool) -> Result<(), Failure> {
+pub(super) fn write(path: &Path, text: &str, secret: bool) -> Result<(), Failure> {
     let new = path.with_extension("new");
     let write = || {
         let _ = fs::remove_file(&new);
@@ -198,7 +198,7 @@ fn unusable(path: &Path, error: &dyn std::fmt::Display) -> Failure {
     ))
 }
 
-fn failed(error: rcgen::Error) -> Failure {
+pub(super) fn failed(error: rcgen::Error) -> Failure {
     Failure::internal(format!("cannot create a certificate: {error}"))
 }
 

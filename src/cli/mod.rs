@@ -3,7 +3,7 @@
 //! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
 //!   lease; `lock.rs`: lock; `watch.rs`: watch. `entries.rs` divides the input of batch and verify.
 //! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim.
-//! * `mr/`: mr and hadoop.
+//! * `mr/`: mr and hadoop. `etcd/`: etcd.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`: user; `backup.rs`: backup, restore, check;
 //!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import.
@@ -33,6 +33,7 @@ mod cluster;
 mod compact;
 mod config;
 mod entries;
+mod etcd;
 mod generate;
 mod group;
 mod import;
@@ -132,6 +133,7 @@ struct Cli {
 enum Command {
     Up(up::Args),
     Node(node::Args),
+    Etcd(etcd::Args),
     Group(group::Args),
     Shard(shard::Args),
     Get(kv::GetArgs),
@@ -193,7 +195,7 @@ fn parse(
     program: OsString,
     words: impl Iterator<Item = OsString>,
 ) -> Result<(Cli, Translation), clap::Error> {
-    let translation = commands::translate(mr::hadoop::complete(&program, words));
+    let translation = commands::translate(mr::hadoop::complete(&program, etcd::complete(&program, words)));
     let matches = definition().try_get_matches_from(std::iter::once(&program).chain(&translation.words))?;
     Ok((Cli::from_arg_matches(&matches)?, translation))
 }
@@ -291,6 +293,7 @@ impl Command {
         match self {
             Self::Up(args) => args.run(),
             Self::Node(args) => args.run(),
+            Self::Etcd(args) => args.run(),
             Self::Group(args) => args.run(),
             Self::Shard(args) => args.run(),
             Self::Get(args) => args.run(),
@@ -323,7 +326,7 @@ impl Command {
     /// Whether the command runs until it is stopped. Such a process must not block on its output.
     fn serves(&self) -> bool {
         match self {
-            Self::Up(_) => true,
+            Self::Up(_) | Self::Etcd(_) => true,
             Self::Node(args) => args.serves(),
             Self::Mr(args) => args.serves(),
             _ => false,

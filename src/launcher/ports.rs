@@ -17,7 +17,7 @@ pub fn check(config: &Config) -> Result<(), Failure> {
     let mut open: BTreeMap<String, (NodeId, TcpListener)> = BTreeMap::new();
     let mut problems = Vec::new();
     let nodes = config.cluster.nodes.iter().map(|node| node.id);
-    let addresses = |id| config.addresses(id).chain(config.etcd_ports(id).map(|port| port.address));
+    let addresses = |id| config.addresses(id).chain(config.etcd_addresses(id));
     for (id, address) in nodes.flat_map(|id| addresses(id).map(move |address| (id, address))) {
         let error = match TcpListener::bind(&address) {
             Ok(listener) => {

@@ -29,6 +29,17 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The first bytes that a TLS server sends to a client that does not use TLS.
 const TLS_ALERT: [u8; 2] = [0x15, 3];
 
+/// The first bytes of the requests with which members of etcd call each other, and those of their responses.
+const OF_ETCD: [&[u8]; 7] = [
+    b"GET /raft/",
+    b"POST /raft",
+    b"GET /version",
+    b"GET /members",
+    b"GET /downgrade/",
+    b"POST /leases",
+    b"HTTP/1",
+];
+
 /// Why a connection could not be opened.
 #[derive(Debug, Error)]
 pub enum OpenError {
@@ -84,7 +95,9 @@ impl OpenError {
             _ => None,
         };
         let frame = if let OpenError::Codec(error) = self { Some(discriminant(error)) } else { None };
-        (discriminant(self), refusal, frame)
+        let is_foreign =
+            matches!(self, OpenError::Broken(error) if error.kind() == io::ErrorKind::Unsupported);
+        (discriminant(self), refusal, frame, is_foreign)
     }
 
     /// Returns whether the certificates or the token of a client do not fit the node, so that retrying does not help.
@@ -153,6 +166,11 @@ pub async fn dial(
         Ok((peer, welcome)) => Ok((Connection::new(stream, peer, buffer, settings), welcome)),
         Err(error) => {
             send_refusal(&mut stream, &error).await;
+            if let OpenError::TimedOut { .. } = error {
+                // A server of HTTP waits for the end of a line, and answers only now that the stream has ended.
+                let _ = timeout(GOODBYE_TIMEOUT, stream.reader.read_buf(&mut buffer)).await;
+                refuse_etcd(&buffer)?;
+            }
             Err(error)
         }
     }
@@ -247,6 +265,7 @@ async fn first_frame(stream: &mut Stream, buffer: &mut BytesMut, limit: usize) -
         if buffer.starts_with(&TLS_ALERT) {
             return Err(OpenError::NeedsTls);
         }
+        refuse_etcd(buffer)?;
         if let Some(packet) = codec.decode(buffer)? {
             return Ok(packet);
         }
@@ -255,6 +274,16 @@ async fn first_frame(stream: &mut Stream, buffer: &mut BytesMut, limit: usize) -
             return Err(OpenError::Broken(io::ErrorKind::UnexpectedEof.into()));
         }
     }
+}
+
+/// Fails if the first bytes of a connection may come from a member of etcd.
+fn refuse_etcd(first: &[u8]) -> Result<(), OpenError> {
+    if !OF_ETCD.iter().any(|start| first.starts_with(start)) {
+        return Ok(());
+    }
+    let text = "the other side speaks HTTP: is this the right port? If it is a member of etcd, it cannot form a \
+                cluster with Quorate: stop all members, swap the program on each, and then start them";
+    Err(OpenError::Broken(io::Error::new(io::ErrorKind::Unsupported, text)))
 }
 
 async fn send(stream: &mut Stream, packet: &Packet) -> Result<(), OpenError> {

@@ -3,15 +3,17 @@
 //! A cluster has one certificate authority (CA), which signs the certificates of its nodes. All node certificates are
 //! valid for the same name, [`NODE_NAME`]. So they do not depend on host names and addresses, and a certificate that
 //! the CA signed for another purpose does not identify a node. Nodes also present their certificate when they dial;
-//! clients need none.
+//! clients need none. The certificates of etcd follow other rules (`peer`, `rules`).
 //!
 //! To renew certificates, replace the files: they are reloaded at run time. A certificate that other nodes would reject
 //! does not replace the one in use (`chain`).
 
 mod chain;
+mod peer;
 mod pem;
 mod port;
 mod problems;
+mod rules;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,9 +37,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::chain::{Verifiers, is_of_node};
+pub(crate) use self::peer::PeerFiles;
 pub(crate) use self::pem::{is_encrypted, read_pem};
 pub(crate) use self::port::{PortFiles, PortTls, port_client};
 pub(crate) use self::problems::explain_handshake;
+use self::rules::Filter;
+pub(crate) use self::rules::{TlsRules, cipher_suites};
 use super::log_limiter::LogLimiter;
 use super::transport::{Acceptor, BoxFuture, Incoming, Security, Stream, Transport};
 
@@ -90,6 +95,11 @@ impl TlsTransport {
         TlsTransport::open(inner, Source::Client(authority.to_owned()))
     }
 
+    /// Creates the transport of a node with the certificates of a member of etcd.
+    pub(crate) fn peer(inner: Arc<dyn Transport>, files: PeerFiles) -> Result<Arc<dyn Transport>, TlsError> {
+        TlsTransport::open(inner, Source::Peer(Box::new(files)))
+    }
+
     fn open(inner: Arc<dyn Transport>, source: Source) -> Result<Arc<dyn Transport>, TlsError> {
         Ok(Arc::new(TlsTransport { inner, certificates: Arc::new(Certificates::open(source)?) }))
     }
@@ -97,16 +107,22 @@ impl TlsTransport {
 
 impl Transport for TlsTransport {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.dial_via(address, address)
+    }
+
+    fn dial_via<'a>(&'a self, address: &'a str, via: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            let Stream { reader, writer, remote, .. } = self.inner.dial(address).await?;
-            let connector = TlsConnector::from(self.certificates.newest().await.client.clone());
-            let tls = connector.connect(node_name(), join(reader, writer)).await.map_err(explain)?;
-            if !tls.get_ref().1.peer_certificates().and_then(<[_]>::first).is_some_and(is_of_node) {
-                return Err(explain(io::Error::other(rustls::Error::from(
-                    CertificateError::NotValidForName,
-                ))));
+            let Stream { reader, writer, remote, .. } = self.inner.dial(via).await?;
+            let (source, loaded) = (&self.certificates.source, self.certificates.newest().await);
+            let name = if let Source::Peer(_) = source { peer::server_name(address)? } else { node_name() };
+            let tls = TlsConnector::from(loaded.client.clone()).connect(name, join(reader, writer)).await;
+            let tls = tls.map_err(|error| source.explain(error))?;
+            match loaded.nodes.identify(tls.get_ref().1.peer_certificates())? {
+                Security::Client => {
+                    Err(explain(io::Error::other(rustls::Error::from(CertificateError::NotValidForName))))
+                }
+                security => Ok(stream(tls, remote, security)),
             }
-            Ok(stream(tls, remote, Security::Node))
         })
     }
 
@@ -145,15 +161,16 @@ impl Acceptor for TlsListener {
             };
             let certificates = self.certificates.clone();
             let open = async move {
-                let server = certificates.newest().await.server.clone().ok_or_else(|| {
+                let loaded = certificates.newest().await;
+                let server = loaded.server.clone().ok_or_else(|| {
                     io::Error::other("a transport without a node certificate cannot accept connections")
                 })?;
                 let Stream { reader, writer, remote, .. } = inner.await?;
-                let tls = TlsAcceptor::from(server).accept(join(reader, writer)).await.map_err(explain)?;
+                let tls = TlsAcceptor::from(server).accept(join(reader, writer)).await;
+                let tls = tls.map_err(|error| certificates.source.explain(error))?;
                 certificates.has_accepted.store(true, Ordering::Relaxed);
-                let chain = tls.get_ref().1.peer_certificates();
-                let is_node = chain.and_then(<[_]>::first).is_some_and(is_of_node);
-                Ok(stream(tls, remote, if is_node { Security::Node } else { Security::Client }))
+                let security = loaded.nodes.identify(tls.get_ref().1.peer_certificates())?;
+                Ok(stream(tls, remote, security))
             };
             Ok(Incoming { remote, stream: Box::pin(open) })
         })
@@ -175,6 +192,44 @@ enum Source {
     Node(PathBuf),
     /// The file with the CA certificate.
     Client(PathBuf),
+    /// The files of a member of etcd.
+    Peer(Box<PeerFiles>),
+}
+
+impl Source {
+    /// Like [`explain`], with the remedies for these files.
+    fn explain(&self, error: io::Error) -> io::Error {
+        let Source::Peer(_) = self else { return explain(error) };
+        let (kind, text) = (error.kind(), explain_handshake(&error, peer::AUTHORITY));
+        if is_mismatch(&explain(error)) {
+            io::Error::new(kind, Mismatch(text))
+        } else {
+            io::Error::new(kind, text)
+        }
+    }
+}
+
+/// Which of the certificates that the authority has signed belong to nodes.
+#[derive(PartialEq)]
+enum Nodes {
+    /// Those for [`NODE_NAME`]. Others may connect as clients.
+    Named,
+    /// Those that pass the filter. Others may not connect.
+    Filtered(Filter),
+    /// There is no authority, so the other side is as unknown as without TLS.
+    Unverified,
+}
+
+impl Nodes {
+    fn identify(&self, chain: Option<&[CertificateDer<'_>]>) -> io::Result<Security> {
+        let chain = chain.unwrap_or_default();
+        match self {
+            Nodes::Named if chain.first().is_some_and(is_of_node) => Ok(Security::Node),
+            Nodes::Named => Ok(Security::Client),
+            Nodes::Filtered(filter) => filter.admit(chain).map(|()| Security::Node),
+            Nodes::Unverified => Ok(Security::Plain),
+        }
+    }
 }
 
 /// The TLS configuration made from the files.
@@ -188,6 +243,7 @@ struct Loaded {
     expires_s: Option<u64>,
     /// `None` for a client.
     own: Option<Own>,
+    nodes: Nodes,
 }
 
 /// The certificate of a node, and the authorities that it trusts.
@@ -269,16 +325,17 @@ impl Certificates {
 
     fn try_reload(&self) -> Result<(), TlsError> {
         let (loaded, current) = (load(&self.source)?, self.current());
-        if loaded.files == current.files {
+        if loaded.files == current.files && loaded.nodes == current.nodes {
             return Ok(());
         }
         if let (Some(new), Some(old)) = (&loaded.own, &current.own) {
             new.check()?;
             let is_relied_on = self.has_accepted.load(Ordering::Relaxed) && old.check().is_ok();
-            if is_relied_on && new.verifiers.expiry(&old.chain).is_err() {
+            if is_relied_on && new.verifiers.expiry(&old.chain).is_err() && loaded.nodes == current.nodes {
+                let file = if let Source::Peer(_) = self.source { peer::AUTHORITY } else { CA_FILE };
                 let problem = format!(
                     "all files are from another authority, which nodes and clients may not trust; to change the \
-                     authority, keep the old one in {CA_FILE} until all nodes have the new certificate"
+                     authority, keep the old one in {file} until all nodes have the new certificate"
                 );
                 return Err(unusable(&new.path, &problem));
             }
@@ -291,22 +348,19 @@ impl Certificates {
     fn warn_of_expiry(&self) {
         let expires = self.current().expires_s.map(Duration::from_secs);
         let Some(left) = expires.map(|at| at.saturating_sub(now())) else { return };
+        let how = if let Source::Peer(_) = self.source { "" } else { " with `quorate cert`" };
         if left.is_zero() {
             if let Some(repeats) = self.log.admit("certificate expired") {
                 tracing::error!(
                     repeats,
-                    "this node's certificate has expired, so connections fail; renew it with `quorate cert`"
+                    "this node's certificate has expired, so connections fail; renew it{how}"
                 );
             }
         } else if left < EXPIRES_SOON
             && let Some(repeats) = self.log.admit("certificate expires soon")
         {
             let days = left.as_secs() / 86_400;
-            tracing::warn!(
-                days,
-                repeats,
-                "this node's certificate expires soon; renew it with `quorate cert`"
-            );
+            tracing::warn!(days, repeats, "this node's certificate expires soon; renew it{how}");
         }
     }
 }
@@ -318,6 +372,7 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
             (directory.join(CA_FILE), Some(own))
         }
         Source::Client(authority) => (authority.clone(), None),
+        Source::Peer(files) => return peer::load(files),
     };
     let mut files = vec![read(&authority)?];
     let mut roots = RootCertStore::empty();
@@ -332,7 +387,7 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
         .with_root_certificates(roots.clone());
     let Some((certificate_path, key_path)) = own else {
         let client = without_resumption(client.with_no_client_auth());
-        return Ok(Loaded { files, client, server: None, expires_s: None, own: None });
+        return Ok(Loaded { files, client, server: None, expires_s: None, own: None, nodes: Nodes::Named });
     };
     files.extend([read(&certificate_path)?, read(&key_path)?]);
     let chain = certificates(&certificate_path, &files[1])?;
@@ -366,6 +421,7 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
         server: Some(Arc::new(server)),
         expires_s: Some(expires_s),
         own: Some(Own { path: certificate_path, chain, verifiers }),
+        nodes: Nodes::Named,
     })
 }
 

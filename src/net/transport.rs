@@ -37,6 +37,12 @@ pub trait Transport: Send + Sync {
     /// When the address is invalid or cannot be reached.
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
 
+    /// Opens a connection to `via`, where the server of `address` listens.
+    #[doc(hidden)]
+    fn dial_via<'a>(&'a self, _address: &'a str, via: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.dial(via)
+    }
+
     /// Listens on `address`. The operating system chooses the port if it is 0.
     ///
     /// # Errors

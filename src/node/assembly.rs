@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 
-use self::handover::hand_over;
+use self::handover::{hand_over, wait_for_leaders};
 use self::server::{Server, probe, reason_to_stop};
 use self::shard::Shard;
 use self::shared::Shared;
@@ -99,7 +99,7 @@ impl Node {
     /// # Panics
     /// Outside of a `LocalSet`.
     pub async fn start(config: &Config, id: NodeId, transport: Arc<dyn Transport>) -> Result<Node, Failure> {
-        let secured = security::node_transport(transport.clone(), &config.security)?;
+        let secured = security::peer_transport(transport.clone(), config)?;
         Node::start_in(&OperatingSystem::new(transport).secured(secured), config, id).await
     }
 
@@ -133,7 +133,7 @@ impl Node {
             return Err(Failure::usage(format!("the cluster {:?} has no node {}", config.cluster.id, id.0)));
         };
         etcd::check(&config, id)?;
-        for address in config.addresses(id).chain(config.etcd_ports(id).map(|port| port.address)) {
+        for address in config.addresses(id).chain(config.etcd_addresses(id)) {
             probe(&*environment.transport(), &address).await?;
         }
         let resources = environment.resources(&config, id);
@@ -225,6 +225,11 @@ impl Node {
     /// The faults that are injected into its links to other nodes. Links to nodes that join later are added.
     pub fn link_faults(&self) -> PeerLinkFaults {
         self.shared.link_faults.clone()
+    }
+
+    /// Waits until the cluster exists, and each replica of this node knows a leader.
+    pub(crate) fn has_leaders(&self) -> impl Future<Output = ()> + use<> {
+        wait_for_leaders(self.shards.clone(), self.shared.router.clone())
     }
 
     /// Waits until the node fails: because of its disk, or because its actors failed too often.
@@ -324,18 +329,21 @@ async fn assemble(
             root = root.child(worker.unlimited_restarts());
         }
     }
-    let server = Server {
-        address: config.listen_address(shared.node).unwrap_or_else(|| shared.address.clone()),
-        listening: Arc::new(|_| {}),
-        transport: shared.transport.clone(),
-        net: settings::net(config),
-        router: shared.router.clone(),
-        failures: shared.fatal_errors.clone(),
-        policy,
-    };
-    root = root
-        .child(links)
-        .child(server.supervisor_on(shared.threads.connections.clone(), shared.sizing.connections.clone()));
+    root = root.child(links);
+    let first = config.listen_address(shared.node).unwrap_or_else(|| shared.address.clone());
+    for (number, address) in (1..).zip([first].into_iter().chain(config.further_addresses(shared.node))) {
+        let server = Server {
+            address,
+            listening: Arc::new(|_| {}),
+            transport: shared.transport.clone(),
+            net: settings::net(config),
+            router: shared.router.clone(),
+            failures: shared.fatal_errors.clone(),
+            policy: policy.clone(),
+        };
+        let (places, slots) = (shared.threads.connections.clone(), shared.sizing.connections.clone());
+        root = root.child(server.supervisor_on(number, places, slots));
+    }
     if let Some(address) = config.http_address(shared.node) {
         // A failure of the HTTP server must not stop the store.
         root = root.child(http::supervisor(shared, address).unlimited_restarts());

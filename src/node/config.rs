@@ -25,13 +25,16 @@ use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use problems::{ConfigProblem, ConfigProblems};
-pub(crate) use rules::{check_address, check_level, check_listening};
+pub(crate) use rules::{check_address, check_level, check_listening, range_of};
+pub(crate) use text::distance;
 
 use super::text_input;
 use crate::logic::cluster::{Catalog, Description, Groups, Profile, founding_groups};
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::raft;
+use crate::net::etcd::Entrance;
+use crate::net::tls::{PeerFiles, TlsRules};
 
 /// The built-in configuration: three nodes on this machine. `quorate up` uses it without `--config`.
 pub const LOCAL_TOML: &str = include_str!("../../config/local.toml");
@@ -126,12 +129,17 @@ pub struct MemberConfig {
     /// Whether the node joins only a cluster that expects it.
     #[serde(skip)]
     pub(crate) was_added: bool,
+    /// The certificates of etcd, instead of `security.certificates`.
+    #[serde(skip)]
+    pub(crate) tls: Option<PeerFiles>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListenConfig {
     pub address: String,
+    #[serde(default)]
+    pub further_addresses: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -161,6 +169,10 @@ pub struct HttpConfig {
 pub struct EtcdConfig {
     pub address: String,
     #[serde(default)]
+    pub listen_urls: Vec<String>,
+    #[serde(default)]
+    pub metrics_urls: Vec<String>,
+    #[serde(default)]
     pub client_url: String,
     pub name: String,
     pub ports: Vec<EtcdPortConfig>,
@@ -171,6 +183,15 @@ pub struct EtcdConfig {
     pub max_request_bytes: u64,
     pub max_operations: u32,
     pub progress_interval_ms: u64,
+    #[serde(default)]
+    pub keep_history_ms: u64,
+    #[serde(default)]
+    pub keep_revisions: u64,
+    #[serde(skip)]
+    pub(crate) tls_rules: TlsRules,
+    /// Whether the certificate of a client says nothing about its user.
+    #[serde(skip)]
+    pub(crate) ignores_common_names: bool,
     /// Whether node 1 has etcd's own port, whatever `address` says.
     #[serde(skip)]
     has_usual_ports: bool,
@@ -403,8 +424,30 @@ impl Config {
     /// Returns the address at which a node serves etcd's API, or `None` if it does not.
     pub(crate) fn etcd_address(&self, id: NodeId) -> Option<String> {
         let id = if self.etcd.has_usual_ports && id == NodeId(1) { String::new() } else { id.0.to_string() };
-        let address = &self.etcd.address;
+        let address = self.etcd.listen_urls.first().map_or(&*self.etcd.address, |url| without_scheme(url));
         (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id))
+    }
+
+    /// Returns the addresses of an etcd port, each with what it serves.
+    pub(crate) fn entrances(&self, id: NodeId, port: &EtcdPortConfig) -> Vec<(String, Entrance)> {
+        let of_url = |url: &String, is_for_monitoring| {
+            let address = without_scheme(url).replace(ID_PLACEHOLDER, &id.0.to_string());
+            (address, Entrance { has_tls: url.starts_with("https:"), is_for_monitoring })
+        };
+        let is_first = !self.etcd.ports.iter().any(|further| further.name == port.name);
+        let mut all: Vec<_> =
+            self.etcd.listen_urls.iter().filter(|_| is_first).map(|url| of_url(url, false)).collect();
+        if all.is_empty() {
+            let has_tls = !self.etcd.certificate.as_os_str().is_empty();
+            all.push((port.address.clone(), Entrance { has_tls, is_for_monitoring: false }));
+        }
+        all.extend(self.etcd.metrics_urls.iter().filter(|_| is_first).map(|url| of_url(url, true)));
+        all
+    }
+
+    /// Returns the addresses of all etcd ports of a node.
+    pub(crate) fn etcd_addresses(&self, id: NodeId) -> impl Iterator<Item = String> {
+        self.etcd_ports(id).flat_map(move |port| self.entrances(id, &port)).map(|(address, _)| address)
     }
 
     /// Returns all ports at which a node serves etcd's API, beginning with that of `etcd.address`.
@@ -422,7 +465,7 @@ impl Config {
 
     /// Unless `etcd.address` is set, serves etcd's API on the ports of its local clusters: 2379, 22379, 32379.
     pub(crate) fn enable_etcd(&mut self) {
-        if self.etcd.address.is_empty() {
+        if self.etcd_address(NodeId(1)).is_none() {
             self.etcd.address = format!("127.0.0.1:{ID_PLACEHOLDER}2379");
             self.etcd.has_usual_ports = true;
         }
@@ -434,11 +477,23 @@ impl Config {
         (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id.0.to_string()))
     }
 
+    /// Returns the addresses on which a node also listens for nodes and native clients.
+    pub(crate) fn further_addresses(&self, id: NodeId) -> impl Iterator<Item = String> {
+        self.listen
+            .further_addresses
+            .iter()
+            .map(move |address| address.replace(ID_PLACEHOLDER, &id.0.to_string()))
+    }
+
     /// Returns the addresses on which a node listens, as far as they are known.
     pub fn addresses(&self, id: NodeId) -> impl Iterator<Item = String> {
         let own = self.cluster_node(id).map_or(&self.node.address, |node| &node.address);
         let known = (!own.is_empty()).then(|| own.clone());
-        self.listen_address(id).or(known).into_iter().chain(self.http_address(id))
+        self.listen_address(id)
+            .or(known)
+            .into_iter()
+            .chain(self.further_addresses(id))
+            .chain(self.http_address(id))
     }
 
     /// Moves the data directories of all nodes to `root/node-1`, `root/node-2`, and so on.
@@ -448,6 +503,10 @@ impl Config {
             node.data_dir = None;
         }
     }
+}
+
+fn without_scheme(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, address)| address)
 }
 
 #[cfg(test)]

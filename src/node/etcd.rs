@@ -7,9 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_supervision::{ActorSlot, Child, Place, Strategy, Tree, TreeRef};
+use actix_supervision::{ActorSlot, Child, FutureActor, Place, Strategy, Tree, TreeRef};
 
 use self::clerks::UserClerks;
+use super::assembly::server::server_name;
 use super::assembly::shared::{LocalReplica, Shared};
 use super::config::{Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, ID_PLACEHOLDER, settings};
 use super::exit::Failure;
@@ -19,6 +20,7 @@ use crate::actors::common::listener::{LISTENER, Serve, bind, server_on};
 use crate::actors::etcd::{Feed, Gateway, GatewaySpec, Monitor};
 use crate::actors::shard::watch_server::WatchServer;
 use crate::logic::etcd::auth::Policy;
+use crate::logic::etcd::compaction::Retention;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
@@ -52,7 +54,17 @@ pub(crate) fn check(config: &Config, id: NodeId) -> Result<(), Failure> {
 /// Checks the addresses and shards of the ports, which no option and no file can correct.
 pub(crate) fn check_layout(config: &Config, id: NodeId) -> Result<(), Failure> {
     let ports: Vec<EtcdPortConfig> = config.etcd_ports(id).collect();
-    ports.iter().try_for_each(|port| check_port(config, id, port))?;
+    ports.iter().try_for_each(|port| check_port(config, port))?;
+    let mut taken: Vec<String> = config.addresses(id).collect();
+    for address in config.etcd_addresses(id).filter(|address| !address.ends_with(":0")) {
+        if taken.contains(&address) {
+            return Err(Failure::usage(format!(
+                "{id} cannot serve etcd's API on {address}, which is the address of another of its ports; choose a \
+                 free one"
+            )));
+        }
+        taken.push(address);
+    }
     check_shards(config, &ports)
 }
 
@@ -90,18 +102,12 @@ fn check_shards(config: &Config, ports: &[EtcdPortConfig]) -> Result<(), Failure
     Ok(())
 }
 
-fn check_port(config: &Config, id: NodeId, port: &EtcdPortConfig) -> Result<(), Failure> {
+fn check_port(config: &Config, port: &EtcdPortConfig) -> Result<(), Failure> {
     if config.cluster.shards > 1 && port.name.is_empty() {
         return Err(Failure::usage(format!(
             "the cluster has {} shards, but clients of etcd need one revision for all their keys; set etcd.name, which \
              keeps the keys of the port in one shard",
             config.cluster.shards
-        )));
-    }
-    if !port.address.ends_with(":0") && config.addresses(id).any(|other| other == port.address) {
-        return Err(Failure::usage(format!(
-            "{id} cannot serve etcd's API on {}, which is the address of another of its ports; choose a free one",
-            port.address
         )));
     }
     Ok(())
@@ -110,9 +116,11 @@ fn check_port(config: &Config, id: NodeId, port: &EtcdPortConfig) -> Result<(), 
 fn check_exposure(config: &Config, id: NodeId) -> Result<(), Failure> {
     let etcd = &config.etcd;
     let knows_clients = is_set(&etcd.client_authority) || is_set(&config.security.certificates);
-    let is_allowed = (is_set(&etcd.certificate) && knows_clients) || config.security.insecure;
-    let mut addresses = config.etcd_ports(id).map(|port| port.address);
-    let Some(address) = addresses.find(|address| !is_allowed && !is_loopback(address)) else { return Ok(()) };
+    let exposed =
+        config.etcd_ports(id).flat_map(|port| config.entrances(id, &port)).find(|(address, entrance)| {
+            !(entrance.has_tls && knows_clients || entrance.is_for_monitoring || is_loopback(address))
+        });
+    let Some((address, _)) = exposed.filter(|_| !config.security.insecure) else { return Ok(()) };
     Err(Failure::usage(format!(
         "refusing to serve etcd's API on {address} without TLS and authentication: any machine that can reach it could \
          read and change all data. Set etcd.certificate, etcd.key and etcd.client_authority, or set \
@@ -120,16 +128,24 @@ fn check_exposure(config: &Config, id: NodeId) -> Result<(), Failure> {
     )))
 }
 
+/// Checks that the certificates of the ports can be used.
+pub(crate) fn check_certificates(config: &Config) -> Result<(), Failure> {
+    open_tls(&config.etcd).map(drop)
+}
+
 fn open_tls(etcd: &EtcdConfig) -> Result<Option<Arc<PortTls>>, Failure> {
-    let EtcdConfig { certificate, key, client_authority, .. } = etcd.clone();
+    let EtcdConfig { certificate, key, client_authority, tls_rules: rules, ignores_common_names, .. } =
+        etcd.clone();
     let client_authority = is_set(&client_authority).then_some(client_authority);
-    let tls = is_set(&certificate).then(|| PortTls::open(PortFiles { certificate, key, client_authority }));
+    let tls = is_set(&certificate).then(|| {
+        PortTls::open(PortFiles { certificate, key, client_authority, rules, ignores_common_names })
+    });
     tls.transpose().map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// What a node needs to stop a port in order.
 pub(super) struct OpenPort {
-    server: TreeRef,
+    servers: Vec<TreeRef>,
     port: Arc<EtcdPort>,
 }
 
@@ -137,7 +153,9 @@ impl OpenPort {
     /// Stops accepting connections, sends the clients to other nodes, and waits a limited time for their calls.
     pub(super) async fn drain(&self) {
         // If the server is restarting, the port closes what its new listener accepts.
-        drop(self.server.stop_child(LISTENER));
+        for server in &self.servers {
+            drop(server.stop_child(LISTENER));
+        }
         self.port.drain().await;
     }
 }
@@ -151,7 +169,8 @@ pub(super) fn supervisor(
     seed: u64,
 ) -> Result<(Tree, OpenPort), Failure> {
     let (config, keys) = (&shared.config, keyspace(&shared.config, &port));
-    let EtcdPortConfig { address, name, .. } = port;
+    let entrances = config.entrances(shared.node, &port);
+    let name = port.name;
     let is_further = config.etcd.ports.iter().any(|port| port.name == name);
     let label = if is_further { format!("etcd-{name}") } else { "etcd".to_owned() };
     let trust_certificates = config.etcd.trust_certificates;
@@ -196,17 +215,25 @@ pub(super) fn supervisor(
         shared.memory.clone(),
         metrics,
     );
-    let served = port.clone();
-    let serve: Serve = Arc::new(move |accepted| Box::pin(served.clone().serve(accepted)));
-    // Other nodes and operators must get through, however many clients of etcd there are.
-    let slots = shared.sizing.connections.except_reserve();
-    let server = server_on(vec![Place::Here], "server", policy.clone(), move || {
-        let (transport, address, net, serve) =
-            (transport.clone(), address.clone(), net.clone(), serve.clone());
-        let slots = slots.clone();
-        async move { Ok((bind(&*transport, &address, &net).await?.sharing(slots), serve)) }
+    let mut servers = Vec::new();
+    for (number, (address, entrance)) in (1..).zip(entrances) {
+        let (served, transport, net) = (port.clone(), transport.clone(), net.clone());
+        let serve: Serve = Arc::new(move |accepted| Box::pin(served.clone().serve(accepted, entrance)));
+        // Other nodes, operators and probes must get through, however many clients of etcd there are.
+        let all = &shared.sizing.connections;
+        let slots = if entrance.is_for_monitoring { all.clone() } else { all.except_reserve() };
+        servers.push(server_on(vec![Place::Here], &server_name(number), policy.clone(), move || {
+            let (transport, address, net, serve) =
+                (transport.clone(), address.clone(), net.clone(), serve.clone());
+            let slots = slots.clone();
+            async move { Ok((bind(&*transport, &address, &net).await?.sharing(slots), serve)) }
+        }));
+    }
+    let open = OpenPort { servers: servers.iter().map(Tree::handle).collect(), port };
+    let compactor = retention(&config.etcd).map(|retention| {
+        let gateway = gateway.clone();
+        Child::new("compactor", move |_| FutureActor::new(gateway.clone().compact_regularly(retention)))
     });
-    let open = OpenPort { server: server.handle(), port };
     let (fed, watching) = (gateway.clone(), shared.watch_server(feed.port()));
     let watch = Tree::new("watch")
         .strategy(Strategy::OneForAll)
@@ -220,9 +247,17 @@ pub(super) fn supervisor(
         .child(clerks_supervisor)
         .child(Child::new("monitor", move |_| Monitor::new(gateway.clone())).slot(&monitor))
         .child(watch)
-        .child(Child::new("renewer", |_| Renewer::new()).slot(&renewer))
-        .child(server);
-    Ok((tree, open))
+        .child(Child::new("renewer", |_| Renewer::new()).slot(&renewer));
+    let tree = compactor.into_iter().fold(tree, Tree::child);
+    Ok((servers.into_iter().fold(tree, Tree::child), open))
+}
+
+fn retention(etcd: &EtcdConfig) -> Option<Retention> {
+    match (etcd.keep_history_ms, etcd.keep_revisions) {
+        (0, 0) => None,
+        (0, revisions) => Some(Retention::Revisions(revisions)),
+        (ms, _) => Some(Retention::Time(Duration::from_millis(ms))),
+    }
 }
 
 /// Returns the URL of a port of a node, assuming that it is configured like this one. `address` is the one at which
@@ -231,17 +266,18 @@ fn client_url(config: &Config, name: &str, node: NodeId, is_me: bool, address: &
     fn split(address: &str) -> (&str, &str) {
         address.rsplit_once(':').unwrap_or((address, ""))
     }
-    let EtcdPortConfig { address: configured, client_url, .. } =
-        config.etcd_ports(node).find(|port| port.name == name).unwrap_or_default();
+    let own = config.etcd_ports(node).find(|port| port.name == name).unwrap_or_default();
+    let (configured, entrance) = config.entrances(node, &own).swap_remove(0);
+    let client_url = own.client_url;
     if !client_url.is_empty() {
         return client_url
             .replace(ID_PLACEHOLDER, &node.0.to_string())
             .replace(HOST_PLACEHOLDER, split(address).0);
     }
-    let further = config.etcd.ports.iter().find(|port| port.name == name);
     let (host, port) = split(&configured);
-    let is_per_node = !further.map_or(&config.etcd.address, |port| &port.address).starts_with(host);
+    let of_other = config.etcd_ports(NodeId(node.0 + 1)).find(|port| port.name == name).unwrap_or_default();
+    let is_per_node = split(&of_other.address).0 != host;
     let is_right = !matches!(host, "0.0.0.0" | "[::]") && (is_me || is_per_node || is_loopback(&configured));
-    let scheme = if is_set(&config.etcd.certificate) { "https" } else { "http" };
+    let scheme = if entrance.has_tls { "https" } else { "http" };
     format!("{scheme}://{}:{port}", if is_right { host } else { split(address).0 })
 }

@@ -7,15 +7,31 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::config::SecurityConfig;
+use super::config::{Config, SecurityConfig};
 use super::exit::Failure;
 use crate::actors::cluster::controller::FirstToken;
 use crate::logic::access::{Token, Users, user_of};
-use crate::net::tls::{CA_FILE, KEY_FILE, TlsTransport, random_secret};
+use crate::net::tls::{CA_FILE, KEY_FILE, PeerFiles, TlsTransport, random_secret};
 use crate::net::transport::Transport;
 
 /// The file in the data directory that holds the token of the first administrator.
 const TOKEN_FILE: &str = "admin-token";
+
+/// The certificate and the key of a member of etcd, as kubeadm names them.
+const PEER_FILES: [&str; 2] = ["peer.crt", "peer.key"];
+/// The certificate and the key that a member has made for itself.
+pub(crate) const SELF_SIGNED_FILES: [&str; 2] = ["self-signed.crt", "self-signed.key"];
+
+/// Like [`node_transport`], also for a node with the certificates of etcd.
+pub(crate) fn peer_transport(
+    inner: Arc<dyn Transport>,
+    config: &Config,
+) -> Result<Arc<dyn Transport>, Failure> {
+    match config.member.tls.clone() {
+        Some(files) => TlsTransport::peer(inner, files).map_err(|error| Failure::usage(error.to_string())),
+        None => node_transport(inner, &config.security),
+    }
+}
 
 /// Returns the transport of a node: `inner`, with TLS if certificates are configured.
 ///
@@ -35,7 +51,8 @@ pub fn node_transport(
 /// Returns the transport of a client.
 ///
 /// `certificates` is the directory with the certificates of a node, or only the file with the CA certificate. With
-/// the former, the client has the rights of a node if it can read the key.
+/// the former, the client has the rights of a node if it can read the key. A directory may also have the files of a
+/// member of etcd: `ca.crt`, `peer.crt` and `peer.key`.
 ///
 /// # Errors
 /// If the certificates cannot be used.
@@ -43,10 +60,18 @@ pub fn client_transport(
     inner: Arc<dyn Transport>,
     certificates: &Path,
 ) -> Result<Arc<dyn Transport>, Failure> {
+    let of_member = |names: [&str; 2], authority| {
+        let [certificate, key] = names.map(|name| certificates.join(name));
+        key.exists().then(|| PeerFiles { certificate, key, authority, ..PeerFiles::default() })
+    };
+    let of_member =
+        of_member(PEER_FILES, Some(certificates.join(CA_FILE))).or(of_member(SELF_SIGNED_FILES, None));
     let transport = if !certificates.is_dir() {
         TlsTransport::client(inner, certificates)
     } else if File::open(certificates.join(KEY_FILE)).is_ok() {
         TlsTransport::node(inner, certificates)
+    } else if let Some(files) = of_member {
+        TlsTransport::peer(inner, files)
     } else {
         TlsTransport::client(inner, &certificates.join(CA_FILE))
     };
@@ -68,7 +93,7 @@ pub fn check_exposure(address: &str, security: &SecurityConfig) -> Result<(), Fa
     )))
 }
 
-pub(super) fn is_loopback(address: &str) -> bool {
+pub(crate) fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }

@@ -13,6 +13,8 @@ mod ports;
 mod reads;
 mod restores;
 mod security;
+mod start;
+mod start_tls;
 mod tools;
 mod watches;
 

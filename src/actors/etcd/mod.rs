@@ -7,9 +7,10 @@
 //!
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
 //! `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is restored.
-//! `isolated` has the reads that need no majority.
+//! `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
 
 mod cluster;
+mod compaction;
 mod concurrency;
 mod feed;
 mod isolated;

@@ -8,6 +8,7 @@
 //! * [`accounts`]: users and roles in etcd's forms.
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
 //! * [`watch`]: the watchers of a stream. [`transcode`]: converts long responses to JSON.
+//! * [`compaction`]: when the history is compacted automatically.
 //! * [`fuzz`]: the entry points of the fuzz targets.
 //!
 //! The translation has no replicated state. `net::etcd` serves the connections, and `actors::etcd` makes the requests.
@@ -15,6 +16,7 @@
 pub(crate) mod accounts;
 pub(crate) mod auth;
 pub(crate) mod authority;
+pub(crate) mod compaction;
 pub(crate) mod framing;
 pub mod fuzz;
 pub(crate) mod json;

@@ -70,6 +70,14 @@ pub(crate) struct EtcdPort {
     stop: Stop,
 }
 
+/// What one of the addresses of a port serves.
+#[derive(Clone, Copy)]
+pub(crate) struct Entrance {
+    pub(crate) has_tls: bool,
+    /// Whether it serves only the probes and the metrics.
+    pub(crate) is_for_monitoring: bool,
+}
+
 /// Both sides of a connection.
 pub(super) type Io<'a> = Join<&'a mut Reader, Corked>;
 
@@ -82,6 +90,7 @@ struct Peer {
     /// The common name of its verified certificate.
     common_name: Option<String>,
     backlog: Rc<Backlog>,
+    entrance: Entrance,
 }
 
 /// Why a connection was refused, or has ended early.
@@ -153,19 +162,19 @@ impl EtcdPort {
     }
 
     /// Serves a connection until it ends. Dropping the future closes it.
-    pub(crate) async fn serve(self: Arc<Self>, accepted: Accepted) {
+    pub(crate) async fn serve(self: Arc<Self>, accepted: Accepted, entrance: Entrance) {
         let Accepted { stream: incoming, over_limit, permit: _permit } = accepted;
         let _open = self.stop.connections.begin();
         let remote: Rc<str> = incoming.remote.as_str().into();
         let opened = tokio::select! {
             biased;
             () = self.stop.begun() => return,
-            opened = Box::pin(self.open(incoming, over_limit)) => opened,
+            opened = Box::pin(self.open(incoming, over_limit, entrance)) => opened,
         };
         match opened {
             Ok((reader, writer, common_name)) => {
                 let backlog = Rc::new(Backlog::new(self.memory.clone()));
-                self.run(reader, writer, Peer { remote, common_name, backlog }).await;
+                self.run(reader, writer, Peer { remote, common_name, backlog, entrance }).await;
             }
             Err(fault) => self.report(&remote, &fault, "refused a connection to the etcd port"),
         }
@@ -188,13 +197,14 @@ impl EtcdPort {
         &self,
         incoming: transport::Incoming,
         over_limit: Option<usize>,
+        entrance: Entrance,
     ) -> Result<(Reader, Corked, Option<String>), Fault> {
         if let Some(limit) = over_limit {
             return Err(Fault::TooMany(limit));
         }
         let lost = |error: std::io::Error| Fault::Lost(error.to_string());
         let plain = incoming.stream.await.map_err(lost)?;
-        let (stream, common_name) = match &self.tls {
+        let (stream, common_name) = match self.tls.as_ref().filter(|_| entrance.has_tls) {
             None => (plain, None),
             Some(tls) => timeout(self.handshake_timeout, tls.accept(plain))
                 .await
@@ -267,6 +277,13 @@ impl EtcdPort {
         peer: &Peer,
     ) -> LocalBoxFuture<'static, Response<Body>> {
         let ready = |response| std::future::ready(response).boxed_local();
+        let first_segment = head.uri.path().split('/').nth(1).unwrap_or_default();
+        if peer.entrance.is_for_monitoring
+            && !["livez", "readyz", "health", "metrics"].contains(&first_segment)
+        {
+            let text = "this address serves only /livez, /readyz, /health and /metrics";
+            return ready(json::refuse(&Status::fixed(Code::NotFound, text)));
+        }
         let start = |is_json| {
             self.start(&head, body, peer, is_json).inspect_err(|status| self.metrics.refused(status))
         };

@@ -25,5 +25,5 @@ mod stop;
 
 pub(crate) use self::call::{Call, Requests, Responses, Service};
 pub(crate) use self::client::{Answers, EtcdClient};
-pub(crate) use self::connection::EtcdPort;
+pub(crate) use self::connection::{Entrance, EtcdPort};
 pub(crate) use self::metrics::EtcdMetrics;

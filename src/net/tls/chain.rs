@@ -12,7 +12,8 @@ use rustls::{CertificateError, Error, RootCertStore};
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
-use super::{CA_FILE, CERTIFICATE_FILE, NODE_NAME, crypto, node_name};
+use super::rules::Filter;
+use super::{CA_FILE, CERTIFICATE_FILE, NODE_NAME, crypto, node_name, peer, problems};
 
 /// Returns whether a certificate identifies a node, if its chain is valid. A wildcard does not: its owner may be any
 /// service of the domain.
@@ -32,6 +33,10 @@ pub(super) struct Verifiers {
     of_servers: Arc<WebPkiServerVerifier>,
     /// For connections that it accepts.
     pub of_clients: Arc<dyn ClientCertVerifier>,
+    /// For the certificates of etcd, what replaces the check of the name.
+    filter: Option<Filter>,
+    /// The chain with which the node dials, if it has one for that.
+    client_chain: Option<Vec<CertificateDer<'static>>>,
 }
 
 impl Verifiers {
@@ -41,12 +46,54 @@ impl Verifiers {
             of_clients: WebPkiClientVerifier::builder_with_provider(roots, crypto())
                 .allow_unauthenticated()
                 .build()?,
+            filter: None,
+            client_chain: None,
         })
+    }
+
+    /// Returns the checks for the certificates of etcd.
+    pub fn of_peers(self, filter: Filter, client_chain: Option<Vec<CertificateDer<'static>>>) -> Verifiers {
+        Verifiers { filter: Some(filter), client_chain, ..self }
+    }
+
+    fn check_peer(
+        &self,
+        filter: &Filter,
+        chain: &[CertificateDer<'_>],
+        time: UnixTime,
+    ) -> Result<(), String> {
+        let explain = |error| match error {
+            Error::InvalidCertificate(
+                CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
+            ) => explain(error),
+            Error::InvalidCertificate(problem) => {
+                format!("it {}", problems::certificate(&problem, peer::AUTHORITY))
+            }
+            other => other.to_string(),
+        };
+        match self.of_servers.verify_server_cert(&chain[0], &chain[1..], &node_name(), &[], time) {
+            // The name is checked last, and only those who dial know it.
+            Ok(_)
+            | Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) => {}
+            Err(error) => return Err(explain(error)),
+        }
+        let dialling = self.client_chain.as_deref().unwrap_or(chain);
+        self.of_clients.verify_client_cert(&dialling[0], &dialling[1..], time).map_err(explain)?;
+        filter
+            .check(chain)
+            .and(filter.check(dialling))
+            .map_err(|problem| format!("the certificate {problem}"))
     }
 
     /// Checks that a node with this chain can dial and accept connections at a time, in seconds since the Unix epoch.
     /// The error names the cause and the remedy.
     pub fn check(&self, chain: &[CertificateDer<'_>], time_s: u64) -> Result<(), String> {
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(time_s));
+        if let Some(filter) = &self.filter {
+            return self.check_peer(filter, chain, time);
+        }
         let (own, intermediates) = chain.split_first().expect("a chain has a certificate");
         if !is_of_node(own) {
             return Err(format!(
@@ -54,7 +101,6 @@ impl Verifiers {
                  wildcard is not enough"
             ));
         }
-        let time = UnixTime::since_unix_epoch(Duration::from_secs(time_s));
         self.of_servers.verify_server_cert(own, intermediates, &node_name(), &[], time).map_err(explain)?;
         self.of_clients.verify_client_cert(own, intermediates, time).map(drop).map_err(explain)
     }
@@ -68,6 +114,7 @@ impl Verifiers {
         };
         // The file may have certificates that the chain does not need, so each end is tried, the latest first.
         let mut ends: Vec<u64> = chain.iter().filter_map(end).collect();
+        ends.extend(self.client_chain.iter().flatten().filter_map(end));
         ends.sort_unstable();
         let mut problem = "it cannot be parsed".to_owned();
         for end in ends.into_iter().rev() {

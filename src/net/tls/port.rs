@@ -9,13 +9,13 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::join;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::problems::KEYS;
+use super::rules::{Filter, TlsRules, VERSIONS, common_name};
 use super::{MAX_RELOAD_TIME, RELOAD, TlsError, certificates, crypto, is_encrypted, read, stream, unusable};
 use crate::net::LogLimiter;
 use crate::net::transport::{Security, Stream};
@@ -27,12 +27,17 @@ pub(crate) struct PortFiles {
     pub(crate) key: PathBuf,
     /// If there is one, every client needs a certificate from this authority.
     pub(crate) client_authority: Option<PathBuf>,
+    pub(crate) rules: TlsRules,
+    /// Whether a certificate only admits its client, and says nothing about its user.
+    pub(crate) ignores_common_names: bool,
 }
+
+type Loaded = (Arc<ServerConfig>, Arc<Filter>);
 
 /// The certificates of a port. They are reloaded while connections arrive.
 pub(crate) struct PortTls {
     files: PortFiles,
-    current: Mutex<Arc<ServerConfig>>,
+    current: Mutex<Loaded>,
     /// The time of the last reload. Locked during one, so that at most one thread is blocked.
     loaded: Arc<tokio::sync::Mutex<Instant>>,
     log: LogLimiter,
@@ -48,10 +53,13 @@ impl PortTls {
     /// Performs the handshake. Also returns the common name of the client's certificate, if it has a certificate.
     pub(crate) async fn accept(self: &Arc<Self>, plain: Stream) -> io::Result<(Stream, Option<String>)> {
         let _ = timeout(MAX_RELOAD_TIME, self.clone().reload()).await;
-        let config = self.current.lock().clone();
+        let (config, filter) = self.current.lock().clone();
         let Stream { reader, writer, remote, .. } = plain;
         let tls = TlsAcceptor::from(config).accept(join(reader, writer)).await?;
-        let name = tls.get_ref().1.peer_certificates().and_then(<[_]>::first).map(|der| common_name(der));
+        let chain = tls.get_ref().1.peer_certificates();
+        chain.map(|chain| filter.admit(chain)).transpose()?;
+        let own = chain.and_then(<[_]>::first).filter(|_| !self.files.ignores_common_names);
+        let name = own.map(|der| common_name(der));
         Ok((stream(tls, remote, Security::Client), name.map(Option::unwrap_or_default)))
     }
 
@@ -76,14 +84,8 @@ impl PortTls {
     }
 }
 
-fn common_name(der: &[u8]) -> Option<String> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
-    Some(name.to_owned())
-}
-
 /// Loads a certificate that this side presents. Only the other side checks it, so it may also have X.509 version 1.
-fn identity(certificate: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, TlsError> {
+pub(super) fn identity(certificate: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, TlsError> {
     let (chain, pem) = (certificates(certificate, &read(certificate)?)?, read(key)?);
     if is_encrypted(&pem) {
         return Err(unusable(key, &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`"));
@@ -100,7 +102,7 @@ fn identity(certificate: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, Tls
     Ok(Arc::new(CertifiedKey::new(chain, secret).into()))
 }
 
-fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
+pub(super) fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path, &read(path)?)? {
         roots.add(certificate).map_err(|error| unusable(path, &error))?;
@@ -114,7 +116,7 @@ pub(crate) fn port_client(
     client: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let builder = ClientConfig::builder_with_provider(crypto())
-        .with_protocol_versions(&[&TLS13, &TLS12])
+        .with_protocol_versions(VERSIONS)
         .expect("this provider supports both versions")
         .with_root_certificates(roots(authority)?);
     let mut config = match client {
@@ -125,7 +127,7 @@ pub(crate) fn port_client(
     Ok(Arc::new(config))
 }
 
-fn load(PortFiles { certificate, key, client_authority }: &PortFiles) -> Result<Arc<ServerConfig>, TlsError> {
+fn load(PortFiles { certificate, key, client_authority, rules, .. }: &PortFiles) -> Result<Loaded, TlsError> {
     let identity = identity(certificate, key)?;
     let verifier = match client_authority {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -134,14 +136,14 @@ fn load(PortFiles { certificate, key, client_authority }: &PortFiles) -> Result<
             builder.build().map_err(|error| unusable(path, &error))?
         }
     };
-    let mut config = ServerConfig::builder_with_provider(crypto())
-        .with_protocol_versions(&[&TLS13, &TLS12])
-        .expect("this provider supports both versions")
+    let mut config = ServerConfig::builder_with_provider(rules.provider())
+        .with_protocol_versions(VERSIONS)
+        .expect("the rules must leave a cipher suite")
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(identity);
     // Resumption would skip the check of the certificate, which may have expired in the meantime.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Ok((Arc::new(config), Arc::new(rules.filter()?)))
 }

@@ -39,7 +39,7 @@ pub(crate) fn explain_handshake(error: &io::Error, authority: &str) -> String {
     }
 }
 
-fn certificate(problem: &CertificateError, authority: &str) -> String {
+pub(super) fn certificate(problem: &CertificateError, authority: &str) -> String {
     match problem {
         CertificateError::Other(OtherError(other)) => match other.downcast_ref() {
             Some(webpki::Error::UnsupportedCertVersion) => format!("has X.509 version 1, not 3; {REISSUE}"),

@@ -1,6 +1,8 @@
-//! Hands over leadership before a node stops, so that clients do not notice the stop.
+//! Hands over leadership before a node stops, so that clients do not notice the stop, and waits for leaders after
+//! it has started.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -17,6 +19,20 @@ const LOG: &str = "quorate::node::handover";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the shards are polled. A handover takes about as long.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often they are polled after the start, which may wait long for other nodes.
+const START_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns when the cluster exists, and each replica that the map gives this node has known a leader.
+pub(super) async fn wait_for_leaders(shards: Vec<ShardPorts>, router: Arc<Router>) {
+    router.wait_until(|| router.map()).await;
+    for shard in shards {
+        while router.map().is_some_and(|map| map.replicas(shard.shard).any(|node| node == router.me().node))
+            && !shard.peer.ask(ObservePeer, TIMEOUT).await.is_ok_and(|peer| peer.status.leader.is_some())
+        {
+            sleep(START_INTERVAL).await;
+        }
+    }
+}
 
 /// Hands over all shards that this node leads, and returns when other nodes lead them. Skips shards that would lack a
 /// majority without this node.

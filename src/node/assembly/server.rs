@@ -85,6 +85,11 @@ pub(crate) fn reason_to_stop(error: &OpenError) -> Option<Failure> {
     Some(Failure::new(code, format!("{peer} refuses this node: {reason}")))
 }
 
+/// Returns the name of the supervisor for one of the addresses of a port, which are counted from 1.
+pub(crate) fn server_name(number: usize) -> String {
+    if number == 1 { "server".to_owned() } else { format!("server-{number}") }
+}
+
 /// The dependencies of the listener and its connections.
 pub(crate) struct Server {
     /// The address to listen on.
@@ -102,11 +107,12 @@ pub(crate) struct Server {
 impl Server {
     /// Returns the supervisor of the listener and its connections.
     pub(crate) fn supervisor(self) -> Tree {
-        self.supervisor_on(vec![Place::Here], Slots::new(usize::MAX))
+        self.supervisor_on(1, vec![Place::Here], Slots::new(usize::MAX))
     }
 
     /// Like [`supervisor`](Self::supervisor), with connections on these threads, which also count for `slots`.
-    pub(crate) fn supervisor_on(self, places: Vec<Place>, slots: Slots) -> Tree {
+    /// `number` counts the addresses of the port.
+    pub(crate) fn supervisor_on(self, number: usize, places: Vec<Place>, slots: Slots) -> Tree {
         let Server { address, listening, transport, net, router, failures, policy } = self;
         let settings = net.clone();
         // Keeps repeated rejections from filling the log.
@@ -125,7 +131,7 @@ impl Server {
                 }
             })
         });
-        server_on(places, "server", policy, move || {
+        server_on(places, &server_name(number), policy, move || {
             let (address, listening) = (address.clone(), listening.clone());
             let (transport, net, serve) = (transport.clone(), net.clone(), serve.clone());
             let slots = slots.clone();

@@ -28,6 +28,8 @@ const RANGES: &[(&str, i64, i64)] = &[
     ("etcd.max_request_bytes", KIB, caps::VALUE_BYTES as i64),
     ("etcd.max_operations", 1, 2048),
     ("etcd.progress_interval_ms", 100, HOUR_MS),
+    ("etcd.keep_history_ms", 0, 3650 * DAY_MS),
+    ("etcd.keep_revisions", 0, i64::MAX),
     ("raft.election_timeout_ms", 50, 60_000),
     ("raft.max_log_bytes", 128 * KIB, TIB),
     ("storage.segment_bytes", MIB, MAX_SEGMENT as i64),
@@ -64,6 +66,13 @@ const RANGES: &[(&str, i64, i64)] = &[
     ("launcher.backoff_max_ms", 100, HOUR_MS),
 ];
 
+/// Returns the minimum and maximum of an integer key.
+pub(crate) fn range_of(path: &str) -> (i64, i64) {
+    let (_, least, greatest) =
+        RANGES.iter().find(|(key, ..)| *key == path).expect("the key must be an integer");
+    (*least, *greatest)
+}
+
 /// Applies all rules. Keys that already have a problem are skipped. `values` are those of `config`, by name.
 pub(super) fn check(
     config: &Config,
@@ -79,6 +88,7 @@ pub(super) fn check(
     rules.names();
     rules.nodes();
     rules.member();
+    rules.etcd_urls();
     rules.etcd();
 }
 
@@ -204,10 +214,38 @@ impl Rules<'_> {
         }
     }
 
+    fn etcd_urls(&mut self) {
+        let etcd = &self.config.etcd;
+        if !etcd.address.is_empty() && !etcd.listen_urls.is_empty() {
+            self.report("etcd.listen_urls", "cannot be combined with etcd.address; add that to the list");
+        }
+        if !etcd.metrics_urls.is_empty() && self.config.etcd_address(NodeId(1)).is_none() {
+            self.report("etcd.metrics_urls", "also needs etcd.address or etcd.listen_urls");
+        }
+        for (path, urls) in
+            [("etcd.listen_urls", &etcd.listen_urls), ("etcd.metrics_urls", &etcd.metrics_urls)]
+        {
+            for (position, url) in urls.iter().enumerate() {
+                let problem = match url.replace(ID_PLACEHOLDER, "1").split_once("://") {
+                    Some(("https", _)) if etcd.certificate.as_os_str().is_empty() => {
+                        "also needs etcd.certificate"
+                    }
+                    Some(("http" | "https", address)) if check_listening(address).is_ok() => continue,
+                    _ => "must be a URL with a port and no path, such as \"http://127.0.0.1:2379\"",
+                };
+                self.report(&format!("{path}[{position}]"), problem);
+            }
+        }
+    }
+
     fn etcd(&mut self) {
         let etcd = &self.config.etcd;
-        if let Some(Err(message)) = self.config.etcd_address(NodeId(1)).as_deref().map(check_listening) {
+        let address = self.config.etcd_address(NodeId(1)).filter(|_| etcd.listen_urls.is_empty());
+        if let Some(Err(message)) = address.as_deref().map(check_listening) {
             self.report("etcd.address", message);
+        }
+        if etcd.keep_history_ms > 0 && etcd.keep_revisions > 0 {
+            self.report("etcd.keep_revisions", "cannot be combined with etcd.keep_history_ms");
         }
         self.port_name("etcd.name", &etcd.name);
         self.client_url("etcd.client_url", &etcd.client_url);
@@ -268,6 +306,11 @@ impl Rules<'_> {
         }
         if let Some(Err(message)) = self.config.listen_address(NodeId(1)).as_deref().map(check_listening) {
             self.report("listen.address", message);
+        }
+        for (position, address) in self.config.further_addresses(NodeId(1)).enumerate() {
+            if let Err(message) = check_listening(&address) {
+                self.report(&format!("listen.further_addresses[{position}]"), message);
+            }
         }
         let http = self.config.http_address(NodeId(1)).unwrap_or_default();
         if !http.is_empty()

@@ -16,12 +16,22 @@ use super::{Config, home, rules};
 use crate::compat::settings::{self, Setting};
 use crate::logic::notation::{parse_endpoint, parse_ms, parse_size};
 
+/// The keys whose values are lists of strings.
+const LISTS: [(&str, &str); 5] = [
+    ("cluster", "join"),
+    ("member", "client_urls"),
+    ("listen", "further_addresses"),
+    ("etcd", "listen_urls"),
+    ("etcd", "metrics_urls"),
+];
+
 /// The reference, with an element in each array that shows its type.
 pub(super) static SCHEMA: LazyLock<Table> = LazyLock::new(|| {
     let text = include_str!("../../../config/reference.toml");
     let mut schema: Table = text.parse().expect("the reference is TOML");
-    schema["cluster"]["join"] = vec![""].into();
-    schema["member"]["client_urls"] = vec![""].into();
+    for (section, key) in LISTS {
+        schema[section][key] = vec![""].into();
+    }
     let port: Table = "address = ''\nclient_url = ''\nname = ''".parse().expect("it is TOML");
     schema["etcd"]["ports"] = vec![port].into();
     schema
@@ -68,11 +78,9 @@ pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> 
 /// Returns the default values of all keys. There are no default nodes; those in the reference are an example.
 pub(super) fn defaults() -> Table {
     let mut values = SCHEMA.clone();
-    for list in ["nodes", "join"] {
-        values["cluster"][list] = Value::Array(Vec::new());
+    for (section, key) in LISTS.into_iter().chain([("cluster", "nodes"), ("etcd", "ports")]) {
+        values[section][key] = Value::Array(Vec::new());
     }
-    values["member"]["client_urls"] = Value::Array(Vec::new());
-    values["etcd"]["ports"] = Value::Array(Vec::new());
     values
 }
 
@@ -213,6 +221,7 @@ fn scalar(path: &str, found: &DeValue<'_>, expected: &Value) -> Result<Value, St
                     None => ("an integer", "; write a number without quotes or unit"),
                 },
                 Value::Boolean(_) => ("true or false", ""),
+                Value::Array(schema) if schema.iter().all(Value::is_str) => ("an array", "; write [\"...\"]"),
                 Value::Array(_) => ("an array of tables", "; write [[...]] with double brackets"),
                 Value::Table(_) => ("a table", "; write it as a [section]"),
                 Value::Float(_) | Value::Datetime(_) => ("another type", ""),
@@ -281,7 +290,7 @@ fn is_close(key: &str, candidate: &str) -> bool {
 }
 
 /// Levenshtein's edit distance.
-fn distance(a: &str, b: &str) -> usize {
+pub(crate) fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, left) in a.chars().enumerate() {

@@ -61,7 +61,7 @@ pub async fn join(
     let store = DataDir::begin_to_join(dir)?;
     let mut options = ClientOptions::new(endpoints.iter().cloned());
     (options.deadline, options.stateless) = (Some(JOIN_TIMEOUT), true);
-    options.transport = security::node_transport(options.transport, &config.security)?;
+    options.transport = security::peer_transport(options.transport, config)?;
     let client = Client::local(options).await.map_err(|error| unavailable(endpoints, &error))?;
     tracing::info!(target: LOG, address, "joining the cluster at {}", endpoints.join(", "));
     let map = client.cluster().await.map_err(|error| unavailable(endpoints, &error))?;

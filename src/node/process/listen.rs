@@ -48,7 +48,7 @@ struct Loopback {
 
 impl Transport for Loopback {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        self.inner.dial(if address == self.address { &self.local } else { address })
+        self.inner.dial_via(address, if address == self.address { &self.local } else { address })
     }
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {

@@ -31,6 +31,15 @@ static WRITER: OnceLock<BackgroundWriter> = OnceLock::new();
 /// # Errors
 /// If [`LEVEL_VARIABLE`] is not a valid level, or a logger is installed already.
 pub fn init(config: &LogConfig) -> Result<(), Failure> {
+    init_with(config, Box::new(io::stderr()), colours(&io::stderr()))
+}
+
+/// Like [`init`], with another output than standard error.
+pub(crate) fn init_with(
+    config: &LogConfig,
+    out: Box<dyn Write + Send>,
+    has_colours: bool,
+) -> Result<(), Failure> {
     let level = match std::env::var(LEVEL_VARIABLE) {
         Ok(level) if !level.is_empty() => {
             check_level(&level).map_err(|why| Failure::usage(format!("{LEVEL_VARIABLE}: {why}")))?;
@@ -41,7 +50,7 @@ pub fn init(config: &LogConfig) -> Result<(), Failure> {
     let filter = EnvFilter::try_new(with_supervision(&level))
         .map_err(|why| Failure::usage(format!("log level {level:?}: {why}")))?;
     let format = config.format;
-    let writer = BackgroundWriter::start("log", io::stderr(), move |dropped| dropped_lines(format, dropped))
+    let writer = BackgroundWriter::start("log", out, move |dropped| dropped_lines(format, dropped))
         .map_err(no_thread)?;
     let out = writer.clone();
     // Otherwise the subscriber reports write errors on standard error, and panics if that fails, too.
@@ -50,7 +59,7 @@ pub fn init(config: &LogConfig) -> Result<(), Failure> {
         .log_internal_errors(false)
         .with_writer(move || Lines(out.clone()));
     let installed = match format {
-        LogFormat::Text => builder.with_ansi(colours(&io::stderr())).try_init(),
+        LogFormat::Text => builder.with_ansi(has_colours).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
     };
     installed.map_err(|error| Failure::internal(format!("cannot install the logger: {error}")))?;

@@ -13,7 +13,7 @@ use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DataDir, RealFiles};
 
 /// How a node without data finds its cluster. It has no effect on later starts.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Bootstrap {
     /// Tells new clusters with the same members apart.
     pub(crate) token: String,

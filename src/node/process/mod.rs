@@ -3,7 +3,8 @@
 //! * [`run`]: runs one node until a signal or a failure ends it.
 //! * [`join`]: adds a new node to a running cluster.
 //! * `member`: runs a node that knows the others by names and peer URLs.
-//! * `listen`: the address to listen on, if others reach the node at another one.
+//! * `listen`: the address to listen on, if others reach the node at another one. `notify`: tells systemd that it
+//!   is ready.
 //! * [`logging`]: the log of the process. [`background_writer`]: output that never blocks the caller.
 
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
@@ -12,4 +13,5 @@ pub mod join;
 pub(super) mod listen;
 pub mod logging;
 pub(crate) mod member;
+mod notify;
 pub mod run;

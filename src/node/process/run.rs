@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::join::join;
 use super::listen::avoid_loopback;
+use super::notify;
 use crate::logic::ids::NodeId;
 use crate::mapreduce::task::{raise_open_file_limit, return_freed_memory};
 use crate::net::transport::TcpTransport;
@@ -19,7 +20,7 @@ use crate::node::config::Config;
 use crate::node::exit::{Failure, INTERRUPTED, OUTDATED, REMOVED};
 use crate::node::machine::environment::{NodeFiles, OperatingSystem};
 use crate::node::machine::identity::{DataDir, RealFiles};
-use crate::node::security::{check_exposure, node_transport};
+use crate::node::security::{check_exposure, peer_transport};
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::run";
@@ -88,7 +89,7 @@ pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
         let start = async {
             let mut config = config.clone();
             avoid_loopback(&mut config, id, map.as_ref()).await;
-            let secured = node_transport(TcpTransport::shared(), &config.security)?;
+            let secured = peer_transport(TcpTransport::shared(), &config)?;
             let processors = std::thread::available_parallelism().map_or(1, usize::from);
             let machine = OperatingSystem::new(TcpTransport::shared()).with_processors(processors);
             Node::start_in(&machine.secured(secured), &config, id).await
@@ -100,7 +101,9 @@ pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
         };
         drop(starting);
         tracing::info!(target: LOG, node = id.0, version = env!("CARGO_PKG_VERSION"), "node is up");
+        let ready = notify::report_when(node.has_leaders());
         let (outcome, is_down) = tokio::select! {
+            never = ready => match never {},
             failure = node.failed() => match failure.code {
                 // The rest of the cluster works, so the calls at this node can finish.
                 REMOVED => (Err(failure), timeout(STOP_TIMEOUT, node.stop()).await),

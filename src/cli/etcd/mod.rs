@@ -1,0 +1,122 @@
+//! etcd: runs a node with the flags, variables or file of etcd.
+//!
+//! * `flags.rs`: all flags of etcd, and what becomes of each. `given.rs`: reads their values from the command line and
+//!   the environment; `yaml.rs`: from a file.
+//! * `translate.rs`: turns them into the configuration of a node. `urls.rs`: its addresses and the other members.
+//!   `tls.rs`: its certificates. `log.rs`: where its log goes.
+//!
+//! Scripts and service managers read the output and the exit code, so the rules for other commands do not apply.
+
+mod flags;
+mod given;
+mod log;
+mod tls;
+mod translate;
+mod urls;
+mod yaml;
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+
+use self::given::Given;
+use self::translate::Member;
+use super::output::print;
+use crate::logic::etcd::VERSION;
+use crate::net::transport::TcpTransport;
+use crate::node::exit::{self, Failure};
+use crate::node::process::member::run_member;
+use crate::node::{etcd, security};
+
+/// The name of the command, and of a link to the program that stands for it.
+const NAME: &str = "etcd";
+
+const HELP: &str = "\
+Member:
+  --name default   --data-dir NAME.etcd   --wal-dir DIR   --config-file YAML   --version
+  --listen-client-urls http://localhost:2379   --advertise-client-urls URL,...   --listen-client-http-urls URL,...
+  --listen-peer-urls http://localhost:2380   --initial-advertise-peer-urls URL,...   --listen-metrics-urls URL,...
+  --initial-cluster NAME=URL,...   --initial-cluster-state new|existing   --initial-cluster-token etcd-cluster
+
+TLS for clients, and with the prefix peer- between members:
+  --cert-file PEM   --key-file PEM   --trusted-ca-file PEM   --client-cert-auth   --auto-tls
+  --client-cert-allowed-hostname HOST,...   --peer-cert-allowed-hostname HOST,...   --peer-cert-allowed-cn NAME,...
+  --client-crl-file FILE   --peer-crl-file FILE   --peer-client-cert-file PEM   --peer-client-key-file PEM
+  --cipher-suites NAME,...   --tls-min-version TLS1.2   --tls-max-version TLS1.3   --self-signed-cert-validity 1
+
+Limits and log:
+  --quota-backend-bytes N   --max-request-bytes 1572864   --max-txn-ops 128   --election-timeout 1000
+  --auto-compaction-mode periodic|revision   --auto-compaction-retention 0   --watch-progress-notify-interval 5s
+  --log-level info   --log-outputs stderr|stdout|FILE,...   --log-format console|json
+
+The other flags of etcd 3.4 to 3.7 are ignored with a note, or refused if that would be unsafe.
+
+Environment:
+  ETCD_NAME, ETCD_DATA_DIR, ...   instead of each flag
+  QUORATE_ETCD_SETTINGS           a TOML file with further settings of Quorate
+
+The exit code is 0 after SIGTERM and after the member was removed, and 2 for invalid flags.
+
+Examples:
+  quorate etcd
+  quorate etcd --data-dir /var/lib/etcd --listen-client-urls http://127.0.0.1:12379
+  quorate etcd --config-file /etc/etcd/config.yml";
+
+/// Run a node with the flags, variables or configuration file of etcd.
+///
+/// A link to this program with the name `etcd` does the same.
+#[derive(Debug, clap::Args)]
+#[command(override_usage = "quorate etcd [FLAG]...", after_help = HELP)]
+pub(super) struct Args {
+    /// What follows `etcd`
+    #[arg(value_name = "FLAG", allow_hyphen_values = true, trailing_var_arg = true)]
+    words: Vec<String>,
+}
+
+/// Returns the words for the parser: with the name of the command, if the program was called by this name.
+pub(super) fn complete(
+    program: &OsStr,
+    words: impl Iterator<Item = OsString>,
+) -> impl Iterator<Item = OsString> {
+    let is_link = Path::new(program).file_name().is_some_and(|name| name == NAME);
+    is_link.then(|| NAME.into()).into_iter().chain(words)
+}
+
+impl Args {
+    pub(super) fn run(self) -> Result<u8, Failure> {
+        let print_text = |text: &str| print(false, text, &serde_json::Value::Null);
+        let mut given = Given::of_words(&self.words)?;
+        if given.is_on("help")? || given.is_on("h")? {
+            return print_text(&format!("Usage: etcd [FLAG]...\n\n{HELP}"));
+        }
+        if given.is_on("version")? {
+            let own = env!("CARGO_PKG_VERSION");
+            return print_text(&format!("etcd Version: {VERSION}\nQuorate Version: {own}"));
+        }
+        given.complete(std::env::vars_os())?;
+        let member = translate::translate(&mut given)?;
+        log::init(&given, &member.config.log)?;
+        for warning in &given.warnings {
+            tracing::warn!("{warning}");
+        }
+        if !given.ignored.is_empty() {
+            tracing::info!(
+                "Quorate does not need these settings, and ignores them: {}",
+                given.ignored.join(", ")
+            );
+        }
+        match serve(member) {
+            // As with etcd, so that a service manager neither restarts the member nor reports a failure.
+            Err(Failure { code: exit::REMOVED | exit::INTERRUPTED, message }) => tracing::warn!("{message}"),
+            ended => ended?,
+        }
+        Ok(exit::OK)
+    }
+}
+
+fn serve(Member { config, bootstrap, self_signed, .. }: Member) -> Result<(), Failure> {
+    self_signed.iter().try_for_each(tls::SelfSigned::create)?;
+    // A member that cannot serve must not take part in the start of a cluster.
+    etcd::check_certificates(&config)?;
+    security::peer_transport(TcpTransport::shared(), &config)?;
+    run_member(config, &bootstrap)
+}

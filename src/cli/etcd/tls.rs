@@ -1,0 +1,185 @@
+//! The flags for TLS, and the certificates of `--auto-tls` and `--peer-auto-tls`.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use rcgen::{CertificateParams, KeyPair};
+
+use super::given::Given;
+use super::urls::Url;
+use super::yaml::CLIENT_NAMES;
+use crate::cli::cert::{failed, valid_for, write};
+use crate::cli::output::unwritable;
+use crate::net::tls::{PeerFiles, TlsRules, cipher_suites};
+use crate::node::exit::Failure;
+use crate::node::security::{SELF_SIGNED_FILES, is_loopback};
+
+/// The names of the flags that differ by more than a prefix between clients and peers.
+pub(super) struct Side {
+    name: &'static str,
+    prefix: &'static str,
+    common_names: &'static str,
+    hosts: &'static str,
+}
+
+pub(super) const CLIENTS: Side =
+    Side { name: "client", prefix: "", common_names: CLIENT_NAMES, hosts: "client-cert-allowed-hostname" };
+pub(super) const PEERS: Side = Side {
+    name: "peer",
+    prefix: "peer-",
+    common_names: "peer-cert-allowed-cn",
+    hosts: "peer-cert-allowed-hostname",
+};
+
+/// A certificate that the member creates at its first start.
+pub(super) struct SelfSigned {
+    dir: PathBuf,
+    hosts: Vec<String>,
+    years: u64,
+}
+
+impl SelfSigned {
+    pub(super) fn create(&self) -> Result<(), Failure> {
+        let [certificate, key_file] = SELF_SIGNED_FILES.map(|name| self.dir.join(name));
+        if certificate.exists() {
+            return Ok(());
+        }
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir);
+        created.map_err(|error| unwritable(&self.dir, &error))?;
+        let key = KeyPair::generate().map_err(failed)?;
+        let mut params = CertificateParams::new(self.hosts.clone()).map_err(failed)?;
+        valid_for(&mut params, 365 * self.years);
+        // The key goes first: if the certificate is missing, the next start creates both again.
+        write(&key_file, &key.serialize_pem(), true)?;
+        write(&certificate, &params.self_signed(&key).map_err(failed)?.pem(), false)
+    }
+}
+
+/// Returns the versions and cipher suites, which are the same for clients and peers.
+pub(super) fn protocols(given: &mut Given) -> Result<TlsRules, Failure> {
+    const FLAG: &str = "cipher-suites";
+    let refuses_tls12 = given.choice("tls-min-version", &["TLS1.2", "TLS1.3"])? == "TLS1.3";
+    let refuses_tls13 = given.choice("tls-max-version", &["TLS1.3", "TLS1.2"])? == "TLS1.2";
+    if refuses_tls12 && refuses_tls13 {
+        return Err(given.invalid("tls-max-version", "it is below the minimum version"));
+    }
+    let (supported, mut wanted) = (cipher_suites(), given.list(FLAG));
+    for name in &mut wanted {
+        // Go has two names for these.
+        if name.ends_with("_POLY1305") {
+            name.push_str("_SHA256");
+        }
+        let is_old = name.starts_with("TLS_RSA_WITH_") || name.contains("_CBC_SHA") || name.contains("_RC4_");
+        let is_of_tls13 = name.starts_with("TLS_AES_") || name.starts_with("TLS_CHACHA20_");
+        if !supported.contains(name) && !is_old && !is_of_tls13 {
+            return Err(given.invalid(FLAG, format!("{name:?} is unknown; use {}", supported.join(", "))));
+        }
+    }
+    if !wanted.is_empty() && !refuses_tls12 && !wanted.iter().any(|name| supported.contains(name)) {
+        let problem = format!("none of them is supported for TLS 1.2; add one of {}", supported.join(", "));
+        if refuses_tls13 {
+            return Err(given.invalid(FLAG, problem));
+        }
+        let warning = format!("only TLS 1.3 is served: {}", given.invalid(FLAG, problem));
+        given.warnings.push(warning);
+    }
+    Ok(TlsRules { refuses_tls12, refuses_tls13, cipher_suites: wanted, ..TlsRules::default() })
+}
+
+impl Side {
+    fn flag(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    /// Returns a certificate and its key, if they are set.
+    fn pair(&self, given: &Given, kind: &str) -> Result<Option<(PathBuf, PathBuf)>, Failure> {
+        let (certificate, key) =
+            (self.flag(&format!("{kind}cert-file")), self.flag(&format!("{kind}key-file")));
+        match (given.text(&certificate), given.text(&key)) {
+            (Some(certificate), Some(key)) => Ok(Some((certificate.into(), key.into()))),
+            (Some(_), None) => Err(given.invalid(&certificate, format!("it also needs --{key}"))),
+            (None, Some(_)) => Err(given.invalid(&key, format!("it also needs --{certificate}"))),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Returns the files for `urls`; `None` if none of these has TLS. Adds to `self_signed` what must be created.
+    pub(super) fn files(
+        &self,
+        given: &mut Given,
+        urls: &[Url],
+        protocols: &TlsRules,
+        data_dir: &Path,
+        self_signed: &mut Vec<SelfSigned>,
+    ) -> Result<Option<PeerFiles>, Failure> {
+        let (needs_certificates, authority_flag) =
+            (self.flag("client-cert-auth"), self.flag("trusted-ca-file"));
+        if given.is_on(&needs_certificates)?
+            && let Some(url) = urls.iter().find(|url| !url.has_tls && !is_loopback(&url.address()))
+        {
+            let origin = given.origin(&needs_certificates);
+            given.warnings.push(format!("{origin} does not apply to {url}, which has no TLS"));
+        }
+        let Some(url) = urls.iter().find(|url| url.has_tls) else { return Ok(None) };
+        let (is_for_peers, own) = (!self.prefix.is_empty(), self.pair(given, "")?);
+        let Some((certificate, key)) = own else {
+            if !given.is_on(&self.flag("auto-tls"))? {
+                let [certificate, key, auto] =
+                    ["cert-file", "key-file", "auto-tls"].map(|name| self.flag(name));
+                return Err(Failure::usage(format!("{url} needs --{certificate} and --{key}, or --{auto}")));
+            }
+            return self.automatic(given, urls, protocols, data_dir, self_signed).map(Some);
+        };
+        let revocations = format!("{}-crl-file", self.name);
+        let authority = given.text(&authority_flag).map(PathBuf::from);
+        let demands =
+            [self.common_names, self.hosts, &revocations].into_iter().find(|flag| given.text(flag).is_some());
+        let demands = demands.or(given.is_on(&needs_certificates)?.then_some(&needs_certificates));
+        if let (None, Some(flag)) = (&authority, demands.or(is_for_peers.then_some("peer-cert-file"))) {
+            let problem = format!(
+                "it also needs --{authority_flag}; to trust the authorities of the system, name their file, such as \
+                 /etc/ssl/certs/ca-certificates.crt"
+            );
+            return Err(given.invalid(flag, problem));
+        }
+        let rules = TlsRules {
+            common_names: given.list(self.common_names),
+            hosts: given.list(self.hosts),
+            revocation_list: given.text(&revocations).map(PathBuf::from),
+            ..protocols.clone()
+        };
+        let client = if is_for_peers { self.pair(given, "client-")? } else { None };
+        Ok(Some(PeerFiles { certificate, key, client, authority, rules }))
+    }
+
+    fn automatic(
+        &self,
+        given: &mut Given,
+        urls: &[Url],
+        protocols: &TlsRules,
+        data_dir: &Path,
+        self_signed: &mut Vec<SelfSigned>,
+    ) -> Result<PeerFiles, Failure> {
+        const VALIDITY: &str = "self-signed-cert-validity";
+        let (needs_certificates, authority) = (self.flag("client-cert-auth"), self.flag("trusted-ca-file"));
+        let revocations = format!("{}-crl-file", self.name);
+        let checks = [&*authority, self.common_names, self.hosts, &revocations];
+        let mut unused: Vec<&str> = checks.into_iter().filter(|flag| given.text(flag).is_some()).collect();
+        unused.extend(given.is_on(&needs_certificates)?.then_some(&*needs_certificates));
+        if let Some(flag) = unused.first() {
+            // etcd drops them silently, and so admits everybody.
+            let problem =
+                format!("--{} verifies no certificates; remove one of the two", self.flag("auto-tls"));
+            return Err(given.invalid(flag, problem));
+        }
+        // etcd's own files in `fixtures` have keys of P-521, which ring lacks.
+        let dir = data_dir.join("quorate-tls").join(self.name);
+        let [certificate, key] = SELF_SIGNED_FILES.map(|name| dir.join(name));
+        let host = |url: &Url| Some(url.address().rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned());
+        let hosts = urls.iter().filter_map(host).chain(["localhost".to_owned()]).collect();
+        let years = given.number(VALIDITY)?.unwrap_or(1).clamp(1, 1000).unsigned_abs();
+        self_signed.push(SelfSigned { dir, hosts, years });
+        Ok(PeerFiles { certificate, key, rules: protocols.clone(), ..PeerFiles::default() })
+    }
+}

@@ -1,0 +1,231 @@
+//! Turns the flags into the configuration of a node, which the ordinary rules check.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+
+use super::given::Given;
+use super::tls::{self, SelfSigned};
+use super::urls::{Url, Urls, texts_of};
+use crate::logic::ids::NodeId;
+use crate::node::config::{Config, ID_PLACEHOLDER, range_of};
+use crate::node::etcd;
+use crate::node::exit::Failure;
+use crate::node::machine::environment::NodeFiles;
+use crate::node::machine::identity::RealFiles;
+use crate::node::process::member::Bootstrap;
+
+/// The environment variable with a file of settings for which etcd has no flags.
+const SETTINGS_VARIABLE: &str = "QUORATE_ETCD_SETTINGS";
+/// What only the flags may say, because etcd must be able to take over again.
+const SECTIONS_OF_FLAGS: [&str; 5] = ["cluster", "member", "listen", "security", "etcd"];
+
+/// All that is needed to start a member.
+pub(super) struct Member {
+    pub(super) config: Config,
+    pub(super) bootstrap: Bootstrap,
+    pub(super) self_signed: Vec<SelfSigned>,
+    /// etcd's data directory, in which that of the node is.
+    pub(super) data_dir: PathBuf,
+    pub(super) wal_dir: Option<PathBuf>,
+}
+
+/// The keys of the configuration, each with the flag that it comes from.
+struct Settings<'a> {
+    given: &'a mut Given,
+    table: Table,
+    flags: BTreeMap<&'static str, &'static str>,
+}
+
+/// Changes no file.
+pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
+    let name = given.text("name").unwrap_or("default").to_owned();
+    let data_dir = given.text("data-dir").map_or_else(|| format!("{name}.etcd"), str::to_owned);
+    if data_dir.contains(ID_PLACEHOLDER) {
+        return Err(given.invalid("data-dir", format!("it must not contain {ID_PLACEHOLDER}")));
+    }
+    // As in etcd, `~` is then an ordinary name.
+    let data_dir = std::path::absolute(data_dir).map_err(|error| given.invalid("data-dir", error))?;
+    let own_dir = data_dir.join("quorate");
+    let has_data = data_dir.join("member").exists() || RealFiles(own_dir.clone()).read_map()?.is_some();
+    given.treat_others(has_data)?;
+
+    let urls = Urls::read(given, &name)?;
+    // The flags for the first start may be outdated or gone.
+    let bootstrap = match urls.bootstrap(given, &name) {
+        Err(_) if has_data => Bootstrap::default(),
+        bootstrap => bootstrap?,
+    };
+    let (protocols, mut self_signed) = (tls::protocols(given)?, Vec::new());
+    let for_clients = [&urls.clients[..], &urls.metrics].concat();
+    let clients = tls::CLIENTS.files(given, &for_clients, &protocols, &data_dir, &mut self_signed)?;
+    let peers = tls::PEERS.files(given, &urls.peers, &protocols, &data_dir, &mut self_signed)?;
+
+    let mut settings = Settings { given, table: further_settings()?, flags: BTreeMap::new() };
+    settings.set("member.name", "name", name);
+    settings.set_path("node.data_dir", "data-dir", &own_dir);
+    settings.addresses(&urls);
+    if let Some(files) = &clients {
+        settings.set_path("etcd.certificate", "cert-file", &files.certificate);
+        settings.set_path("etcd.key", "key-file", &files.key);
+        if let Some(authority) = &files.authority {
+            settings.set_path("etcd.client_authority", "trusted-ca-file", authority);
+            settings.set("etcd.trust_certificates", "trusted-ca-file", true);
+        }
+    }
+    settings.limits()?;
+    settings.compaction()?;
+    settings.log()?;
+    let mut config = settings.check()?;
+    config.cluster.join.clear();
+    config.member.tls = peers;
+    config.etcd.tls_rules = clients.map(|files| files.rules).unwrap_or_default();
+    config.etcd.ignores_common_names = !given.is_on("client-cert-auth")?;
+    etcd::check(&config, NodeId(1))?;
+    Ok(Member { config, bootstrap, self_signed, data_dir, wal_dir: given.text("wal-dir").map(PathBuf::from) })
+}
+
+fn further_settings() -> Result<Table, Failure> {
+    let Some(path) = std::env::var_os(SETTINGS_VARIABLE).filter(|path| !path.is_empty()) else {
+        return Ok(Table::new());
+    };
+    let invalid = |problem: String| Failure::usage(format!("{SETTINGS_VARIABLE}: {problem}"));
+    let table =
+        Config::read(Path::new(&path))?.parse::<Table>().map_err(|error| invalid(error.to_string()))?;
+    match table.iter().find(|(name, value)| SECTIONS_OF_FLAGS.contains(&name.as_str()) || !value.is_table()) {
+        Some((name, _)) => Err(invalid(format!(
+            "it cannot set {name:?}; it may have all sections of a configuration but {}",
+            SECTIONS_OF_FLAGS.join(", ")
+        ))),
+        None => Ok(table),
+    }
+}
+
+impl Settings<'_> {
+    fn section(&mut self, path: &'static str) -> (&mut Table, &'static str) {
+        let (section, key) = path.split_once('.').expect("a key has a section");
+        let section = self.table.entry(section).or_insert(Table::new().into());
+        (section.as_table_mut().expect("the further settings have only sections"), key)
+    }
+
+    fn set(&mut self, path: &'static str, flag: &'static str, value: impl Into<Value>) {
+        let (section, key) = self.section(path);
+        section.insert(key.to_owned(), value.into());
+        self.flags.insert(path, flag);
+    }
+
+    fn set_path(&mut self, path: &'static str, flag: &'static str, value: &Path) {
+        self.set(path, flag, &*value.to_string_lossy());
+    }
+
+    /// Sets the nearest value that the key allows. etcd has wider ranges, and few use all that they ask for.
+    fn set_within_range(&mut self, path: &'static str, flag: &'static str, value: i64) {
+        let (least, greatest) = range_of(path);
+        let allowed = value.clamp(least, greatest);
+        if allowed != value {
+            let origin = self.given.origin(flag);
+            self.given
+                .warnings
+                .push(format!("{origin} is out of the range of {path}, which is set to {allowed}"));
+        }
+        self.set(path, flag, allowed);
+    }
+
+    fn addresses(&mut self, urls: &Urls) {
+        let peers: Vec<String> = urls.peers.iter().map(Url::address).collect();
+        self.set("listen.address", "listen-peer-urls", &*peers[0]);
+        self.set("listen.further_addresses", "listen-peer-urls", peers[1..].to_vec());
+        self.set("etcd.listen_urls", "listen-client-urls", texts_of(&urls.clients));
+        self.set("etcd.metrics_urls", "listen-metrics-urls", texts_of(&urls.metrics));
+        self.set("member.client_urls", "advertise-client-urls", texts_of(&urls.advertised_clients));
+        // The URLs say what is exposed.
+        self.set("security.insecure", "listen-client-urls", true);
+        // The rules ask for other nodes. They are known only at the start.
+        self.set("cluster.join", "initial-cluster", vec!["localhost:2380"]);
+    }
+
+    fn limits(&mut self) -> Result<(), Failure> {
+        const TIMEOUT: &str = "raft.election_timeout_ms";
+        let (section, key) = self.section(TIMEOUT);
+        // Networks and disks of etcd are chosen for its default.
+        section.entry(key).or_insert(1000.into());
+        for (path, flag) in [
+            (TIMEOUT, "election-timeout"),
+            ("etcd.max_request_bytes", "max-request-bytes"),
+            ("etcd.max_operations", "max-txn-ops"),
+            ("limits.max_store_bytes", "quota-backend-bytes"),
+        ] {
+            match self.given.number(flag)? {
+                None | Some(0) => {}
+                Some(..0) if flag == "quota-backend-bytes" => self.set(path, flag, range_of(path).1),
+                Some(..0) => return Err(self.given.invalid(flag, "it must not be negative")),
+                Some(value) => self.set_within_range(path, flag, value),
+            }
+        }
+        let flag = "watch-progress-notify-interval";
+        if let Some(interval @ 1..) = self.given.milliseconds(flag)? {
+            self.set_within_range("etcd.progress_interval_ms", flag, interval);
+        }
+        Ok(())
+    }
+
+    fn compaction(&mut self) -> Result<(), Failure> {
+        const FLAG: &str = "auto-compaction-retention";
+        let is_periodic = self.given.choice("auto-compaction-mode", &["periodic", "revision"])? == "periodic";
+        let Some(text) = self.given.text(FLAG) else { return Ok(()) };
+        let count = text.parse::<i64>().ok().filter(|count| *count >= 0);
+        match (is_periodic, count) {
+            (true, Some(hours)) => {
+                self.set_within_range("etcd.keep_history_ms", FLAG, hours.saturating_mul(3_600_000))
+            }
+            (false, Some(revisions)) => self.set("etcd.keep_revisions", FLAG, revisions),
+            (_, None) => {
+                let ms = self.given.milliseconds(FLAG)?.unwrap_or_default();
+                if is_periodic {
+                    self.set_within_range("etcd.keep_history_ms", FLAG, ms);
+                } else {
+                    // etcd takes its nanoseconds for revisions.
+                    let origin = self.given.origin(FLAG);
+                    let warning =
+                        format!("{origin} is a duration, but the mode is revision, so nothing is compacted");
+                    self.given.warnings.push(warning);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn log(&mut self) -> Result<(), Failure> {
+        if self.given.text("log-level").is_some() {
+            let levels = ["debug", "info", "warn", "error", "dpanic", "panic", "fatal"];
+            let level = match self.given.choice("log-level", &levels)? {
+                "dpanic" | "panic" | "fatal" => "error",
+                // The libraries would log every frame.
+                "debug" => "info,quorate=debug",
+                level => level,
+            };
+            self.set("log.level", "log-level", level);
+        } else if self.given.is_on("debug")? {
+            self.set("log.level", "debug", "info,quorate=debug");
+        }
+        if self.given.choice("log-format", &["console", "json"])? == "json" {
+            self.set("log.format", "log-format", "json");
+        }
+        Ok(())
+    }
+
+    /// Applies the rules of all configurations, and names the flag of each problem.
+    fn check(self) -> Result<Config, Failure> {
+        Config::parse(&self.table.to_string(), "").map_err(|found| {
+            let lines = found.problems.iter().map(|problem| {
+                let origin = match self.flags.get(problem.path.split('[').next().unwrap_or_default()) {
+                    Some(flag) => self.given.origin(flag),
+                    None => format!("{SETTINGS_VARIABLE}: {}", problem.path),
+                };
+                format!("{origin}: {}", problem.message)
+            });
+            Failure::usage(lines.collect::<Vec<_>>().join("\n"))
+        })
+    }
+}

@@ -1,0 +1,222 @@
+//! The URLs on which a member listens, those that it announces, and those of the other members.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr, UdpSocket};
+
+use super::given::Given;
+use crate::logic::notation::parse_endpoint;
+use crate::node::exit::Failure;
+use crate::node::process::member::Bootstrap;
+use crate::node::security::is_loopback;
+
+const CLIENT_URL: &str = "http://localhost:2379";
+const PEER_URL: &str = "http://localhost:2380";
+const ALL_IPV4: &str = "0.0.0.0";
+const ALL: &str = "[::]";
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Url {
+    pub(super) has_tls: bool,
+    host: String,
+    port: String,
+}
+
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.has_tls { "https" } else { "http" }, self.address())
+    }
+}
+
+impl Url {
+    fn parse(text: &str) -> Result<Url, String> {
+        let has_tls = match text.split_once(':').map(|(scheme, _)| scheme.to_lowercase()).as_deref() {
+            Some("http") => false,
+            Some("https") => true,
+            Some("unix" | "unixs") => {
+                return Err(format!(
+                    "{text:?} is a Unix socket, which is not supported; use http://127.0.0.1:PORT"
+                ));
+            }
+            _ => return Err(format!("{text:?} must begin with http:// or https://")),
+        };
+        let invalid = || format!("{text:?} must have a host and a port, and no path, such as {CLIENT_URL}");
+        let address = parse_endpoint(text).map_err(|_| invalid())?;
+        let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+        Ok(Url { has_tls, host: host.to_owned(), port: port.to_owned() })
+    }
+
+    pub(super) fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+
+    fn is_wildcard(&self) -> bool {
+        [ALL_IPV4, ALL].contains(&&*self.host)
+    }
+
+    fn is_ip(&self) -> bool {
+        self.host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    }
+
+    /// Whether a listener on this URL also gets the connections for the other.
+    fn covers(&self, other: &Url) -> bool {
+        let covers_host =
+            self.host == other.host || self.host == ALL || self.host == ALL_IPV4 && !other.host.contains(':');
+        self.port == other.port && covers_host
+    }
+
+    /// Returns where Go listens for this URL.
+    fn bound(self) -> Url {
+        match &*self.host {
+            "localhost" => Url { host: "127.0.0.1".to_owned(), ..self },
+            ALL_IPV4 if has_dual_stack() => Url { host: ALL.to_owned(), ..self },
+            _ => self,
+        }
+    }
+}
+
+/// Whether a socket for all IPv6 addresses can be opened, and also takes IPv4.
+fn has_dual_stack() -> bool {
+    std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.trim() == "0")
+        && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok()
+}
+
+/// Returns the URLs of a flag, sorted as by etcd. Without any, returns those of `default`.
+fn of_flag(given: &Given, flag: &str, default: &[&str]) -> Result<Vec<Url>, Failure> {
+    let mut texts = given.list(flag);
+    if texts.is_empty() {
+        texts = texts_of(default);
+    }
+    texts.sort();
+    texts.dedup();
+    texts.iter().map(|text| Url::parse(text).map_err(|problem| given.invalid(flag, problem))).collect()
+}
+
+pub(super) fn texts_of(all: &[impl ToString]) -> Vec<String> {
+    all.iter().map(ToString::to_string).collect()
+}
+
+/// Returns the listeners for some URLs: one for each address that no other covers.
+fn listeners(given: &Given, flag: &str, urls: &[Url]) -> Result<Vec<Url>, Failure> {
+    let mut all: Vec<Url> = urls.iter().cloned().map(Url::bound).collect();
+    all.sort_by_key(|url| (url.host != ALL, url.host != ALL_IPV4));
+    let mut kept: Vec<Url> = Vec::new();
+    for url in all {
+        match kept.iter().find(|other| other.covers(&url)) {
+            None => kept.push(url),
+            Some(other) if other.has_tls == url.has_tls => {}
+            Some(other) => {
+                return Err(given.invalid(flag, format!("{other} and {url} need different ports")));
+            }
+        }
+    }
+    Ok(kept)
+}
+
+pub(super) struct Urls {
+    pub(super) clients: Vec<Url>,
+    pub(super) metrics: Vec<Url>,
+    /// The first is the one at which other members most likely arrive. All have the same scheme.
+    pub(super) peers: Vec<Url>,
+    pub(super) advertised_clients: Vec<Url>,
+    advertised_peers: Vec<Url>,
+}
+
+impl Urls {
+    pub(super) fn read(given: &mut Given, name: &str) -> Result<Urls, Failure> {
+        let for_peers = of_flag(given, "listen-peer-urls", &[PEER_URL])?;
+        let has_tls = for_peers[0].has_tls;
+        if for_peers.iter().any(|url| url.has_tls != has_tls) {
+            return Err(given.invalid("listen-peer-urls", "use either http or https for all of them"));
+        }
+        let mut advertised_peers = of_flag(given, "initial-advertise-peer-urls", &[])?;
+        if advertised_peers.is_empty() {
+            let listed = members(given).ok().and_then(|mut members| members.remove(name));
+            let port = if for_peers[0].is_wildcard() { &for_peers[0].port } else { "2380" };
+            let local = Url { has_tls, host: "localhost".to_owned(), port: port.to_owned() };
+            advertised_peers = listed.unwrap_or(vec![local]);
+        }
+        let own = &advertised_peers[0];
+        let mut peers = listeners(given, "listen-peer-urls", &for_peers)?;
+        peers.sort_by_key(|url| {
+            (!url.covers(own), is_loopback(&url.address()) != is_loopback(&own.address()))
+        });
+
+        let for_clients = of_flag(given, "listen-client-urls", &[CLIENT_URL])?;
+        let mut advertised_clients = of_flag(given, "advertise-client-urls", &[])?;
+        if advertised_clients.is_empty() {
+            let reachable = |url: &Url| Url {
+                host: if url.is_wildcard() { &own.host } else { &url.host }.clone(),
+                ..url.clone()
+            };
+            advertised_clients = for_clients.iter().map(reachable).collect();
+        }
+        let for_clients = [for_clients, of_flag(given, "listen-client-http-urls", &[])?].concat();
+        let exposed =
+            for_clients.iter().chain(&for_peers).filter(|url| !url.has_tls && !is_loopback(&url.address()));
+        let exposed = texts_of(&exposed.collect::<Vec<_>>());
+        if !exposed.is_empty() {
+            given.warnings.push(format!(
+                "listening without TLS on {}: other machines can read the traffic, and read and change all data \
+                 unless a firewall or a login stops them",
+                exposed.join(", ")
+            ));
+        }
+        let clients = listeners(given, "listen-client-urls", &for_clients)?;
+        let metrics = listeners(given, "listen-metrics-urls", &of_flag(given, "listen-metrics-urls", &[])?)?;
+        Ok(Urls { clients, metrics, peers, advertised_clients, advertised_peers })
+    }
+
+    /// Returns how a member without data finds its cluster.
+    pub(super) fn bootstrap(&self, given: &Given, name: &str) -> Result<Bootstrap, Failure> {
+        const FLAG: &str = "initial-cluster";
+        let cluster_exists = given.choice("initial-cluster-state", &["new", "existing"])? == "existing";
+        let mut members = members(given)?;
+        if members.is_empty() {
+            members.insert(name.to_owned(), self.advertised_peers.clone());
+        }
+        let Some(listed) = members.get(name) else {
+            let names = members.keys().cloned().collect::<Vec<_>>().join(", ");
+            let problem =
+                format!("it has no member {name:?}; set {} to one of {names}", given.origin("name"));
+            return Err(given.invalid(FLAG, problem));
+        };
+        // A name may stand for an address.
+        let may_be = |a: &Url, b: &Url| a == b || a.port == b.port && a.is_ip() != b.is_ip();
+        if !cluster_exists
+            && let Some(url) =
+                self.advertised_peers.iter().find(|url| !listed.iter().any(|own| may_be(own, url)))
+        {
+            let origin = given.origin("initial-advertise-peer-urls");
+            return Err(given.invalid(FLAG, format!("it lacks {name}={url}, which is in {origin}")));
+        }
+        let all: Vec<&Url> = members.values().flatten().collect();
+        for (position, url) in all.iter().enumerate() {
+            if all[..position].contains(url) {
+                return Err(given.invalid(FLAG, format!("it has {url} twice; each member needs its own URL")));
+            }
+            if members.len() > 1 && url.has_tls != self.peers[0].has_tls {
+                let origin = given.origin("listen-peer-urls");
+                return Err(given.invalid(FLAG, format!("{url} must have the same scheme as {origin}")));
+            }
+        }
+        let token = given.text("initial-cluster-token").unwrap_or("etcd-cluster").to_owned();
+        let members = members.into_iter().map(|(name, urls)| (name, texts_of(&urls))).collect();
+        Ok(Bootstrap { token, members, cluster_exists })
+    }
+}
+
+/// Returns the members in `--initial-cluster`; none if it has its default value.
+fn members(given: &Given) -> Result<BTreeMap<String, Vec<Url>>, Failure> {
+    let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
+    let items = given.list("initial-cluster");
+    if items == [format!("default={PEER_URL}")] {
+        return Ok(members);
+    }
+    for item in items {
+        let invalid = |problem| given.invalid("initial-cluster", problem);
+        let (name, url) = item.split_once('=').ok_or_else(|| invalid(format!("{item:?} is not NAME=URL")))?;
+        members.entry(name.to_owned()).or_default().push(Url::parse(url.trim()).map_err(invalid)?);
+    }
+    Ok(members)
+}

@@ -1,0 +1,260 @@
+//! Reads etcd's configuration file.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
+
+use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
+
+use super::flags::{self, Flag, Treatment};
+use super::given::Given;
+use crate::node::config::Config;
+use crate::node::exit::Failure;
+
+/// The size limit of a document in which each alias counts as what it stands for.
+const MAX_BYTES: usize = 1 << 20;
+/// etcd's own settings need three levels.
+const MAX_DEPTH: usize = 16;
+
+/// The keys in the two sections for TLS, with their flags for clients and for peers.
+const SECURITY: &[(&str, [&str; 2])] = &[
+    ("cert-file", ["cert-file", "peer-cert-file"]),
+    ("key-file", ["key-file", "peer-key-file"]),
+    ("client-cert-file", ["client-cert-file", "peer-client-cert-file"]),
+    ("client-key-file", ["client-key-file", "peer-client-key-file"]),
+    ("client-cert-auth", ["client-cert-auth", "peer-client-cert-auth"]),
+    ("trusted-ca-file", ["trusted-ca-file", "peer-trusted-ca-file"]),
+    ("auto-tls", ["auto-tls", "peer-auto-tls"]),
+    ("allowed-cn", [CLIENT_NAMES, "peer-cert-allowed-cn"]),
+    ("allowed-hostname", ["client-cert-allowed-hostname", "peer-cert-allowed-hostname"]),
+    ("skip-client-san-verification", ["peer-skip-client-san-verification"; 2]),
+];
+const SECTIONS: [&str; 2] = ["client-transport-security", "peer-transport-security"];
+
+/// The common names that clients may have. Only the file can set them.
+pub(super) const CLIENT_NAMES: &str = "client-cert-allowed-cn";
+
+/// Keys without a flag, which Quorate does not need.
+const IGNORED: [&str; 3] =
+    ["socket-options", "grpc-additional-server-options", "experimental-snapshot-catch-up-entries"];
+
+enum Node {
+    /// Empty for null.
+    Text(String),
+    List(Vec<Rc<Node>>),
+    Map(Vec<Entry>),
+}
+
+#[derive(Clone)]
+struct Entry {
+    key: String,
+    line: usize,
+    value: Rc<Node>,
+}
+
+/// Sets the flags that a file has.
+pub(super) fn read(path: &Path, given: &mut Given) -> Result<(), Failure> {
+    let text = Config::read(path)?;
+    let invalid = |problem: String| Failure::usage(format!("configuration {}: {problem}", path.display()));
+    let root = parse(&text).map_err(invalid)?;
+    let entries = match root.as_deref() {
+        Some(Node::Map(entries)) => entries,
+        // With the defaults, a member whose file was cut off would serve a new, empty cluster.
+        _ => return Err(invalid("it has no settings; write lines such as `name: default`".to_owned())),
+    };
+    let mut file = File { path, given };
+    entries.iter().try_for_each(|entry| file.top_level(entry))
+}
+
+struct File<'a> {
+    path: &'a Path,
+    given: &'a mut Given,
+}
+
+impl File<'_> {
+    fn origin(&self, entry: &Entry) -> String {
+        format!("{} ({}, line {})", entry.key.escape_debug(), self.path.display(), entry.line)
+    }
+
+    fn top_level(&mut self, entry: &Entry) -> Result<(), Failure> {
+        let key = entry.key.as_str();
+        if let Some(side) = SECTIONS.iter().position(|section| *section == key) {
+            return self.entries(entry)?.iter().try_for_each(|inner| self.security(side, inner));
+        }
+        if key == "discovery-config" {
+            let endpoints = self.entries(entry)?.iter().find(|inner| inner.key == "endpoints");
+            return endpoints.map_or(Ok(()), |endpoints| self.set("discovery-endpoints", endpoints));
+        }
+        let nested = |(inner, flags): &(&str, [&str; 2])| {
+            Some(format!("write {inner} below {}", SECTIONS[flags.iter().position(|flag| *flag == key)?]))
+        };
+        if IGNORED.contains(&key) {
+            let origin = self.origin(entry);
+            self.given.ignored.push(origin);
+        } else if let Some(remedy) = SECURITY.iter().find_map(nested) {
+            self.unknown(entry, Some(remedy));
+        } else if flags::find(key).is_some() {
+            self.set(key, entry)?;
+        } else {
+            let is_section = |section: &&str| crate::node::config::distance(section, key) <= 4;
+            let known =
+                SECTIONS.into_iter().find(is_section).map(str::to_owned).or_else(|| flags::closest(key));
+            self.unknown(entry, known.map(|known| format!("did you mean {known}?")));
+        }
+        Ok(())
+    }
+
+    fn security(&mut self, side: usize, entry: &Entry) -> Result<(), Failure> {
+        match SECURITY.iter().find(|(key, _)| *key == entry.key) {
+            Some((_, flags)) => return self.set(flags[side], entry),
+            None => {
+                let keys: Vec<&str> = SECURITY.iter().map(|(key, _)| *key).collect();
+                self.unknown(entry, Some(format!("the keys of {} are {}", SECTIONS[side], keys.join(", "))));
+            }
+        }
+        Ok(())
+    }
+
+    /// etcd ignores unknown keys, so files that work with it have some.
+    fn unknown(&mut self, entry: &Entry, remedy: Option<String>) {
+        let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        let warning = format!("the unknown key {} is ignored, as in etcd{remedy}", self.origin(entry));
+        self.given.warnings.push(warning);
+    }
+
+    fn entries<'e>(&self, entry: &'e Entry) -> Result<&'e [Entry], Failure> {
+        match &*entry.value {
+            Node::Map(entries) => Ok(entries),
+            Node::Text(text) if text.is_empty() => Ok(&[]),
+            _ => Err(Failure::usage(format!("{}: expected indented lines with keys", self.origin(entry)))),
+        }
+    }
+
+    fn set(&mut self, name: &str, entry: &Entry) -> Result<(), Failure> {
+        fn text(node: &Node) -> Option<&str> {
+            if let Node::Text(text) = node { Some(text.trim()) } else { None }
+        }
+        let items: Option<Vec<&str>> = match &*entry.value {
+            Node::List(items) => items.iter().map(|item| text(item)).collect(),
+            node => text(node).map(|text| vec![text]),
+        };
+        let origin = self.origin(entry);
+        let items =
+            items.ok_or_else(|| Failure::usage(format!("{origin}: expected a value, but found keys")))?;
+        let without_flag = Flag { name: CLIENT_NAMES, is_switch: false, treatment: Treatment::Honoured };
+        if items.iter().any(|item| !item.is_empty()) {
+            self.given.set(flags::find(name).unwrap_or(without_flag), &items.join(","), origin);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first document, as etcd does.
+fn parse(text: &str) -> Result<Option<Rc<Node>>, String> {
+    let is_damaged = |line: &str| line.chars().any(|c| c.is_control() && c != '\t');
+    if let Some(position) = text.lines().position(is_damaged) {
+        return Err(format!("line {}: it has a control character; is the file damaged?", position + 1));
+    }
+    let mut reader =
+        Reader { parser: Parser::new_from_str(text), anchors: BTreeMap::new(), bytes: 0, line: 1 };
+    // The starts of the stream and of the document.
+    if !matches!((reader.event()?, reader.event()?), (_, Event::DocumentStart(_))) {
+        return Ok(None);
+    }
+    let root = reader.node(0)?;
+    // The parser notices only here if the document goes on after its value.
+    reader.event()?;
+    Ok(root)
+}
+
+struct Reader<'t> {
+    parser: Parser<'t, StrInput<'t>>,
+    /// Each node that has an anchor, with its size.
+    anchors: BTreeMap<usize, (Rc<Node>, usize)>,
+    bytes: usize,
+    /// The line of the last event.
+    line: usize,
+}
+
+impl<'t> Reader<'t> {
+    fn problem(&self, what: &str) -> String {
+        format!("line {}: {what}", self.line)
+    }
+
+    fn event(&mut self) -> Result<Event<'t>, String> {
+        match self.parser.next_event() {
+            None => Ok(Event::StreamEnd),
+            Some(Err(error)) => {
+                Err(format!("line {}: malformed YAML: {}", error.marker().line(), error.info()))
+            }
+            Some(Ok((event, span))) => {
+                self.line = span.start.line();
+                Ok(event)
+            }
+        }
+    }
+
+    fn count(&mut self, bytes: usize) -> Result<(), String> {
+        self.bytes += bytes;
+        if self.bytes > MAX_BYTES {
+            Err(self.problem("with its aliases, it is larger than 1 MiB"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns `None` at the end of a list or map.
+    fn node(&mut self, depth: usize) -> Result<Option<Rc<Node>>, String> {
+        if depth > MAX_DEPTH {
+            return Err(self.problem("it is nested too deeply for a file of etcd"));
+        }
+        let before = self.bytes;
+        let (node, anchor) = match self.event()? {
+            Event::Alias(anchor) => {
+                let found = self.anchors.get(&anchor).cloned();
+                let (node, bytes) =
+                    found.ok_or_else(|| self.problem("an alias stands within its own anchor"))?;
+                return self.count(bytes).map(|()| Some(node));
+            }
+            Event::Scalar(text, style, anchor, _) => {
+                self.count(text.len())?;
+                let is_null = style == ScalarStyle::Plain && ["~", "null", "Null", "NULL"].contains(&&*text);
+                (Node::Text(if is_null { String::new() } else { text.into_owned() }), anchor)
+            }
+            Event::SequenceStart(anchor, _) => {
+                let items = std::iter::from_fn(|| self.node(depth + 1).transpose());
+                (Node::List(items.collect::<Result<_, _>>()?), anchor)
+            }
+            Event::MappingStart(anchor, _) => (Node::Map(self.entries(depth + 1)?), anchor),
+            _ => return Ok(None),
+        };
+        self.count(1)?;
+        let node = Rc::new(node);
+        if anchor != 0 {
+            self.anchors.insert(anchor, (node.clone(), self.bytes - before));
+        }
+        Ok(Some(node))
+    }
+
+    /// Returns the entries of a map. Of those with the same key, the last one counts.
+    fn entries(&mut self, depth: usize) -> Result<Vec<Entry>, String> {
+        let (mut merged, mut own) = (Vec::new(), Vec::new());
+        while let Some(key) = self.node(depth)? {
+            let Node::Text(key) = &*key else { return Err(self.problem("a key must be a word")) };
+            let line = self.line;
+            let value = self.node(depth)?.ok_or_else(|| self.problem("a key has no value"))?;
+            if key != "<<" {
+                own.push(Entry { key: key.to_lowercase(), line, value });
+                continue;
+            }
+            let maps = if let Node::List(maps) = &*value { &maps[..] } else { std::slice::from_ref(&value) };
+            for map in maps.iter().rev() {
+                let Node::Map(entries) = &**map else { return Err(self.problem("only maps can be merged")) };
+                merged.extend_from_slice(entries);
+            }
+        }
+        let by_key: BTreeMap<_, _> =
+            merged.into_iter().chain(own).map(|entry| (entry.key.clone(), entry)).collect();
+        Ok(by_key.into_values().collect())
+    }
+}

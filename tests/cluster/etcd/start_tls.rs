@@ -1,0 +1,210 @@
+//! Tests of `quorate etcd` with the certificates of etcd.
+
+use std::sync::Arc;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa,
+    KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+};
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
+use serde_json::json;
+
+use super::client::{Etcd, put, range};
+use super::start::Machine;
+use crate::common::wait::{wait_for, wait_until};
+use crate::common::{self, Reserved};
+
+struct Authority<'a> {
+    machine: &'a Machine,
+    issuer: CertifiedIssuer<'static, KeyPair>,
+}
+
+impl Authority<'_> {
+    fn new(machine: &Machine) -> Authority<'_> {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let issuer =
+            CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("signed");
+        machine.write("ca.crt", issuer.pem());
+        Authority { machine, issuer }
+    }
+
+    /// Creates a directory with the files of a member, as kubeadm names them.
+    fn issue(&self, dir: &str, name: &str, host: &str, serial: u64) {
+        let mut params = CertificateParams::new([host.to_owned()]).expect("a host");
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.serial_number = Some(serial.into());
+        let key = KeyPair::generate().expect("a key");
+        std::fs::create_dir_all(self.machine.path(dir)).expect("a directory");
+        self.machine.write(&format!("{dir}/ca.crt"), self.issuer.pem());
+        self.machine.write(&format!("{dir}/peer.key"), key.serialize_pem());
+        self.machine
+            .write(&format!("{dir}/peer.crt"), params.signed_by(&key, &self.issuer).expect("signed").pem());
+    }
+
+    fn revoke(&self, serial: u64) {
+        let time = date_time_ymd(2020, 1, 1);
+        let revoked = RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: time,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = CertificateRevocationListParams {
+            this_update: time,
+            next_update: date_time_ymd(3000, 1, 1),
+            crl_number: serial.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        self.machine.write("revoked.der", params.signed_by(&self.issuer).expect("signed").der());
+    }
+}
+
+/// Returns whether a client is served that trusts `authority`, and has the certificate in `dir`.
+async fn is_served(
+    machine: &Machine,
+    address: &str,
+    authority: &str,
+    dir: Option<&str>,
+    version: &'static SupportedProtocolVersion,
+) -> bool {
+    let certificate = |name: &str| CertificateDer::from_pem_file(machine.path(name)).expect("a certificate");
+    let mut roots = RootCertStore::empty();
+    roots.add(certificate(authority)).expect("an authority");
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder =
+        builder.with_protocol_versions(&[version]).expect("supported").with_root_certificates(roots);
+    let config = match dir {
+        None => builder.with_no_client_auth(),
+        Some(dir) => {
+            let key = PrivateKeyDer::from_pem_file(machine.path(&format!("{dir}/peer.key"))).expect("a key");
+            builder.with_client_auth_cert(vec![certificate(&format!("{dir}/peer.crt"))], key).expect("a pair")
+        }
+    };
+    let Ok(etcd) = Etcd::try_connect(address, Some(config)).await else { return false };
+    etcd.post("/v3/maintenance/status", "{}").await.is_ok_and(|response| response.status() == 200)
+}
+
+/// Runs `quorate get a` with the certificates in `dir`. Returns the value or the error.
+fn get(machine: &Machine, address: &str, dir: &str, timeout: &str) -> Result<String, String> {
+    let mut command =
+        common::quorate(&[address.to_owned()], &["get", "a", "--timeout", timeout, "--certificates"]);
+    let (code, out, error) = common::run(command.arg(machine.path(dir)));
+    if code == Some(0) { Ok(out.trim().to_owned()) } else { Err(error) }
+}
+
+#[tokio::test]
+async fn members_know_each_other_by_host_and_allowed_name() {
+    let (machine, reserved) = (Machine::new(), Reserved::addresses(6));
+    let (peers, clients) = reserved.addresses.split_at(3);
+    let authority = Authority::new(&machine);
+    for (serial, (dir, name)) in
+        (1..).zip([("a", "etcd"), ("b", "etcd"), ("c", "etcd"), ("app", "app"), ("old", "etcd")])
+    {
+        authority.issue(dir, name, "localhost", serial);
+    }
+    authority.revoke(99);
+    // The certificates lack the address on which the members listen.
+    let named = |n: usize| peers[n].replace("127.0.0.1", "localhost");
+    let start = |n: usize, count: usize, state: &str| {
+        let names = &["a", "b", "c"][..count];
+        let cluster: Vec<String> = (0..count).map(|n| format!("{}=https://{}", names[n], named(n))).collect();
+        let line = format!(
+            "--name {0} --listen-peer-urls https://{1} --listen-client-urls http://{2} --initial-cluster {3} \
+             --initial-cluster-state {state} --peer-cert-file {0}/peer.crt --peer-key-file {0}/peer.key \
+             --peer-trusted-ca-file ca.crt --peer-client-cert-auth --peer-cert-allowed-cn other,etcd \
+             --peer-crl-file revoked.der --election-timeout 300",
+            names[n],
+            peers[n],
+            clients[n],
+            cluster.join(",")
+        );
+        machine.start(names[n], &line)
+    };
+    let (a, b) = (start(0, 2, "new"), start(1, 2, "new"));
+    let etcd = a.client(&clients[0]).await;
+    b.client(&clients[1]).await.call("kv/put", put("a", "1")).await;
+    assert!(
+        !machine.path("a.etcd/quorate/admin-token").exists()
+            && !machine.path("b.etcd/quorate/admin-token").exists()
+    );
+
+    let added = etcd.call("cluster/member/add", json!({"peerURLs": [format!("https://{}", named(2))]})).await;
+    let mut c = start(2, 3, "existing");
+    assert_eq!(c.client(&clients[2]).await.keys(range("a", "")).await, ["a"]);
+    etcd.call("cluster/member/remove", json!({"ID": added["member"]["ID"]})).await;
+    assert_eq!(c.exit_code().await, Some(0), "{}", c.log());
+
+    assert_eq!(get(&machine, &named(0), "old", "60s"), Ok("1".to_owned()));
+    assert!(get(&machine, &peers[0], "old", "60s").is_err_and(|error| error.contains("is for another host")));
+    assert!(get(&machine, &named(0), "app", "500ms").is_err());
+    a.logs("has the common name").await;
+    authority.revoke(5);
+    let is_refused = async || {
+        get(&machine, &named(0), "old", "500ms").is_err() && a.log().contains("certificates reloaded")
+    };
+    wait_until("the list is reloaded", is_refused).await;
+    authority.issue("b", "etcd", "localhost", 6);
+    assert_eq!(get(&machine, &named(0), "b", "60s"), Ok("1".to_owned()));
+}
+
+#[tokio::test]
+async fn each_address_for_clients_has_tls_as_its_url_says() {
+    let (machine, reserved) = (Machine::new(), Reserved::addresses(3));
+    let [peer, secure, plain] = &reserved.addresses[..] else { unreachable!() };
+    let authority = Authority::new(&machine);
+    for (serial, (dir, host)) in
+        (1..).zip([("own", "localhost"), ("app", "app.test"), ("web", "web.test"), ("old", "app.test")])
+    {
+        authority.issue(dir, dir, host, serial);
+    }
+    authority.revoke(4);
+    let line = format!(
+        "--listen-peer-urls http://{peer} --listen-client-urls https://{secure},http://{plain} --cert-file own/peer.crt \
+         --trusted-ca-file ca.crt --client-cert-auth --client-cert-allowed-hostname app.test \
+         --client-crl-file revoked.der --initial-advertise-peer-urls http://{peer}"
+    );
+    machine.refuses(&format!("{line} --key-file app/peer.key"), "it is not the key of own/peer.crt");
+    for (more, has_tls12, has_tls13) in [
+        ("--tls-min-version TLS1.3", false, true),
+        ("--tls-max-version TLS1.2 --cipher-suites TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", true, false),
+        ("--cipher-suites TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", false, true),
+    ] {
+        let member = machine.start("one", &format!("{line} --key-file own/peer.key {more}"));
+        member.client(plain).await;
+        member.logs("node is up").await;
+        for (version, is_allowed) in [(&TLS12, has_tls12), (&TLS13, has_tls13)] {
+            for dir in [Some("app"), Some("web"), Some("old"), None] {
+                let served = is_served(&machine, secure, "ca.crt", dir, version).await;
+                assert_eq!(served, is_allowed && dir == Some("app"), "{more}: {dir:?} with {version:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn members_make_their_own_certificates() {
+    let (machine, reserved) = (Machine::new(), Reserved::addresses(4));
+    let (peers, clients) = reserved.addresses.split_at(2);
+    let _members = [(0, "a"), (1, "b")].map(|(n, name)| {
+        let line = format!(
+            "--name {name} --auto-tls --peer-auto-tls --listen-peer-urls https://{} --listen-client-urls https://{} \
+             --initial-cluster b=https://{},a=https://{} --election-timeout 300",
+            peers[n], clients[n], peers[1], peers[0]
+        );
+        machine.start(name, &line)
+    });
+    let files = ["a.etcd/quorate-tls/client/self-signed.crt", "a.etcd/quorate-tls/peer/self-signed.crt"];
+    wait_for("the certificates", async || files.iter().all(|file| machine.path(file).exists()).then_some(()))
+        .await;
+    wait_until("the port serves", async || is_served(&machine, &clients[0], files[0], None, &TLS13).await)
+        .await;
+    let missing = get(&machine, &peers[1], "a.etcd/quorate-tls/peer", "60s").expect_err("no such key");
+    assert!(missing.contains("key"), "{missing}");
+}
