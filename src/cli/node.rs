@@ -14,7 +14,7 @@ use crate::logic::ids::NodeId;
 use crate::node::config::{Config, check_address, check_listening};
 use crate::node::exit::{self, Failure};
 use crate::node::machine::identity::DataDir;
-use crate::node::monitoring::cluster_status::{NodeResponse, is_leaving};
+use crate::node::monitoring::cluster_status::{NodeResponse, is_learner, is_leaving};
 use crate::node::process::{logging, run};
 
 /// Run a single node, or list, drain and remove nodes.
@@ -192,6 +192,7 @@ fn list(args: &ClusterArgs) -> Result<u8, Failure> {
         let state = match (is_leaving, is_up) {
             (true, true) => "leaving",
             (true, false) => "leaving, down",
+            (false, true) if is_learner(*node, &asked) => "learner",
             (false, true) => "up",
             (false, false) => "down",
         };

@@ -230,6 +230,9 @@ pub struct ShardStatus {
     /// The members of the shard, as this replica knows them.
     #[serde(default)]
     pub members: Vec<NodeId>,
+    /// The members that are meant to stay without a vote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub learners: Vec<NodeId>,
     /// The number of the placement that the membership reflects.
     #[serde(default)]
     pub placement: u64,

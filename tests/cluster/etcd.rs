@@ -8,6 +8,7 @@ mod faults;
 mod import;
 mod leases;
 mod locks;
+mod members;
 mod memory;
 mod ports;
 mod reads;
@@ -331,7 +332,8 @@ async fn bad_input_is_refused_and_the_connection_goes_on() {
         (TXN, frame(&nested), "3", "at most 12 deep"),
         (TXN, frame(&[0x12, 0].repeat(700_000)), "3", "etcdserver: too many operations in txn request"),
         (TXN, frame(&[0x12, 0]), "3", "exactly one request"),
-        ("/etcdserverpb.Cluster/MemberAdd", frame(&[]), "12", "quorate node"),
+        ("/etcdserverpb.Cluster/MemberAdd", frame(&[]), "3", "etcdserver: given member URLs are invalid"),
+        ("/etcdserverpb.Maintenance/Downgrade", frame(&[]), "12", "does not have this call"),
     ] {
         let (found_code, found) = etcd.grpc(path, framed).await.expect_err(message);
         assert!(found_code == code && found.contains(message), "{message}: {found_code} {found}");

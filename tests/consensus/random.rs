@@ -398,7 +398,9 @@ impl World {
         let some: BTreeSet<NodeId> = self.all.clone().into_iter().filter(|_| self.rng.bool()).collect();
         if self.rng.bool() && !some.is_empty() {
             let number = self.placement.as_ref().map_or(0, |newest| newest.number) + 1;
-            self.placement = Some(Placement { number, nodes: some, ..Placement::default() });
+            let others = self.all.clone().into_iter().filter(|node| !some.contains(node));
+            let learners = others.filter(|_| self.chance(0.3)).collect();
+            self.placement = Some(Placement { number, nodes: some, learners });
         }
         for node in self.all.clone() {
             if self.chance(0.5) {
@@ -467,7 +469,8 @@ impl World {
         let members = membership.voters.iter().chain(&membership.learners);
         let applied = |node: &NodeId| self.cluster.node(*node).machine.applied;
         let is_placed = self.placement.as_ref().is_none_or(|newest| {
-            newest.number == 0 || (newest.number == membership.placement && newest.nodes == membership.voters)
+            let members = (&newest.nodes, &newest.learners) == (&membership.voters, &membership.learners);
+            newest.number == 0 || (newest.number == membership.placement && members)
         });
         is_placed
             && !membership.is_joint()

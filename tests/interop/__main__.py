@@ -21,6 +21,7 @@ import check_costs
 import check_differential
 import check_etcdctl
 import check_import
+import check_kubeadm
 import check_kubernetes
 import check_leases
 import check_patroni
@@ -43,6 +44,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "leases": check_leases.run,
     "rust": check_clients.run_rust,
     "kubeadm": check_kubernetes.run_kubeadm,
+    "kubeadm-members": check_kubeadm.run,
     "kubernetes": check_kubernetes.run,
     "import-kubernetes": check_import.run_kubernetes,
     "patroni": check_patroni.run,

@@ -195,7 +195,7 @@ impl ControllerSpec {
     async fn propose(self, request: AdminRequest, shard: ShardId) {
         if self.check_leads().await.is_ok() {
             if let Err(error) = self.serve(request).await {
-                tracing::warn!(target: LOG, %error, "cannot change the entry of this node in the cluster map; will retry");
+                tracing::warn!(target: LOG, %error, "cannot update this node in the cluster map; will retry");
             }
             return;
         }

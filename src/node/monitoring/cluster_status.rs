@@ -120,7 +120,15 @@ fn leaving_notes(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -
 /// Whether the node belongs to no replica group, but is still a member of a shard.
 pub(crate) fn is_leaving(node: NodeId, asked: &[NodeResponse<NodeStatus>], map: &ClusterMap) -> bool {
     let is_listed = || shards(asked).iter().any(|(_, shard)| shard.members.contains(&node));
-    map.is_unassigned(node) && is_listed() && why_needed(node, asked, map).is_some()
+    map.is_unassigned(node)
+        && is_listed()
+        && !is_learner(node, asked)
+        && why_needed(node, asked, map).is_some()
+}
+
+/// Whether the node is meant to have replicas without a vote.
+pub(crate) fn is_learner(node: NodeId, asked: &[NodeResponse<NodeStatus>]) -> bool {
+    shards(asked).iter().any(|(_, shard)| shard.learners.contains(&node))
 }
 
 /// Explains why the node must not be switched off yet; `None` if all shards have released it.
@@ -214,8 +222,9 @@ pub fn step(shard: ShardId, leader: Option<&ShardStatus>, map: &ClusterMap) -> O
     let Some(leader) = leader else { return Some((0, format!("{shard} has no leader"))) };
     let placement = map.placement(shard);
     let wanted: Vec<NodeId> = placement.nodes.iter().copied().collect();
+    let voters = leader.members.iter().filter(|node| !leader.learners.contains(node));
     if leader.placement > placement.number
-        || (leader.placement == placement.number && !leader.is_changing && leader.members == wanted)
+        || (leader.placement == placement.number && !leader.is_changing && voters.eq(&wanted))
     {
         return None;
     }

@@ -14,6 +14,7 @@ impl RaftPeer {
         let (_, max_log_bytes) = self.core.log_bytes();
         let connected = self.replica.router.connected();
         let is_unreachable = |node: &NodeId| !connected.contains(node) || self.core.is_unreachable(*node);
+        let lasting = &status.membership.learners & &self.replica.router.catalog().learners();
         ReplicaStatus {
             status: ShardStatus {
                 shard: self.replica.shard,
@@ -33,10 +34,11 @@ impl RaftPeer {
                 members: status.membership.members().into_iter().collect(),
                 placement: status.membership.placement,
                 is_changing: status.membership.is_joint()
-                    || !status.membership.learners.is_empty()
+                    || status.membership.learners != lasting
                     || !status.is_membership_committed,
                 is_membership_committed: status.is_membership_committed,
                 unreachable: status.peers.iter().map(|peer| peer.node).filter(is_unreachable).collect(),
+                learners: lasting.into_iter().collect(),
                 // The applier reports the rest.
                 ..ShardStatus::default()
             },
