@@ -2,12 +2,13 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
 use super::cluster::ClusterArgs;
+use super::import::parse_port;
 use super::input;
 use super::output::{self, unwritable};
 use super::progress::Progress;
@@ -15,8 +16,9 @@ use super::signals::Signals;
 use super::text::counted;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{self, BackupError, Contents, Summary, Target};
+use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Summary, Target};
 use crate::node::maintenance::check::{self, Checked};
+use crate::node::maintenance::import::{self, Snapshot, Stage};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -43,24 +45,29 @@ pub(super) enum Command {
     /// the backup with their old tokens. Clients wait until the command has finished; with a backup from an earlier
     /// release, keep them away yourself. If the command is interrupted, run it again.
     ///
-    /// The snapshot of one of several etcd ports fills only the shard of that port, if it is read from a file.
+    /// The snapshot of one of several etcd ports fills only the shard of that port, if it is read from a file. A
+    /// snapshot in etcd's format must be a file, and is restored as by `quorate import`.
     #[command(after_help = "Examples:
   quorate restore monday.backup
   zstd -d < monday.backup.zst | quorate restore -")]
     Restore {
         /// File to read; `-` for standard input
         file: PathBuf,
+        /// For a snapshot in etcd's format: name of the port that will serve the keys; needed with several shards
+        #[arg(long, value_name = "NAME", value_parser = parse_port)]
+        port: Option<String>,
         #[command(flatten)]
         cluster: ClusterArgs,
     },
-    /// Check the data directory of a stopped node for damage.
+    /// Check the data directory of a stopped node, or a backup, for damage.
     ///
-    /// Reads every byte of the log and the snapshots. The exit code is 65 if data is damaged; the output then says what
-    /// to do.
+    /// Reads every byte of the log and the snapshots, or of the backup, which may be a snapshot in etcd's format. The
+    /// exit code is 65 if data is damaged; the output then says what to do.
     #[command(after_help = "Examples:
-  quorate check quorate-data/node-1")]
+  quorate check quorate-data/node-1
+  quorate check monday.backup")]
     Check {
-        /// Data directory of the node
+        /// Data directory of the node, or file of the backup
         #[arg(value_name = "DATA_DIR")]
         dir: PathBuf,
         /// Print results and errors as JSON
@@ -73,7 +80,8 @@ impl Command {
     pub(super) fn run(self) -> Result<u8, Failure> {
         match self {
             Self::Backup { file, stale, cluster } => save(&file, stale, &cluster),
-            Self::Restore { file, cluster } => restore(&file, &cluster),
+            Self::Restore { file, port, cluster } => restore(&file, port.as_deref(), &cluster),
+            Self::Check { dir, json } if dir.is_file() => check_file(&dir, json),
             Self::Check { dir, json } => check(&dir, json),
         }
     }
@@ -169,7 +177,56 @@ impl Drop for Unfinished {
     }
 }
 
-fn restore(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
+/// Opens a file if it is a snapshot in etcd's format, and checks all of it.
+fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<File>>, Failure> {
+    // Opening a pipe twice would lose its bytes.
+    if path == Path::new("-") || !path.is_file() {
+        return Ok(None);
+    }
+    let file = File::open(path).map_err(|error| input::unreadable(&path.display().to_string(), &error))?;
+    let mut start = [0; ETCD_FORMAT.len()];
+    if file.read_exact_at(&mut start, 0).is_err() || start != *ETCD_FORMAT {
+        return Ok(None);
+    }
+    let _waiting = Progress::waiting(format!("checking {}", path.display()));
+    Snapshot::open(file).map(Some)
+}
+
+fn restore(file: &Path, port: Option<&str>, cluster: &ClusterArgs) -> Result<u8, Failure> {
+    let restored = match (open_etcd_snapshot(file)?, port) {
+        (Some(snapshot), port) => restore_etcd_snapshot(snapshot, port.unwrap_or_default(), cluster)?,
+        (None, None) => restore_backup(file, cluster)?,
+        (None, Some(_)) => {
+            return Err(Failure::usage(
+                "--port is only for a file in etcd's format; a backup knows its port",
+            ));
+        }
+    };
+    warn(&restored);
+    let value = json!({"keys": restored.keys, "users": restored.users, "warnings": restored.warnings});
+    output::print(cluster.json, format_args!("restored {}", contents(&restored)), &value)
+}
+
+fn restore_etcd_snapshot(
+    snapshot: Snapshot<File>,
+    port: &str,
+    cluster: &ClusterArgs,
+) -> Result<Summary, Failure> {
+    let progress = Progress::bar("restoring", 0);
+    let report = |stage| {
+        if let Stage::Copying(done, all) = stage {
+            progress.set_length(all);
+            progress.set(done, format!("{done} changes"));
+        }
+    };
+    let imported = cluster.run(async |client| {
+        let keys = import::prepare(client, port).await?;
+        import::from_file(client, &keys, snapshot, &report).await
+    })?;
+    Ok(Summary { keys: imported.keys, users: 0, warnings: imported.warnings })
+}
+
+fn restore_backup(file: &Path, cluster: &ClusterArgs) -> Result<Summary, Failure> {
     let mut surveyed = Contents::default();
     if file != Path::new("-") {
         // Check the whole file first, so that a damaged one is not restored in part.
@@ -179,12 +236,7 @@ fn restore(file: &Path, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let from = BufReader::new(input::open(Some(file))?.1);
     let progress = Progress::bar("restoring", surveyed.keys);
     let report = |keys: u64| progress.set(keys, format!("{keys} keys"));
-    let restored = cluster
-        .run(async |client| Ok(backup::restore_with_summary(client, from, &surveyed, &report).await?))?;
-    drop(progress);
-    warn(&restored);
-    let value = json!({"keys": restored.keys, "users": restored.users, "warnings": restored.warnings});
-    output::print(cluster.json, format_args!("restored {}", contents(&restored)), &value)
+    cluster.run(async |client| Ok(backup::restore_with_summary(client, from, &surveyed, &report).await?))
 }
 
 impl From<BackupError> for Failure {
@@ -197,6 +249,21 @@ impl From<BackupError> for Failure {
             BackupError::Refused(_) => Failure::new(exit::REFUSED, error.to_string()),
         }
     }
+}
+
+fn check_file(path: &Path, json: bool) -> Result<u8, Failure> {
+    let name = path.display();
+    if let Some(snapshot) = open_etcd_snapshot(path)? {
+        let (revision, notes) = snapshot.summary();
+        let lines = [notes, &[format!("{name}: good; a snapshot in etcd's format, of revision {revision}")]];
+        let value = json!({"good": true, "format": "etcd", "revision": revision, "notes": notes});
+        return output::print(json, lines.concat().join("\n"), &value);
+    }
+    let waiting = Progress::waiting(format!("checking {name}"));
+    let keys = backup::verify(BufReader::new(input::open(Some(path))?.1))?;
+    drop(waiting);
+    let value = json!({"good": true, "format": "quorate", "keys": keys, "notes": []});
+    output::print(json, format_args!("{name}: good; a backup with {}", counted(keys, "key")), &value)
 }
 
 fn check(dir: &Path, json: bool) -> Result<u8, Failure> {

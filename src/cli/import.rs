@@ -64,7 +64,7 @@ pub(super) struct Args {
     cluster: ClusterArgs,
 }
 
-fn parse_port(name: &str) -> Result<String, String> {
+pub(super) fn parse_port(name: &str) -> Result<String, String> {
     match name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
         true => Ok(name.to_owned()),
         false => Err("write the value of etcd.name: at most 64 letters, digits, dots, dashes or underscores"

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -17,6 +18,7 @@ use super::handshake::{Peer, printable};
 use super::opening::goodbye;
 use super::outbound::Outbound;
 use super::settings::NetSettings;
+use super::traffic::Traffic;
 use super::translator::Translator;
 use super::transport::Stream;
 use super::writer::Writer;
@@ -51,6 +53,8 @@ pub struct Connection {
     pub(super) budget: Option<Arc<Budget>>,
     /// Translates the frames of a client that are not packets.
     pub(super) translator: Option<Box<dyn Translator>>,
+    /// Where to count the traffic with a node.
+    pub(super) traffic: Option<Arc<Traffic>>,
 }
 
 /// Why a connection ended.
@@ -97,6 +101,7 @@ impl Connection {
             user: None,
             budget: None,
             translator: None,
+            traffic: None,
         }
     }
 
@@ -123,11 +128,12 @@ impl Connection {
         faults: &LinkFaults,
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
-        let Connection { peer, stream, buffer, settings, translator, budget, .. } = self;
-        let translator = translator.as_deref();
+        let Connection { peer, stream, buffer, settings, translator, budget, traffic, .. } = self;
+        let (translator, traffic) = (translator.as_deref(), traffic.as_deref());
         let Stream { reader, writer, .. } = stream;
         let last_seen = Cell::new(Instant::now());
-        let mut writer = Writer::new(writer, outbound, faults, translator, &settings);
+        let ping = Cell::new(None);
+        let mut writer = Writer::new(writer, outbound, faults, translator, traffic, &settings);
         let codec = Codec::new(settings.max_frame);
         let reader = Reader {
             reader,
@@ -136,6 +142,8 @@ impl Connection {
             codec,
             translator,
             last_seen: &last_seen,
+            ping: &ping,
+            traffic,
             outbound,
             more: false,
             budget,
@@ -145,7 +153,7 @@ impl Connection {
             biased;
             end = reader.run(&mut sink) => end,
             end = writer.run() => end,
-            end = keep_alive(&last_seen, outbound, &settings) => end,
+            end = keep_alive(&last_seen, &ping, outbound, &settings) => end,
             end = outbound.ended() => end,
         };
         let tell_peer = matches!(end, Disconnect::Codec(_) | Disconnect::NotAllowed(_) | Disconnect::Stopped);
@@ -156,6 +164,9 @@ impl Connection {
     }
 }
 
+/// When the oldest ping that has no answer yet was sent.
+type OpenPing = Cell<Option<Instant>>;
+
 struct Reader<'a, R> {
     reader: R,
     buffer: BytesMut,
@@ -163,6 +174,8 @@ struct Reader<'a, R> {
     codec: Codec,
     translator: Option<&'a dyn Translator>,
     last_seen: &'a Cell<Instant>,
+    ping: &'a OpenPing,
+    traffic: Option<&'a Traffic>,
     outbound: &'a Outbound,
     /// The last read filled the buffer, so more data may be available.
     more: bool,
@@ -220,7 +233,11 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
             match packet {
                 None => return Ok(true),
                 Some(Packet::Ping(number)) => self.outbound.pong(number),
-                Some(Packet::Pong(_)) => {}
+                Some(Packet::Pong(_)) => {
+                    if let (Some(sent), Some(traffic)) = (self.ping.take(), self.traffic) {
+                        traffic.count_round_trip(sent.elapsed());
+                    }
+                }
                 Some(Packet::Goodbye { reason, .. }) => return Err(Disconnect::Goodbye(printable(&reason))),
                 Some(Packet::Hello(_) | Packet::Welcome(_)) => {
                     return Err(Disconnect::NotAllowed("unexpected second handshake".to_owned()));
@@ -277,12 +294,20 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
             read => read?,
         };
         self.more = read == free;
+        if let Some(traffic) = self.traffic {
+            traffic.received_bytes.fetch_add(read as u64, Ordering::Relaxed);
+        }
         Ok(read)
     }
 }
 
 /// Sends pings to an idle peer, and returns when it does not respond.
-async fn keep_alive(last_seen: &Cell<Instant>, outbound: &Outbound, settings: &NetSettings) -> Disconnect {
+async fn keep_alive(
+    last_seen: &Cell<Instant>,
+    ping: &OpenPing,
+    outbound: &Outbound,
+    settings: &NetSettings,
+) -> Disconnect {
     let mut number = 0;
     loop {
         let silent = last_seen.get().elapsed();
@@ -293,6 +318,7 @@ async fn keep_alive(last_seen: &Cell<Instant>, outbound: &Outbound, settings: &N
         if silent >= settings.ping_after {
             number += 1;
             outbound.ping(number);
+            ping.set(ping.get().or(Some(Instant::now())));
             next = next.min(settings.ping_after);
         } else {
             next = next.min(settings.ping_after - silent);

@@ -128,7 +128,8 @@ impl Link {
             let expected = Some((self.to, &*self.router));
             let dialled = dial(&*self.transport, &address, &self.hello, expected, &self.settings);
             match dialled.await {
-                Ok((connection, _)) => {
+                Ok((mut connection, _)) => {
+                    connection.traffic = self.router.traffic(self.to);
                     let since = Instant::now();
                     let Peer::Node { store, .. } = connection.peer() else {
                         unreachable!("only nodes send a welcome");

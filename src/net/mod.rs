@@ -13,6 +13,7 @@
 //!   wraps either.
 //! * `outbound`: [`Outbound`], the bounded send queue of a connection; `writer` drains it in batches.
 //! * [`connection`]: reads, writes and sends keep-alives, as one future; [`faults`] injects faults into it.
+//!   `traffic` measures those with other nodes.
 //! * [`link`]: keeps a connection to a peer node open. [`listener`]: accepts connections. [`serve`]: handles an
 //!   accepted connection until it ends.
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
@@ -60,6 +61,7 @@ pub mod router;
 pub mod serve;
 mod settings;
 pub mod tls;
+mod traffic;
 pub(crate) mod translator;
 pub mod transport;
 pub(crate) mod wait;

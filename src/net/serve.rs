@@ -58,6 +58,7 @@ pub(crate) async fn serve_with(
         // A client has the current state from the welcome; a node needs the announcement.
         announcements.mark_changed();
         router.set_address(node, &connection.address);
+        connection.traffic = router.traffic(node);
         // The peer is up, so dial it immediately: Raft replies to it go over this node's own link.
         router.outbound(node).inspect(Outbound::dial_now);
     }

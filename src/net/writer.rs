@@ -1,6 +1,7 @@
 //! The writing half of a connection: encodes all queued packets into one buffer and writes it at once.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -12,6 +13,7 @@ use super::connection::Disconnect;
 use super::faults::LinkFaults;
 use super::outbound::Outbound;
 use super::settings::NetSettings;
+use super::traffic::Traffic;
 use super::translator::Translator;
 use crate::messages::wire::Packet;
 
@@ -24,6 +26,7 @@ pub(super) struct Writer<'a> {
     outbound: &'a Outbound,
     faults: &'a LinkFaults,
     translator: Option<&'a dyn Translator>,
+    traffic: Option<&'a Traffic>,
     write_batch: usize,
     write_timeout: Duration,
     /// Packets to be encoded, with their costs.
@@ -42,6 +45,7 @@ impl<'a> Writer<'a> {
         outbound: &'a Outbound,
         faults: &'a LinkFaults,
         translator: Option<&'a dyn Translator>,
+        traffic: Option<&'a Traffic>,
         settings: &NetSettings,
     ) -> Self {
         Writer {
@@ -50,6 +54,7 @@ impl<'a> Writer<'a> {
             outbound,
             faults,
             translator,
+            traffic,
             write_batch: settings.write_batch,
             write_timeout: settings.idle_timeout,
             batch: VecDeque::new(),
@@ -147,6 +152,9 @@ impl<'a> Writer<'a> {
 
     /// Writes the whole buffer and flushes the sink.
     async fn flush(&mut self) -> Result<(), Disconnect> {
+        if let Some(traffic) = self.traffic {
+            traffic.sent_bytes.fetch_add(self.buffer.len() as u64, Ordering::Relaxed);
+        }
         while !self.buffer.is_empty() {
             match timeout(self.write_timeout, self.sink.write(&self.buffer)).await {
                 Err(_) => return Err(Disconnect::WriteTimeout(self.write_timeout)),

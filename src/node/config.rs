@@ -187,6 +187,8 @@ pub struct EtcdConfig {
     pub keep_history_ms: u64,
     #[serde(default)]
     pub keep_revisions: u64,
+    #[serde(default)]
+    pub snapshot_format: SnapshotFormat,
     #[serde(skip)]
     pub(crate) tls_rules: TlsRules,
     /// Whether the certificate of a client says nothing about its user.
@@ -195,6 +197,18 @@ pub struct EtcdConfig {
     /// Whether node 1 has etcd's own port, whatever `address` says.
     #[serde(skip)]
     has_usual_ports: bool,
+}
+
+/// What the call `Snapshot` of the etcd port writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum SnapshotFormat {
+    /// A backup.
+    #[default]
+    Quorate,
+    /// A database of etcd.
+    Etcd,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]

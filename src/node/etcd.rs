@@ -12,7 +12,9 @@ use actix_supervision::{ActorSlot, Child, FutureActor, Place, Strategy, Tree, Tr
 use self::clerks::UserClerks;
 use super::assembly::server::server_name;
 use super::assembly::shared::{LocalReplica, Shared};
-use super::config::{Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, ID_PLACEHOLDER, settings};
+use super::config::{
+    Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, ID_PLACEHOLDER, SnapshotFormat, settings,
+};
 use super::exit::Failure;
 use super::security::is_loopback;
 use crate::actors::clerk::renewer::Renewer;
@@ -183,8 +185,9 @@ pub(super) fn supervisor(
     let (of_urls, me) = (config.clone(), shared.node);
     let (monitor, feed, mirror) =
         (ActorSlot::new("monitor"), ActorSlot::new("feed"), ActorSlot::new("mirror"));
-    let LocalReplica { peer, server: replica, watches } = replicas[&keys.shard].clone();
+    let LocalReplica { peer, server: replica, watches, freeze } = replicas[&keys.shard].clone();
     let renewer = ActorSlot::<Renewer>::new("renewer");
+    let metrics = shared.etcd_metrics.of_port(&label);
     let gateway = Gateway::new(GatewaySpec {
         memory: shared.memory.clone(),
         monitor: monitor.port(),
@@ -192,6 +195,8 @@ pub(super) fn supervisor(
         peer,
         replica,
         watches,
+        freeze,
+        saves_etcd_format: config.etcd.snapshot_format == SnapshotFormat::Etcd,
         mirror: mirror.port(),
         keys,
         policy: Policy { has_users, trusts_certificates: trust_certificates },
@@ -205,8 +210,10 @@ pub(super) fn supervisor(
         description: config.description(me, shared.router.me().store),
         is_further_port: is_further,
         watchers: shared.etcd_metrics.watchers(&label),
+        metrics: metrics.clone(),
+        log_writes: shared.timings.log_writes.clone(),
+        memory_used: shared.sizing.resources.memory_used,
     });
-    let metrics = shared.etcd_metrics.of_port(&label);
     let port = EtcdPort::new(
         gateway.clone(),
         tls,

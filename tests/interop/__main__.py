@@ -15,11 +15,13 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import check_alerts
 import check_clients
 import check_coredns
 import check_costs
 import check_differential
 import check_etcdctl
+import check_export
 import check_import
 import check_kubeadm
 import check_kubernetes
@@ -36,6 +38,8 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "costs": check_costs.run,
     "differential": check_differential.run,
     "import": check_import.run,
+    "export": check_export.run,
+    "alerts": check_alerts.run,
     "clients": check_clients.run_python,
     "go": check_clients.run_go,
     "restart": check_restart.run,

@@ -107,9 +107,9 @@ def expect_same(found: dict[str, Any], wanted: dict[str, Any], what: str) -> Non
 class Writer:
     """Changes keys and leases at random."""
 
-    def __init__(self, etcd: Etcd, seed: int) -> None:
-        self.api, self.random, self.count = f"{etcd.url}/v3", random.Random(seed), 0
-        self.leases = [self.grant(number) for number in (0, 0, 5, -9)]
+    def __init__(self, url: str, seed: int, leases: tuple[int, ...] = (0, 0, 5, -9)) -> None:
+        self.api, self.random, self.count = f"{url}/v3", random.Random(seed), 0
+        self.leases = [self.grant(number) for number in leases]
 
     def grant(self, number: int) -> str:
         return str(get_json(f"{self.api}/lease/grant", {"ID": number, "TTL": self.random.randint(3600, 9000)})["ID"])
@@ -160,7 +160,7 @@ def stop(cluster: Cluster) -> None:
 
 def run(context: Context) -> str:
     etcd = Etcd(context)
-    writer = Writer(etcd, context.seed)
+    writer = Writer(etcd.url, context.seed)
     for _ in range(1000):
         writer.step()
     get_json(f"{etcd.url}/v3/kv/put", {"key": b64("large"), "value": b64("x" * 1_400_000)})

@@ -1,9 +1,11 @@
 //! Request and log latencies, for monitoring.
 
-use prometheus::core::Metric;
+use prometheus::core::{Collector, Metric};
+use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, exponential_buckets};
 
 use crate::messages::admin::Latencies;
+use crate::net::etcd::log_write_buckets;
 
 /// The upper bound of the first bucket, in seconds. Each further one is twice as high.
 pub(crate) const FIRST_BUCKET: f64 = 0.0001;
@@ -15,11 +17,28 @@ pub struct Timings {
     pub reads: Histogram,
     /// Time from the arrival of a write to its response.
     pub writes: Histogram,
-    /// Time to make a log frame durable.
+    /// Time to make a log frame durable. It also has the buckets that the etcd port shows.
     pub log_writes: Histogram,
 }
 
+/// Returns the upper bounds of the buckets: from 0.1 ms to 13 s.
+fn own_buckets() -> Vec<f64> {
+    exponential_buckets(FIRST_BUCKET, 2.0, 18).expect("valid buckets")
+}
+
 impl Timings {
+    /// Returns the times of the log, without the buckets of the etcd port.
+    pub(crate) fn own_log_writes(&self) -> Vec<MetricFamily> {
+        let (mut families, bounds) = (self.log_writes.collect(), own_buckets());
+        for metric in families.iter_mut().flat_map(MetricFamily::mut_metric) {
+            let mut histogram = metric.get_histogram().clone();
+            let own = histogram.get_bucket().iter().filter(|bucket| bounds.contains(&bucket.upper_bound()));
+            histogram.set_bucket(own.cloned().collect());
+            metric.set_histogram(histogram);
+        }
+        families
+    }
+
     /// Returns the numbers of requests in each bucket.
     pub(crate) fn latencies(&self) -> Latencies {
         let counts = |histogram: &Histogram| -> Vec<u64> {
@@ -35,20 +54,24 @@ impl Timings {
 
 impl Default for Timings {
     fn default() -> Self {
-        // From 0.1 ms to 13 s.
-        let buckets = exponential_buckets(FIRST_BUCKET, 2.0, 18).expect("valid buckets");
-        let histogram = |options: HistogramOpts| {
-            Histogram::with_opts(options.buckets(buckets.clone())).expect("valid names")
+        let histogram = |options: HistogramOpts, buckets| {
+            Histogram::with_opts(options.buckets(buckets)).expect("valid names")
         };
+        let mut log_buckets = [own_buckets(), log_write_buckets()].concat();
+        log_buckets.sort_by(f64::total_cmp);
         let requests = |kind| {
             let help = "Time from the arrival of a request at this node to its response.";
-            histogram(HistogramOpts::new("quorate_request_duration_seconds", help).const_label("kind", kind))
+            let options = HistogramOpts::new("quorate_request_duration_seconds", help);
+            histogram(options.const_label("kind", kind), own_buckets())
         };
         let help = "Time to make a log frame durable on disk.";
         Timings {
             reads: requests("read"),
             writes: requests("write"),
-            log_writes: histogram(HistogramOpts::new("quorate_log_write_duration_seconds", help)),
+            log_writes: histogram(
+                HistogramOpts::new("quorate_log_write_duration_seconds", help),
+                log_buckets,
+            ),
         }
     }
 }

@@ -13,9 +13,9 @@ use crate::actors::shard::watching::FollowLeader;
 use crate::logic::clerk::Action;
 use crate::logic::etcd::VERSION;
 use crate::logic::etcd::proto::{
-    AlarmRequest, Done, HashKvResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
+    Done, HashKvResponse, HashResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
 };
-use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::status::Status;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Revision, Select};
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
@@ -36,6 +36,12 @@ impl Client<'_> {
     pub(super) async fn status(self) -> Result<StatusResponse, Status> {
         let shard = self.nearest_status().await?;
         let (catalog, me) = (self.gateway.spec.router.catalog(), self.gateway.spec.router.me().node);
+        let mut errors =
+            Vec::from_iter(shard.leader.is_none().then(|| Status::NO_LEADER.message.to_string()));
+        if self.gateway.has_no_space().await {
+            // As etcd prints the alarm, with the space at the end.
+            errors.push(format!("memberID:{} alarm:NOSPACE ", catalog.member_id(me)));
+        }
         // Kubernetes takes 0 for an error.
         let db_size = (shard.bytes + shard.history_bytes).max(1) as i64;
         Ok(StatusResponse {
@@ -46,7 +52,7 @@ impl Client<'_> {
             raft_index: shard.commit,
             raft_term: shard.term,
             raft_applied_index: shard.applied,
-            errors: Vec::from_iter(shard.leader.is_none().then(|| Status::NO_LEADER.message.to_string())),
+            errors,
             db_size_in_use: db_size,
             is_learner: catalog.learners().contains(&me),
             db_size_quota: shard.limit.map_or(0, |limit| i64::try_from(limit.bytes).unwrap_or(i64::MAX)),
@@ -103,12 +109,10 @@ impl Client<'_> {
         }
     }
 
-    /// There are no alarms to list or to clear: a full store accepts writes again as soon as it has space.
-    pub(super) async fn alarm(self, request: AlarmRequest) -> Result<Done, Status> {
-        match request.action {
-            0 | 2 => Ok(Done { header: self.gateway.last_header() }),
-            _ => Err(Status::fixed(Code::Unimplemented, "Quorate has no alarms that a client can raise")),
-        }
+    /// Like [`hash`](Self::hash), at the current revision.
+    pub(super) async fn current_hash(self) -> Result<HashResponse, Status> {
+        let HashKvResponse { header, hash, .. } = self.hash(RevisionRequest::default()).await?;
+        Ok(HashResponse { header, hash })
     }
 
     /// Returns a checksum of all records at a revision, for comparing the nodes with each other.

@@ -8,7 +8,7 @@ use prost::Message;
 use super::Client;
 use crate::logic::etcd::proto::{
     DeleteRangeRequest, DeleteRangeResponse, Done, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RequestOp, ResponseOp, RevisionRequest, TxnRequest, TxnResponse,
+    RangeStreamResponse, RequestOp, ResponseOp, RevisionRequest, TxnRequest, TxnResponse,
 };
 use crate::logic::etcd::range::{self, Page};
 use crate::logic::etcd::status::Status;
@@ -80,6 +80,31 @@ impl Client<'_> {
             Some(memory) => Box::pin(self.long_range(response, pages, memory, &responses)).await,
             None => responses.send(&response).await,
         }
+    }
+
+    /// Sends each page of a range as a response. Only the last has the fields that describe the whole range.
+    pub(super) async fn range_stream(
+        self,
+        mut requests: Requests,
+        responses: Responses,
+    ) -> Result<(), Status> {
+        let request: RangeRequest = requests.only().await?;
+        let op = range::translate(self.keys, &request)?;
+        let _memory = match range::page_memory(&op, self.gateway.spec.max_request_bytes) {
+            Some(bytes) => Some(responses.reserve_for_pages(bytes).await?),
+            None => None,
+        };
+        let mut pages = Pages::new(self, op, request.serializable);
+        let mut first = None;
+        while let Some((Page { records, more, count }, revision)) = pages.next().await? {
+            let (count, revision) = *first.get_or_insert((count as i64, revision));
+            let mut part = RangeResponse { kvs: self.keys.key_values(records), ..Default::default() };
+            if pages.next.is_none() {
+                part = RangeResponse { header: self.header(revision), more, count, ..part };
+            }
+            responses.send(&RangeStreamResponse { range_response: Some(part) }).await?;
+        }
+        Ok(())
     }
 
     /// Sends a range whose first page is in `response`; `memory` is for one page. A message begins with its length, so

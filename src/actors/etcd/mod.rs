@@ -6,9 +6,10 @@
 //! leader and the users. `feed` polls the changes, if the node has no replica.
 //!
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
-//! `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is restored.
-//! `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
+//! `alarms`, `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is
+//! restored. `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
 
+mod alarms;
 mod cluster;
 mod compaction;
 mod concurrency;
@@ -32,7 +33,7 @@ use std::time::Duration;
 
 use actix_supervision::Port;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use prometheus::IntGauge;
+use prometheus::{Histogram, IntGauge};
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -59,9 +60,9 @@ use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Command, Op, Range, Reply, Revision};
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Answer, Consistency};
-use crate::messages::shard::ObservePeer;
+use crate::messages::shard::{Freeze, ObservePeer};
 use crate::net::budget::Memory;
-use crate::net::etcd::{Call, Requests, Responses, Service};
+use crate::net::etcd::{Call, Member, PortMetrics, Requests, Responses, Service};
 use crate::net::router::Router;
 use crate::net::wait::Unfinished;
 
@@ -103,6 +104,9 @@ pub(crate) struct GatewaySpec {
     pub(crate) peer: Port<ObservePeer>,
     pub(crate) replica: Port<FollowLeader>,
     pub(crate) watches: Port<WatchMessage>,
+    /// Its applier, for snapshots in etcd's format, and whether `Snapshot` writes those.
+    pub(crate) freeze: Port<Freeze>,
+    pub(crate) saves_etcd_format: bool,
     /// The watch server that the feed supplies.
     pub(crate) mirror: Port<WatchMessage>,
     /// Returns the URL of the port of a node, given the address at which other nodes reach it.
@@ -113,6 +117,10 @@ pub(crate) struct GatewaySpec {
     pub(crate) is_further_port: bool,
     /// The number of watchers, for monitoring.
     pub(crate) watchers: IntGauge,
+    /// The rest of what the page `/metrics` shows.
+    pub(crate) metrics: Arc<PortMetrics>,
+    pub(crate) log_writes: Histogram,
+    pub(crate) memory_used: fn() -> u64,
 }
 
 type UrlOf = dyn Fn(NodeId, &str) -> String + Send + Sync;
@@ -124,6 +132,7 @@ pub(crate) struct Gateway {
     /// The IDs of the cluster and of this member.
     ids: OnceLock<(u64, u64)>,
     restores: Restores,
+    snapshots: snapshot::Turns,
     clean_ups: Unfinished,
     /// The highest revision in a reply of the store.
     revision: AtomicU64,
@@ -145,6 +154,7 @@ impl Gateway {
             findings: Findings::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
+            snapshots: snapshot::Turns::default(),
             clean_ups: Unfinished::default(),
             revision: AtomicU64::new(0),
         })
@@ -270,6 +280,31 @@ impl Service for Gateway {
         &self.clean_ups
     }
 
+    fn is_full(self: Arc<Self>) -> LocalBoxFuture<'static, bool> {
+        Box::pin(async move { self.has_no_space().await })
+    }
+
+    fn metrics(self: Arc<Self>) -> LocalBoxFuture<'static, String> {
+        Box::pin(async move {
+            let (spec, replica) = (&self.spec, self.local_status().await);
+            let has_leader = match &replica {
+                Some(replica) => replica.leader.is_some(),
+                // The monitor of a node without a replica asks the leader for signs of life.
+                None => !spec.peer.is_up() && self.has_cluster() && !self.findings.is_leaderless(),
+            };
+            let member = Member {
+                has_leader,
+                leader_changes: self.findings.leader_changes(),
+                replica,
+                log_writes: &spec.log_writes,
+                memory_bytes: (spec.memory_used)(),
+                router: &spec.router,
+                port: &spec.metrics,
+            };
+            member.metrics()
+        })
+    }
+
     fn is_healthy(self: Arc<Self>, is_serializable: bool) -> LocalBoxFuture<'static, bool> {
         Box::pin(async move {
             if is_serializable {
@@ -322,6 +357,7 @@ impl<'a> Client<'a> {
     ) -> LocalBoxFuture<'a, Result<(), Status>> {
         match method {
             Method::Range => Box::pin(self.range(input, output)),
+            Method::RangeStream => Box::pin(self.range_stream(input, output)),
             Method::Put => unary(input, output, move |request| self.put(request)),
             Method::DeleteRange => {
                 self.unary_with_ranges(input, output, txn::returns_range, move |request| self.delete(request))
@@ -343,6 +379,7 @@ impl<'a> Client<'a> {
             Method::MemberPromote => unary(input, output, move |request| self.promote_member(request)),
             Method::Status => unary(input, output, move |Empty {}| self.status()),
             Method::Alarm => unary(input, output, move |request| self.alarm(request)),
+            Method::Hash => unary(input, output, move |Empty {}| self.current_hash()),
             Method::HashKv => unary(input, output, move |request| self.hash(request)),
             Method::MoveLeader => unary(input, output, move |request| self.move_leader(request)),
             Method::Snapshot => Box::pin(self.snapshot(input, output)),
@@ -430,7 +467,11 @@ impl<'a> Client<'a> {
     }
 
     async fn write(self, command: Command) -> Result<Reply, Status> {
-        self.execute(Action::Write(command)).await
+        let outcome = self.execute(Action::Write(command)).await;
+        if outcome.as_ref().is_err_and(|status| status.code == Code::Unavailable) {
+            self.gateway.spec.metrics.count_failed_change();
+        }
+        outcome
     }
 
     /// Executes a linearizable read, at the replica of this node if it has one that is up to date.

@@ -34,6 +34,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Findings {
     term: AtomicU64,
     is_leaderless: AtomicBool,
+    /// The last term in which the replica has known a leader, and the number of such terms.
+    led_term: AtomicU64,
+    leader_changes: AtomicU64,
     /// Notified when the leader is lost, or the users change.
     pub(super) changed: Notify,
 }
@@ -42,6 +45,10 @@ impl Findings {
     /// Returns the term of the replica on this node; 0 if it has never had one.
     pub(super) fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn leader_changes(&self) -> u64 {
+        self.leader_changes.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_leaderless(&self) -> bool {
@@ -183,8 +190,12 @@ impl Monitor {
             let Some(Leadership { leads, term, leader, .. }) = role else {
                 return monitor.follow_leader(ctx);
             };
-            monitor.gateway.findings.term.fetch_max(term, Ordering::Relaxed);
-            monitor.note_leader(leads || leader.is_some(), ctx);
+            let (findings, is_known) = (&monitor.gateway.findings, leads || leader.is_some());
+            findings.term.fetch_max(term, Ordering::Relaxed);
+            if is_known && findings.led_term.fetch_max(term, Ordering::Relaxed) < term {
+                findings.leader_changes.fetch_add(1, Ordering::Relaxed);
+            }
+            monitor.note_leader(is_known, ctx);
             monitor.receive_role(roles, ctx);
         }));
     }

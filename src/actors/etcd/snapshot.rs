@@ -1,15 +1,19 @@
-//! `Snapshot`: a backup of the keys of the port, in the envelope that etcdctl checks.
+//! `Snapshot`: a backup of the keys of the port, in the envelope that etcdctl checks. `database` writes etcd's own
+//! format instead.
+
+mod database;
 
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
+pub(super) use self::database::Turns;
 use super::Client;
 use crate::logic::access::Users;
 use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{Empty, SnapshotResponse};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::Op;
+use crate::logic::kv::op::{Op, Revision};
 use crate::messages::backup::{FORMAT_3, Part, ShardSaver};
 use crate::messages::client::Answer;
 use crate::net::etcd::{Requests, Responses};
@@ -41,6 +45,15 @@ struct Sender {
 }
 
 impl Sender {
+    fn new(responses: Responses, length: usize) -> Sender {
+        Sender { responses, hasher: Context::new(&SHA256), remaining: length }
+    }
+
+    /// Sends the hash.
+    async fn finish(mut self) -> Result<(), Status> {
+        self.send(self.hasher.clone().finish().as_ref().to_vec()).await
+    }
+
     async fn send(&mut self, bytes: Vec<u8>) -> Result<(), Status> {
         let mut bytes = Bytes::from(bytes);
         while !bytes.is_empty() {
@@ -56,17 +69,14 @@ impl Sender {
 impl Client<'_> {
     pub(super) async fn snapshot(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let Empty {} = requests.only().await?;
+        if self.gateway.spec.saves_etcd_format {
+            return self.send_database(responses).await;
+        }
         self.login.map_or(Ok(()), |login| login.check(&Op::Range(self.keys.all())))?;
         let _memory = responses.reserve_for_pages(PAGE_BYTES + self.gateway.spec.max_request_bytes).await?;
         let router = &self.gateway.spec.router;
         let map = router.map().ok_or(Status::NO_LEADER)?;
-        let revision = match self.gateway.own().read_while_led(Op::LoadStatus).await {
-            Some(reply) => reply?.revision,
-            None => {
-                tracing::warn!("saving a snapshot without a leader; it may lack the latest writes");
-                0
-            }
-        };
+        let revision = self.revision_to_save().await?;
         let me = router.me().node;
         let mut started = Err(Status::NO_LEADER);
         for node in [me].into_iter().chain(map.replicas(self.keys.shard).filter(|node| *node != me)) {
@@ -87,7 +97,7 @@ impl Client<'_> {
         let mut tail = Part::End { keys }.encode();
         let length = (head.len() + bytes + tail.len()).next_multiple_of(BLOCK);
         tail.resize(length - head.len() - bytes, 0);
-        let mut sender = Sender { responses, hasher: Context::new(&SHA256), remaining: length };
+        let mut sender = Sender::new(responses, length);
         sender.send(head).await?;
         while let Some(page) = parts {
             for encoded in page.into_iter().map(|part| part.encode()) {
@@ -96,7 +106,16 @@ impl Client<'_> {
             parts = self.next_parts(node, &mut saver).await?;
         }
         sender.send(tail).await?;
-        sender.send(sender.hasher.clone().finish().as_ref().to_vec()).await
+        sender.finish().await
+    }
+
+    /// Returns the revision that a snapshot must have at least.
+    async fn revision_to_save(self) -> Result<Revision, Status> {
+        let Some(reply) = self.gateway.own().read_while_led(Op::LoadStatus).await else {
+            tracing::warn!("saving a snapshot without a leader; it may lack the latest writes");
+            return Ok(0);
+        };
+        Ok(reply?.revision)
     }
 
     /// Has a node take a copy of the shard, and reads it once, because each response says how much follows.

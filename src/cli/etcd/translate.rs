@@ -66,6 +66,8 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     settings.set("member.name", "name", name);
     settings.set_path("node.data_dir", "data-dir", &own_dir);
     settings.addresses(&urls);
+    let (section, key) = settings.section("etcd.snapshot_format");
+    section.entry(key).or_insert("etcd".into());
     if let Some(files) = &clients {
         settings.set_path("etcd.certificate", "cert-file", &files.certificate);
         settings.set_path("etcd.key", "key-file", &files.key);

@@ -17,7 +17,7 @@ struct Description {
 }
 
 macro_rules! methods {
-    ($($name:ident $grpc:literal $($json:literal)|+: $request:ident -> $response:ident,)*) => {
+    ($($name:ident $grpc:literal $($json:literal)|*: $request:ident -> $response:ident,)*) => {
         /// A call that the gateway serves.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Method {
@@ -28,7 +28,7 @@ macro_rules! methods {
         static METHODS: &[Description] = &[$(Description {
             method: Method::$name,
             grpc: $grpc,
-            json: &[$($json),+],
+            json: &[$($json),*],
             request: to_protobuf::<$request>,
             response: from_protobuf::<$response>,
         },)*];
@@ -37,6 +37,7 @@ macro_rules! methods {
 
 methods! {
     Range "/etcdserverpb.KV/Range" "kv/range": RangeRequest -> RangeResponse,
+    RangeStream "/etcdserverpb.KV/RangeStream": RangeRequest -> RangeStreamResponse,
     Put "/etcdserverpb.KV/Put" "kv/put": PutRequest -> PutResponse,
     DeleteRange "/etcdserverpb.KV/DeleteRange" "kv/deleterange": DeleteRangeRequest -> DeleteRangeResponse,
     Txn "/etcdserverpb.KV/Txn" "kv/txn": TxnRequest -> TxnResponse,
@@ -54,8 +55,9 @@ methods! {
     MemberUpdate "/etcdserverpb.Cluster/MemberUpdate" "cluster/member/update": MemberRequest -> MemberListResponse,
     MemberPromote "/etcdserverpb.Cluster/MemberPromote" "cluster/member/promote": MemberRequest -> MemberListResponse,
     Status "/etcdserverpb.Maintenance/Status" "maintenance/status": Empty -> StatusResponse,
-    Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm": AlarmRequest -> Done,
+    Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm": AlarmRequest -> AlarmResponse,
     Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment": Empty -> Done,
+    Hash "/etcdserverpb.Maintenance/Hash" "maintenance/hash": Empty -> HashResponse,
     HashKv "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv": RevisionRequest -> HashKvResponse,
     MoveLeader "/etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership": MoveLeaderRequest -> Done,
     Snapshot "/etcdserverpb.Maintenance/Snapshot" "maintenance/snapshot": Empty -> SnapshotResponse,
@@ -71,10 +73,8 @@ methods! {
 }
 
 /// The calls for which Quorate has a command of its own: the beginnings of their paths, and the advice.
-const REPLACED: &[(&str, &str, &str)] = &[
-    ("/etcdserverpb.Auth/", "auth/", "use `quorate user`, and security.certificates in the configuration"),
-    ("/etcdserverpb.KV/RangeStream", "kv/rangestream", "use Range"),
-];
+const REPLACED: &[(&str, &str, &str)] =
+    &[("/etcdserverpb.Auth/", "auth/", "use `quorate user`, and security.certificates in the configuration")];
 
 fn unimplemented(advice: Option<&(&str, &str, &str)>) -> Status {
     let advice = advice.map_or("see \"Coming from etcd\" in the manual", |(_, _, advice)| advice);
@@ -102,7 +102,12 @@ impl Method {
 
     /// Whether the call has any number of responses.
     pub(crate) fn is_stream(self) -> bool {
-        matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Observe | Method::Snapshot)
+        self.is_download() || matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Observe)
+    }
+
+    /// Whether the call is a stream that ends by itself.
+    pub(crate) fn is_download(self) -> bool {
+        matches!(self, Method::Snapshot | Method::RangeStream)
     }
 
     /// Whether the call ends within a time limit. The others wait for other clients.

@@ -9,6 +9,7 @@
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
 //! * [`watch`]: the watchers of a stream. [`transcode`]: converts long responses to JSON.
 //! * [`compaction`]: when the history is compacted automatically.
+//! * [`database`]: a snapshot in etcd's format. [`bolt`]: its pages.
 //! * [`fuzz`]: the entry points of the fuzz targets.
 //!
 //! The translation has no replicated state. `net::etcd` serves the connections, and `actors::etcd` makes the requests.
@@ -16,7 +17,9 @@
 pub(crate) mod accounts;
 pub(crate) mod auth;
 pub(crate) mod authority;
+pub(crate) mod bolt;
 pub(crate) mod compaction;
+pub(crate) mod database;
 pub(crate) mod framing;
 pub mod fuzz;
 pub(crate) mod json;

@@ -90,6 +90,7 @@ messages! {
         3 more: bool [bool],
         4 count: i64 [int64],
     }
+    RangeStreamResponse { 1 range_response: Option<RangeResponse> [message, optional] }
     PutRequest {
         1 key: Bytes [bytes = "bytes"],
         2 value: Bytes [bytes = "bytes"],
@@ -239,8 +240,20 @@ messages! {
         10 is_learner as "isLearner": bool [bool],
         12 db_size_quota as "dbSizeQuota": i64 [int64],
     }
-    AlarmRequest { 1 action: i32 [int32] of GET | ACTIVATE | DEACTIVATE }
+    AlarmRequest {
+        1 action: i32 [int32] of GET | ACTIVATE | DEACTIVATE,
+        3 alarm: i32 [int32] of NONE | NOSPACE | CORRUPT,
+    }
+    AlarmMember {
+        1 member_id as "memberID": u64 [uint64],
+        2 alarm: i32 [int32] of NONE | NOSPACE | CORRUPT,
+    }
+    AlarmResponse {
+        1 header: Option<ResponseHeader> [message, optional],
+        2 alarms: Vec<AlarmMember> [message, repeated],
+    }
     MoveLeaderRequest { 1 target_id as "targetID": u64 [uint64] }
+    HashResponse { 1 header: Option<ResponseHeader> [message, optional], 2 hash: u32 [uint32] }
     HashKvResponse {
         1 header: Option<ResponseHeader> [message, optional],
         2 hash: u32 [uint32],

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::backlog::{Backlog, Ticket};
 use super::incoming::Incoming;
-use super::metrics::Meter;
+use super::metrics::{Meter, PortMetrics};
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
@@ -52,6 +52,12 @@ pub(crate) trait Service: Send + Sync {
     /// Returns whether the node can serve a serializable read, or else a linearizable one.
     fn is_healthy(self: Arc<Self>, is_serializable: bool) -> LocalBoxFuture<'static, bool>;
 
+    /// Returns whether the node has the alarm of a full store.
+    fn is_full(self: Arc<Self>) -> LocalBoxFuture<'static, bool>;
+
+    /// Returns the page `/metrics`. That needs no leader.
+    fn metrics(self: Arc<Self>) -> LocalBoxFuture<'static, String>;
+
     /// Returns the work that calls have left behind, which a node finishes before it stops.
     fn clean_ups(&self) -> &Unfinished;
 }
@@ -77,6 +83,7 @@ pub(crate) struct Requests {
     /// The memory of the messages, and that of the call itself.
     share: Share,
     _call: Share,
+    metrics: Arc<PortMetrics>,
 }
 
 impl Requests {
@@ -86,6 +93,7 @@ impl Requests {
         is_json: bool,
         max_bytes: usize,
         memory: &Memory,
+        metrics: Arc<PortMetrics>,
     ) -> Result<Requests, Status> {
         // Leases must not end because of other calls.
         let is_urgent = matches!(method, Method::LeaseKeepAlive | Method::LeaseRevoke);
@@ -98,7 +106,17 @@ impl Requests {
         let max_bytes = if method == Method::Authenticate { max_bytes.min(CALL_BYTES) } else { max_bytes };
         // Base64 adds a third, and the names of the fields add more.
         let deframer = if is_json { Deframer::json(2 * max_bytes) } else { Deframer::grpc(max_bytes) };
-        Ok(Requests { body, deframer, method, is_json, max_bytes, last_bytes: 0, share, _call: call })
+        Ok(Requests {
+            body,
+            deframer,
+            method,
+            is_json,
+            max_bytes,
+            last_bytes: 0,
+            share,
+            _call: call,
+            metrics,
+        })
     }
 
     /// Returns the next request; `None` after the last one. Cancel-safe.
@@ -106,6 +124,7 @@ impl Requests {
         loop {
             if let Some(message) = self.deframer.pop()? {
                 self.last_bytes = message.len();
+                self.metrics.count_received(message.len());
                 return Ok(Some(M::decode(framing::checked(
                     self.method,
                     self.is_json,
@@ -292,14 +311,20 @@ impl Stream for Running {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Some(Poll::Ready(result)) = self.work.as_mut().map(|work| work.as_mut().poll(cx)) {
-            self.meter.outcome = Some(result.as_ref().copied().map_err(|status| status.code));
+            // A call that reads from a canceled stream fails before it is dropped. That is no fault of the node.
+            if result.as_ref().err() != Some(&GONE) {
+                self.meter.outcome = Some(result.as_ref().copied().map_err(|status| status.code));
+            }
             (self.work, self.error) = (None, result.err());
         }
         // Only the work fills the outbox, so that needs no waker.
         let part = self.outbox.borrow_mut().take();
         self.ticket = part.is_some().then(|| self.backlog.ticket());
         match part {
-            Some(part) => Poll::Ready(Some(Ok(self.backlog.charge(part)))),
+            Some(part) => {
+                self.meter.count_sent(part.len());
+                Poll::Ready(Some(Ok(self.backlog.charge(part))))
+            }
             None if self.work.is_some() => Poll::Pending,
             None => Poll::Ready(self.error.take().map(Err)),
         }

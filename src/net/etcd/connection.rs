@@ -285,7 +285,8 @@ impl EtcdPort {
             return ready(json::refuse(&Status::fixed(Code::NotFound, text)));
         }
         let start = |is_json| {
-            self.start(&head, body, peer, is_json).inspect_err(|status| self.metrics.refused(status))
+            self.start(&head, body, peer, is_json)
+                .inspect_err(|status| self.metrics.refused(head.uri.path(), status))
         };
         let media_type = head.headers.get(CONTENT_TYPE);
         if media_type.is_some_and(|value| value.as_bytes().starts_with(grpc::MEDIA_TYPE.as_bytes())) {
@@ -325,7 +326,8 @@ impl EtcdPort {
         let credentials = Credentials { token, common_name: peer.common_name.clone() };
         let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
-        let requests = Requests::new(body, method, is_json, self.max_request_bytes, &self.memory)?;
+        let requests =
+            Requests::new(body, method, is_json, self.max_request_bytes, &self.memory, self.metrics.clone())?;
         let call = |responses| Call { method, credentials, needs_leader, requests, responses };
         let work = |responses| {
             let work = self.service.clone().call(call(responses));
@@ -342,7 +344,7 @@ impl EtcdPort {
         time_limit: Option<Duration>,
         remote: Rc<str>,
     ) -> Result<(), Status> {
-        let is_endless = !method.has_time_limit() && method != Method::Snapshot;
+        let is_endless = !method.has_time_limit() && !method.is_download();
         let late = async { sleep(time_limit.unwrap_or_default()).await };
         let result = tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! Answers the probes `/health`, `/livez` and `/readyz` like etcd 3.6.
+//! Answers the probes `/health`, `/livez` and `/readyz` like etcd 3.6, and the request for `/metrics`.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const LINEARIZABLE: Check = ("linearizable_read", Some(false));
 /// Two checks always pass: a node with damaged data stops, and learners serve every call.
 const READY: &[Check] = &[("data_corruption", None), SERIALIZABLE, LINEARIZABLE, ("non_learner", None)];
 
-/// Returns `None` if the request is not a probe.
+/// Returns `None` if the request is neither a probe nor for the metrics.
 pub(super) fn respond(
     service: &Arc<dyn Service>,
     request: &Parts,
@@ -32,7 +32,8 @@ pub(super) fn respond(
     let (probe, only) = (segments.next()?, segments.next());
     let query = || request.uri.query().unwrap_or_default().split('&');
     let all = match probe {
-        "health" if only.is_some() => return None,
+        "health" | "metrics" if only.is_some() => return None,
+        "metrics" => return Some(service.clone().metrics().map(metrics_page).boxed_local()),
         "health" if query().any(|pair| pair == "serializable=true") => &[SERIALIZABLE][..],
         "health" => &[LINEARIZABLE],
         "livez" => &[SERIALIZABLE],
@@ -48,7 +49,22 @@ pub(super) fn respond(
     let accepted = request.headers.get(ACCEPT).map_or(&[][..], HeaderValue::as_bytes);
     let is_json = probe == "health" || accepted.starts_with(b"application/json");
     let is_verbose = query().any(|pair| pair.split('=').next() == Some("verbose"));
-    Some(run(service.clone(), checks, is_json, is_verbose).boxed_local())
+    // A restart frees no space, so the probes of liveness pass. So does `/readyz`, or deletions would not get in.
+    let needs_space =
+        probe == "health" && all == [LINEARIZABLE] && !query().any(|pair| pair == "exclude=NOSPACE");
+    let service = service.clone();
+    Some(Box::pin(async move {
+        if needs_space && service.clone().is_full().await {
+            return json::object(503, &json!({"health": "false", "reason": "ALARM NOSPACE"}));
+        }
+        run(service, checks, is_json, is_verbose).await
+    }))
+}
+
+fn metrics_page(text: String) -> Response<Body> {
+    let mut response = Response::new(Body::Whole(text.into()));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(prometheus::TEXT_FORMAT));
+    response
 }
 
 async fn run(

@@ -1,5 +1,6 @@
 //! Counts and times the calls, for Prometheus.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use prometheus::core::Collector;
@@ -11,6 +12,29 @@ use tokio::time::Instant;
 
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
+
+/// The names of the status codes of gRPC, by their numbers.
+pub(super) const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+const OK: usize = 0;
+const CANCELED: usize = 1;
 
 /// The metrics of all etcd ports of a node. Clones share the same counters.
 #[derive(Clone)]
@@ -57,6 +81,10 @@ impl EtcdMetrics {
             port: port.to_owned(),
             open,
             successes: successes.collect(),
+            methods: Method::all().map(|_| MethodMetrics::default()).collect(),
+            received_bytes: AtomicU64::new(0),
+            sent_bytes: AtomicU64::new(0),
+            failed_changes: AtomicU64::new(0),
         })
     }
 }
@@ -68,12 +96,40 @@ pub(crate) struct PortMetrics {
     open: IntGauge,
     /// For each method that has succeeded, so that the common case needs no search by labels.
     successes: Vec<OnceLock<(IntCounter, Option<Histogram>)>>,
+    /// The rest is for the port's own page, which has etcd's metrics.
+    pub(super) methods: Vec<MethodMetrics>,
+    pub(super) received_bytes: AtomicU64,
+    pub(super) sent_bytes: AtomicU64,
+    pub(super) failed_changes: AtomicU64,
+}
+
+/// The calls of one method, as etcd counts them.
+#[derive(Default)]
+pub(super) struct MethodMetrics {
+    pub(super) started: AtomicU64,
+    /// By the number of their status.
+    pub(super) handled: [AtomicU64; CODES.len()],
+    pub(super) durations: OnceLock<Histogram>,
 }
 
 impl PortMetrics {
     /// Counts a call that was refused before its method had started.
-    pub(super) fn refused(&self, status: &Status) {
+    pub(super) fn refused(&self, path: &str, status: &Status) {
         self.calls("other", &format!("{:?}", status.code)).inc();
+        if let Ok(method) = Method::of_grpc(path).or_else(|_| Method::of_json(path)) {
+            let method = &self.methods[method as usize];
+            method.started.fetch_add(1, Ordering::Relaxed);
+            method.handled[status.code as usize].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn count_received(&self, bytes: usize) {
+        self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Counts a change that has timed out, or has found no leader.
+    pub(crate) fn count_failed_change(&self) {
+        self.failed_changes.fetch_add(1, Ordering::Relaxed);
     }
 
     fn calls(&self, method: &str, code: &str) -> IntCounter {
@@ -93,7 +149,12 @@ pub(super) struct Meter {
 impl Meter {
     pub(super) fn start(metrics: Arc<PortMetrics>, method: Method) -> Meter {
         metrics.open.inc();
+        metrics.methods[method as usize].started.fetch_add(1, Ordering::Relaxed);
         Meter { metrics, method, began: Instant::now(), outcome: None }
+    }
+
+    pub(super) fn count_sent(&self, bytes: usize) {
+        self.metrics.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
@@ -101,6 +162,14 @@ impl Drop for Meter {
     fn drop(&mut self) {
         let (metrics, name) = (&self.metrics, self.method.name());
         metrics.open.dec();
+        let (method, seconds) = (&metrics.methods[self.method as usize], self.began.elapsed().as_secs_f64());
+        let code = self.outcome.map_or(CANCELED, |outcome| outcome.err().map_or(OK, |code| code as usize));
+        method.handled[code].fetch_add(1, Ordering::Relaxed);
+        if self.method.has_time_limit() {
+            // The page names it. The default buckets are etcd's.
+            let create = || Histogram::with_opts(HistogramOpts::new(name, name)).expect("a valid name");
+            method.durations.get_or_init(create).observe(seconds);
+        }
         match self.outcome {
             None => metrics.calls(name, "Canceled").inc(),
             Some(Err(code)) => metrics.calls(name, &format!("{code:?}")).inc(),
@@ -112,7 +181,7 @@ impl Drop for Meter {
                 });
                 calls.inc();
                 if let Some(durations) = durations {
-                    durations.observe(self.began.elapsed().as_secs_f64());
+                    durations.observe(seconds);
                 }
             }
         }

@@ -3,7 +3,7 @@
 //! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `backlog`: unread responses.
 //! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its reading side.
 //!   `corked`: joins its writes. `http1`, `http2`: the two versions of HTTP. `stop`: ends connections in order.
-//! * `incoming`: the body of a request. `health`: the probes.
+//! * `incoming`: the body of a request. `health`: the probes. `exposition`: the page `/metrics`.
 //! * `grpc`, `json`: the two protocols. `body`: the body of a response. `metrics`: counts the calls.
 //! * `client`: the other direction, for the import from a real etcd.
 
@@ -13,6 +13,7 @@ mod call;
 mod client;
 mod connection;
 mod corked;
+mod exposition;
 mod grpc;
 mod health;
 mod http1;
@@ -26,4 +27,5 @@ mod stop;
 pub(crate) use self::call::{Call, Requests, Responses, Service};
 pub(crate) use self::client::{Answers, EtcdClient};
 pub(crate) use self::connection::{Entrance, EtcdPort};
-pub(crate) use self::metrics::EtcdMetrics;
+pub(crate) use self::exposition::{Member, log_write_buckets};
+pub(crate) use self::metrics::{EtcdMetrics, PortMetrics};

@@ -1,5 +1,7 @@
 //! The other nodes: their addresses, data directories, feature levels and links, and which of them may connect.
 
+use std::sync::Arc;
+
 use super::Router;
 use crate::logic::cluster::Member;
 use crate::logic::features::Level;
@@ -7,6 +9,7 @@ use crate::logic::ids::NodeId;
 use crate::messages::wire::Hello;
 use crate::net::handshake::{HandshakeError, Identity, Peer};
 use crate::net::outbound::Outbound;
+use crate::net::traffic::Traffic;
 
 /// The maximum length of an address that a peer advertises, in bytes.
 const MAX_ADDRESS: usize = 300;
@@ -32,6 +35,7 @@ pub(super) struct PeerEntry {
     level: Option<Level>,
     /// The send queue of this node's connection to it.
     pub(super) link: Option<Outbound>,
+    traffic: Arc<Traffic>,
 }
 
 impl PeerEntry {
@@ -130,6 +134,11 @@ impl Router {
     /// Returns the send queue of the link to `node`; `None` if there is no link.
     pub fn outbound(&self, node: NodeId) -> Option<Outbound> {
         self.peers.read().get(&node).and_then(|entry| entry.link.clone())
+    }
+
+    /// Returns the measurements of the connections with a known node.
+    pub(in crate::net) fn traffic(&self, node: NodeId) -> Option<Arc<Traffic>> {
+        self.peers.read().get(&node).map(|entry| entry.traffic.clone())
     }
 
     /// Sets the send queue of the link to `node`. Unknown nodes are ignored.

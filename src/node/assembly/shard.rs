@@ -123,7 +123,12 @@ impl Shard {
     }
 
     pub(super) fn local_replica(&self) -> LocalReplica {
-        LocalReplica { peer: self.peer.port(), server: self.server.port(), watches: self.watches.port() }
+        LocalReplica {
+            peer: self.peer.port(),
+            server: self.server.port(),
+            watches: self.watches.port(),
+            freeze: self.applier.port(),
+        }
     }
 
     /// Returns the port for alarms about other nodes.

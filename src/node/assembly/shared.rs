@@ -17,7 +17,7 @@ use crate::actors::shard::watch_server::WatchServerSpec;
 use crate::actors::shard::watching::{FeedMessage, FollowLeader, WatchMessage};
 use crate::logic::capacity::{Allowance, Stored};
 use crate::logic::ids::NodeId;
-use crate::messages::shard::ObservePeer;
+use crate::messages::shard::{Freeze, ObservePeer};
 use crate::net::budget::Memory;
 use crate::net::etcd::EtcdMetrics;
 use crate::net::router::Router;
@@ -72,6 +72,7 @@ pub(crate) struct LocalReplica {
     pub peer: Port<ObservePeer>,
     pub server: Port<FollowLeader>,
     pub watches: Port<WatchMessage>,
+    pub freeze: Port<Freeze>,
 }
 
 impl Shared {

@@ -34,6 +34,8 @@ use crate::messages::admin::{NodeStatus, ReplicaRole};
 use crate::messages::backup::{ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, Part, SavedKey, ShardSaver};
 use crate::node::monitoring::cluster_status;
 
+/// How a snapshot of etcd begins: the header of the first page of bbolt, and the first byte of its magic number.
+pub(crate) const ETCD_FORMAT: &[u8; FORMAT_1.len()] = b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed";
 /// Maximum length of a body. A part has at least one record, and no record is longer.
 const MAX_PART: u32 = 64 << 20;
 /// Maximum number of puts in flight during a restore.
@@ -314,9 +316,8 @@ impl<R: Read> Reader<R> {
         from.read_exact(&mut format).map_err(unreadable)?;
         if ![FORMAT_1, FORMAT_2, FORMAT_3].contains(&&format[..]) {
             let text = match format.starts_with(ANY_FORMAT) {
-                // The header of the first page of bbolt, and the first byte of its magic number.
-                _ if format == *b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed" => {
-                    "it is a snapshot of etcd; use `quorate import --from-etcd FILE`"
+                _ if format == *ETCD_FORMAT => {
+                    "it is a snapshot of etcd, which must be read from a regular file; use `quorate restore FILE`"
                 }
                 true => "it was written by a newer version of Quorate; restore it with that version",
                 false => "it was not written by `quorate backup`; if it is compressed, decompress it first",

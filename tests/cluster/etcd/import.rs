@@ -38,7 +38,7 @@ pub(super) fn text(path: &Path) -> &str {
 }
 
 /// Returns all keys, and all leases with their times to live.
-async fn contents(etcd: &Etcd) -> (Value, Vec<(i64, i64)>) {
+pub(super) async fn contents(etcd: &Etcd) -> (Value, Vec<(i64, i64)>) {
     let mut leases = Vec::new();
     for lease in etcd.call("lease/leases", json!({})).await["leases"].as_array().into_iter().flatten() {
         let ttl = number(&etcd.call("lease/timetolive", lease.clone()).await["grantedTTL"]);
@@ -153,8 +153,9 @@ async fn a_copy_that_differs_from_the_source_is_made_again() {
 async fn a_snapshot_of_etcd_is_imported_saved_through_the_port_and_restored() {
     let (cluster, etcd, _port) = single_node("").await;
     let file = project_file("tests/cluster/etcd/snapshot.db");
-    let (code, _, stderr) = run(&cluster, &["restore", text(&file)]);
-    assert!(code == Some(65) && stderr.contains("use `quorate import"), "{stderr}");
+    let piped = std::fs::File::open(&file).expect("it exists");
+    let (code, _, stderr) = common::run(common::quorate(&cluster.addresses, &["restore", "-"]).stdin(piped));
+    assert!(code == Some(65) && stderr.contains("use `quorate restore FILE`"), "{stderr}");
     assert_eq!(
         succeed(&cluster, &["import", "--from-etcd", text(&file)]),
         json!({"keys": 11, "leases": 2, "source_revision": 50, "revision": 1_000_000_050, "warnings": []})

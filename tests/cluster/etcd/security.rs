@@ -22,7 +22,7 @@ use crate::common::wait::wait_until;
 const DENIED: &str = "etcdserver: permission denied";
 
 /// Every call that needs a user, in JSON and in gRPC. `tools` tests what the list of members shows without one.
-const CALLS: [(&str, &str); 25] = [
+const CALLS: [(&str, &str); 26] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
     ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
@@ -37,6 +37,7 @@ const CALLS: [(&str, &str); 25] = [
     ("maintenance/status", "/etcdserverpb.Maintenance/Status"),
     ("maintenance/alarm", "/etcdserverpb.Maintenance/Alarm"),
     ("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment"),
+    ("maintenance/hash", "/etcdserverpb.Maintenance/Hash"),
     ("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV"),
     ("maintenance/transfer-leadership", "/etcdserverpb.Maintenance/MoveLeader"),
     ("maintenance/snapshot", "/etcdserverpb.Maintenance/Snapshot"),

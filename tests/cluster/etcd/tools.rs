@@ -21,7 +21,7 @@ use crate::common::wait::wait_until;
 use crate::common::{self, Cluster};
 
 /// Returns the status and the body.
-async fn get(address: &str, path: &str) -> (u16, String) {
+pub(super) async fn get(address: &str, path: &str) -> (u16, String) {
     let response = http1(address, &format!("GET {path}"), "").await.expect("a response");
     let (head, body) = response.split_once("\r\n\r\n").expect("headers");
     (head[9..12].parse().expect("a status"), body.to_owned())

@@ -16,6 +16,7 @@
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`. `walk` finds and counts the records of a selection, and `sorting` sorts them.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
+//!   `by_revision` reads such a copy in the order of its changes.
 //! * `seed`: builds a store from data that comes from elsewhere. `load`: fills a running one, through its log.
 //! * [`state_hash`]: a hash that detects diverging replicas.
 //! * [`slot`]: maps keys to shards.
@@ -47,6 +48,7 @@
 //! In the code, `mutant!(...)` is a bug that a test can enable. It is `false` in normal builds.
 
 pub(crate) mod blob;
+mod by_revision;
 mod changes;
 mod execute;
 mod history;
@@ -73,6 +75,8 @@ pub mod state_hash;
 mod tree;
 mod walk;
 
+#[doc(hidden)]
+pub use by_revision::ByRevision;
 #[doc(hidden)]
 pub use changes::{Excerpt, Found, Position};
 pub use journal::Journal;

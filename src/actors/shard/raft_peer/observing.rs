@@ -28,6 +28,7 @@ impl RaftPeer {
                 log_bytes: status.log_bytes as u64,
                 max_log_bytes: max_log_bytes as u64,
                 slows_writers: self.replica.log_space.slows_writers(self.replica.clock.now()),
+                bytes: self.replica.size.stored().shard,
                 limit: Some(self.allowance().store),
                 peers: status.peers.iter().map(|peer| (peer.node, peer.matched)).collect(),
                 receiving: status.peers.iter().filter_map(|peer| self.received_by(peer)).collect(),

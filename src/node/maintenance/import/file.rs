@@ -105,6 +105,11 @@ impl<R: Read + Seek> Snapshot<R> {
         Ok(Snapshot::check(file)?)
     }
 
+    /// Returns the revision of the snapshot, and what an import would warn of.
+    pub(crate) fn summary(&self) -> (Revision, &[String]) {
+        (self.revision, &self.warnings)
+    }
+
     fn check(mut file: R) -> Result<Snapshot<R>, Error> {
         let length = file.seek(SeekFrom::End(0))?;
         // Says first what else is wrong with the file.

@@ -22,9 +22,7 @@ pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
     // Only one node reports the jobs, so that they are not counted several times.
     let jobs = if leads { state.client.jobs().await.unwrap_or_default() } else { Vec::new() };
     let metrics = Metrics(Registry::new());
-    for histogram in
-        [&state.shared.timings.reads, &state.shared.timings.writes, &state.shared.timings.log_writes]
-    {
+    for histogram in [&state.shared.timings.reads, &state.shared.timings.writes] {
         metrics.0.register(Box::new(histogram.clone())).expect("each has its own name and labels");
     }
     for collector in state.shared.etcd_metrics.collectors() {
@@ -35,7 +33,8 @@ pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
     links(&metrics, &state.shared.router);
     actors(&metrics, &tree);
     tasks(&metrics, &jobs);
-    Ok(TextEncoder::new().encode_to_string(&metrics.0.gather()).expect("metrics are text"))
+    let families = [metrics.0.gather(), state.shared.timings.own_log_writes()].concat();
+    Ok(TextEncoder::new().encode_to_string(&families).expect("metrics are text"))
 }
 
 /// The metrics of one response.

@@ -70,6 +70,12 @@ impl Frozen {
         self.revision
     }
 
+    /// Returns the number of keys, and that of leases and sessions.
+    #[doc(hidden)]
+    pub fn counts(&self) -> (usize, usize) {
+        (self.rows.len(), self.leases.len())
+    }
+
     /// Reads a range from the copy, like [`Machine::read`].
     pub fn range(&self, range: &Range) -> Reply {
         Reply { revision: self.revision, result: read_range(&self.rows, self.time_ms, range) }

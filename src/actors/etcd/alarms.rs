@@ -1,0 +1,83 @@
+//! The alarm of a full store. It is not stored: it lasts for as long as a member has no space.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::{Client, Gateway};
+use crate::logic::etcd::proto::{AlarmMember, AlarmRequest, AlarmResponse};
+use crate::logic::etcd::status::{Code, Status};
+use crate::logic::ids::NodeId;
+use crate::messages::admin::ShardStatus;
+use crate::messages::shard::ObservePeer;
+
+/// The actions of a request, and the kind of the alarm.
+const GET: i32 = 0;
+const DEACTIVATE: i32 = 2;
+const NOSPACE: i32 = 1;
+
+/// How long a replica may take to report. Checks of health list the alarms, and must not wait for a member that hangs.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Gateway {
+    /// Returns what the Raft peer of this node knows; `None` if there is none, or it does not answer.
+    pub(super) async fn local_status(&self) -> Option<ShardStatus> {
+        if !self.spec.peer.is_up() {
+            return None;
+        }
+        Some(self.spec.peer.ask(ObservePeer, TIMEOUT).await.ok()?.status)
+    }
+
+    /// Whether this member has the alarm.
+    pub(super) async fn has_no_space(&self) -> bool {
+        self.local_status().await.is_some_and(|shard| self.is_full(&shard))
+    }
+
+    /// A store never quite reaches its limit. It counts as full when the largest request no longer fits, unless that
+    /// request is a large part of it.
+    fn is_full(&self, shard: &ShardStatus) -> bool {
+        shard.limit.is_some_and(|limit| {
+            limit.bytes.saturating_sub(shard.bytes)
+                <= (limit.bytes / 8).min(self.spec.max_request_bytes as u64)
+        })
+    }
+}
+
+impl Client<'_> {
+    /// Disarming succeeds and clears nothing: a store accepts writes again as soon as it has space.
+    pub(super) async fn alarm(self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+        let alarms = match request.action {
+            GET if matches!(request.alarm, 0 | NOSPACE) => self.gateway.own().alarms().await,
+            GET | DEACTIVATE => Vec::new(),
+            _ => {
+                return Err(Status::fixed(
+                    Code::Unimplemented,
+                    "Quorate has no alarms that a client can raise",
+                ));
+            }
+        };
+        Ok(AlarmResponse { header: self.gateway.last_header(), alarms })
+    }
+
+    /// Returns the alarms of the members that answer.
+    async fn alarms(self) -> Vec<AlarmMember> {
+        let router = &self.gateway.spec.router;
+        let Some(map) = router.map() else { return Vec::new() };
+        let (catalog, connected) = (router.catalog(), router.connected());
+        let is_full = async |node: NodeId| {
+            if node == router.me().node {
+                return self.gateway.has_no_space().await;
+            }
+            connected.contains(&node)
+                && matches!(
+                    timeout(TIMEOUT, self.shard_status(node)).await,
+                    Ok(Ok(Some(shard))) if self.gateway.is_full(&shard)
+                )
+        };
+        let nodes: Vec<NodeId> = map.replicas(self.keys.shard).collect();
+        let answers = join_all(nodes.iter().map(|node| is_full(*node))).await;
+        let full = nodes.into_iter().zip(answers).filter(|(_, is_full)| *is_full);
+        full.map(|(node, _)| AlarmMember { member_id: catalog.member_id(node), alarm: NOSPACE }).collect()
+    }
+}

@@ -1,0 +1,148 @@
+//! `Snapshot` in etcd's own format. A thread sorts and encodes a copy of this node's replica, as fast as the client
+//! reads.
+
+use std::mem::take;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+
+use super::Sender;
+use crate::actors::etcd::{Client, REQUEST_TIMEOUT};
+use crate::logic::etcd::accounts;
+use crate::logic::etcd::bolt::Stopped;
+use crate::logic::etcd::database::{Database, LEASE_BYTES};
+use crate::logic::etcd::status::{Code, Status};
+use crate::logic::kv::{ByRevision, Frozen};
+use crate::messages::shard::Freeze;
+use crate::net::budget::Share;
+use crate::net::etcd::Responses;
+
+/// What the thread passes on at once. One batch is being filled, one waits, and one is being sent.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// The memory for sorting that a snapshot waits for. It takes more if the node has it.
+const LEAST_SORT_BYTES: usize = 4 << 20;
+
+/// How long a client may take for a batch. The copy keeps all data in memory that was replaced since it was taken.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The number of snapshots that a port writes at a time. Each has a thread and a copy.
+const MAX_SNAPSHOTS: usize = 4;
+
+const NO_REPLICA: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "a snapshot in etcd's format needs a node with a replica of the port's shard; `quorate status` lists those",
+);
+const LAGGING: Status =
+    Status::fixed(Code::Unavailable, "the replica of this node lags behind; try again, or ask another node");
+const STALLED: Status = Status::fixed(Code::Unavailable, "the client has stopped reading the snapshot");
+const BROKEN: Status = Status::fixed(Code::Internal, "the snapshot is incomplete; see the log of the node");
+
+/// Lets further snapshots wait.
+pub(in crate::actors::etcd) struct Turns(Arc<Semaphore>);
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns(Semaphore::new(MAX_SNAPSHOTS).into())
+    }
+}
+
+impl Client<'_> {
+    pub(super) async fn send_database(self, responses: Responses) -> Result<(), Status> {
+        let spec = &self.gateway.spec;
+        // The database has the hashes of the passwords. Without them, a restored etcd would let everybody in.
+        let has_logins = spec.policy.has_users || spec.router.catalog().accounts.is_enabled;
+        if has_logins && !self.login.is_some_and(|login| login.user.access.admin) {
+            return Err(Status::PERMISSION_DENIED);
+        }
+        let turn = self.gateway.snapshots.0.clone().acquire_owned().await.expect("it is never closed");
+        let memory = responses
+            .reserve_for_pages(3 * BATCH_BYTES + 2 * spec.max_request_bytes + LEAST_SORT_BYTES)
+            .await?;
+        let store = self.freeze().await?;
+        let (more_memory, sort_bytes) = self.more_memory(&store);
+        let map = spec.router.map().ok_or(Status::NO_LEADER)?;
+        let (keys, catalog) = (self.keys.clone(), spec.router.catalog());
+        let accounts = accounts::export_port(&map.users, &catalog.accounts, &keys, spec.policy.has_users);
+        let (report, measured) = oneshot::channel();
+        let (batches, mut written) = mpsc::channel(1);
+        drop(spawn_blocking(move || {
+            // The thread may outlive the call.
+            let _held = (turn, memory, more_memory);
+            let range = keys.all();
+            match Database::new(&store, &keys, &range, &accounts, sort_bytes) {
+                Ok(database) => write(database, report, &batches).unwrap_or_default(),
+                Err(status) => report.send(Err(status)).unwrap_or_default(),
+            }
+        }));
+        let mut sender = Sender::new(responses, measured.await.map_err(|_| BROKEN)??);
+        while let Some(batch) = written.recv().await {
+            timeout(STALL_TIMEOUT, sender.send(batch)).await.map_err(|_| STALLED)??;
+        }
+        if sender.remaining > 0 { Err(BROKEN) } else { sender.finish().await }
+    }
+
+    /// Returns a copy of the replica on this node. While there is a leader, it has all acknowledged writes.
+    async fn freeze(self) -> Result<Frozen, Status> {
+        let spec = &self.gateway.spec;
+        let me = spec.router.me().node;
+        if !spec.router.map().is_some_and(|map| map.replicas(self.keys.shard).any(|node| node == me))
+            && !spec.freeze.is_up()
+        {
+            return Err(NO_REPLICA);
+        }
+        let revision = self.revision_to_save().await?;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        timeout(REQUEST_TIMEOUT, spec.freeze.up()).await.map_err(|_| LAGGING)?;
+        while Instant::now() < deadline {
+            let store = spec.freeze.ask(Freeze, REQUEST_TIMEOUT).await.map_err(|_| LAGGING)?;
+            if store.revision() >= revision {
+                return Ok(store);
+            }
+            // Such a read waits a while for the replica.
+            if self.gateway.own().read_while_led(self.nothing()).await.transpose()?.is_none() {
+                break;
+            }
+        }
+        Err(LAGGING)
+    }
+
+    /// Takes the memory for the leases, and as much for sorting as is useful and free. Returns it with the size for
+    /// sorting.
+    fn more_memory(self, store: &Frozen) -> (Share, usize) {
+        let (budget, (keys, leases)) = (&self.gateway.spec.memory.pages, store.counts());
+        let mut share = budget.overdraw(leases * LEASE_BYTES);
+        let useful = ((keys + 1) * ByRevision::ENTRY_BYTES).saturating_sub(LEAST_SORT_BYTES);
+        let mut more = useful.min(budget.limit() / 2);
+        while more > 0 && share.resize(leases * LEASE_BYTES + more).is_err() {
+            more /= 2;
+        }
+        (share, LEAST_SORT_BYTES + more)
+    }
+}
+
+/// Reports the length of the database, and then sends its bytes. Blocks until they are taken.
+fn write(
+    mut database: Database<'_>,
+    report: oneshot::Sender<Result<usize, Status>>,
+    batches: &mpsc::Sender<Vec<u8>>,
+) -> Result<(), Stopped> {
+    let layout = database.write(&mut |_| if batches.is_closed() { Err(Stopped) } else { Ok(()) })?;
+    report.send(Ok(layout.bytes())).map_err(|_| Stopped)?;
+    let mut batch = layout.head();
+    let again = database.write(&mut |mut bytes| {
+        while let Some((first, rest)) = bytes.split_at_checked(BATCH_BYTES - batch.len()) {
+            batch.extend_from_slice(first);
+            batches.blocking_send(take(&mut batch)).map_err(|_| Stopped)?;
+            batch.reserve_exact(BATCH_BYTES);
+            bytes = rest;
+        }
+        batch.extend_from_slice(bytes);
+        Ok(())
+    })?;
+    assert_eq!(again, layout, "a copy must give the same pages each time");
+    batches.blocking_send(batch).map_err(|_| Stopped)
+}

@@ -1,0 +1,228 @@
+//! The page `/metrics` of the port: those of etcd's metrics that have a counterpart, with its labels and buckets.
+
+use std::fmt::{Display, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use prometheus::Histogram;
+use prometheus::core::Metric;
+
+use super::metrics::{CODES, MethodMetrics, PortMetrics};
+use crate::logic::etcd::VERSION;
+use crate::logic::etcd::method::Method;
+use crate::messages::admin::ShardStatus;
+use crate::net::router::Router;
+use crate::net::traffic::{BUCKETS, FIRST_BUCKET, Traffic};
+
+/// Returns the upper bounds of etcd's buckets for writes to the log: from 1 ms to 8 s.
+pub(crate) fn log_write_buckets() -> Vec<f64> {
+    (0..14).map(|doublings| 0.001 * f64::from(1 << doublings)).collect()
+}
+
+/// What the gateway knows about its member.
+pub(crate) struct Member<'a> {
+    pub(crate) has_leader: bool,
+    pub(crate) leader_changes: u64,
+    /// `None` if the node has no replica of the port's shard, or that does not answer.
+    pub(crate) replica: Option<ShardStatus>,
+    /// It has the [buckets of etcd](log_write_buckets) among its own.
+    pub(crate) log_writes: &'a Histogram,
+    /// 0 if the system does not report it.
+    pub(crate) memory_bytes: u64,
+    pub(crate) router: &'a Router,
+    pub(crate) port: &'a PortMetrics,
+}
+
+impl Member<'_> {
+    /// Returns the page, in the text format of Prometheus.
+    pub(crate) fn metrics(&self) -> String {
+        let mut page = Page::default();
+        self.server(&mut page);
+        self.peers(&mut page);
+        self.calls(&mut page);
+        page.text
+    }
+
+    fn server(&self, page: &mut Page) {
+        let (catalog, me) = (self.router.catalog(), self.router.me().node);
+        let leads = self.replica.as_ref().is_some_and(ShardStatus::is_leader);
+        page.gauge("etcd_server_version", "The version of etcd that the port reports, as a label.")
+            .sample(&format!("server_version=\"{VERSION}\""), 1);
+        if self.router.map().is_some() && !catalog.is_awaited {
+            page.gauge("etcd_server_id", "The ID of this member, as a label.")
+                .sample(&format!("server_id=\"{:x}\"", catalog.member_id(me)), 1);
+        }
+        page.gauge("etcd_server_has_leader", "1 if this member knows a leader.")
+            .one(u8::from(self.has_leader));
+        page.gauge("etcd_server_is_leader", "1 if this member leads.").one(u8::from(leads));
+        page.gauge("etcd_server_is_learner", "1 if this member is a learner.")
+            .one(u8::from(catalog.learners().contains(&me)));
+        page.counter("etcd_server_proposals_failed_total", "Changes for which the store gave no result.")
+            .one(load(&self.port.failed_changes));
+        if let Some(replica) = &self.replica {
+            page.counter(
+                "etcd_server_leader_changes_seen_total",
+                "Terms in which this member has known a leader.",
+            )
+            .one(self.leader_changes);
+            page.gauge("etcd_server_proposals_committed_total", "The commit index.").one(replica.commit);
+            for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
+                page.gauge(name, "Bytes of the store that count for its limit.").one(replica.bytes);
+            }
+            if let Some(limit) = replica.limit {
+                page.gauge("etcd_server_quota_backend_bytes", "The limit of the store on this member.")
+                    .one(limit.bytes);
+            }
+        }
+        page.family("etcd_disk_wal_fsync_duration_seconds", "histogram", "Time to make a log frame durable.")
+            .histogram("", self.log_writes, &log_write_buckets());
+        if self.memory_bytes > 0 {
+            page.gauge("process_resident_memory_bytes", "Resident memory of the process.")
+                .one(self.memory_bytes);
+        }
+    }
+
+    fn peers(&self, page: &mut Page) {
+        let Some(map) = self.router.map() else { return };
+        let (catalog, me) = (self.router.catalog(), self.router.me().node);
+        let others = map.members().map(|(node, _)| node).filter(|node| *node != me);
+        let peers: Vec<_> = others
+            .filter_map(|node| Some((node, catalog.member_id(node), self.router.traffic(node)?)))
+            .collect();
+        let label = |name: &str, id: &u64| format!("{name}=\"{id:x}\"");
+        page.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to a member.");
+        for (_, id, traffic) in &peers {
+            page.sample(&label("To", id), load(&traffic.sent_bytes));
+        }
+        page.counter("etcd_network_peer_received_bytes_total", "Bytes received from a member.");
+        for (_, id, traffic) in &peers {
+            page.sample(&label("From", id), load(&traffic.received_bytes));
+        }
+        page.counter(
+            "etcd_network_peer_sent_failures_total",
+            "Messages for a member that could not be sent.",
+        );
+        for (node, id, _) in &peers {
+            let stats = self.router.outbound(*node).map(|link| link.stats()).unwrap_or_default();
+            page.sample(&label("To", id), stats.refused_full + stats.dropped_disconnected);
+        }
+        page.family(
+            "etcd_network_peer_round_trip_time_seconds",
+            "histogram",
+            "Time until a member answers a ping.",
+        );
+        for (_, id, traffic) in &peers {
+            page.round_trips(&label("To", id), traffic);
+        }
+    }
+
+    fn calls(&self, page: &mut Page) {
+        page.counter("etcd_network_client_grpc_received_bytes_total", "Bytes of the requests of clients.")
+            .one(load(&self.port.received_bytes));
+        page.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of the responses to clients.")
+            .one(load(&self.port.sent_bytes));
+        // Counters start at 0, because a rate misses the first increment of a series that has just appeared.
+        let methods: Vec<(String, &MethodMetrics)> =
+            Method::all().map(labels).zip(&self.port.methods).collect();
+        page.counter("grpc_server_started_total", "Calls that have begun.");
+        for (labels, method) in &methods {
+            page.sample(labels, load(&method.started));
+        }
+        page.counter("grpc_server_handled_total", "Calls that have ended, by their status.");
+        for (labels, method) in &methods {
+            for (code, count) in CODES.iter().zip(&method.handled) {
+                page.sample(&format!("grpc_code=\"{code}\",{labels}"), load(count));
+            }
+        }
+        page.family(
+            "grpc_server_handling_seconds",
+            "histogram",
+            "Duration of the calls that have a time limit.",
+        );
+        for (labels, method) in &methods {
+            if let Some(durations) = method.durations.get() {
+                page.histogram(labels, durations, prometheus::DEFAULT_BUCKETS);
+            }
+        }
+    }
+}
+
+fn load(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
+}
+
+fn labels(method: Method) -> String {
+    let kind = match method {
+        Method::Watch | Method::LeaseKeepAlive => "bidi_stream",
+        _ if method.is_stream() => "server_stream",
+        _ => "unary",
+    };
+    let service = method.path().split('/').nth(1).unwrap_or_default();
+    format!("grpc_method=\"{}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"", method.name())
+}
+
+/// The text so far. No label has a value from a client, so none needs escapes.
+#[derive(Default)]
+struct Page {
+    text: String,
+    /// The metric to which samples belong.
+    name: &'static str,
+}
+
+impl Page {
+    fn family(&mut self, name: &'static str, kind: &str, help: &str) -> &mut Page {
+        writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a string grows");
+        self.name = name;
+        self
+    }
+
+    fn gauge(&mut self, name: &'static str, help: &str) -> &mut Page {
+        self.family(name, "gauge", help)
+    }
+
+    fn counter(&mut self, name: &'static str, help: &str) -> &mut Page {
+        self.family(name, "counter", help)
+    }
+
+    fn line(&mut self, suffix: &str, labels: &str, value: &dyn Display) {
+        let (open, close) = if labels.is_empty() { ("", "") } else { ("{", "}") };
+        writeln!(self.text, "{}{suffix}{open}{labels}{close} {value}", self.name).expect("a string grows");
+    }
+
+    fn sample(&mut self, labels: &str, value: u64) {
+        self.line("", labels, &value);
+    }
+
+    fn one(&mut self, value: impl Into<u64>) {
+        self.sample("", value.into());
+    }
+
+    /// Adds a histogram, given the number of values up to each bound, and the number and the sum of all.
+    fn buckets(&mut self, labels: &str, buckets: &[(f64, u64)], count: u64, sum: f64) {
+        let comma = if labels.is_empty() { "" } else { "," };
+        for (bound, count) in buckets {
+            self.line("_bucket", &format!("{labels}{comma}le=\"{bound}\""), count);
+        }
+        self.line("_bucket", &format!("{labels}{comma}le=\"+Inf\""), &count);
+        self.line("_sum", labels, &sum);
+        self.line("_count", labels, &count);
+    }
+
+    /// Adds the buckets of a histogram that have these bounds.
+    fn histogram(&mut self, labels: &str, histogram: &Histogram, bounds: &[f64]) {
+        let metric = histogram.metric();
+        let histogram = metric.get_histogram();
+        let buckets =
+            histogram.get_bucket().iter().map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()));
+        let buckets: Vec<_> = buckets.filter(|(bound, _)| bounds.contains(bound)).collect();
+        self.buckets(labels, &buckets, histogram.get_sample_count(), histogram.get_sample_sum());
+    }
+
+    fn round_trips(&mut self, labels: &str, traffic: &Traffic) {
+        let (mut buckets, mut count) = (Vec::new(), 0);
+        for (doublings, bucket) in traffic.round_trips.iter().enumerate() {
+            count += load(bucket);
+            buckets.push(((FIRST_BUCKET.as_micros() << doublings) as f64 / 1e6, count));
+        }
+        self.buckets(labels, &buckets[..BUCKETS], count, load(&traffic.round_trip_nanos) as f64 / 1e9);
+    }
+}
