@@ -56,6 +56,14 @@ pub enum Packet {
     /// From feature level 7 on, precedes each `Map`: the catalog that belongs to it, or a newer one.
     #[doc(hidden)]
     Catalog(Box<Catalog>),
+    /// Instead of `Hello`, from a node that starts on the files of etcd: asks for the cluster that has taken over.
+    #[doc(hidden)]
+    EtcdMember {
+        /// The ID of the cluster in these files.
+        cluster_id: u64,
+        /// The ID of the member.
+        member_id: u64,
+    },
 }
 
 /// Introduces the side that opened the connection.

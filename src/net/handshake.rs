@@ -330,7 +330,7 @@ fn same_cluster(ours: &str, theirs: &str) -> Result<(), HandshakeError> {
 }
 
 /// Makes text from the other side safe to log: escapes line breaks and control characters, and limits the length.
-pub(super) fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     const LONGEST: usize = 512;
     text.chars().take(LONGEST).flat_map(char::escape_debug).collect()
 }

@@ -19,6 +19,7 @@
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
 //!   `translator`: serves clients that use another encoding.
 //! * `local`: the connection of a client to the node in its own process. `etcd`: the port for clients of etcd.
+//! * `exchange`: messages before the nodes run. `latecomer`: answers a member of etcd that has missed the takeover.
 //!
 //! Invariants:
 //!
@@ -40,11 +41,14 @@ pub mod codec;
 pub mod connection;
 #[cfg(feature = "server")]
 pub(crate) mod etcd;
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes prepare data directories"))]
+pub(crate) mod exchange;
 pub mod faults;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod gate;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod handshake;
+mod latecomer;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod link;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::codec::{Codec, CodecError};
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError, MAX_HELLO, MAX_WELCOME, Peer, printable};
+use super::latecomer;
 use super::log_limiter::LogLimiter;
 use super::router::Router;
 use super::settings::NetSettings;
@@ -194,8 +195,12 @@ pub async fn accept(
     let mut buffer = BytesMut::new();
     let outcome: Result<(Peer, Option<String>, String), OpenError> = with_timeout(settings, async {
         let stream = opened.insert(opening.await.map_err(OpenError::Tls)?);
-        let Packet::Hello(hello) = first_frame(stream, &mut buffer, MAX_HELLO).await? else {
-            return Err(HandshakeError::Unexpected { expected: "a hello" }.into());
+        let hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
+            Packet::Hello(hello) => hello,
+            Packet::EtcdMember { cluster_id, member_id } if stream.security != Security::Client => {
+                return Err(latecomer::answer(stream, router, cluster_id, member_id).await);
+            }
+            _ => return Err(HandshakeError::Unexpected { expected: "a hello" }.into()),
         };
         let user = handshake::authenticate(stream.security, &users, &hello)?;
         let peer = handshake::check_hello(router.me(), &hello)?;
@@ -227,6 +232,7 @@ pub async fn accept(
             Ok(connection)
         }
         (Ok(_), None) => unreachable!("the hello was read from it"),
+        (Err(answered @ OpenError::Goodbye { .. }), _) => Err(answered),
         (Err(error), opened) => {
             if let Some(mut stream) = opened {
                 send_refusal(&mut stream, &error).await;

@@ -12,7 +12,7 @@
 //!   fetches the output of a job.
 //! * `etcd`: the port for clients of etcd.
 //! * `maintenance`: [`backup`] and restore. [`check`] verifies a data directory. [`recover`] recovers a cluster that
-//!   has lost its majority. [`import`] moves the data of etcd into a cluster.
+//!   has lost its majority. [`import`] moves the data of etcd into a cluster, and `takeover` starts one on its files.
 //!
 //! Only this layer knows the configuration. It passes limits, timeouts, threads and policies down to the others.
 //!

@@ -18,6 +18,7 @@ mod restores;
 mod security;
 mod start;
 mod start_tls;
+mod takeover;
 mod tools;
 mod watches;
 

@@ -28,6 +28,7 @@ import check_kubernetes
 import check_leases
 import check_patroni
 import check_restart
+import check_takeover
 from support import Context, Failure
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -40,6 +41,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "import": check_import.run,
     "export": check_export.run,
     "alerts": check_alerts.run,
+    "takeover": check_takeover.run,
     "clients": check_clients.run_python,
     "go": check_clients.run_go,
     "restart": check_restart.run,
@@ -51,6 +53,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "kubeadm-members": check_kubeadm.run,
     "kubernetes": check_kubernetes.run,
     "import-kubernetes": check_import.run_kubernetes,
+    "takeover-kubernetes": check_takeover.run_kubernetes,
     "patroni": check_patroni.run,
 }
 
@@ -66,7 +69,7 @@ def main() -> int:
     )
     parser.add_argument("--requests", type=int, help="of the differential test (default: 5000; with --full, 100000)")
     parser.add_argument("--seed", type=int, help="of the differential test (default: 1; with --full, random)")
-    parser.add_argument("--objects", type=int, help="of import-kubernetes (default: 300; with --full, 5000)")
+    parser.add_argument("--objects", type=int, help="of the parts *-kubernetes (default: 300; --full: 5000)")
     parser.add_argument("--leases", type=int, help="of the part leases (default: 10000; with --full, 100000)")
     options = parser.parse_args()
     options.requests = options.requests or (100_000 if options.full else 5000)

@@ -24,6 +24,7 @@ use super::output::print;
 use crate::logic::etcd::VERSION;
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::takeover;
 use crate::node::process::member::run_member;
 use crate::node::{etcd, security};
 
@@ -113,10 +114,11 @@ impl Args {
     }
 }
 
-fn serve(Member { config, bootstrap, self_signed, .. }: Member) -> Result<(), Failure> {
+fn serve(Member { config, bootstrap, self_signed, data_dir, wal_dir }: Member) -> Result<(), Failure> {
     self_signed.iter().try_for_each(tls::SelfSigned::create)?;
     // A member that cannot serve must not take part in the start of a cluster.
     etcd::check_certificates(&config)?;
-    security::peer_transport(TcpTransport::shared(), &config)?;
+    let transport = security::peer_transport(TcpTransport::shared(), &config)?;
+    takeover::prepare(&config, &bootstrap, &data_dir, wal_dir.as_deref(), &transport)?;
     run_member(config, &bootstrap)
 }

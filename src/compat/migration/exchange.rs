@@ -10,26 +10,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::plan::{Plan, Summary};
 use crate::compat::format1::{self, Piece};
 use crate::logic::ids::{LogPosition, NodeId};
-use crate::logic::messagepack;
-use crate::net::transport::{Acceptor, Incoming, Security, Stream, Transport};
+use crate::net::exchange::{DATA_TIMEOUT, MAX_REPLY, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, within};
+use crate::net::transport::{Acceptor, Incoming, Security, Transport};
 use crate::storage::SnapshotStore;
-
-/// The maximum size of a request, and of a reply, which may contain a chunk of a snapshot.
-const MAX_REQUEST: u32 = 4 << 20;
-const MAX_REPLY: u32 = 65 << 20;
-/// The time limit for a connection and a request, and for each piece of data, which a busy disk may delay.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const DATA_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a node tells the others.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -190,27 +181,4 @@ async fn answer(incoming: Incoming, served: Arc<Mutex<Served>>) -> io::Result<()
         within(DATA_TIMEOUT, send(&mut stream, &reply)).await?;
     }
     Ok(())
-}
-
-async fn send(stream: &mut Stream, message: &impl Serialize) -> io::Result<()> {
-    let body = rmp_serde::to_vec_named(message).expect("plain data can be encoded");
-    stream.writer.write_all(&[&(body.len() as u32).to_be_bytes()[..], &body].concat()).await?;
-    stream.writer.flush().await
-}
-
-/// Receives a message. The error has the kind `InvalidData` if the other side speaks another protocol.
-async fn receive<T: DeserializeOwned>(stream: &mut Stream, limit: u32) -> io::Result<T> {
-    let length = stream.reader.read_u32().await?;
-    if length > limit {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-    let mut body = Vec::new();
-    if (&mut stream.reader).take(length.into()).read_to_end(&mut body).await? < length as usize {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    messagepack::from_slice(&body).map_err(|_| io::ErrorKind::InvalidData.into())
-}
-
-async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(limit, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::environment::NodeFiles;
 use crate::compat::migration;
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::node::exit::{DAMAGED, Failure, OUTDATED, REMOVED, UNAVAILABLE};
 use crate::storage::{create_durably, replace_file, temporary_name};
@@ -201,6 +201,19 @@ impl DataDir {
         write_identity(path, &map.cluster, node, map.nodes[&node].store).map(drop)
     }
 
+    /// Like [`establish`](Self::establish), for a node whose directory is not in the map yet.
+    pub(crate) fn establish_with_catalog(
+        path: &Path,
+        map: &ClusterMap,
+        catalog: &Catalog,
+        node: NodeId,
+    ) -> Result<(), Failure> {
+        let files = RealFiles(path.into());
+        files.write_map_and_catalog(map, catalog)?;
+        files.record_log()?;
+        write_identity(path, &map.cluster, node, random_store()).map(drop)
+    }
+
     /// Gives the files that this process has written to the user that runs the node. Root may have repaired the data,
     /// and the node could not open files of root. Must be called after the cluster map was written.
     ///
@@ -245,7 +258,7 @@ fn delete(path: &Path) -> Result<(), Failure> {
     }
 }
 
-fn lock(dir: &Path) -> Result<File, Failure> {
+pub(crate) fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join(LOCK_FILE);
     let file = File::options().create(true).truncate(false).write(true).open(&path);
     let file = file.map_err(io_error("open", &path))?;

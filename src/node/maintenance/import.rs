@@ -3,7 +3,7 @@
 //! * `live`: from a running etcd.
 //! * `file`: from a snapshot. `bolt`: its format.
 
-mod bolt;
+pub(super) mod bolt;
 mod file;
 mod live;
 
@@ -110,7 +110,7 @@ fn unfinished(Failure { message, code }: Failure) -> Failure {
 }
 
 /// Returns the record for a key of etcd. That of a deletion has version 0.
-fn record(keys: &Keyspace, kv: KeyValue) -> Record {
+pub(super) fn record(keys: &Keyspace, kv: KeyValue) -> Record {
     Record {
         key: keys.key(&kv.key),
         value: kv.value,

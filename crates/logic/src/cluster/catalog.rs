@@ -12,7 +12,7 @@ use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
 use crate::features::REPLICAS;
-use crate::ids::NodeId;
+use crate::ids::{LogPosition, NodeId};
 
 /// The key of the newest catalog in the system shard.
 pub const CATALOG_KEY: &str = "_quorate/cluster/catalog";
@@ -31,6 +31,8 @@ pub struct Catalog {
     pub is_awaited: bool,
     /// The ID by which clients of etcd know the cluster; 0 if it is derived from the map.
     pub cluster_id: u64,
+    /// The last entry of etcd's log, if the cluster has taken over from etcd.
+    pub last_of_etcd: LogPosition,
     /// The members that have a profile.
     pub profiles: Vec<Profile>,
     /// The IDs of the last requests that have changed the configuration.

@@ -30,13 +30,23 @@ impl Seed {
         Seed(machine)
     }
 
+    /// Lets the history begin at the revision of the store, which then counts changes instead of entries.
+    #[doc(hidden)]
+    pub fn with_history(mut self) -> Seed {
+        (self.0.has_history, self.0.last_lease) = (true, self.0.revision);
+        self
+    }
+
     /// Adds a lease that expires after `left_ms` unless it is renewed.
     ///
     /// # Panics
     /// If the lease exists, or the shard could grant it again.
     #[doc(hidden)]
     pub fn add_lease(&mut self, id: LeaseId, ttl_ms: u64, left_ms: u64, session: Option<SeedSession>) {
-        assert!(id.revision <= self.0.revision, "the lease {id} must be older than the store");
+        assert!(
+            self.0.has_history || id.revision <= self.0.revision,
+            "the lease {id} must be older than the store"
+        );
         let renewed_ms = self.0.time_ms.saturating_add(left_ms).saturating_sub(ttl_ms);
         let session = session.unwrap_or(SeedSession { window: 0, acked_below: 1, replies: Vec::new() });
         let mut lease = Lease::new(ttl_ms, session.window, renewed_ms);

@@ -32,7 +32,7 @@ const MAX_VALUE_BYTES: u64 = 16 << 20;
 
 /// Why a file cannot be read.
 #[derive(Debug)]
-pub(super) enum Error {
+pub(in crate::node::maintenance) enum Error {
     Io(io::Error),
     /// It has no valid meta page.
     Foreign,
@@ -45,7 +45,7 @@ impl From<io::Error> for Error {
     }
 }
 
-pub(super) fn damaged<T>(text: impl Into<String>) -> Result<T, Error> {
+pub(in crate::node::maintenance) fn damaged<T>(text: impl Into<String>) -> Result<T, Error> {
     Err(Error::Damaged(text.into()))
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Entry {
 }
 
 /// A position in a bucket.
-pub(super) struct Cursor {
+pub(in crate::node::maintenance) struct Cursor {
     /// The pages from the root to the current leaf.
     path: Vec<Page>,
     /// The number of pages that it may still visit. A tree has no page twice.

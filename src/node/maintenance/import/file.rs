@@ -1,8 +1,8 @@
 //! Imports a snapshot of etcd, or the database of a stopped member.
 //!
 //! The bucket `key` has every change since the last compaction, by revision, so replaying it gives the keys without
-//! holding them in memory. `lease` has the leases, `meta` the revision of that compaction, and `auth` whether
-//! clients must log in.
+//! holding them in memory. `lease` has the leases, `meta` the revision of that compaction, `auth` whether clients
+//! must log in, and `authUsers` and `authRoles` who they are.
 
 use std::io::{Read, Seek, SeekFrom};
 
@@ -13,6 +13,7 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use super::bolt::{Bolt, Cursor, Error, damaged};
 use super::{DROPPED_AUTHENTICATION, Destination, Imported, Leases, Stage, unfinished};
 use crate::client::Client;
+use crate::logic::etcd::accounts::Stored;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::proto::KeyValue;
 use crate::logic::kv::limits::caps;
@@ -26,6 +27,9 @@ const NOT_A_SNAPSHOT: &str = "the file is the database of a member, not a snapsh
     still running or lagged behind, the last acknowledged writes are missing. To be sure, start etcd again, run \
     `etcdctl snapshot save`, and import that file into an empty cluster";
 
+/// The maximum memory for the entries of a bucket other than `key` and `lease`.
+const MAX_BUCKET_BYTES: usize = 64 << 20;
+
 #[derive(Clone, PartialEq, Message)]
 struct StoredLease {
     #[prost(int64, tag = 1)]
@@ -37,10 +41,11 @@ struct StoredLease {
 /// A snapshot that has been checked.
 pub(crate) struct Snapshot<R> {
     bolt: Bolt<R>,
-    leases: Leases,
+    pub(in crate::node::maintenance) leases: Leases,
+    accounts: Stored,
     /// The number of changes, and the revision after them.
     changes: u64,
-    revision: Revision,
+    pub(in crate::node::maintenance) revision: Revision,
     warnings: Vec<String>,
 }
 
@@ -110,7 +115,12 @@ impl<R: Read + Seek> Snapshot<R> {
         (self.revision, &self.warnings)
     }
 
-    fn check(mut file: R) -> Result<Snapshot<R>, Error> {
+    /// Returns the users and roles.
+    pub(crate) fn accounts(&self) -> Stored {
+        self.accounts.clone()
+    }
+
+    pub(in crate::node::maintenance) fn check(mut file: R) -> Result<Snapshot<R>, Error> {
         let length = file.seek(SeekFrom::End(0))?;
         // Says first what else is wrong with the file.
         Bolt::open(&mut file, length)?;
@@ -121,7 +131,8 @@ impl<R: Read + Seek> Snapshot<R> {
             _ => return damaged("it is truncated, or has further bytes at its end"),
         }
         let bolt = Bolt::open(file, length)?;
-        let mut snapshot = Snapshot { bolt, leases: Leases::new(), changes: 0, revision: 1, warnings };
+        let (leases, accounts) = Default::default();
+        let mut snapshot = Snapshot { bolt, leases, accounts, changes: 0, revision: 1, warnings };
         let mut changes = snapshot.changes()?;
         while let Some(change) = snapshot.next_change(&mut changes)? {
             (snapshot.changes, snapshot.revision) = (snapshot.changes + 1, change.mod_revision as Revision);
@@ -132,11 +143,15 @@ impl<R: Read + Seek> Snapshot<R> {
         Ok(snapshot)
     }
 
-    fn changes(&mut self) -> Result<Cursor, Error> {
+    pub(in crate::node::maintenance) fn changes(&mut self) -> Result<Cursor, Error> {
         self.bolt.bucket("key")?.ok_or(Error::Foreign)
     }
 
-    fn next_change(&mut self, cursor: &mut Cursor) -> Result<Option<KeyValue>, Error> {
+    /// Returns the next change. That of a deletion has version 0.
+    pub(in crate::node::maintenance) fn next_change(
+        &mut self,
+        cursor: &mut Cursor,
+    ) -> Result<Option<KeyValue>, Error> {
         let Some(entry) = self.bolt.next(cursor)? else { return Ok(None) };
         let (revision, is_deletion) = place(&entry.key)?;
         let mod_revision = revision as i64;
@@ -160,24 +175,60 @@ impl<R: Read + Seek> Snapshot<R> {
         }
     }
 
+    /// Returns the keys and values of a small bucket; none if it does not exist.
+    pub(in crate::node::maintenance) fn entries(
+        &mut self,
+        bucket: &str,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let Some(mut cursor) = self.bolt.bucket(bucket)? else { return Ok(entries) };
+        while let Some(entry) = self.bolt.next(&mut cursor)? {
+            let value = self.bolt.value(&entry)?;
+            bytes += entry.key.len() + value.len() + size_of::<(Bytes, Bytes)>();
+            if bytes > MAX_BUCKET_BYTES {
+                return damaged(format!("its bucket {bucket:?} exceeds 64 MiB"));
+            }
+            entries.push((entry.key.into(), value.into()));
+        }
+        Ok(entries)
+    }
+
+    /// Returns the number with which the value of a key begins.
+    pub(in crate::node::maintenance) fn number(
+        &mut self,
+        bucket: &str,
+        key: &str,
+    ) -> Result<Option<u64>, Error> {
+        let Some((_, value)) = self.entries(bucket)?.into_iter().find(|(found, _)| found == key) else {
+            return Ok(None);
+        };
+        match value.first_chunk() {
+            Some(number) => Ok(Some(u64::from_be_bytes(*number))),
+            None => damaged(format!("its {key} is not a number")),
+        }
+    }
+
     /// A compaction removes deletions, which may have been the last changes.
     fn read_compactions(&mut self) -> Result<(), Error> {
-        let mut cursor = self.bolt.bucket("meta")?.ok_or(Error::Foreign)?;
-        while let Some(entry) = self.bolt.next(&mut cursor)? {
-            if matches!(&entry.key[..], b"finishedCompactRev" | b"scheduledCompactRev") {
-                self.revision = self.revision.max(place(&self.bolt.value(&entry)?)?.0);
+        self.bolt.bucket("meta")?.ok_or(Error::Foreign)?;
+        for (key, value) in self.entries("meta")? {
+            if matches!(&key[..], b"finishedCompactRev" | b"scheduledCompactRev") {
+                self.revision = self.revision.max(place(&value)?.0);
             }
         }
         Ok(())
     }
 
     fn read_authentication(&mut self) -> Result<(), Error> {
-        let Some(mut cursor) = self.bolt.bucket("auth")? else { return Ok(()) };
-        while let Some(entry) = self.bolt.next(&mut cursor)? {
-            if entry.key == b"authEnabled" && self.bolt.value(&entry)? == [1] {
-                self.warnings.push(DROPPED_AUTHENTICATION.to_owned());
-            }
-        }
+        let is_enabled =
+            self.entries("auth")?.iter().any(|(key, value)| key == "authEnabled" && value[..] == [1]);
+        self.warnings.extend(is_enabled.then(|| DROPPED_AUTHENTICATION.to_owned()));
+        self.accounts = Stored {
+            is_enabled,
+            revision: self.number("auth", "authRevision")?.unwrap_or(0),
+            users: self.entries("authUsers")?,
+            roles: self.entries("authRoles")?,
+        };
         Ok(())
     }
 

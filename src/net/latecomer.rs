@@ -1,0 +1,59 @@
+//! Lets in a member of etcd that starts after the others have taken over.
+//!
+//! Its node is in the cluster map, but it knows neither the number of that node nor the name of the cluster. Any node
+//! can tell it, because the cluster may need its vote to have a leader.
+
+use super::exchange::send;
+use super::opening::OpenError;
+use super::router::Router;
+use super::transport::Stream;
+use crate::logic::cluster::{Catalog, ClusterMap};
+use crate::logic::ids::LogPosition;
+use crate::messages::wire::Packet;
+
+/// Answers [`Packet::EtcdMember`]. Returns why the connection ends then.
+pub(super) async fn answer(
+    stream: &mut Stream,
+    router: &Router,
+    cluster_id: u64,
+    member_id: u64,
+) -> OpenError {
+    for packet in packets(router, cluster_id, member_id) {
+        if let Err(error) = send(stream, &packet).await {
+            return OpenError::Broken(error);
+        }
+    }
+    OpenError::Goodbye { reason: "a member of etcd has asked for the cluster".to_owned(), fatal: false }
+}
+
+fn packets(router: &Router, cluster_id: u64, member_id: u64) -> Vec<Packet> {
+    let goodbye = |reason: String, fatal| vec![Packet::Goodbye { reason, fatal }];
+    // A catalog precedes its map.
+    let (map, catalog) = (router.map(), router.catalog());
+    let is_same = catalog.cluster_id == cluster_id && catalog.last_of_etcd != LogPosition::default();
+    let Some(map) = map.filter(|_| is_same && !catalog.is_awaited) else {
+        return goodbye("it runs without the data of this etcd".to_owned(), false);
+    };
+    let node =
+        catalog.profiles.iter().find(|profile| profile.id == member_id).and_then(|profile| profile.node);
+    match node.and_then(|node| map.nodes.get(&node)) {
+        // The answer has the hashes of passwords, so only a member that the cluster waits for gets it.
+        Some(member) if member.store == 0 => vec![
+            Packet::Catalog(Box::new(Catalog::clone(&catalog))),
+            Packet::Map(Box::new(ClusterMap::clone(&map))),
+        ],
+        Some(_) => goodbye(
+            format!(
+                "it has run as Quorate before. Put back the directory `quorate` in its data directory; or empty the \
+                 data directory, and run `etcdctl member remove {member_id:x}` and `etcdctl member add`. To restore a \
+                 snapshot, first stop all members"
+            ),
+            true,
+        ),
+        None => goodbye(
+            "it was removed. To add it again, empty its data directory, and run `etcdctl member add`"
+                .to_owned(),
+            true,
+        ),
+    }
+}

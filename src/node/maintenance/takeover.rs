@@ -1,0 +1,96 @@
+//! Turns the data directories of a stopped etcd into those of a cluster. See `docs/etcd-takeover.md`.
+//!
+//! 1. Each node reads the `files` of its member: the database, and the log (`wal`) with its `entries`. It finds the
+//!    `members`, applies the entries that the database lacks (`replay`), and converts the result (`data`).
+//! 2. The nodes `exchange` what they have, and follow the rules of the `agreement` (`participant`), until a majority
+//!    has a copy of the same data in its `directory`.
+//! 3. These nodes start as founders with that snapshot. All others start as founders with an empty replica, which
+//!    cannot win an election, and get the data from the leader.
+
+mod agreement;
+mod data;
+mod directory;
+mod entries;
+mod exchange;
+mod files;
+mod members;
+mod participant;
+mod replay;
+mod wal;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+
+use self::directory::Directory;
+use self::files::Files;
+use crate::logic::cluster::address_of;
+use crate::net::transport::Transport;
+use crate::node::config::Config;
+use crate::node::exit::{Failure, INTERRUPTED, no_thread};
+use crate::node::process::member::Bootstrap;
+use crate::node::process::run::stop_signal;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::takeover";
+
+/// Makes `node.data_dir` the data directory of a node, with the data of the etcd in `data_dir`. Waits for the other
+/// members as long as that takes. Does nothing if `data_dir` has no files of etcd, or if this was done before.
+///
+/// # Errors
+/// If etcd's files are in use, cannot be converted, or have changed since they were taken over. After SIGTERM or
+/// SIGINT, the code is [`INTERRUPTED`], and the process must end, because a thread may still be working.
+pub(crate) fn prepare(
+    config: &Config,
+    bootstrap: &Bootstrap,
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+    transport: &Arc<dyn Transport>,
+) -> Result<(), Failure> {
+    let files = Files::find(data_dir, wal_dir);
+    let Some(files) = directory::still_to_take_over(&config.node.data_dir, files)? else {
+        return Ok(());
+    };
+    let _lock = files.lock()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(no_thread)?;
+    let outcome = runtime.block_on(async {
+        let mut stop = pin!(stop_signal()?);
+        tokio::select! {
+            biased;
+            () = &mut stop => Err(Failure::new(INTERRUPTED, "the node was stopped before it had taken over from etcd")),
+            done = take_over(config, bootstrap, files, transport) => done,
+        }
+    });
+    // This closes the listener, whose address the node needs.
+    runtime.shutdown_background();
+    outcome
+}
+
+async fn take_over(
+    config: &Config,
+    bootstrap: &Bootstrap,
+    files: Files,
+    transport: &Arc<dyn Transport>,
+) -> Result<(), Failure> {
+    tracing::info!(target: LOG, "reading the data of etcd in {}", files.member.display());
+    let reading = files.clone();
+    let data = blocking(move || reading.read()).await?;
+    for warning in &data.warnings {
+        tracing::warn!(target: LOG, "{warning}");
+    }
+    // The log of a new member may not list any others yet, and that of an outdated one may list only former ones.
+    let configured = bootstrap.members.iter().filter_map(|(name, urls)| Some((urls.iter().min()?, name)));
+    let configured: BTreeMap<String, String> =
+        configured.filter_map(|(url, name)| Some((address_of(url)?, name.clone()))).collect();
+    let directory = Directory::open(&config.node.data_dir, &files)?;
+    participant::run(config, configured, data, directory, transport).await
+}
+
+/// Runs long work on another thread, so that signals and other nodes are answered meanwhile.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Failure::internal(format!("cannot take over the data of etcd: {error}")))?
+}

@@ -1,0 +1,150 @@
+//! Converts the state of a member of etcd into the first state of a cluster. No I/O.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::agreement::{Progress, Quorum};
+use super::members::Members;
+use super::replay::Store;
+use super::wal::Wal;
+use crate::logic::cluster::{Catalog, ClusterMap, Member, Profile, RESERVED_KEYS, address_of};
+use crate::logic::etcd::accounts;
+use crate::logic::etcd::keyspace::Keyspace;
+use crate::logic::features::NEWEST;
+use crate::logic::ids::{GroupId, LogPosition, NodeId, ShardId};
+use crate::logic::kv::limits::caps;
+use crate::logic::kv::{Machine, Seed, Sharding, quoted};
+use crate::logic::raft::entry::{SnapshotMark, SnapshotMeta};
+use crate::logic::raft::membership::Membership;
+use crate::node::maintenance::import::record;
+
+pub(super) const SHARD: ShardId = ShardId(1);
+
+const V2_KEYS: &str =
+    "etcd has had keys of the v2 API, which Quorate does not serve; they stay in etcd's files";
+
+/// A cluster that can take the place of etcd, without its store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Cluster {
+    pub(super) quorum: Quorum,
+    /// Its name is new at each conversion, so nodes with different data never accept each other.
+    pub(super) map: ClusterMap,
+    pub(super) catalog: Catalog,
+}
+
+/// What the members agree on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Plan {
+    pub(super) cluster: Cluster,
+    /// The snapshot of the store: its position and members, its file name and its digest.
+    pub(super) snapshot: (SnapshotMeta, String, u32),
+}
+
+impl Plan {
+    pub(super) fn mark(&self) -> SnapshotMark {
+        let (meta, name, digest) = self.snapshot.clone();
+        SnapshotMark { meta, name, digest }
+    }
+}
+
+/// The converted data of one member.
+pub(super) struct Data {
+    pub(super) member: u64,
+    pub(super) progress: Progress,
+    /// The last entry that the member knows to be committed.
+    pub(super) committed: LogPosition,
+    /// The number of entries that were only in the log.
+    pub(super) replayed: u64,
+    pub(super) cluster: Cluster,
+    pub(super) machine: Machine,
+    pub(super) meta: SnapshotMeta,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Data {
+    /// The error says what a cluster cannot have.
+    pub(super) fn convert(
+        wal: &Wal,
+        committed: LogPosition,
+        replayed: u64,
+        members: &Members,
+        store: Store,
+    ) -> Result<Data, String> {
+        if store.is_corrupt() {
+            return Err("it has raised the alarm CORRUPT, so its members may have different data".to_owned());
+        }
+        let mut cluster = cluster_of(wal, members)?;
+        accounts::import(&store.accounts, &mut cluster.map, &mut cluster.catalog)?;
+        let progress =
+            Progress { term: wal.last.term, index: wal.last.index, revision: store.revision as u64 };
+        // Some clients take a node with a lower term than they have seen for an outdated one.
+        let last = LogPosition { index: wal.last.index.max(1), term: wal.term.max(wal.last.term).max(1) };
+        let membership = Membership::of_voters(cluster.map.first_voters(SHARD));
+        let meta = SnapshotMeta { shard: SHARD, last, membership };
+        let mut warnings = Vec::from_iter(members.has_v2_keys.then(|| V2_KEYS.to_owned()));
+        let machine = machine_of(store, last.index, &mut warnings)?;
+        Ok(Data { member: wal.member, progress, committed, replayed, cluster, machine, meta, warnings })
+    }
+}
+
+/// Every member gets a node, and every voter is a founder: one without a name may have started all the same.
+fn cluster_of(wal: &Wal, members: &Members) -> Result<Cluster, String> {
+    let mut sorted = Vec::from_iter(&members.by_id);
+    sorted.sort_by_key(|&(_, member)| (member.name.is_empty(), &member.name));
+    let mut catalog =
+        Catalog { number: 1, cluster_id: wal.cluster, last_of_etcd: wal.last, ..Catalog::default() };
+    let mut nodes = BTreeMap::new();
+    for (node, (id, member)) in (1..).map(NodeId).zip(sorted) {
+        let Some(address) = member.peer_urls.first().and_then(|url| address_of(url)) else {
+            return Err(format!(
+                "the peer URL of its member {id:x} does not have the form http://HOST:PORT or https://HOST:PORT"
+            ));
+        };
+        nodes.insert(node, Member { address, store: 0, removed: false });
+        catalog.profiles.push(Profile {
+            id: *id,
+            node: Some(node),
+            name: member.name.clone(),
+            peer_urls: member.peer_urls.clone(),
+            client_urls: member.client_urls.clone(),
+            is_learner: member.is_learner,
+        });
+    }
+    let voters = catalog.profiles.iter().filter(|it| !it.is_learner).filter_map(|it| it.node).collect();
+    let name = format!("{:x}-{:08x}", wal.cluster, fastrand::u32(..));
+    let map = ClusterMap::initial(&name, 1, NEWEST, nodes, [(GroupId(1), voters)].into());
+    Ok(Cluster { quorum: members.quorum(), map, catalog })
+}
+
+fn machine_of(mut store: Store, applied: u64, warnings: &mut Vec<String>) -> Result<Machine, String> {
+    let keys = Keyspace::new("", Sharding::new(1));
+    let mut seed = Seed::new(SHARD, applied, store.revision as u64, 0).with_history();
+    if store.leases.len() as u64 > caps::LEASES {
+        return Err(format!("it has more than {} leases", caps::LEASES));
+    }
+    for (id, ttl) in &store.leases {
+        let ttl_ms = ((*ttl).max(1) as u64).saturating_mul(1000);
+        seed.add_lease(keys.lease(*id), ttl_ms, ttl_ms, None);
+    }
+    let mut lost = None;
+    // Each key is freed as soon as it is converted.
+    for (key, mut kv) in std::mem::take(&mut store.keys) {
+        if key.starts_with(RESERVED_KEYS.as_bytes()) {
+            return Err(format!("its key {} begins with {RESERVED_KEYS}, which is reserved", quoted(&key)));
+        }
+        if key.len() as u64 > caps::KEY_BYTES || kv.value.len() as u64 > caps::VALUE_BYTES {
+            return Err(format!("its key {} exceeds 64 KiB, or the value 8 MiB", quoted(&key)));
+        }
+        if kv.lease != 0 && !store.leases.contains_key(&kv.lease) {
+            (lost, kv.lease) = (Some(kv.lease), 0);
+        }
+        seed.add_record(&record(&keys, kv));
+    }
+    warnings.extend(lost.map(|lease| {
+        format!(
+            "etcd has keys whose lease does not exist, such as the lease {lease:x}; they still do not expire"
+        )
+    }));
+    Ok(seed.finish())
+}

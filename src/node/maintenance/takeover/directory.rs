@@ -1,0 +1,194 @@
+//! The new data directory of a node, which is filled in steps that can be interrupted and repeated.
+//!
+//! 1. The file `takeover` says which files of etcd were read, and what the member has promised.
+//! 2. A snapshot is written to `snapshots/`, and then `takeover` says that the member has accepted it.
+//! 3. Once the data is chosen, the log, the cluster map and finally the identity are written.
+//! 4. `takeover` keeps only the fingerprint of etcd's files, which each start compares.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::agreement::Ballot;
+use super::data::{Plan, SHARD};
+use super::files::Files;
+use crate::logic::cluster::{Catalog, ClusterMap};
+use crate::logic::ids::NodeId;
+use crate::logic::raft::entry::HardState;
+use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
+use crate::node::machine::disk::storage_failure;
+use crate::node::machine::identity::{DataDir, check_unused, lock};
+use crate::storage::{
+    Batch, Log, LogOptions, RealDisk, SnapshotStore, create_durably, replace_file, temporary_name,
+};
+
+const STATE_FILE: &str = "takeover";
+const HEADER: &str = "# The takeover of the data of etcd. Written by this node; do not edit or delete.\n";
+
+/// The size of the first segment of the new log, which only names the snapshot. The node adds its own.
+const SEGMENT_BYTES: u64 = 1 << 20;
+
+/// The contents of [`STATE_FILE`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    fingerprint: u64,
+    pub(super) promised: Ballot,
+    pub(super) accepted: Option<(Ballot, Plan)>,
+    is_done: bool,
+}
+
+fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::new(UNAVAILABLE, format!("cannot write to {}: {error}", path.display()))
+}
+
+fn checksum(json: &str) -> String {
+    format!("{:08x}", crc32fast::hash(json.as_bytes()))
+}
+
+impl State {
+    fn read(dir: &Path) -> Result<Option<State>, Failure> {
+        let path = dir.join(STATE_FILE);
+        if !path.exists() {
+            return Ok(None);
+        }
+        let bytes = fs::read(&path)
+            .map_err(|error| Failure::new(UNAVAILABLE, format!("cannot read {}: {error}", path.display())))?;
+        let text = String::from_utf8_lossy(&bytes);
+        let line = text.lines().last().and_then(|line| line.split_once(' '));
+        let json = line.filter(|(crc, json)| *crc == checksum(json)).map(|(_, json)| json);
+        match json.and_then(|json| serde_json::from_str(json).ok()) {
+            Some(state) => Ok(Some(state)),
+            None => {
+                Err(Failure::new(DAMAGED, format!("{} is damaged; restore it from a copy", path.display())))
+            }
+        }
+    }
+
+    fn write(&self, dir: &Path) -> Result<(), Failure> {
+        let json = serde_json::to_string(self).expect("the state is plain data");
+        replace_file(dir, STATE_FILE, &format!("{HEADER}{} {json}\n", checksum(&json)))
+            .map_err(unwritable(dir))
+    }
+
+    /// Forgets the plan, which has the hashes of passwords.
+    fn finish(&self, dir: &Path) -> Result<(), Failure> {
+        State { fingerprint: self.fingerprint, is_done: true, ..State::default() }.write(dir)
+    }
+}
+
+/// Returns the files of etcd, unless the node can start without them.
+///
+/// # Errors
+/// If etcd's files and the directory of the node may each have writes that the other lacks.
+pub(super) fn still_to_take_over(dir: &Path, files: Option<Files>) -> Result<Option<Files>, Failure> {
+    let has_owner = DataDir::owner(dir)?.is_some();
+    let Some(files) = files else {
+        if !has_owner && State::read(dir)?.is_some_and(|state| !state.is_done) {
+            return Err(Failure::usage(format!(
+                "this node has begun to take over from etcd, whose directory `member` is missing now; put it back, or \
+                 delete {} to start without its data",
+                dir.display()
+            )));
+        }
+        return Ok(None);
+    };
+    let state = State::read(dir)?;
+    let has_data = has_owner || state.as_ref().is_some_and(|state| state.is_done || state.accepted.is_some());
+    let state = state.filter(|state| state.fingerprint == files.fingerprint());
+    match state {
+        None if has_data => {
+            let (member, dir) = (files.member.display(), dir.display());
+            let keep = match has_owner {
+                true => format!("To go on with the data of Quorate, move {member} away. "),
+                false => String::new(),
+            };
+            let text = format!(
+                "{member} has changed or appeared since Quorate wrote {dir}: etcd has run again, or a snapshot was \
+                 restored. {keep}To go on with the data of etcd, stop all members, and move {dir} away on each"
+            );
+            Err(Failure::new(DAMAGED, text))
+        }
+        // If the identity is lost, the node reports that.
+        Some(state) if state.is_done => Ok(None),
+        Some(state) if has_owner => state.finish(dir).map(|()| None),
+        _ => Ok(Some(files)),
+    }
+}
+
+/// The directory. It is locked until this value is dropped.
+pub(super) struct Directory {
+    path: PathBuf,
+    pub(super) state: State,
+    pub(super) snapshots: SnapshotStore,
+    _lock: File,
+}
+
+impl Directory {
+    pub(super) fn open(path: &Path, files: &Files) -> Result<Directory, Failure> {
+        create_durably(path).map_err(unwritable(path))?;
+        let lock = lock(path)?;
+        let state = State::read(path)?;
+        if state.is_none() {
+            let _ = fs::remove_file(path.join(temporary_name(STATE_FILE)));
+            check_unused(path)?;
+        }
+        let state = State { fingerprint: files.fingerprint(), ..state.unwrap_or_default() };
+        if state.is_done || DataDir::owner(path)?.is_some() {
+            let text = format!("another process has just filled {}; start again", path.display());
+            return Err(Failure::new(UNAVAILABLE, text));
+        }
+        state.write(path)?;
+        let disk = RealDisk::open(path.join("snapshots")).map_err(storage_failure)?;
+        let snapshots = SnapshotStore::open(Arc::new(disk), None).map_err(storage_failure)?;
+        Ok(Directory { path: path.into(), state, snapshots, _lock: lock })
+    }
+
+    pub(super) fn promise(&mut self, ballot: Ballot) -> Result<(), Failure> {
+        self.state.promised = ballot;
+        self.state.write(&self.path)
+    }
+
+    /// Accepts a plan whose snapshot is complete.
+    pub(super) fn accept(&mut self, ballot: Ballot, plan: Plan) -> Result<(), Failure> {
+        self.snapshots.read(&plan.mark()).map_err(storage_failure)?;
+        self.state.accepted = Some((ballot, plan));
+        self.promise(ballot)
+    }
+
+    /// Returns the accepted plan, if it is that of this cluster.
+    pub(super) fn plan_of(&self, map: &ClusterMap) -> Option<&Plan> {
+        self.state
+            .accepted
+            .as_ref()
+            .map(|(_, plan)| plan)
+            .filter(|plan| plan.cluster.map.cluster == map.cluster)
+    }
+
+    /// Makes this the directory of a node of the cluster.
+    ///
+    /// A founder that has accepted the data must start with it. Only then are those without it never a majority.
+    pub(super) fn establish(&self, map: &ClusterMap, catalog: &Catalog, node: NodeId) -> Result<(), Failure> {
+        let log_dir = self.path.join("log");
+        if log_dir.exists() {
+            fs::remove_dir_all(&log_dir).map_err(unwritable(&log_dir))?;
+        }
+        let disk = Arc::new(RealDisk::open(log_dir).map_err(storage_failure)?);
+        let options = LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(node) };
+        let (mut log, _) = Log::open(disk, options).map_err(storage_failure)?;
+        if let Some(mark) =
+            self.plan_of(map).map(Plan::mark).filter(|_| map.first_voters(SHARD).contains(&node))
+        {
+            let last = mark.meta.last;
+            let hard_state = Some(HardState { term: last.term, vote: None });
+            let batch = Batch { hard_state, snapshot: Some(mark), reset: Some(last), ..Batch::new(SHARD) };
+            log.append(&[batch]).map_err(storage_failure)?;
+        }
+        drop(log);
+        DataDir::establish_with_catalog(&self.path, map, catalog, node)?;
+        self.state.finish(&self.path)
+    }
+}

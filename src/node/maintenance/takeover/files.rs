@@ -1,0 +1,333 @@
+//! Reads the files of a member of etcd, and never changes them.
+//!
+//! | file in `member/` | contents |
+//! |---|---|
+//! | `wal/*.wal` | the log. It says which snapshots count |
+//! | `snap/TERM-INDEX.snap` | the members as of that entry |
+//! | `snap/db` | all else, as of its *consistent index*, which lags behind the acknowledged writes |
+//! | `snap/INDEX.snap.db` | a database from the leader, which has not replaced `db` yet |
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use prost::Message;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::data::Data;
+use super::entries::{CHANGE_OF_MEMBERS, Entry, NORMAL, Request, UNREADABLE, field};
+use super::members::{self, Members};
+use super::replay::Store;
+use super::wal::{Wal, sequence_of};
+use crate::logic::ids::LogPosition;
+use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
+use crate::node::maintenance::import::Snapshot;
+use crate::node::maintenance::import::bolt::{Error, damaged};
+
+const MAX_SNAPSHOT_BYTES: u64 = 64 << 20;
+/// The start of a database, which has the numbers of its last two transactions with any size of pages.
+const HEAD_BYTES: u64 = 128 << 10;
+
+/// What to do if the others have the data.
+const DO_WITHOUT: &str = "If the other members are a majority, you can instead start them as Quorate, empty the \
+    data directory of this one, and start it with --initial-cluster-state=existing";
+
+/// The places of the files.
+#[derive(Clone, Debug)]
+pub(super) struct Files {
+    pub(super) member: PathBuf,
+    wal: PathBuf,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct SnapshotFile {
+    #[prost(uint32, tag = 1)]
+    checksum: u32,
+    #[prost(bytes = "bytes", tag = 2)]
+    snapshot: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct V2Snapshot {
+    #[prost(bytes = "bytes", tag = 1)]
+    json: Bytes,
+}
+
+/// Opens a regular file, and returns its length. Anything else could block, or have no end.
+fn open(path: &Path) -> Result<(File, u64), Error> {
+    if !fs::metadata(path)?.is_file() {
+        return damaged("it is not a regular file");
+    }
+    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    let length = file.metadata()?.len();
+    Ok((file, length))
+}
+
+fn refusal(path: &Path) -> impl Fn(Error) -> Failure + use<> {
+    let path = path.display().to_string();
+    move |error| {
+        let problem = match error {
+            Error::Io(error) if error.kind() == io::ErrorKind::NotFound => "it is missing".to_owned(),
+            Error::Io(error) => {
+                let text =
+                    format!("cannot read {path}: {error}; run this program as the user that has run etcd");
+                return Failure::new(UNAVAILABLE, text);
+            }
+            Error::Foreign => "it is not a database of etcd".to_owned(),
+            Error::Damaged(problem) => problem,
+        };
+        let text = format!(
+            "cannot take over from etcd, because {path} is damaged: {problem}. Nothing was changed. If etcd still \
+             starts, run it on all members, and stop it with SIGTERM; otherwise restore a snapshot. {DO_WITHOUT}"
+        );
+        Failure::new(DAMAGED, text)
+    }
+}
+
+/// Opens and checks a database, and returns its consistent index.
+fn open_database(path: &Path) -> Result<(Snapshot<File>, u64), Error> {
+    let (file, length) = open(path)?;
+    // Unlike a saved snapshot, it has no hash, for which the whole of an endless file would be read.
+    if length % 512 != 0 {
+        return damaged("it is truncated, or has further bytes at its end");
+    }
+    let mut database = Snapshot::check(file)?;
+    let applied = database.number("meta", "consistent_index")?.unwrap_or(0);
+    Ok((database, applied))
+}
+
+/// Whether a request matters even if the database has it.
+fn stays_important(request: &Request) -> bool {
+    match request {
+        Request::Nothing => false,
+        Request::V2(request) => members::described_by(request).is_some(),
+        Request::V3 { field, .. } => {
+            matches!(*field, field::ATTRIBUTES | field::ALARM | field::GRANT | field::REVOKE)
+        }
+    }
+}
+
+/// The last entries that the members and the store have, and the last one that is known to be committed.
+#[derive(Clone, Copy)]
+struct Indexes {
+    snapshot: u64,
+    applied: u64,
+    committed: u64,
+}
+
+/// Applies an entry to what lacks it. The error is the rest of a sentence about the entry.
+fn apply(entry: &Entry, indexes: Indexes, members: &mut Members, store: &mut Store) -> Result<(), String> {
+    let request = match entry.kind {
+        NORMAL => Request::parse(&entry.data)?,
+        _ if entry.index <= indexes.snapshot => return Ok(()),
+        CHANGE_OF_MEMBERS => return members.change(&entry.data, entry.index <= indexes.committed),
+        _ => return Err(UNREADABLE.to_owned()),
+    };
+    match request {
+        // The alarms in a database of etcd 3.4 may be ahead of its consistent index.
+        Request::V3 { field: field::ALARM, body, .. } => store.change_alarm(&body),
+        _ if entry.index <= indexes.snapshot => Ok(()),
+        Request::V2(request) => members.describe_v2(&request),
+        Request::V3 { field: field::ATTRIBUTES, body, .. } => members.describe(&body),
+        Request::V3 { header, field, body } if entry.index > indexes.applied => {
+            store.apply(&header, field, &body)
+        }
+        Request::V3 { .. } | Request::Nothing => Ok(()),
+    }
+}
+
+impl Files {
+    /// Returns the files in the data directory of etcd, if it has any.
+    pub(super) fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Files> {
+        let member = data_dir.join("member");
+        let files = Files { wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned), member };
+        // What cannot be read must not pass for absent.
+        let exists =
+            |path: &Path| !path.symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+        let has_log = || files.segments().is_ok_and(|segments| !segments.is_empty());
+        (data_dir.is_dir() && exists(&files.member) && (exists(&files.database()) || has_log()))
+            .then_some(files)
+    }
+
+    fn database(&self) -> PathBuf {
+        self.member.join("snap/db")
+    }
+
+    /// Returns a number that changes when etcd runs or a snapshot is restored; 0 if the database cannot be read.
+    pub(super) fn fingerprint(&self) -> u64 {
+        let read = || {
+            let (file, length) = open(&self.database())?;
+            // Two restores of one snapshot differ only in their times. Not all copies keep fractions of a second.
+            let mut bytes = [length, file.metadata()?.mtime() as u64].map(u64::to_le_bytes).concat();
+            file.take(HEAD_BYTES).read_to_end(&mut bytes)?;
+            Ok::<_, Error>(xxh3_64(&bytes))
+        };
+        read().unwrap_or(0)
+    }
+
+    /// Checks that etcd does not run, and keeps it from starting until the result is dropped.
+    pub(super) fn lock(&self) -> Result<File, Failure> {
+        let path = self.database();
+        let (file, _) = open(&path).map_err(refusal(&path))?;
+        match file.try_lock_shared() {
+            Ok(()) => Ok(file),
+            Err(TryLockError::WouldBlock) => {
+                let text = format!("etcd still runs on {}; stop it first", self.member.display());
+                Err(Failure::new(UNAVAILABLE, text))
+            }
+            Err(TryLockError::Error(error)) => Err(refusal(&path)(error.into())),
+        }
+    }
+
+    /// Returns the segments of the log in their order.
+    fn segments(&self) -> io::Result<Vec<(u64, PathBuf)>> {
+        let mut segments = Vec::new();
+        for entry in fs::read_dir(&self.wal)? {
+            let entry = entry?;
+            segments.extend(
+                entry.file_name().to_str().and_then(sequence_of).map(|number| (number, entry.path())),
+            );
+        }
+        segments.sort();
+        Ok(segments)
+    }
+
+    /// Reads the log, and keeps the entries that may be needed. Also returns whether it writes keys of the v2 API.
+    fn read_log(&self, applied: u64) -> Result<(Wal, bool), Failure> {
+        let segments = match self.segments() {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(refusal(&self.wal)(error.into()));
+            }
+            found => found.unwrap_or_default(),
+        };
+        if segments.is_empty() {
+            let (member, wal) = (self.member.display(), self.wal.display());
+            let text = format!(
+                "{member} has a database of etcd, but {wal} has no log; pass etcd's --wal-dir. If etcd has never \
+                 served from this directory, move {member} away"
+            );
+            return Err(Failure::new(DAMAGED, text));
+        }
+        // An interrupted purge may have left older segments behind.
+        let first = segments.windows(2).rposition(|pair| pair[1].0 - pair[0].0 > 1).map_or(0, |gap| gap + 1);
+        let (mut wal, mut has_v2_keys) = (Wal::default(), false);
+        let mut keep = |entry: &Entry| {
+            let request = if entry.kind == NORMAL { Request::parse(&entry.data).ok() } else { None };
+            has_v2_keys |= matches!(&request, Some(Request::V2(request)) if members::writes_v2_key(request));
+            entry.index > applied || entry.kind != NORMAL || request.is_some_and(|it| stays_important(&it))
+        };
+        for (position, (_, path)) in segments.iter().enumerate().skip(first) {
+            let (file, length) = open(path).map_err(refusal(path))?;
+            let is_last = position + 1 == segments.len();
+            wal.read_segment(BufReader::new(file.take(length)), length, is_last, &mut keep)
+                .map_err(refusal(path))?;
+        }
+        Ok((wal, has_v2_keys))
+    }
+
+    /// Returns the newest snapshot that counts, or the state before the first entry.
+    fn read_snapshot(&self, wal: &Wal) -> Result<(LogPosition, Members), Failure> {
+        let path_of =
+            |at: LogPosition| self.member.join(format!("snap/{:016x}-{:016x}.snap", at.term, at.index));
+        let committed = wal.snapshots.iter().copied().filter(|at| at.index <= wal.commit);
+        let newest = committed.filter(|at| path_of(*at).symlink_metadata().is_ok()).max_by_key(|at| at.index);
+        let Some(position) = newest else { return Ok(Default::default()) };
+        let path = path_of(position);
+        let read = || {
+            let (file, length) = open(&path)?;
+            if length > MAX_SNAPSHOT_BYTES {
+                return damaged("it exceeds 64 MiB, which only keys of the v2 API can cause");
+            }
+            let mut bytes = Vec::new();
+            file.take(length).read_to_end(&mut bytes)?;
+            let file = SnapshotFile::decode(Bytes::from(bytes)).ok();
+            let Some(file) = file.filter(|file| file.checksum == crc32c::crc32c(&file.snapshot)) else {
+                return damaged("its checksum does not match");
+            };
+            let members =
+                V2Snapshot::decode(file.snapshot).ok().and_then(|it| Members::of_snapshot(&it.json));
+            members.map_or_else(|| damaged("it does not list 1 to 31 members"), Ok)
+        };
+        Ok((position, read().map_err(refusal(&path))?))
+    }
+
+    /// Reads and checks all files, and converts the state after the last entry of the log.
+    pub(super) fn read(&self) -> Result<Data, Failure> {
+        let mut path = self.database();
+        let (mut database, mut applied) = open_database(&path).map_err(refusal(&path))?;
+        let (mut wal, has_v2_keys) = self.read_log(applied)?;
+        let (snapshot, mut members) = self.read_snapshot(&wal)?;
+        wal.start_after(snapshot).map_err(refusal(&self.wal))?;
+        let received = self.member.join(format!("snap/{:016x}.snap.db", snapshot.index));
+        if applied < snapshot.index && received.exists() {
+            path = received;
+            (database, applied) = open_database(&path).map_err(refusal(&path))?;
+        }
+        if applied < snapshot.index {
+            let problem = format!(
+                "it has the entries up to {applied}, and the log only those after {}",
+                snapshot.index
+            );
+            return Err(refusal(&path)(Error::Damaged(problem)));
+        }
+        if applied > wal.last.index {
+            let problem = format!("it ends at entry {}, before the database at {applied}", wal.last.index);
+            return Err(refusal(&self.wal)(Error::Damaged(problem)));
+        }
+        let mut store = load(&mut database, &mut members).map_err(refusal(&path))?;
+        store.member = wal.member;
+        members.has_v2_keys |= has_v2_keys;
+
+        // Later versions store a term, and an exact index.
+        if database.number("meta", "term").map_err(refusal(&path))?.is_none() {
+            let normal = wal.entries.iter().filter(|entry| entry.kind == NORMAL);
+            let requests =
+                normal.filter_map(|entry| Some((entry.index <= applied, Request::parse(&entry.data).ok()?)));
+            store.forget_later_leases(requests, wal.is_complete());
+        }
+        let committed = wal.position(wal.commit.max(applied));
+        let indexes = Indexes { snapshot: snapshot.index, applied, committed: committed.index };
+        for entry in std::mem::take(&mut wal.entries) {
+            apply(&entry, indexes, &mut members, &mut store).map_err(|problem| {
+                let text = format!(
+                    "cannot take over from etcd: entry {} of its log {problem}. Nothing was changed. Start etcd again \
+                     on all members, write any key, and stop it with SIGTERM. {DO_WITHOUT}",
+                    entry.index
+                );
+                Failure::new(DAMAGED, text)
+            })?;
+        }
+        let replayed = wal.last.index - applied;
+        Data::convert(&wal, committed, replayed, &members, store).map_err(|problem| {
+            let text = format!(
+                "cannot take over from etcd: {problem}. Nothing was changed. Start etcd again on all members, correct \
+                 this, and stop it. {DO_WITHOUT}"
+            );
+            Failure::new(DAMAGED, text)
+        })
+    }
+}
+
+/// Returns the state that a database has.
+fn load(database: &mut Snapshot<File>, members: &mut Members) -> Result<Store, Error> {
+    let mut store = Store::default();
+    store.revision = database.revision as i64;
+    store.compacted = database.number("meta", "scheduledCompactRev")?.map_or(-1, |revision| revision as i64);
+    store.leases = std::mem::take(&mut database.leases);
+    store.accounts = database.accounts();
+    let mut changes = database.changes()?;
+    while let Some(change) = database.next_change(&mut changes)? {
+        store.set(change);
+    }
+    for (alarm, _) in database.entries("alarm")? {
+        store.restore_alarm(&alarm).or_else(|_| damaged("it has an invalid alarm"))?;
+    }
+    for bucket in ["members", "members_removed"] {
+        members
+            .in_database
+            .extend(database.entries(bucket)?.iter().filter_map(|(id, _)| members::parse_id(id)));
+    }
+    Ok(store)
+}

@@ -1,0 +1,432 @@
+//! Applies the entries that are only in etcd's log, as etcd would. No I/O.
+//!
+//! The log also has the requests that etcd has refused, and one wrong decision would shift all later revisions. So this
+//! follows etcd's rules instead of using the store, which has other limits. Where these rules differ between releases
+//! of etcd, an entry that would change a key is an error.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::entries::{Header, Request, UNREADABLE, decode, field};
+use crate::logic::etcd::accounts::{Stored, apply_stored, permits};
+use crate::logic::etcd::proto::{
+    Compare, DeleteRangeRequest, KeyValue, Lease, LeaseGrantRequest, PutRequest, RequestOp, RevisionRequest,
+    TxnRequest,
+};
+use crate::logic::kv::op::Relation;
+
+/// The kinds of alarms.
+const NO_SPACE: i32 = 1;
+const CORRUPT: i32 = 2;
+
+/// The actions on alarms.
+const ACTIVATE: i32 = 1;
+const DEACTIVATE: i32 = 2;
+
+/// The limits for the time to live of a lease, in seconds. The lower one is that for etcd's default election timeout.
+const MIN_TTL: i64 = 2;
+const MAX_TTL: i64 = 9_000_000_000;
+
+/// A key of the bucket `alarm`.
+#[derive(Clone, PartialEq, Message)]
+struct StoredAlarm {
+    #[prost(uint64, tag = 1)]
+    member: u64,
+    #[prost(int32, tag = 2)]
+    kind: i32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct AlarmChange {
+    #[prost(int32, tag = 1)]
+    action: i32,
+    #[prost(uint64, tag = 2)]
+    member: u64,
+    #[prost(int32, tag = 3)]
+    kind: i32,
+}
+
+/// Whether etcd lets a request pass. That of several checks is the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Passes {
+    Yes,
+    InSomeReleases,
+    No,
+}
+
+impl Passes {
+    fn when(condition: bool) -> Passes {
+        if condition { Passes::Yes } else { Passes::No }
+    }
+
+    /// The result of a check that some releases lack.
+    fn unless_unchecked(self) -> Passes {
+        self.min(Passes::InSomeReleases)
+    }
+}
+
+/// The state of a member of etcd, without the history.
+#[derive(Default)]
+pub(super) struct Store {
+    pub(super) member: u64,
+    pub(super) revision: i64,
+    /// The revision of the last compaction; -1 if there was none.
+    pub(super) compacted: i64,
+    pub(super) keys: BTreeMap<Bytes, KeyValue>,
+    /// The times to live in seconds.
+    pub(super) leases: BTreeMap<i64, i64>,
+    pub(super) accounts: Stored,
+    /// The keys that have a lease, after its ID.
+    leased: BTreeSet<(i64, Bytes)>,
+    /// Their kinds and members.
+    alarms: BTreeSet<(i32, u64)>,
+}
+
+fn all_ops(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
+    txn.success.iter().chain(&txn.failure)
+}
+
+/// Whether a transaction passes the alarm for a full database.
+fn passes_when_full(txn: &TxnRequest) -> Passes {
+    let of_op = |op: &RequestOp| match &op.request_txn {
+        Some(nested) => passes_when_full(nested).unless_unchecked(),
+        None => Passes::when(op.request_put.is_none()),
+    };
+    all_ops(txn).map(of_op).fold(Passes::Yes, Passes::max)
+}
+
+impl Store {
+    /// Stores a key, or with version 0 deletes it.
+    pub(super) fn set(&mut self, kv: KeyValue) {
+        // The old key is part of the buffer with the old value, so it must go, too.
+        if let Some(old) = self.keys.remove(&kv.key) {
+            self.leased.remove(&(old.lease, old.key));
+        }
+        if kv.version > 0 {
+            self.leased.extend((kv.lease != 0).then(|| (kv.lease, kv.key.clone())));
+            self.keys.insert(kv.key.clone(), kv);
+        }
+    }
+
+    pub(super) fn restore_alarm(&mut self, stored: &Bytes) -> Result<(), String> {
+        let StoredAlarm { member, kind } = decode(stored)?;
+        self.alarms.insert((kind, member));
+        Ok(())
+    }
+
+    pub(super) fn change_alarm(&mut self, body: &Bytes) -> Result<(), String> {
+        match decode(body)? {
+            AlarmChange { action: ACTIVATE, member, kind } => self.alarms.insert((kind, member)),
+            AlarmChange { action: DEACTIVATE, member, kind } => self.alarms.remove(&(kind, member)),
+            _ => false,
+        };
+        Ok(())
+    }
+
+    /// Removes the leases that the database has from entries after its consistent index. etcd 3.4 advances that index
+    /// only when keys or users change, and a put that has failed for lack of its lease must fail again.
+    ///
+    /// `requests` are those of the log, each with whether that index covers it. `is_complete`: there were no others.
+    pub(super) fn forget_later_leases(
+        &mut self,
+        requests: impl Iterator<Item = (bool, Request)>,
+        is_complete: bool,
+    ) {
+        let mut existed = BTreeMap::new();
+        for (is_applied, request) in requests {
+            match request {
+                Request::V3 { field: field::REVOKE, body, .. } if is_applied => {
+                    existed.extend(Lease::decode(body).ok().map(|lease| (lease.id, false)));
+                }
+                Request::V3 { field: field::GRANT, body, .. } => {
+                    let Ok(LeaseGrantRequest { ttl, id }) = LeaseGrantRequest::decode(body) else { continue };
+                    let is_this_lease =
+                        self.leases.get(&id) == Some(&ttl.max(MIN_TTL)) && self.keys_of(id).next().is_none();
+                    if is_applied {
+                        existed.insert(id, true);
+                    } else if is_this_lease && !existed.get(&id).copied().unwrap_or(!is_complete) {
+                        self.leases.remove(&id);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn has_alarm(&self, kind: i32) -> bool {
+        self.alarms.range((kind, 0)..=(kind, u64::MAX)).next().is_some()
+    }
+
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.has_alarm(CORRUPT)
+    }
+
+    /// Applies a request that concerns keys, leases or users. The error is the rest of a sentence about its entry.
+    pub(super) fn apply(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), String> {
+        let is_full = self.has_alarm(NO_SPACE);
+        let before = self.revision;
+        let passes = match field {
+            field::PUT..=field::REVOKE if self.is_corrupt() => Passes::No,
+            field::PUT | field::GRANT if is_full => Passes::No,
+            field::PUT => {
+                let put: PutRequest = decode(body)?;
+                let passes = self.may_put(header, &put, |further| further);
+                self.execute(passes, &[&RequestOp { request_put: Some(put), ..RequestOp::default() }])
+            }
+            field::DELETE => {
+                let delete: DeleteRangeRequest = decode(body)?;
+                let passes = self.during_alarm(self.may_delete(header, &delete));
+                self.execute(
+                    passes,
+                    &[&RequestOp { request_delete_range: Some(delete), ..RequestOp::default() }],
+                )
+            }
+            field::TXN => {
+                let mut txn: TxnRequest = decode(body)?;
+                // Only the member that answers looks at the reads, which can make a transaction fail.
+                if header.id >> 48 != self.member & 0xffff {
+                    txn.success.retain(|op| op.request_range.is_none());
+                    txn.failure.retain(|op| op.request_range.is_none());
+                }
+                let has_space = if is_full { passes_when_full(&txn) } else { Passes::Yes };
+                let passes = self.during_alarm(self.may_run(header, &txn)).max(has_space);
+                let mut ops = Vec::new();
+                self.choose_ops(&txn, &mut ops);
+                self.execute(passes, &ops)
+            }
+            field::REVOKE => {
+                let Lease { id } = decode(body)?;
+                let passes = self.during_alarm(self.may_use_lease(header, id));
+                if passes != Passes::No {
+                    self.revoke(id);
+                }
+                passes
+            }
+            _ => return self.apply_without_keys(header, field, body),
+        };
+        if passes == Passes::InSomeReleases && self.revision != before {
+            return Err("is a write that some releases of etcd execute and others refuse".to_owned());
+        }
+        Ok(())
+    }
+
+    fn apply_without_keys(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), String> {
+        match field {
+            field::COMPACT => {
+                let RevisionRequest { revision } = decode(body)?;
+                if revision <= self.revision {
+                    self.compacted = self.compacted.max(revision);
+                }
+            }
+            field::GRANT => {
+                let LeaseGrantRequest { ttl, id } = decode(body)?;
+                if id != 0 && ttl <= MAX_TTL {
+                    self.leases.entry(id).or_insert(ttl.max(MIN_TTL));
+                }
+            }
+            field::FIRST_OF_AUTH..=field::LAST_OF_AUTH if self.accounts.is_root(&header.user) => {
+                let applied = apply_stored(&mut self.accounts, field as u32, body);
+                applied.map_err(|why| format!("changes users or roles, which fails here ({why})"))?;
+            }
+            field::FIRST_OF_AUTH..=field::LAST_OF_AUTH => {}
+            // Every lease starts again with its whole time to live.
+            field::RANGE | field::CHECKPOINT => {}
+            field::CLUSTER_VERSION | field::DOWNGRADE | field::DOWNGRADE_TEST => {}
+            _ => return Err(UNREADABLE.to_owned()),
+        }
+        Ok(())
+    }
+
+    /// Before 3.6, etcd checks no permissions from the start of an alarm until its own next start.
+    fn during_alarm(&self, permitted: Passes) -> Passes {
+        if self.has_alarm(NO_SPACE) { permitted.unless_unchecked() } else { permitted }
+    }
+
+    fn may(&self, header: &Header, key: &[u8], end: &[u8], write: bool) -> Passes {
+        let accounts = &self.accounts;
+        Passes::when(
+            accounts.accepts_revision(header.auth_revision)
+                && permits(accounts, &header.user, key, end, write),
+        )
+    }
+
+    /// A user must be allowed to write all keys of a lease. Later releases do not ask this of `root`.
+    fn may_use_lease(&self, header: &Header, lease: i64) -> Passes {
+        let is_root = self.accounts.is_root(&header.user);
+        if is_root && self.accounts.accepts_revision(header.auth_revision) {
+            return Passes::Yes;
+        }
+        let passes =
+            Passes::when(self.keys_of(lease).all(|key| self.may(header, key, b"", true) == Passes::Yes));
+        if is_root { passes.unless_unchecked() } else { passes }
+    }
+
+    /// `further` says what becomes of the checks of the lease and the previous value.
+    fn may_put(&self, header: &Header, put: &PutRequest, further: fn(Passes) -> Passes) -> Passes {
+        let may_read = if put.prev_kv { self.may(header, &put.key, b"", false) } else { Passes::Yes };
+        self.may(header, &put.key, b"", true)
+            .max(further(may_read.max(self.may_use_lease(header, put.lease))))
+    }
+
+    fn may_delete(&self, header: &Header, delete: &DeleteRangeRequest) -> Passes {
+        let may = |write| self.may(header, &delete.key, &delete.range_end, write);
+        if delete.prev_kv { may(true).max(may(false)) } else { may(true) }
+    }
+
+    fn may_run(&self, header: &Header, txn: &TxnRequest) -> Passes {
+        let of_op = |op: &RequestOp| match op {
+            RequestOp { request_range: Some(range), .. } => {
+                self.may(header, &range.key, &range.range_end, false)
+            }
+            RequestOp { request_put: Some(put), .. } => self.may_put(header, put, Passes::unless_unchecked),
+            RequestOp { request_delete_range: Some(delete), .. } => self.may_delete(header, delete),
+            RequestOp { request_txn: Some(nested), .. } => self.may_run(header, nested).unless_unchecked(),
+            _ => Passes::Yes,
+        };
+        let conditions = txn.compare.iter().map(|it| self.may(header, &it.key, &it.range_end, false));
+        conditions.chain(all_ops(txn).map(of_op)).fold(Passes::Yes, Passes::max)
+    }
+
+    fn keys_of(&self, lease: i64) -> impl Iterator<Item = &Bytes> {
+        let from = self.leased.range((lease, Bytes::new())..);
+        from.take_while(move |(id, _)| *id == lease).map(|(_, key)| key)
+    }
+
+    fn range(&self, key: &Bytes, end: &Bytes) -> impl Iterator<Item = &KeyValue> + use<'_> {
+        let end = match &end[..] {
+            [] => Bound::Included(key),
+            [0] => Bound::Unbounded,
+            _ => Bound::Excluded(end.max(key)),
+        };
+        self.keys.range::<Bytes, _>((Bound::Included(key.clone()), end.cloned())).map(|(_, kv)| kv)
+    }
+
+    fn holds(&self, compare: &Compare) -> bool {
+        const VALUE: i32 = 3;
+        let holds_for = |kv: &KeyValue| {
+            let order = match compare.target {
+                0 => kv.version.cmp(&compare.version),
+                1 => kv.create_revision.cmp(&compare.create_revision),
+                2 => kv.mod_revision.cmp(&compare.mod_revision),
+                VALUE => kv.value.cmp(&compare.value),
+                4 => kv.lease.cmp(&compare.lease),
+                _ => std::cmp::Ordering::Equal,
+            };
+            let relations = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
+            relations.get(compare.result as usize).is_none_or(|relation| relation.holds(order))
+        };
+        let mut found = self.range(&compare.key, &compare.range_end).peekable();
+        match found.peek() {
+            Some(_) => found.all(holds_for),
+            None => compare.target != VALUE && holds_for(&KeyValue::default()),
+        }
+    }
+
+    /// Adds the operations that a transaction executes. All its conditions see the state before it.
+    fn choose_ops<'a>(&self, txn: &'a TxnRequest, ops: &mut Vec<&'a RequestOp>) {
+        for op in if txn.compare.iter().all(|it| self.holds(it)) { &txn.success } else { &txn.failure } {
+            match &op.request_txn {
+                Some(nested) => self.choose_ops(nested, ops),
+                None => ops.push(op),
+            }
+        }
+    }
+
+    fn is_possible(&self, op: &RequestOp) -> bool {
+        let revision = op.request_range.as_ref().map_or(0, |range| range.revision);
+        let can_put = |put: &PutRequest| {
+            (put.lease == 0 || self.leases.contains_key(&put.lease))
+                && (!(put.ignore_value || put.ignore_lease) || self.keys.contains_key(&put.key))
+        };
+        (revision == 0 || (self.compacted..=self.revision).contains(&revision))
+            && op.request_put.as_ref().is_none_or(can_put)
+    }
+
+    /// Executes all operations in one revision, or none. Returns `passes`.
+    fn execute(&mut self, passes: Passes, ops: &[&RequestOp]) -> Passes {
+        if passes == Passes::No || !ops.iter().all(|op| self.is_possible(op)) {
+            return passes;
+        }
+        let next = self.revision + 1;
+        for op in ops {
+            if let Some(put) = &op.request_put {
+                let old = self.keys.get(&put.key).cloned();
+                let old = old.unwrap_or(KeyValue { create_revision: next, ..KeyValue::default() });
+                self.set(KeyValue {
+                    key: put.key.clone(),
+                    create_revision: old.create_revision,
+                    mod_revision: next,
+                    version: old.version.saturating_add(1),
+                    value: if put.ignore_value { old.value } else { put.value.clone() },
+                    lease: if put.ignore_lease { old.lease } else { put.lease },
+                });
+                self.revision = next;
+            }
+            if let Some(DeleteRangeRequest { key, range_end, .. }) = &op.request_delete_range {
+                self.delete(self.range(key, range_end).map(|kv| kv.key.clone()).collect(), next);
+            }
+        }
+        passes
+    }
+
+    fn delete(&mut self, keys: Vec<Bytes>, revision: i64) {
+        for key in keys {
+            self.set(KeyValue { key, ..KeyValue::default() });
+            self.revision = revision;
+        }
+    }
+
+    fn revoke(&mut self, lease: i64) {
+        if self.leases.remove(&lease).is_some() {
+            self.delete(self.keys_of(lease).cloned().collect(), self.revision + 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::etcd::proto::RangeRequest;
+
+    fn put(key: &'static str) -> RequestOp {
+        RequestOp {
+            request_put: Some(PutRequest { key: key.into(), ..PutRequest::default() }),
+            ..RequestOp::default()
+        }
+    }
+
+    fn txn(success: Vec<RequestOp>) -> TxnRequest {
+        TxnRequest { success, ..TxnRequest::default() }
+    }
+
+    /// Applies a transaction that this member has received. Returns the revision after it.
+    fn run(store: &mut Store, member: u64, txn: &TxnRequest) -> Result<i64, String> {
+        let header = Header { id: member << 48, ..Header::default() };
+        store.apply(&header, field::TXN, &txn.encode_to_vec().into()).map(|()| store.revision)
+    }
+
+    #[test]
+    fn a_failing_read_stops_a_transaction_only_at_the_member_that_answers() {
+        let mut store = Store { member: 0xa_0007, revision: 1, ..Store::default() };
+        let future = RangeRequest { key: "a".into(), revision: 9, ..RangeRequest::default() };
+        let request = txn(vec![RequestOp { request_range: Some(future), ..RequestOp::default() }, put("a")]);
+        assert_eq!(run(&mut store, 7, &request), Ok(1));
+        assert_eq!(run(&mut store, 8, &request), Ok(2));
+    }
+
+    #[test]
+    fn an_alarm_stops_puts_and_a_write_that_depends_on_the_release_is_an_error() {
+        let mut store = Store { revision: 1, ..Store::default() };
+        let alarm = |action| Bytes::from(AlarmChange { action, member: 5, kind: NO_SPACE }.encode_to_vec());
+        let nested = txn(vec![RequestOp { request_txn: Some(txn(vec![put("a")])), ..RequestOp::default() }]);
+        store.change_alarm(&alarm(ACTIVATE)).expect("valid");
+        assert_eq!(run(&mut store, 0, &txn(vec![put("a")])), Ok(1));
+        store.change_alarm(&alarm(DEACTIVATE)).expect("valid");
+        assert_eq!(run(&mut store, 0, &nested), Ok(2));
+        store.change_alarm(&alarm(ACTIVATE)).expect("valid");
+        run(&mut store, 0, &nested).expect_err("only later releases see the put");
+    }
+}

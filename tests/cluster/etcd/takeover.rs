@@ -1,0 +1,211 @@
+//! The start on the files of etcd, with a log that is written here. `tests/interop` has those of a real etcd.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use prost::encoding::encode_varint;
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::client::{Etcd, b64, number, put, range};
+use crate::common::wait::wait_until;
+use crate::common::{self, Reserved};
+
+/// See `import`. It has revision 50, and the leases 7 and -5.
+const SNAPSHOT: &[u8] = include_bytes!("snapshot.db");
+const PAGE: usize = 4096;
+
+const DATABASE: &str = "member/snap/db";
+const LOG: &str = "member/wal/0000000000000000-0000000000000000.wal";
+
+/// Encodes a field of protobuf.
+fn integer(field: u64, value: u64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    [field << 3, value].into_iter().for_each(|part| encode_varint(part, &mut bytes));
+    bytes
+}
+
+fn nested(field: u64, value: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    [(field << 3) | 2, value.len() as u64].into_iter().for_each(|part| encode_varint(part, &mut bytes));
+    [&bytes, value].concat()
+}
+
+/// Returns the number of entries that the database has.
+fn applied() -> u64 {
+    let values =
+        SNAPSHOT.windows(24).filter_map(|bytes| bytes.strip_prefix(b"consistent_index")?.try_into().ok());
+    values.map(u64::from_be_bytes).max().expect("the database has the key")
+}
+
+/// Returns the log of the only member, whose last entries have these requests.
+fn log(peer: &str, requests: &[Vec<u8>]) -> Vec<u8> {
+    let entry = |kind, index, data: &[u8]| {
+        [integer(1, kind), integer(2, 3), integer(3, index), nested(4, data)].concat()
+    };
+    let member = json!({"id": 0xa1, "name": "one", "peerURLs": [format!("http://{peer}")]}).to_string();
+    let mut records = vec![(4, Vec::new()), (1, [integer(1, 0xa1), integer(2, 0xc1)].concat())];
+    records.push((2, entry(1, 1, &[integer(3, 0xa1), nested(4, member.as_bytes())].concat())));
+    records.extend((2..=applied()).map(|index| (2, entry(0, index, b""))));
+    records.extend((applied() + 1..).zip(requests).map(|(index, request)| (2, entry(0, index, request))));
+    let (mut bytes, mut checksum) = (Vec::new(), 0);
+    for (kind, data) in records {
+        checksum = crc32c::crc32c_append(checksum, &data);
+        let record = [integer(1, kind), integer(2, checksum.into()), nested(3, &data)].concat();
+        let padding = record.len().next_multiple_of(8) - record.len();
+        bytes.extend((record.len() as u64 | ((128 + padding as u64) << 56)).to_le_bytes());
+        bytes.extend(record.into_iter().chain(vec![0; padding]));
+    }
+    [bytes, vec![0; PAGE]].concat()
+}
+
+fn put_request(key: &str, lease: u64) -> Vec<u8> {
+    nested(4, &[nested(1, key.as_bytes()), nested(2, b"v"), integer(3, lease)].concat())
+}
+
+/// The data directory of etcd, and the addresses for clients and peers.
+struct Member(TempDir, Reserved);
+
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+impl Member {
+    fn new(requests: &[Vec<u8>]) -> Member {
+        let member = Member(tempfile::tempdir().expect("a directory"), Reserved::addresses(2));
+        member.write(DATABASE, &SNAPSHOT[..SNAPSHOT.len() - 32]);
+        member.write(LOG, &log(&member.1.addresses[1], requests));
+        member
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) {
+        let path = self.path(name);
+        fs::create_dir_all(path.parent().expect("a directory"))
+            .and_then(|()| fs::write(path, bytes))
+            .expect("written");
+    }
+
+    fn command(&self) -> Command {
+        let [client, peer] = [0, 1].map(|number| format!("http://{}", self.1.addresses[number]));
+        let mut command = Command::new(common::binary());
+        command.args(["etcd", "--name", "one", "--data-dir"]).arg(self.0.path());
+        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        command
+    }
+
+    async fn start(&self) -> (Running, Etcd) {
+        let running = Running(self.command().stderr(Stdio::null()).spawn().expect("it starts"));
+        let address = &self.1.addresses[0];
+        wait_until("the node listens", async || std::net::TcpStream::connect(address).is_ok()).await;
+        (running, Etcd::connect(address).await)
+    }
+
+    fn is_refused(&self, expected_code: i32, words: &str) {
+        let (code, _, stderr) = common::run(&mut self.command());
+        assert!(code == Some(expected_code) && stderr.contains(words), "{words}: {code:?} {stderr}");
+    }
+}
+
+#[tokio::test]
+async fn a_single_member_goes_on_after_its_last_entry_until_the_files_of_etcd_change() {
+    let grant = |id| nested(8, &[integer(1, 900), integer(2, id)].concat());
+    let revoke = nested(9, &integer(1, 12));
+    let member = Member::new(&[
+        put_request("~no lease yet", 11),
+        grant(11),
+        grant(12),
+        put_request("~revoked", 12),
+        revoke,
+        put_request("~kept", 11),
+    ]);
+    let (running, etcd) = member.start().await;
+    let found = etcd.call("kv/range", range("~", "~~")).await;
+    let kv = json!({"key": b64("~kept"), "value": b64("v"), "version": "1", "lease": "11",
+        "create_revision": "53", "mod_revision": "53"});
+    assert_eq!(found["kvs"], json!([kv]));
+    let header = ["cluster_id", "member_id"].map(|name| number(&found["header"][name]));
+    assert_eq!(header, [0xc1, 0xa1]);
+    assert_eq!(number(&etcd.call("lease/timetolive", json!({"ID": 11})).await["grantedTTL"]), 900);
+    assert!(number(&etcd.call("kv/put", put("~new", "1")).await["header"]["revision"]) > 53);
+    drop(running);
+
+    member.write(DATABASE, &[&SNAPSHOT[..SNAPSHOT.len() - 32], &[0; PAGE]].concat());
+    member.is_refused(65, "has changed or appeared");
+    fs::rename(member.path("member"), member.path("member.old")).expect("moved");
+    let (running, etcd) = member.start().await;
+    assert_eq!(number(&etcd.call("kv/range", range("~new", "")).await["count"]), 1);
+    drop(running);
+    fs::rename(member.path("member.old"), member.path("member")).expect("moved");
+    fs::remove_file(member.path("quorate/takeover")).expect("removed");
+    member.is_refused(65, "has changed or appeared");
+}
+
+#[test]
+fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written() {
+    fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+        let mut bytes = fs::read(path).expect("a file");
+        change(&mut bytes);
+        fs::write(path, bytes).expect("written");
+    }
+    fn link(path: &Path, target: &Path) {
+        fs::remove_file(path).and_then(|()| symlink(target, path)).expect("a link");
+    }
+    let fifo: fn(&Path) = |path| {
+        fs::remove_file(path).expect("removed");
+        assert!(Command::new("mkfifo").arg(path).status().expect("it runs").success());
+    };
+    let zeros: fn(&Path) = |path| link(path, Path::new("/dev/zero"));
+    let sparse: fn(&Path) =
+        |path| fs::File::create(path).and_then(|file| file.set_len(1 << 36)).expect("a hole");
+    let cycle: fn(&Path) = |path| {
+        edit(path, |bytes| {
+            // The first child of each branch page becomes that page itself.
+            for page in bytes.chunks_mut(PAGE).filter(|page| page[8..10] == [1, 0]) {
+                page.copy_within(..8, 24);
+            }
+        });
+    };
+    let cases: [(&str, fn(&Path), &str); 14] = [
+        (DATABASE, fifo, "not a regular file"),
+        (DATABASE, zeros, "not a regular file"),
+        (DATABASE, sparse, "not a database"),
+        (DATABASE, cycle, "cycle"),
+        (DATABASE, |path| edit(path, |bytes| bytes.truncate(3 * PAGE)), "truncated"),
+        (DATABASE, |path| fs::remove_file(path).expect("removed"), "missing"),
+        (LOG, fifo, "not a regular file"),
+        (LOG, zeros, "not a regular file"),
+        (LOG, sparse, "empty"),
+        (LOG, |path| edit(path, |bytes| bytes.truncate(bytes.len() - PAGE - 9)), "truncated"),
+        (LOG, |path| edit(path, |bytes| bytes[100] ^= 1), "checksum"),
+        (LOG, |path| edit(path, |bytes| bytes[5] = 1), "invalid length"),
+        (LOG, |path| edit(path, |bytes| bytes[512..].fill(0)), "before the database"),
+        (LOG, |path| fs::remove_file(path).expect("removed"), "--wal-dir"),
+    ];
+    let check = |member: &Member, code, words| {
+        member.is_refused(code, words);
+        assert!(!member.path("quorate").exists(), "{words}");
+    };
+    for (file, damage, words) in cases {
+        let member = Member::new(&[]);
+        damage(&member.path(file));
+        check(&member, 65, words);
+    }
+    check(&Member::new(&[nested(77, b"")]), 65, "a version after 3.6");
+    check(&Member::new(&[put_request("_quorate/cluster", 0)]), 65, "reserved");
+
+    let member = Member::new(&[]);
+    let database = fs::File::open(member.path(DATABASE)).expect("a file");
+    database.lock().expect("locked");
+    check(&member, 3, "etcd still runs");
+}
