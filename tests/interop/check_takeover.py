@@ -244,6 +244,28 @@ def clean_stop(members: Members, draw: random.Random) -> dict[str, Any]:
     return wanted
 
 
+def restored(members: Members, wanted: dict[str, Any]) -> None:
+    for member in MEMBERS:
+        shutil.rmtree(members.directory(member))
+        saved = f"{members.context.directory}/data/saved"
+        execute([members.context.etcd_program("etcdctl"), "snapshot", "restore", saved, *members.identity(member)])
+    for name, words in (("snap/db", "truncated"), ("wal/*.wal", "truncated"), ("snap/*.snap", "checksum")):
+        file = next((members.directory(1) / "member").glob(name))
+        whole = file.rename(file.with_name("whole"))
+        with whole.open("rb") as start:
+            file.write_bytes(start.read(300))
+        members.expect_refusal(1, 65, words)
+        whole.rename(file)
+    expect((members.directory(1) / "quorate").exists(), False, "a directory after the refusals")
+    members.start_quorate()
+
+    def without_members(contents: dict[str, Any]) -> dict[str, Any]:
+        return {name: found for name, found in contents.items() if not name.startswith("member")}
+
+    expect_same(without_members(Api(members.clients[2], "root").contents()), without_members(wanted), "after a restore")
+    members.kill()
+
+
 def crash(members: Members, draw: random.Random) -> tuple[dict[str, Any], dict[str, str]]:
     """Kills etcd under load. Returns the contents before the load, and the revisions of its acknowledged writes."""
     urls = members.clients
@@ -299,30 +321,9 @@ def interrupted_swap(members: Members, draw: random.Random) -> None:
             members.kill([member])
 
 
-def restored(members: Members, wanted: dict[str, Any]) -> None:
-    for member in MEMBERS:
-        shutil.rmtree(members.directory(member))
-        saved = f"{members.context.directory}/data/saved"
-        execute([members.context.etcd_program("etcdctl"), "snapshot", "restore", saved, *members.identity(member)])
-    for name, words in (("snap/db", "truncated"), ("wal/*.wal", "truncated"), ("snap/*.snap", "checksum")):
-        file = next((members.directory(1) / "member").glob(name))
-        whole = file.rename(file.with_name("whole"))
-        with whole.open("rb") as start:
-            file.write_bytes(start.read(300))
-        members.expect_refusal(1, 65, words)
-        whole.rename(file)
-    expect((members.directory(1) / "quorate").exists(), False, "a directory after the refusals")
-    members.start_quorate()
-
-    def without_members(contents: dict[str, Any]) -> dict[str, Any]:
-        return {name: found for name, found in contents.items() if not name.startswith("member")}
-
-    expect_same(without_members(Api(members.clients[2], "root").contents()), without_members(wanted), "after a restore")
-
-
 def run(context: Context) -> str:
     members, draw = Members(context), random.Random(context.seed)
-    saved = clean_stop(members, draw)
+    restored(members, clean_stop(members, draw))
     wanted, acknowledged = crash(members, draw)
     interrupted_swap(members, draw)
     members.start_quorate()
@@ -330,13 +331,11 @@ def run(context: Context) -> str:
         found = Api(url, "root").contents()
         for key, revision in acknowledged.items():
             kv = found.get(f"key {key}", {})
-            expect((kv.get("mod_revision"), kv.get("value")), (revision, key * 300), "an acknowledged write")
+            expect((kv.get("mod_revision"), kv.get("value") == key * 300), (revision, True), "an acknowledged write")
         found = {name: it for name, it in found.items() if not name.startswith(f"key {b64('/load/')}")}
         expect_same(found, wanted, f"after kill -9 (seed {context.seed})")
     check_logins(members.clients[1], "bob")
-    members.kill()
-    restored(members, saved)
-    return f"a clean stop, a late member, kill -9 after {len(acknowledged)} writes, an interrupted swap, a restore"
+    return f"a clean stop, a late member, a restore, kill -9 after {len(acknowledged)} writes, an interrupted swap"
 
 
 def run_kubernetes(context: Context) -> str:
