@@ -31,6 +31,7 @@ impl ProcessTree {
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let inherited = children_by_parent().remove(&own_id()).into_iter().flatten().collect();
+        crate::mapreduce::task::allow_huge_pages(command);
         let child = command.spawn()?.id().cast_signed();
         Ok(ProcessTree { child, status: None, inherited })
     }

@@ -28,6 +28,7 @@ pub const JOB_OPTIONS: Level = HISTORY;
 /// values that its revision has replaced, and a transaction can count any number of keys.
 /// Entries carry the restrictions of users and of a full store. The cluster has a catalog beside its map.
 /// Users can have passwords and roles, and share leases.
+/// Jobs can have archives, input in Snappy and LZ4, and more of Hadoop's rules.
 pub const REPLICAS: Level = 7;
 /// The highest level that this program supports.
 pub const NEWEST: Level = REPLICAS;

@@ -1,6 +1,9 @@
 //! Reads the lines of inputs, as mappers do.
 
+use std::fs::File;
+use std::io::{self, Read};
 use std::ops::Range;
+use std::path::Path;
 
 use super::input::{Found, find};
 use super::line_reader::LineReader;
@@ -77,6 +80,16 @@ pub fn cat_with<E>(
         }
     }
     Ok(skipped)
+}
+
+/// Returns the uncompressed bytes of a file.
+#[doc(hidden)]
+pub fn decompressed(path: &Path) -> io::Result<Box<dyn Read + Send>> {
+    let file = File::open(path)?;
+    if file.metadata()?.len() == 0 {
+        return Ok(Box::new(file));
+    }
+    Ok(super::decompress::open(&path.to_string_lossy(), Box::new(file))?.1)
 }
 
 #[cfg(test)]

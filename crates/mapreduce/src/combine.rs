@@ -1,17 +1,22 @@
 //! Combines the sorted pairs of a map task before they are written.
 
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+
 use super::external_sort::ExternalSort;
 use super::function::Functions;
 use super::groups::Pairs;
+use super::merge::Merge;
 use super::reduce::run_function;
-use super::run_file::RunWriter;
+use super::run_file::{RunWriter, Source};
 use super::sink::Sink;
 use super::task::{Control, RunningTask};
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::{Role, Setup};
+use crate::logic::job::{Limits, Role, Setup};
 use crate::logic::key_fields::Order;
 use crate::logic::partition::Partitions;
+use crate::logic::streaming::Streaming;
 use quorate_logic::kv::quoted;
 
 /// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one. `sort` sorts
@@ -30,24 +35,109 @@ pub(super) fn combine<P: Pairs + Send>(
             let mut out = CombinerOutput {
                 setup: &task.setup,
                 order: &task.order,
-                partitions: task.partitions(),
+                partitions: (!task.options.hadoop_combiner).then(|| task.partitions()),
                 writer,
                 counters,
                 sort,
                 last_key: None,
             };
-            run_function((Role::Combiner, combiner), task, functions, pairs, control, &mut out)?;
+            let function = (Role::Combiner, combiner);
+            let combined = match task.options.streaming.as_ref().filter(|_| task.options.hadoop_combiner) {
+                None => run_function(function, task, functions, pairs, control, &mut out),
+                Some(rules) => {
+                    let path = out.writer.path().with_extension("uncombined");
+                    let mut pairs = Unambiguous::new(pairs, rules, path)?;
+                    let combined = match pairs.peek() {
+                        Some(_) => run_function(function, task, functions, &mut pairs, control, &mut out),
+                        None => Ok(()),
+                    };
+                    combined.and_then(|()| pairs.push_others(task, control, &mut out))
+                }
+            };
+            combined.inspect_err(|_| task.has_combiner_failed.store(true, Ordering::Relaxed))?;
             out.sort.map_or(Ok(()), |sort| sort.drain_into(out.writer))
         }
         _ => writer.push_all(pairs),
     }
 }
 
-/// Writes the pairs that a combiner emits. It may change values, but the keys must keep their partition.
+/// The pairs for a combiner of Hadoop Streaming that it can pass on unchanged.
+///
+/// The line of another pair, such as one whose key contains the separator, would be divided in another place. Such
+/// pairs go past the combiner, which need not see every pair.
+struct Unambiguous<'a, P> {
+    pairs: &'a mut P,
+    rules: &'a Streaming,
+    line: Vec<u8>,
+    path: PathBuf,
+    /// The other pairs, and their last key. Its later values follow them, to keep their order.
+    others: Option<(RunWriter, Vec<u8>)>,
+}
+
+impl<'a, P: Pairs> Unambiguous<'a, P> {
+    fn new(pairs: &'a mut P, rules: &'a Streaming, path: PathBuf) -> Result<Self, TaskFailure> {
+        let mut pairs = Self { pairs, rules, line: Vec::new(), path, others: None };
+        pairs.skip_others()?;
+        Ok(pairs)
+    }
+
+    fn skip_others(&mut self) -> Result<(), TaskFailure> {
+        while let Some((key, value)) = self.pairs.peek() {
+            self.line.clear();
+            for part in [key, self.rules.reduce_input.as_bytes(), value] {
+                self.line.extend_from_slice(part);
+            }
+            let is_kept = self.rules.cut_combined(&self.line) == (key, value)
+                && memchr::memchr2(b'\n', b'\r', &self.line).is_none();
+            if is_kept && self.others.as_ref().is_none_or(|(_, last)| last != key) {
+                break;
+            }
+            let (writer, last) = match &mut self.others {
+                Some(others) => others,
+                none => none.insert((RunWriter::create(self.path.clone(), 1, false)?, Vec::new())),
+            };
+            key.clone_into(last);
+            writer.push(key, value)?;
+            self.pairs.advance()?;
+        }
+        Ok(())
+    }
+
+    fn push_others(
+        self,
+        task: &RunningTask,
+        control: &Control,
+        out: &mut dyn Sink,
+    ) -> Result<(), TaskFailure> {
+        let Some((writer, _)) = self.others else { return Ok(()) };
+        let (path, index) = writer.finish()?;
+        let mut others =
+            Merge::open(&[Source { map: None, path, extent: index.0[0] }], &task.order, control)?;
+        while let Some((key, value)) = others.peek() {
+            out.push(key, value)?;
+            others.advance()?;
+        }
+        Ok(())
+    }
+}
+
+impl<P: Pairs> Pairs for Unambiguous<'_, P> {
+    fn peek(&self) -> Option<(&[u8], &[u8])> {
+        self.pairs.peek()
+    }
+
+    fn advance(&mut self) -> Result<(), TaskFailure> {
+        self.pairs.advance()?;
+        self.skip_others()
+    }
+}
+
+/// Writes the pairs that a combiner emits.
 struct CombinerOutput<'a, 'b> {
     setup: &'a Setup,
     order: &'a Order,
-    partitions: Partitions<'a>,
+    /// Set if the keys must keep their partition.
+    partitions: Option<Partitions<'a>>,
     writer: &'a mut RunWriter,
     counters: &'a mut Counters,
     sort: Option<&'a mut ExternalSort<'b>>,
@@ -66,7 +156,11 @@ impl Sink for CombinerOutput<'_, '_> {
                 quoted(last_key)
             )));
         }
-        if self.partitions.partition(key) != self.writer.partition() {
+        if self
+            .partitions
+            .as_ref()
+            .is_some_and(|partitions| partitions.partition(key) != self.writer.partition())
+        {
             return Err(TaskFailure::function(format!(
                 "the combiner emitted the key {}, which belongs to a different reducer than its input; it must not \
                  change keys",
@@ -95,8 +189,8 @@ pub(super) fn check_length(setup: &Setup, role: Role, length: usize) -> Result<(
         return Ok(());
     }
     Err(TaskFailure::permanent(format!(
-        "the {role} emitted a pair of {length} bytes, but the maximum record size is {max}; if this is \
-         intended, increase --max-record"
+        "the {role} emitted a pair of {length} bytes, but the maximum record size is {max}; {}",
+        Limits::record_remedy(max)
     )))
 }
 
@@ -107,8 +201,6 @@ mod tests {
     use super::*;
     use crate::function::{Emit, FunctionResult, Reducer, Values};
     use crate::logic::job::{Attempt, Function, Job, TaskId};
-    use crate::merge::Merge;
-    use crate::run_file::Source;
     use crate::task::Task;
 
     /// Counts the values of each key, and emits the count only when the next key or the end is reached.

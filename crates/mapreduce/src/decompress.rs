@@ -3,6 +3,7 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use super::codec_blocks::Blocks;
 use super::input::UNSUPPORTED_FORMAT;
 use crate::logic::split::{Compression, Format};
 
@@ -28,7 +29,11 @@ pub(super) fn content(format: Format, file: Source<'_>, read_bytes: usize) -> io
     if format == Format::Plain {
         return Ok(file);
     }
-    let stream = Stream::new(format, BufReader::with_capacity(read_bytes, file))?;
+    let file = BufReader::with_capacity(read_bytes, file);
+    if matches!(format, Format::Snappy | Format::Lz4) {
+        return Ok(Box::new(Blocks::new(format, file)));
+    }
+    let stream = Stream::new(format, file)?;
     Ok(Box::new(Streams { format, stream: Some(stream) }))
 }
 
@@ -111,7 +116,7 @@ enum Stream<'a> {
 impl<'a> Stream<'a> {
     fn new(format: Format, file: Buffered<'a>) -> io::Result<Self> {
         Ok(match format {
-            Format::Plain => unreachable!("a plain file has no streams"),
+            Format::Plain | Format::Snappy | Format::Lz4 => unreachable!("this format has no streams"),
             Format::Gzip => Self::Gzip(Box::new(flate2::bufread::GzDecoder::new(file))),
             Format::Zlib => Self::Zlib(flate2::bufread::ZlibDecoder::new(file)),
             Format::Deflate => Self::Deflate(flate2::bufread::DeflateDecoder::new(file)),

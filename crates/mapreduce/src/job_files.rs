@@ -2,28 +2,29 @@
 //!
 //! A job with files runs each attempt in a directory of its own, in which every file appears as a hard link. Unlike
 //! symbolic links, hard links let a Python script import the modules beside it. A script that would not run as it is
-//! appears as a corrected copy.
+//! appears as a corrected copy. An archive is unpacked once for all attempts, and appears as a symbolic link.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::archive::{self, Step};
 use super::run_file::cannot_write;
 use super::stream::{add_file, wait_for_starts};
 use super::task::Control;
 use crate::logic::failure::TaskFailure;
-use crate::logic::shipped::{MAX_BYTES, MAX_FILES, ShippedFile, ShippedFiles, too_large, too_many};
+use crate::logic::shipped::{Archive, MAX_BYTES, MAX_FILES, ShippedFile, ShippedFiles, too_large, too_many};
 
 /// The files of a job on this machine: the originals of the user, or the copies of a worker.
 #[derive(Clone, Debug, Default)]
 pub struct JobFiles {
     /// The directories, each after its parent. Paths are relative to the working directory.
     pub directories: Vec<String>,
-    /// The path of each file in the working directory, and where the file is.
+    /// The path of each file in the working directory, and where the file or the unpacked archive is.
     pub files: Vec<(String, PathBuf)>,
 }
 
@@ -57,7 +58,9 @@ impl JobFiles {
     fn add(&mut self, name: String, source: PathBuf) -> Result<(), String> {
         let mut pending = vec![(name, source)];
         while let Some((name, source)) = pending.pop() {
-            let failed = |error: io::Error| format!("--file: cannot read {}: {error}", source.display());
+            let failed = |error: io::Error| {
+                format!("cannot read {}: {error}; it is a file of the job", source.display())
+            };
             let kind = fs::metadata(&source).map_err(failed)?;
             if kind.is_dir() {
                 for entry in fs::read_dir(&source).map_err(failed)? {
@@ -71,7 +74,10 @@ impl JobFiles {
             } else if kind.is_file() {
                 self.files.push((name, fs::canonicalize(&source).map_err(failed)?));
             } else {
-                return Err(format!("--file: {} is neither a file nor a directory", source.display()));
+                return Err(format!(
+                    "{} is neither a file nor a directory, so it cannot be shipped",
+                    source.display()
+                ));
             }
         }
         Ok(())
@@ -91,8 +97,9 @@ impl JobFiles {
                 file.take(MAX_BYTES + 1 - offset as u64).read_to_end(&mut contents)?;
                 Ok(executable)
             });
-            let executable =
-                read.map_err(|error| format!("--file: cannot read {}: {error}", source.display()))?;
+            let executable = read.map_err(|error| {
+                format!("cannot read {}: {error}; it is a file of the job", source.display())
+            })?;
             if contents.len() as u64 > MAX_BYTES {
                 return Err(too_large(path));
             }
@@ -101,6 +108,40 @@ impl JobFiles {
             files.push(ShippedFile { path: path.clone(), executable, offset: offset as u64, size, checksum });
         }
         Ok((ShippedFiles { upload, directories: self.directories.clone(), files }, contents.into()))
+    }
+
+    /// Unpacks the archives of a job into an existing directory, which the caller must remove. They then stand for
+    /// their files.
+    #[doc(hidden)]
+    pub fn unpack(
+        &mut self,
+        archives: &[Archive],
+        directory: &Path,
+        step: Step<'_>,
+    ) -> Result<(), TaskFailure> {
+        let directory = std::path::absolute(directory).map_err(|error| cannot_write(directory, &error))?;
+        for (number, Archive { name, is_zip, shared }) in archives.iter().enumerate() {
+            let source = match (shared, self.files.iter().position(|(path, _)| path == name)) {
+                (Some((path, size)), _) if fs::metadata(path).is_ok_and(|found| found.len() == *size) => {
+                    path.into()
+                }
+                (Some((path, size)), _) => {
+                    return Err(TaskFailure::machine(format!(
+                        "this worker does not find the archive {path} with {size} bytes; a job ships at most {} MiB, \
+                         so put the archive on a path that all workers share",
+                        MAX_BYTES >> 20
+                    )));
+                }
+                (None, Some(at)) => self.files.remove(at).1,
+                (None, None) => {
+                    return Err(TaskFailure::permanent(format!("the archive {name} was not shipped")));
+                }
+            };
+            let target = directory.join(format!("archive-{number}"));
+            archive::unpack(name, &source, *is_zip, &target, step)?;
+            self.files.push((name.clone(), target));
+        }
+        Ok(())
     }
 
     /// Creates a working directory with the files, in which the commands of this attempt will run. The caller must
@@ -116,7 +157,8 @@ impl JobFiles {
         self.directories.iter().try_for_each(|directory| create(&path.join(directory)))?;
         for (name, source) in &self.files {
             let target = path.join(name);
-            add_file(source, &target).map_err(|error| {
+            let added = if source.is_dir() { symlink(source, &target) } else { add_file(source, &target) };
+            added.map_err(|error| {
                 let (source, target) = (source.display(), target.display());
                 TaskFailure::machine(format!("cannot copy {source} to {target}: {error}"))
             })?;
@@ -130,7 +172,7 @@ impl JobFiles {
 
 fn utf8(name: PathBuf) -> Result<String, String> {
     let text = name.into_os_string().into_string();
-    text.map_err(|name| format!("--file: the name {} is not UTF-8", name.display()))
+    text.map_err(|name| format!("the name {} is not UTF-8, so it cannot be shipped", name.display()))
 }
 
 #[cfg(test)]

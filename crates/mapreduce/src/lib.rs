@@ -10,11 +10,11 @@
 //! In reading order:
 //!
 //! * [`plan`], [`input`]: find the input files and objects of a job and cut them into splits.
-//! * [`job_files`]: the files of a job, and the working directories of its commands.
+//! * [`job_files`]: the files of a job, and the working directories of its commands. `archive` unpacks archives.
 //! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
 //! * [`function`]: the traits of mappers and reducers, and the table that finds them by name. [`builtin`] contains
 //!   those that come with Quorate. `hadoop_classes`: those that come with Hadoop. `stream` runs shell commands.
-//! * `line_reader`, `decompress`: read the lines of a split. [`cat`] reads those of whole inputs.
+//! * `line_reader`, `decompress`, `codec_blocks`: read the lines of a split. [`cat`] reads those of whole inputs.
 //! * `sink`: receives the pairs that a function emits. `collector`: those of a mapper. `sorter` and `aggregator` buffer
 //!   them, `combine` combines them, and `external_sort` sorts the result.
 //! * [`run_file`], `block`: the file format of sorted pairs.
@@ -44,6 +44,9 @@ extern crate quorate_logic;
 #[cfg(feature = "engine")]
 mod aggregator;
 #[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod archive;
+#[cfg(feature = "engine")]
 mod block;
 #[cfg(feature = "engine")]
 pub mod builtin;
@@ -51,6 +54,8 @@ pub mod builtin;
 pub mod cat;
 #[cfg(feature = "engine")]
 pub mod checksum;
+#[cfg(feature = "engine")]
+mod codec_blocks;
 #[cfg(feature = "engine")]
 mod collector;
 #[cfg(feature = "engine")]

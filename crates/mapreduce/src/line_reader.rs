@@ -7,6 +7,7 @@ use super::decompress;
 use super::input::{self, ChangeDetector, OpenInput};
 use super::task::Control;
 use crate::logic::failure::TaskFailure;
+use crate::logic::job::Limits;
 use crate::logic::reading::{FILES_LIKE_UTF16, FILES_WITH_CR, LINES_WITH_INVALID_CHARACTERS, Reading};
 use crate::logic::split::{Compression, FileRange, Format};
 use crate::logic::text::{Encoding, looks_like_utf16};
@@ -40,6 +41,8 @@ pub(super) struct LineReader<'a> {
     is_compressed: bool,
     encoding: Encoding,
     cr_ends_lines: bool,
+    /// Ends lines instead of LF and CR, unless it is empty.
+    delimiter: &'a [u8],
     /// Whether the next line needs nothing but the search for its LF. It keeps everything below out of the loop over
     /// ordinary lines.
     is_simple: bool,
@@ -69,7 +72,19 @@ impl<'a> LineReader<'a> {
         max_line: u32,
         control: &'a Control,
     ) -> Result<Self, TaskFailure> {
-        let mut records = Self::open_file(range, reading, max_line, control)
+        Self::open_delimited(range, reading, &[], max_line, control)
+    }
+
+    /// Like [`open`](Self::open), for records that end with a delimiter. If two occurrences of it can overlap, the
+    /// range must be a whole file.
+    pub(super) fn open_delimited(
+        range: &'a FileRange,
+        reading: Reading,
+        delimiter: &'a [u8],
+        max_line: u32,
+        control: &'a Control,
+    ) -> Result<Self, TaskFailure> {
+        let mut records = Self::open_file(range, reading, delimiter, max_line, control)
             .map_err(|error| cannot_read(&range.file, range.offset, &error))?;
         if range.offset == 0 {
             records.inspect_start()?;
@@ -80,10 +95,12 @@ impl<'a> LineReader<'a> {
         Ok(records)
     }
 
-    /// Opens a file at its start, or at the last code unit that begins before the range.
+    /// Opens a file at its start, or at the last code unit that begins before the range, or the length of the delimiter
+    /// before the range.
     fn open_file(
         range: &'a FileRange,
         reading: Reading,
+        delimiter: &'a [u8],
         max_line: u32,
         control: &'a Control,
     ) -> io::Result<Self> {
@@ -96,8 +113,10 @@ impl<'a> LineReader<'a> {
             let needs_head = reading.has_new_formats || input::local_path(&range.file).is_some();
             let head = if needs_head { input::head(range, control)? } else { Vec::new() };
             let format = Format::of(&range.file, &head).ok_or_else(decompress::unsupported)?;
-            let encoding = Encoding::of_mark(&head).map_or(reading.encoding, |(encoding, _)| encoding);
-            let offset = (range.offset - 1) - (range.offset - 1) % encoding.width() as u64;
+            let mark = Encoding::of_mark(&head).filter(|_| delimiter.is_empty());
+            let encoding = mark.map_or(reading.encoding, |(encoding, _)| encoding);
+            let before = range.offset.saturating_sub(delimiter.len().max(1) as u64);
+            let offset = before - before % encoding.width() as u64;
             let aligned = FileRange { offset: offset + 1, length: end - (offset + 1), ..range.clone() };
             let OpenInput { reader, changes } = input::open(&aligned, control)?;
             (reader, changes, format, encoding, offset)
@@ -127,6 +146,7 @@ impl<'a> LineReader<'a> {
             is_compressed: format != Format::Plain,
             encoding,
             cr_ends_lines: reading.cr_ends_lines,
+            delimiter,
             is_simple: false,
             mark: 0,
             header: None,
@@ -148,6 +168,7 @@ impl<'a> LineReader<'a> {
             )));
         }
         match Encoding::of_mark(head) {
+            Some((encoding, _)) if encoding != Encoding::Utf8 && !self.delimiter.is_empty() => {}
             Some(found) => (self.encoding, self.mark) = found,
             None => self.doubts.looks_like_utf16 = self.encoding.width() == 1 && looks_like_utf16(head),
         }
@@ -222,6 +243,9 @@ impl<'a> LineReader<'a> {
         self.advance(ending.end);
         self.lines += 1;
         self.control.step();
+        if !self.delimiter.is_empty() {
+            return Ok(Some((offset, &self.buffer[line])));
+        }
         self.is_simple = self.encoding == Encoding::Utf8 && !self.cr_ends_lines;
         let mut line = &self.buffer[line];
         if self.encoding != Encoding::Utf8 {
@@ -239,7 +263,7 @@ impl<'a> LineReader<'a> {
         let mut searched = self.mark;
         let ending = loop {
             let unread = &self.buffer[self.start..self.filled];
-            match self.encoding.find_line_end(unread, searched, self.cr_ends_lines, self.at_end_of_file) {
+            match self.search(unread, searched) {
                 Ok(ending) => break ending,
                 Err(next) => searched = next,
             }
@@ -255,6 +279,18 @@ impl<'a> LineReader<'a> {
             self.fill()?;
         };
         if ending.start > self.max_line { Err(self.too_long()) } else { Ok(Some(ending)) }
+    }
+
+    /// Returns the first line ending at or after `from`, or else where the search must continue with more bytes.
+    #[inline]
+    fn search(&self, unread: &[u8], from: usize) -> Result<Range<usize>, usize> {
+        if self.delimiter.is_empty() {
+            return self.encoding.find_line_end(unread, from, self.cr_ends_lines, self.at_end_of_file);
+        }
+        match memchr::memmem::find(&unread[from..], self.delimiter) {
+            Some(at) => Ok(from + at..from + at + self.delimiter.len()),
+            None => Err(unread.len().saturating_sub(self.delimiter.len() - 1).max(from)),
+        }
     }
 
     /// Returns the counters, with their amounts, of what the user should be warned about.
@@ -299,7 +335,7 @@ impl<'a> LineReader<'a> {
     fn skip_line(&mut self) -> Result<(), TaskFailure> {
         loop {
             let unread = &self.buffer[self.start..self.filled];
-            match self.encoding.find_line_end(unread, 0, self.cr_ends_lines, self.at_end_of_file) {
+            match self.search(unread, 0) {
                 Ok(ending) => break self.advance(ending.end),
                 Err(_) if self.at_end_of_file => break self.advance(unread.len()),
                 Err(searched) => self.advance(searched),
@@ -324,7 +360,7 @@ impl<'a> LineReader<'a> {
         self.filled -= self.start;
         self.start = 0;
         if self.filled == self.buffer.len() {
-            self.buffer.resize((2 * self.filled).min(self.max_line + READ_BYTES), 0);
+            self.buffer.resize((2 * self.filled).min(self.max_line + self.delimiter.len() + READ_BYTES), 0);
         }
         let read = loop {
             match self.from.read(&mut self.buffer[self.filled..]) {
@@ -350,8 +386,11 @@ impl<'a> LineReader<'a> {
         let has_cr = !self.cr_ends_lines && self.encoding.find_line_end(line, 0, true, false).is_ok();
         let hint = if has_cr { "if CR is the line end of the file, use --cr-ends-lines; " } else { "" };
         TaskFailure::permanent(format!(
-            "{}: the line at byte {} is longer than {} bytes; {hint}if this is intended, increase --max-record",
-            self.range.file, self.offset, self.max_line
+            "{}: the line at byte {} is longer than {} bytes; {hint}{}",
+            self.range.file,
+            self.offset,
+            self.max_line,
+            Limits::record_remedy(self.max_line)
         ))
     }
 }

@@ -1,6 +1,6 @@
 //! Runs a whole job on this machine.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ use super::output::OutputDirectory;
 use super::plan::{Planning, plan};
 use super::task_pool::TaskPool;
 use crate::logic::coordinator::JobStatus;
+use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Job, Plan};
 use crate::logic::problems::FileProblems;
 
@@ -145,7 +146,7 @@ pub fn run(
 
 fn run_plan(
     plan: Plan,
-    files: Option<JobFiles>,
+    mut files: Option<JobFiles>,
     options: &LocalOptions,
     slots: u32,
     output: &OutputDirectory,
@@ -157,12 +158,33 @@ fn run_plan(
     std::fs::create_dir_all(&scratch).map_err(|error| {
         JobFailure::Refused(format!("cannot create the scratch directory {}: {error}", scratch.display()))
     })?;
-    let mut pool = TaskPool::new(plan, options, scratch.clone(), files, slots, output);
-    let result = pool.run(cancel, watch);
-    pool.stop_tasks();
+    let result = unpack_archives(&plan.setup.job, &mut files, &scratch, cancel).and_then(|()| {
+        let mut pool = TaskPool::new(plan, options, scratch.clone(), files, slots, output);
+        let result = pool.run(cancel, watch);
+        pool.stop_tasks();
+        result
+    });
     // This can fail if a thread hangs and still writes to the directory.
     let _ = std::fs::remove_dir_all(scratch);
     result
+}
+
+fn unpack_archives(
+    job: &Job,
+    files: &mut Option<JobFiles>,
+    scratch: &Path,
+    cancel: &AtomicBool,
+) -> Result<(), JobFailure> {
+    let archives = job.options().map_err(JobFailure::Refused)?.archives;
+    if archives.is_empty() {
+        return Ok(());
+    }
+    let step = || if cancel.load(Ordering::Relaxed) { Err(TaskFailure::cancelled()) } else { Ok(()) };
+    files.get_or_insert_default().unpack(&archives, scratch, &step).map_err(|failure| match failure.cause {
+        Cause::Cancelled => JobFailure::Cancelled,
+        Cause::Machine => JobFailure::Machine(failure.message),
+        _ => JobFailure::Refused(failure.message),
+    })
 }
 
 /// Returns an id that is unique on this machine.

@@ -1,6 +1,8 @@
 //! Runs map tasks.
 
+use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 
 use super::collector::Collector;
 use super::function::{Functions, Mapper, Record, TaskContext};
@@ -10,7 +12,7 @@ use super::part_writer::PartWriter;
 use super::sink::{Emitter, Sink};
 use super::stream::Command;
 use super::task::{Control, Env, RunningTask, Task, TaskOutput, panic_text};
-use crate::logic::counters::{MAP_INPUT_BYTES, MAP_INPUT_RECORDS, TASK};
+use crate::logic::counters::{Counters, MAP_INPUT_BYTES, MAP_INPUT_RECORDS, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Function, Role};
 use crate::logic::problems::FileProblems;
@@ -67,11 +69,13 @@ impl<S: Sink> Sink for MapOutput<'_, S> {
 }
 
 #[cold]
-fn locate(task: &RunningTask, split: &Split, failure: TaskFailure) -> TaskFailure {
-    match failure.cause {
-        Cause::Cancelled => failure,
-        cause => TaskFailure::new(cause, task.setup.with_input(&failure.message, split)),
+fn locate(task: &RunningTask, split: &Split, mut failure: TaskFailure) -> TaskFailure {
+    let job = &task.setup.job;
+    let combiner = job.combiner.as_ref().filter(|_| task.has_combiner_failed.load(Ordering::Relaxed));
+    if failure.cause != Cause::Cancelled {
+        failure.message += &format!("\n  function: {}\n  input: {split}", combiner.unwrap_or(&job.mapper));
     }
+    failure
 }
 
 /// Runs the mapper of a task on each file of its split, or on the first `max_bytes` bytes of the split. Returns the
@@ -84,55 +88,105 @@ pub(super) fn run_mapper(
     out: &mut impl Sink,
     max_bytes: u64,
 ) -> Result<FileProblems, TaskFailure> {
-    let (mut lines, mut bytes, mut damaged) = (0, 0, FileProblems::default());
-    // The bytes of the split before this file.
-    let mut done = 0;
-    for range in split.ranges() {
-        let range = range.map_err(|error| TaskFailure::permanent(error.to_string()))?;
-        if bytes >= max_bytes {
-            break;
+    let mut input = SplitReader {
+        task,
+        split,
+        control,
+        max_bytes,
+        counters: Counters::default(),
+        damaged: FileProblems::default(),
+    };
+    match &task.setup.job.mapper {
+        Function::Builtin { name, args } => input.read(&mut |range, records| {
+            let mapper = functions.make_mapper(name, args).map_err(TaskFailure::permanent)?;
+            run_function(mapper, task, range, records, control, out)
+        })?,
+        Function::Command { line } if task.options.combines_files => {
+            let first = split.ranges().flatten().next();
+            let command = Command { role: Role::Mapper, line, task, range: first.as_ref() };
+            let feed = |stdin: &mut dyn Write| {
+                let read = input.read(&mut |_, records| {
+                    // Any other error means that the command has stopped reading.
+                    let error = command.write_records(records, stdin).err();
+                    error.as_ref().and_then(input::task_failure_in).cloned().map_or(Ok(()), Err)
+                });
+                read.map_err(io::Error::other)
+            };
+            command.run(control, feed, out).map_err(|failure| locate(task, split, failure))?;
         }
-        let mut records = open(task, &range, control)?;
-        records.limit_bytes(max_bytes - bytes);
-        let start = records.offset();
-        match &task.setup.job.mapper {
-            Function::Builtin { name, args } => {
-                let mapper = functions.make_mapper(name, args).map_err(TaskFailure::permanent)?;
-                run_function(mapper, task, &range, &mut records, control, out)?;
-            }
-            Function::Command { line } => {
-                let command = Command { role: Role::Mapper, line, task, range: Some(&range) };
-                command.map(&mut records, control, out)?;
-            }
-        }
-        records.doubts().for_each(|(name, amount)| out.counter(TASK, name, amount));
-        lines += records.lines();
-        bytes += records.offset() - start;
-        done += range.length;
-        control.set_done(done);
-        match records.finish()? {
-            Some(damage) if task.setup.job.allow_damaged => damaged.add(damage),
-            Some(damage) => {
-                return Err(TaskFailure::permanent(format!(
-                    "{damage}; --allow-damaged uses the lines before the damage"
-                )));
-            }
-            None => {}
-        }
+        Function::Command { line } => input.read(&mut |range, records| {
+            Command { role: Role::Mapper, line, task, range: Some(range) }.map(records, control, out)
+        })?,
     }
-    out.counter(TASK, MAP_INPUT_RECORDS, lines);
-    out.counter(TASK, MAP_INPUT_BYTES, bytes);
-    Ok(damaged)
+    input.counters.iter().for_each(|(group, name, amount)| out.counter(group, name, amount));
+    Ok(input.damaged)
+}
+
+/// Reads the files of a split one after the other.
+struct SplitReader<'a> {
+    task: &'a RunningTask,
+    split: &'a Split,
+    control: &'a Control,
+    max_bytes: u64,
+    counters: Counters,
+    damaged: FileProblems,
+}
+
+/// Takes the lines of a file or a part of it.
+type Consumer<'a> = &'a mut dyn FnMut(&FileRange, &mut LineReader<'_>) -> Result<(), TaskFailure>;
+
+impl SplitReader<'_> {
+    fn read(&mut self, consume: Consumer<'_>) -> Result<(), TaskFailure> {
+        let &mut Self { task, split, control, max_bytes, .. } = self;
+        let (mut lines, mut bytes) = (0, 0);
+        // The bytes of the split before this file.
+        let mut done = 0;
+        for range in split.ranges() {
+            let range = range.map_err(|error| TaskFailure::permanent(error.to_string()))?;
+            if bytes >= max_bytes {
+                break;
+            }
+            let mut records = open(task, &range, control)?;
+            records.limit_bytes(max_bytes - bytes);
+            let start = records.offset();
+            consume(&range, &mut records)?;
+            records.doubts().for_each(|(name, amount)| self.counters.add(TASK, name, amount));
+            lines += records.lines();
+            bytes += records.offset() - start;
+            done += range.length;
+            control.set_done(done);
+            match records.finish()? {
+                Some(damage) if task.setup.job.allow_damaged => self.damaged.add(damage),
+                Some(damage) => {
+                    let remedy = task
+                        .options
+                        .wording("--allow-damaged uses the lines before the damage", "repair or remove it");
+                    return Err(TaskFailure::permanent(format!("{damage}; {remedy}")));
+                }
+                None => {}
+            }
+        }
+        self.counters.add(TASK, MAP_INPUT_RECORDS, lines);
+        self.counters.add(TASK, MAP_INPUT_BYTES, bytes);
+        Ok(())
+    }
 }
 
 /// Opens an input. If this worker cannot open it, another worker may.
 fn open<'a>(
-    task: &RunningTask,
+    task: &'a RunningTask,
     range: &'a FileRange,
     control: &'a Control,
 ) -> Result<LineReader<'a>, TaskFailure> {
     let reading = task.options.reading();
-    let records = LineReader::open(range, reading, task.setup.job.limits.max_record_bytes, control);
+    let delimiter = task.options.record_delimiter.as_deref().unwrap_or_default().as_bytes();
+    let records = LineReader::open_delimited(
+        range,
+        reading,
+        delimiter,
+        task.setup.job.limits.max_record_bytes,
+        control,
+    );
     let mut records = records.map_err(|failure| match task.worker {
         Some(worker) if failure.cause != Cause::Cancelled => {
             TaskFailure::machine(format!("worker {worker} cannot open an input: {}", failure.message))

@@ -16,8 +16,8 @@ use crate::logic::job::{Attempt, Function, Job, Plan, Setup, TaskId};
 use crate::logic::key_fields::Order;
 use crate::logic::options::JobOptions;
 use crate::logic::partition::{Partitioner, Partitioning, boundaries_in};
-use crate::logic::reading::Reading;
-use crate::logic::split::{self, Compression, FileRange, InputFile, Split};
+use crate::logic::problems::FileProblems;
+use crate::logic::split::{self, Compression, FileRange, Format, InputFile, Split};
 
 /// The maximum number of splits that are sampled, evenly spaced.
 const MAX_SAMPLES: usize = 24;
@@ -51,18 +51,21 @@ pub fn plan(
     job.check()?;
     let mut found = find(&job.inputs, &job.exclude)?;
     check_functions(&job, functions)?;
+    check_skipped(&job, &found.skipped)?;
     let bytes = found.files.iter().map(uncompressed_bytes).sum();
     let split_bytes = job.limits.split_bytes.unwrap_or_else(|| split::split_bytes(bytes, slots));
     found.inspect_objects(if job.limits.lines_per_task.is_some() { 0 } else { split_bytes }, control)?;
     let Found { files, skipped, has_new_formats } = found;
-    job.add_options(JobOptions { has_new_formats, ..JobOptions::default() });
+    let has_codec_blocks = files.iter().any(|file| Format::is_named_as_blocks(&file.path));
+    job.add_options(JobOptions { has_new_formats, has_codec_blocks, ..JobOptions::default() });
     let options = job.options()?;
-    let reading = options.reading();
     // Without reducers, Hadoop writes an output file for each input file, so small files share no task.
     let for_slots = if options.streaming.is_some() && job.reducers == Some(0) { u32::MAX } else { slots };
     let splits = match (job.limits.lines_per_task, options.whole_files) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
-        (Some(lines), false) => cut_by_lines(&files, lines, reading, job.limits.max_record_bytes, control)?,
+        (Some(lines), false) => cut_by_lines(&files, lines, &options, job.limits.max_record_bytes, control)?,
+        (None, true) if options.combines_files => split::combine(&files, u64::MAX, split_bytes),
+        (None, false) if options.combines_files => split::combine(&files, split_bytes, split_bytes),
         (None, true) => split::cut_between_files(&files, split_bytes, for_slots),
         (None, false) => split::cut(&files, split_bytes, for_slots),
     };
@@ -91,6 +94,16 @@ pub fn plan(
         }
     };
     Ok(Plan { setup, splits, skipped })
+}
+
+/// Refuses a job that must read all its input, if it would skip files.
+fn check_skipped(job: &Job, FileProblems { count, first }: &FileProblems) -> Result<(), String> {
+    let options = job.options()?;
+    if *count == 0 || !(options.strict_input || options.streaming.is_some()) {
+        return Ok(());
+    }
+    let remedy = options.wording("leave them out with --exclude", "remove them, or begin their names with _");
+    Err(format!("input files that cannot be read: {count}; {remedy}\n  {}", first.join("\n  ")))
 }
 
 /// Planning on a separate thread, because a slow file system or a sampled mapper can block.
@@ -138,17 +151,18 @@ impl<T> Drop for Planning<T> {
 fn cut_by_lines(
     files: &[InputFile],
     lines: u64,
-    reading: Reading,
+    options: &JobOptions,
     max_line: u32,
     control: &Control,
 ) -> Result<Vec<Split>, String> {
+    let reading = options.reading();
     let mut splits = Vec::new();
     for file in files.iter().filter(|file| file.version.size > 0) {
         if file.compression != Compression::Plain {
             return Err(format!(
-                "the input {} is compressed, so it cannot be divided by lines; decompress it, or leave out \
-                 --lines-per-task",
-                file.path
+                "the input {} is compressed, so it cannot be divided by lines; decompress it, or leave out {}",
+                file.path,
+                options.wording("--lines-per-task", "NLineInputFormat")
             ));
         }
         let file = FileRange::from(file.clone());

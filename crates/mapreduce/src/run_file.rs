@@ -137,6 +137,10 @@ impl RunWriter {
         u32::try_from(self.index.0.len()).expect("at most MAX_REDUCERS")
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     #[inline]
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
         let length = key.len() + value.len();

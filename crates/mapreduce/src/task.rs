@@ -44,6 +44,8 @@ pub(crate) struct RunningTask {
     pub(crate) options: JobOptions,
     /// The order of keys.
     pub(crate) order: Order,
+    /// Set when the combiner has failed, so that the error does not name the mapper.
+    pub(crate) has_combiner_failed: AtomicBool,
 }
 
 impl RunningTask {
@@ -52,7 +54,7 @@ impl RunningTask {
         let Task { setup, attempt, worker } = task.clone();
         let options = setup.job.options().map_err(TaskFailure::permanent)?;
         let order = Order::of(&setup.job, &options);
-        Ok(Self { setup, attempt, worker, options, order })
+        Ok(Self { setup, attempt, worker, options, order, has_combiner_failed: AtomicBool::new(false) })
     }
 
     pub(crate) fn partitions(&self) -> Partitions<'_> {
@@ -95,6 +97,24 @@ pub fn return_freed_memory() {
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, 1 << 20);
     }
+}
+
+/// Lets a command use huge pages as the system is set up. It would otherwise inherit that the allocator of this process
+/// has turned them off.
+#[doc(hidden)]
+pub fn allow_huge_pages(command: &mut std::process::Command) {
+    // SAFETY: the closure makes one system call, which is allowed between fork and exec.
+    #[cfg(target_os = "linux")]
+    unsafe {
+        std::os::unix::process::CommandExt::pre_exec(command, || {
+            let zero: libc::c_ulong = 0;
+            // If this fails, the command only runs more slowly.
+            libc::prctl(libc::PR_SET_THP_DISABLE, zero, zero, zero, zero);
+            Ok(())
+        });
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = command;
 }
 
 /// Raises the limit of open files to the maximum that the system allows. Processes that run tasks call this at their

@@ -101,7 +101,9 @@ impl Attempt {
         let scratch = store.create_scratch_dir(self.work).map_err(|error| disk_failure(&error))?;
         let options = setup.job.options().map_err(TaskFailure::permanent)?;
         if setup.job.runs_commands() && !options.worker_directory {
-            let files = files.get(self.work.job, &setup.shipped, &store.files_dir(self.work.job), control)?;
+            let directory = store.files_dir(self.work.job);
+            let files =
+                files.get_unpacked(self.work.job, &setup.shipped, &options.archives, &directory, control)?;
             files.create_directory(&scratch.join("work"), control)?;
         }
         let shared = shared.filter(|_| setup.writes_output(attempt.task));

@@ -1,4 +1,5 @@
-//! Fetches the files of jobs from the coordinator, once for each job, into the directory of the worker.
+//! Fetches the files of jobs from the coordinator, once for each job, into the directory of the worker, and unpacks
+//! their archives.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -16,7 +17,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::worker::CallCoordinator;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::record::JobId;
-use crate::logic::mapreduce::shipped::{ShippedFile, ShippedFiles};
+use crate::logic::mapreduce::shipped::{Archive, ShippedFile, ShippedFiles};
 use crate::mapreduce::checksum::ChecksumWriter;
 use crate::mapreduce::job_files::JobFiles;
 use crate::mapreduce::run_file::cannot_write;
@@ -40,7 +41,7 @@ pub struct FileCache {
 struct FetchedFiles {
     /// `None` until they are in the directory of the worker. Locked while an attempt fetches them.
     files: Mutex<Option<Arc<JobFiles>>>,
-    /// The number of chunks that were fetched. This is also the progress of the attempts that wait.
+    /// The number of chunks that were fetched or unpacked. This is also the progress of the attempts that wait.
     chunks: AtomicU64,
 }
 
@@ -62,7 +63,19 @@ impl FileCache {
         directory: &Path,
         control: &Control,
     ) -> Result<Arc<JobFiles>, TaskFailure> {
-        if shipped.is_empty() {
+        self.get_unpacked(job, shipped, &[], directory, control)
+    }
+
+    /// Like [`get`](Self::get), for a job that may have archives.
+    pub(super) fn get_unpacked(
+        &self,
+        job: JobId,
+        shipped: &ShippedFiles,
+        archives: &[Archive],
+        directory: &Path,
+        control: &Control,
+    ) -> Result<Arc<JobFiles>, TaskFailure> {
+        if shipped.is_empty() && archives.is_empty() {
             return Ok(Arc::default());
         }
         let fetched = self.jobs.lock().entry(job).or_default().clone();
@@ -83,7 +96,15 @@ impl FileCache {
         let existing = files.take().filter(|files| files.files.iter().all(|(_, source)| source.exists()));
         let found = match existing {
             Some(found) => found,
-            None => Arc::new(self.fetch(shipped, directory, control, &fetched.chunks)?),
+            None => {
+                let mut found = self.fetch(shipped, directory, control, &fetched.chunks)?;
+                found.unpack(archives, directory, &|| {
+                    fetched.chunks.fetch_add(1, Ordering::Relaxed);
+                    control.step();
+                    control.check()
+                })?;
+                Arc::new(found)
+            }
         };
         Ok(files.insert(found).clone())
     }

@@ -7,6 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use crate::cli::text::{parse_duration, parse_size};
 use crate::logic::mapreduce::job::{Form, Job};
 use crate::logic::mapreduce::naming::Codec;
+use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::order::KeyOrder;
 use crate::node::exit::Failure;
 
@@ -42,6 +43,9 @@ pub(super) struct WorkArgs {
     /// Use the lines before the damage if a compressed file is damaged, instead of failing
     #[arg(long)]
     allow_damaged: bool,
+    /// Fail if a file in an input directory, or a match of a pattern, cannot be read, instead of skipping it
+    #[arg(long, conflicts_with = "allow_damaged")]
+    strict_input: bool,
     /// Compress map output, for slow disks and networks
     #[arg(long)]
     compress: bool,
@@ -77,6 +81,7 @@ impl WorkArgs {
         }
         job.exclude.clone_from(&self.exclude);
         job.allow_damaged = self.allow_damaged;
+        job.add_options(JobOptions { strict_input: self.strict_input, ..JobOptions::default() });
         job.limits.split_bytes = self.split;
         job.limits.lines_per_task = self.lines_per_task;
         if self.whole_files {

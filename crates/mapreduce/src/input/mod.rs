@@ -90,7 +90,11 @@ pub fn find(inputs: &[String], exclude: &[String]) -> Result<Found, String> {
             None if input.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("file://")) => {
                 return Err(format!("the input {input} contains a host; write local files as file:///path"));
             }
-            None => objects::find(input, &exclusions, &mut found)?,
+            None => {
+                let first = found.files.len();
+                objects::find(input, &exclusions, &mut found)?;
+                found.skip_objects_with_frames(first, input)?;
+            }
         }
     }
     match found.skipped.first.first() {

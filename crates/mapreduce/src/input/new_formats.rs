@@ -50,36 +50,68 @@ impl Found {
     /// Reads the first bytes of the objects that are larger than `bytes`, before they are divided. Their names may not
     /// tell that they are compressed. Smaller objects are not worth a request, because their tasks see these bytes.
     pub(crate) fn inspect_objects(&mut self, bytes: u64, control: &Control) -> Result<(), String> {
-        let is_divided = |file: &&mut InputFile| {
+        let is_divided = |file: &InputFile| {
             super::local_path(&file.path).is_none()
                 && file.compression == Compression::Plain
                 && file.version.size > bytes
         };
-        let mut objects: Vec<&mut InputFile> = self.files.iter_mut().filter(is_divided).collect();
-        for objects in objects.chunks_mut(REQUESTS) {
-            self.has_new_formats |= std::thread::scope(|threads| {
-                let requests: Vec<_> = objects
-                    .iter_mut()
-                    .map(|object| threads.spawn(move || inspect(object, control)))
-                    .collect();
-                requests.into_iter().try_fold(false, |is_new, request| {
-                    Ok::<_, String>(is_new | request.join().expect("a request does not panic")?)
-                })
-            })?;
+        for (at, head) in heads(&self.files, 0, &is_divided, control)? {
+            let object = &mut self.files[at];
+            let format = Format::of(&object.path, &head)
+                .ok_or_else(|| format!("the input {} {UNSUPPORTED_FORMAT}", object.path))?;
+            object.compression = format.compression();
+            self.has_new_formats |= format != Format::Plain || Encoding::of_mark(&head).is_some();
+        }
+        Ok(())
+    }
+
+    /// Skips the objects that are named like the blocks of Hadoop, but have another format. The objects of `input`
+    /// begin at `first`.
+    pub(super) fn skip_objects_with_frames(&mut self, first: usize, input: &str) -> Result<(), String> {
+        let is_doubtful = |file: &InputFile| Format::is_named_as_blocks(&file.path) && file.version.size > 0;
+        let mut removed = 0;
+        for (at, head) in heads(&self.files, first, &is_doubtful, &Control::default())? {
+            let path = &self.files[at - removed].path;
+            if Format::of(path, &head).is_some() {
+                continue;
+            }
+            if path == input {
+                return Err(format!("the input {input} {UNSUPPORTED_FORMAT}"));
+            }
+            self.skipped.add(format!("{path} {UNSUPPORTED_FORMAT}"));
+            self.files.remove(at - removed);
+            removed += 1;
         }
         Ok(())
     }
 }
 
-/// Corrects the compression of an object. Returns whether it has a new format.
-fn inspect(object: &mut InputFile, control: &Control) -> Result<bool, String> {
-    let describe = |error: io::Error| match super::task_failure_in(&error) {
-        Some(failure) => failure.message.clone(),
-        None => format!("cannot read {}: {error}", object.path),
+/// Returns the position and the first bytes of each wanted object, from the position `first` on.
+fn heads(
+    files: &[InputFile],
+    first: usize,
+    is_wanted: &dyn Fn(&InputFile) -> bool,
+    control: &Control,
+) -> Result<Vec<(usize, Vec<u8>)>, String> {
+    let read = |at: usize| {
+        let describe = |error: io::Error| match super::task_failure_in(&error) {
+            Some(failure) => failure.message.clone(),
+            None => format!("cannot read {}: {error}", files[at].path),
+        };
+        super::head(&FileRange::from(files[at].clone()), control).map(|head| (at, head)).map_err(describe)
     };
-    let head = super::head(&FileRange::from(object.clone()), control).map_err(describe)?;
-    let format = Format::of(&object.path, &head)
-        .ok_or_else(|| format!("the input {} {UNSUPPORTED_FORMAT}", object.path))?;
-    object.compression = format.compression();
-    Ok(format != Format::Plain || Encoding::of_mark(&head).is_some())
+    let wanted: Vec<usize> = (first..files.len()).filter(|at| is_wanted(&files[*at])).collect();
+    let mut heads = Vec::new();
+    for positions in wanted.chunks(REQUESTS) {
+        std::thread::scope(|threads| {
+            let requests: Vec<_> = positions.iter().map(|at| threads.spawn(|| read(*at))).collect();
+            heads.extend(
+                requests.into_iter().map(|request| request.join().expect("a request does not panic")),
+            );
+        });
+        if heads.iter().rev().take(REQUESTS).any(Result::is_err) {
+            break;
+        }
+    }
+    heads.into_iter().collect()
 }

@@ -8,14 +8,16 @@ use super::key_fields::KeyFields;
 use super::options::JobOptions;
 use super::record::JobId;
 use super::report::{Report, WorkerReport};
+use super::shipped::Archive;
 use super::split::Split;
-use quorate_logic::features::{FIRST, JOB_OPTIONS, Level};
+use quorate_logic::features::{FIRST, JOB_OPTIONS, Level, REPLICAS};
 
-/// The start of the variables that need the feature level [`JOB_OPTIONS`]. Commands do not get them.
+/// The start of the variables that need at least the feature level [`JOB_OPTIONS`]. Commands do not get them.
 const OPTION_PREFIX: &str = "QUORATE_MR_OPTION_";
 
 const ALWAYS_SEPARATOR: &str = "QUORATE_MR_ALWAYS_SEPARATOR";
 const WORKER_DIRECTORY: &str = "QUORATE_MR_WORKER_DIRECTORY";
+const STRICT_INPUT: &str = "QUORATE_MR_STRICT_INPUT";
 const HEADER: &str = "QUORATE_MR_OPTION_HEADER";
 const CR_ENDS_LINES: &str = "QUORATE_MR_OPTION_CR_ENDS_LINES";
 const ENCODING: &str = "QUORATE_MR_OPTION_ENCODING";
@@ -25,6 +27,14 @@ const COMPRESS_OUTPUT: &str = "QUORATE_MR_OPTION_COMPRESS_OUTPUT";
 const WHOLE_FILES: &str = "QUORATE_MR_OPTION_WHOLE_FILES";
 const STREAMING: &str = "QUORATE_MR_OPTION_STREAMING";
 const NEW_FORMATS: &str = "QUORATE_MR_OPTION_NEW_FORMATS";
+const CODEC_BLOCKS: &str = "QUORATE_MR_OPTION_SNAPPY_OR_LZ4";
+const RECORD_DELIMITER: &str = "QUORATE_MR_OPTION_RECORD_DELIMITER";
+const COMBINE_FILES: &str = "QUORATE_MR_OPTION_COMBINE_FILES";
+const HADOOP_COMBINER: &str = "QUORATE_MR_OPTION_HADOOP_COMBINER";
+const ARCHIVES: &str = "QUORATE_MR_OPTION_ARCHIVES";
+
+/// The options that need the feature level [`REPLICAS`].
+const OF_LEVEL_7: [&str; 5] = [CODEC_BLOCKS, RECORD_DELIMITER, COMBINE_FILES, HADOOP_COMBINER, ARCHIVES];
 
 /// The value of a variable for an option that is on.
 const ON: &str = "1";
@@ -53,6 +63,12 @@ impl Job {
             streaming: streaming
                 .map_err(|error| format!("the job has invalid rules for Hadoop Streaming: {error}"))?,
             has_new_formats: value(NEW_FORMATS) == Some(ON),
+            strict_input: value(STRICT_INPUT).is_some(),
+            has_codec_blocks: value(CODEC_BLOCKS) == Some(ON),
+            record_delimiter: value(RECORD_DELIMITER).filter(|text| !text.is_empty()).map(str::to_owned),
+            combines_files: value(COMBINE_FILES) == Some(ON),
+            hadoop_combiner: value(HADOOP_COMBINER) == Some(ON),
+            archives: value(ARCHIVES).map(decode_archives).transpose()?.unwrap_or_default(),
         })
     }
 
@@ -72,7 +88,14 @@ impl Job {
             whole_files,
             streaming,
             has_new_formats,
+            strict_input,
+            has_codec_blocks,
+            record_delimiter,
+            combines_files,
+            hadoop_combiner,
+            archives,
         } = options;
+        let archives = (!archives.is_empty()).then(|| serde_json::json!(archives).to_string());
         let flag = |is_on: bool| is_on.then(|| ON.to_owned());
         let json = |rules| serde_json::to_string(&rules).expect("plain data can be written");
         for (name, value) in [
@@ -87,6 +110,12 @@ impl Job {
             (WHOLE_FILES, flag(whole_files)),
             (STREAMING, streaming.map(json)),
             (NEW_FORMATS, flag(has_new_formats)),
+            (STRICT_INPUT, flag(strict_input)),
+            (CODEC_BLOCKS, flag(has_codec_blocks)),
+            (RECORD_DELIMITER, record_delimiter),
+            (COMBINE_FILES, flag(combines_files)),
+            (HADOOP_COMBINER, flag(hadoop_combiner)),
+            (ARCHIVES, archives),
         ] {
             if let Some(value) = value {
                 self.environment.retain(|(variable, _)| variable != name);
@@ -100,15 +129,18 @@ impl Job {
         self.environment.iter().filter(|(variable, _)| !variable.starts_with(OPTION_PREFIX))
     }
 
-    /// Returns the names of the options that need [`JOB_OPTIONS`], including those that this release does not know.
-    fn option_names(&self) -> impl Iterator<Item = &str> {
-        self.environment.iter().filter_map(|(variable, _)| variable.strip_prefix(OPTION_PREFIX))
+    /// Returns the names and levels of the options that need one, including those that this release does not know.
+    fn option_levels(&self) -> impl Iterator<Item = (&str, Level)> {
+        self.environment.iter().filter_map(|(variable, _)| {
+            let level = if OF_LEVEL_7.contains(&variable.as_str()) { REPLICAS } else { JOB_OPTIONS };
+            Some((variable.strip_prefix(OPTION_PREFIX)?, level))
+        })
     }
 
     /// Returns the feature level that the cluster and the workers of the job need.
     #[doc(hidden)]
     pub fn level(&self) -> Level {
-        if self.option_names().next().is_some() { JOB_OPTIONS } else { FIRST }
+        self.option_levels().map(|(_, level)| level).max().unwrap_or(FIRST)
     }
 
     /// Checks that a cluster that uses this feature level runs the job correctly. The error is for the user.
@@ -117,7 +149,8 @@ impl Job {
         if used >= self.level() {
             return Ok(());
         }
-        let names = self.option_names().collect::<Vec<_>>().join(", ").to_lowercase().replace('_', " ");
+        let names = self.option_levels().filter(|(_, level)| *level > used).map(|(name, _)| name);
+        let names = names.collect::<Vec<_>>().join(", ").to_lowercase().replace('_', " ");
         Err(format!(
             "the job has options that nodes of earlier releases would ignore ({names}): it needs feature level {}, but \
              the cluster uses {used}; upgrade all nodes, or run the job on this machine",
@@ -139,6 +172,12 @@ fn decode_key_fields(text: &str) -> Result<KeyFields, String> {
     };
     let fields = fields.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
     Ok(KeyFields { fields, separator: separator.to_owned() })
+}
+
+fn decode_archives(text: &str) -> Result<Vec<Archive>, String> {
+    let archives: Option<Vec<Archive>> = serde_json::from_str(text).ok();
+    let archives = archives.filter(|archives| archives.iter().all(Archive::has_valid_name));
+    archives.ok_or_else(|| "the job has an invalid list of archives".to_owned())
 }
 
 impl WorkerReport {
@@ -249,7 +288,7 @@ mod tests {
         assert_eq!((later.options(), later.level()), (Ok(JobOptions::default()), JOB_OPTIONS));
         later.repeat_header();
         assert!(later.check_level(FIRST).is_err_and(|error| error.contains("(later, header)")));
-        for name in [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING] {
+        for name in [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING, ARCHIVES] {
             assert!(job(&[(name, "later")]).check().is_err(), "{name}");
         }
     }

@@ -316,6 +316,12 @@ impl Limits {
     /// The valid range of [`max_record_bytes`](Self::max_record_bytes). A record must fit into the memory of a task.
     pub const RECORD_BYTES: std::ops::RangeInclusive<u32> = 1024..=64 << 20;
 
+    /// Returns the end of an error about a record that is longer than `max` bytes: how to raise this limit.
+    pub(crate) fn record_remedy(max: usize) -> &'static str {
+        let can_grow = max < *Self::RECORD_BYTES.end() as usize;
+        if can_grow { "if this is intended, increase --max-record" } else { "no job can have longer records" }
+    }
+
     fn check(&self) -> Result<(), String> {
         if self.split_bytes == Some(0) {
             return Err("a split needs at least one byte".into());
@@ -393,9 +399,12 @@ impl Setup {
         format!("{}-{attempt}", self.id)
     }
 
-    /// Adds the mapper and its input to an error of a map task that was raised where neither is known.
+    /// Adds the functions and the input to an error of a map task that was raised where neither is known.
     pub(crate) fn with_input(&self, why: &str, split: &Split) -> String {
-        format!("{why}\n  function: {}\n  input: {split}", self.job.mapper)
+        let combiner =
+            self.job.combiner.as_ref().filter(|function| matches!(function, Function::Command { .. }));
+        let combiner = combiner.map(|function| format!(", or the combiner {function}")).unwrap_or_default();
+        format!("{why}\n  function: {}{combiner}\n  input: {split}", self.job.mapper)
     }
 }
 

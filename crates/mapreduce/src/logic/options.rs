@@ -3,6 +3,7 @@
 use super::key_fields::KeyFields;
 use super::naming::Codec;
 use super::reading::Reading;
+use super::shipped::Archive;
 use super::streaming::Streaming;
 use super::text::Encoding;
 
@@ -33,9 +34,27 @@ pub struct JobOptions {
     pub streaming: Option<Streaming>,
     /// The planner found a compression or a byte order mark that workers below feature level 6 misread.
     pub has_new_formats: bool,
+    /// The planner refuses the job if it would skip a file.
+    pub strict_input: bool,
+    /// The planner found Hadoop's Snappy or LZ4, which workers below feature level 7 cannot read.
+    pub has_codec_blocks: bool,
+    /// Ends the records of the input, instead of the line ends. Files are then read as bytes, whatever their encoding.
+    pub record_delimiter: Option<String>,
+    /// One process of a mapper command reads all files of a split, and splits are filled up to their size.
+    pub combines_files: bool,
+    /// The lines of a combiner command stay in the partition of its input, and are divided by
+    /// `Streaming::cut_combined`.
+    pub hadoop_combiner: bool,
+    /// The archives that workers unpack for the commands.
+    pub archives: Vec<Archive>,
 }
 
 impl JobOptions {
+    /// Returns the one of two texts that suits the command line which the job came from.
+    pub(crate) fn wording<'a>(&self, of_mr_run: &'a str, of_hadoop: &'a str) -> &'a str {
+        if self.streaming.is_some() { of_hadoop } else { of_mr_run }
+    }
+
     /// Returns how tasks turn files into lines.
     pub(crate) fn reading(&self) -> Reading {
         let &Self { header, cr_ends_lines, encoding, has_new_formats, .. } = self;

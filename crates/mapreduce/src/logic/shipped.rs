@@ -42,6 +42,24 @@ pub struct ShippedFile {
     pub checksum: u64,
 }
 
+/// An archive that commands find unpacked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Archive {
+    /// The name of its directory in the working directory.
+    pub name: String,
+    /// Otherwise it is a tar file, which may be compressed.
+    pub is_zip: bool,
+    /// Its path on all workers, and its size. `None`: it is the file of the job with its name.
+    pub shared: Option<(String, u64)>,
+}
+
+impl Archive {
+    pub(super) fn has_valid_name(&self) -> bool {
+        is_inside(&self.name, &BTreeSet::from([""]))
+    }
+}
+
 impl ShippedFiles {
     /// Returns whether there are no files and no directories.
     pub fn is_empty(&self) -> bool {
@@ -97,7 +115,7 @@ fn is_inside(path: &str, directories: &BTreeSet<&str>) -> bool {
 /// The error for too many files.
 pub fn too_many() -> String {
     format!(
-        "--file ships at most {MAX_FILES} files and directories; pack them into an archive, or put them on a path that \
+        "a job ships at most {MAX_FILES} files and directories; pack them into an archive, or put them on a path that \
          all workers share"
     )
 }
@@ -105,7 +123,7 @@ pub fn too_many() -> String {
 /// The error for files that are too large. `path` is the first file that exceeds the limit.
 pub fn too_large(path: &str) -> String {
     format!(
-        "--file ships at most {} MiB, and {path} exceeds this; put large files on a path that all workers share, and \
+        "a job ships at most {} MiB, and {path} exceeds this; put large files on a path that all workers share, and \
          use this path in the commands",
         MAX_BYTES >> 20
     )

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::encoding::{FileRanges, InvalidSplit};
 pub(crate) use self::format::Format;
+#[cfg(feature = "engine")]
+pub(crate) use self::format::MAX_CHUNK_BYTES;
 
 /// The maximum size of a split, unless there would be too many. Its pairs should fit into the memory of a task, so that
 /// they are sorted only once.
@@ -41,7 +43,7 @@ const MAX_NAMED: usize = 5;
 pub enum Compression {
     /// Not compressed.
     Plain,
-    /// `.gz`. It also stands for `.bz2`, `.xz` and `.deflate`, which the reader of a file tells apart.
+    /// `.gz`. It also stands for `.bz2`, `.xz`, `.deflate`, `.snappy` and `.lz4`, which a reader tells apart.
     Gzip,
     /// `.zst`
     Zstd,
@@ -195,6 +197,24 @@ pub fn cut(files: &[InputFile], split_bytes: u64, slots: u32) -> Vec<Split> {
 /// Like [`cut`], but a large file becomes one large split.
 pub(crate) fn cut_between_files(files: &[InputFile], split_bytes: u64, slots: u32) -> Vec<Split> {
     group(files, u64::MAX, split_bytes.max(1), slots)
+}
+
+/// Divides files into ranges of about `range_bytes`, and joins these as Hadoop's `CombineTextInputFormat` does: a split
+/// ends when it has at least `split_bytes`.
+pub(crate) fn combine(files: &[InputFile], range_bytes: u64, split_bytes: u64) -> Vec<Split> {
+    let mut splits = Vec::new();
+    let mut pending = Vec::new();
+    let mut pending_bytes = 0;
+    for range in files.iter().flat_map(|file| ranges(file, range_bytes.max(1))) {
+        pending_bytes += range.length;
+        pending.push(range);
+        if pending_bytes >= split_bytes {
+            splits.push(Split::new(&std::mem::take(&mut pending)));
+            pending_bytes = 0;
+        }
+    }
+    splits.extend((!pending.is_empty()).then(|| Split::new(&pending)));
+    splits
 }
 
 /// Divides files into ranges of about `range_bytes`, and joins these to splits.

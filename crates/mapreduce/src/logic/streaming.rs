@@ -100,6 +100,20 @@ impl Streaming {
         if is_alike { &self.map_output } else { &self.reduce_output }
     }
 
+    /// Divides a line of a combiner, which may be written like the lines of the reducer, or like those that the
+    /// combiner has read. The shorter key counts.
+    pub fn cut_combined<'a>(&self, line: &'a [u8]) -> (&'a [u8], &'a [u8]) {
+        let separator = self.reduce_input.as_bytes();
+        let fields =
+            if self.reduce_input == self.map_output.separator { self.map_output.key_fields } else { 1 };
+        let (written, read) = (self.combine_output().cut(line), cut(line, separator, fields));
+        match if read.0.len() <= written.0.len() { read } else { written } {
+            // A key with too few fields was followed by the separator, too.
+            (key, value) if key.len() == line.len() => (key.strip_suffix(separator).unwrap_or(key), value),
+            pair => pair,
+        }
+    }
+
     /// Returns the URL under which Hadoop knows a file, given its absolute path.
     pub fn url(&self, path: &str) -> String {
         let below = self.root.as_ref().and_then(|root| path.strip_prefix(root.trim_end_matches('/')));

@@ -75,19 +75,25 @@ impl Command<'_> {
         control: &Control,
         out: &mut impl Sink,
     ) -> Result<(), TaskFailure> {
+        self.run(control, |stdin| self.write_records(records, stdin), out)
+    }
+
+    /// Writes the lines of a file or a part of it for a mapper.
+    pub(crate) fn write_records(
+        &self,
+        records: &mut LineReader<'_>,
+        stdin: &mut dyn Write,
+    ) -> io::Result<()> {
         let rules = &self.task.options.streaming;
-        let feed = |stdin: &mut dyn Write| -> io::Result<()> {
-            while let Some((offset, line)) = records.next().map_err(io::Error::other)? {
-                if let Some(rules) = rules {
-                    hadoop::write_record(stdin, rules, offset, line)?;
-                    continue;
-                }
-                stdin.write_all(line)?;
-                stdin.write_all(b"\n")?;
+        while let Some((offset, line)) = records.next().map_err(io::Error::other)? {
+            if let Some(rules) = rules {
+                hadoop::write_record(stdin, rules, offset, line)?;
+                continue;
             }
-            Ok(())
-        };
-        self.run(control, feed, out)
+            stdin.write_all(line)?;
+            stdin.write_all(b"\n")?;
+        }
+        Ok(())
     }
 
     /// Runs a combiner or reducer on pairs.
@@ -117,7 +123,7 @@ impl Command<'_> {
     }
 
     /// Runs the command. `feed` writes its input. Each output line is a pair, or a line of the job's output.
-    fn run(
+    pub(crate) fn run(
         &self,
         control: &Control,
         feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
@@ -126,8 +132,15 @@ impl Command<'_> {
         let setup = &self.task.setup;
         let is_output = self.role == Role::Reducer || setup.is_map_only();
         let cut = self.task.options.streaming.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
+        let options = &self.task.options;
+        let combined =
+            options.streaming.as_ref().filter(|_| options.hadoop_combiner && self.role == Role::Combiner);
         let mut is_first = true;
         let add_line = |line: &[u8]| {
+            if let Some(rules) = combined {
+                let (key, value) = rules.cut_combined(line);
+                return out.push(key, value);
+            }
             let line = if is_output { line } else { line_ends::trim(line, std::mem::take(&mut is_first)) };
             let (key, value) = match cut {
                 Some(cut) => cut.cut(line),

@@ -7,13 +7,16 @@ use crate::input;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Role;
 use crate::logic::reading::Reading;
-use crate::logic::split::{Compression, FileRange};
+use crate::logic::split::{Compression, FileRange, is_url};
 use crate::logic::text::Encoding;
 
 /// Returns the failure of a command. `tail` is the end of its standard error.
 pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFailure {
     let mut text = format!("the {} `{}` {reason}", command.role, command.line);
-    if let Some(range) = command.range {
+    let options = &command.task.options;
+    // A mapper that reads several files knows only the first.
+    let range = command.range.filter(|_| !options.combines_files);
+    if let Some(range) = range {
         let _ = write!(text, "\n  input: {range}");
     }
     match tail {
@@ -25,7 +28,12 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
             }
         }
     }
-    if let Some(range) = command.range {
+    if let Some((range, rules)) = range.zip(options.streaming.as_ref()) {
+        if rules.map_input.is_none() && options.record_delimiter.is_none() && !is_url(&range.file) {
+            let (file, line) = (quote_file(&rules.url(&range.file)), quote(command.line));
+            let _ = write!(text, "\n  to reproduce it: hadoop fs -text {file} | sh -c {line}");
+        }
+    } else if let Some(range) = range {
         let place = if command.task.setup.job.files.is_empty() {
             ""
         } else {
@@ -40,11 +48,9 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
     } else if command.role == Role::Reducer {
         let setup = &command.task.setup;
         let file = command.task.options.naming(setup.job.output.form).file_name(command.task.attempt.task);
-        let _ = write!(
-            text,
-            "\n  to get its input, run the job with --reducer cat --reducers {}; it is then in {file}",
-            setup.reducers
-        );
+        let of_mr_run = format!("--reducer cat --reducers {}", setup.reducers);
+        let change = options.wording(&of_mr_run, "-reducer cat");
+        let _ = write!(text, "\n  to get its input, run the job with {change}; it is then in {file}");
     }
     TaskFailure::function(text)
 }

@@ -14,7 +14,8 @@ use super::stderr::{Remarks, read_stderr};
 use crate::input::task_failure_in;
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
-use crate::task::{Control, PROCESS_MARK, kill_group, kill_marked};
+use crate::logic::job::Limits;
+use crate::task::{Control, PROCESS_MARK, allow_huge_pages, kill_group, kill_marked};
 
 const BUFFER: usize = 64 << 10;
 
@@ -53,8 +54,10 @@ pub(super) fn run(
         return Ok(counters);
     }
     let mut reason = exit_text(status, command.line);
+    let option = command.task.options.wording("--file", "-file");
     if let Some(126 | 127) = status.code()
-        && let Some(obstacle) = programs::obstacle(control.directory().unwrap_or(Path::new("")), command.line)
+        && let Some(obstacle) =
+            programs::obstacle(control.directory().unwrap_or(Path::new("")), command.line, option)
     {
         reason = format!("{reason}: {obstacle}");
     }
@@ -83,6 +86,7 @@ fn start(command: &Command<'_>, control: &Control) -> io::Result<Child> {
         .process_group(0);
     kill_with_this_thread(&mut shell);
     kill_first_without_memory(&mut shell);
+    allow_huge_pages(&mut shell);
     programs::spawn(&mut shell)
 }
 
@@ -173,10 +177,8 @@ fn read_lines(
         if line.last() == Some(&b'\n') {
             line.pop();
         } else if read as u64 == limit {
-            let reason = format!(
-                "wrote a line longer than {} bytes; if this is intended, increase --max-record",
-                limit - 1
-            );
+            let reason =
+                format!("wrote a line longer than {} bytes; {}", read - 1, Limits::record_remedy(read - 1));
             return Err(explain(command, &reason, ""));
         }
         each(&line)?;

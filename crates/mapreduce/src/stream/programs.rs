@@ -27,6 +27,8 @@ const PREFIXES: [&str; 12] =
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The part of a file that is searched for the end of its first line, in bytes.
 const HEAD_BYTES: u64 = 512;
+/// A larger script in an archive keeps its line ends, because it is converted in memory.
+const MAX_SCRIPT_BYTES: u64 = 16 << 20;
 
 /// Shared while a process is started.
 static STARTING: RwLock<()> = RwLock::new(());
@@ -83,14 +85,30 @@ pub(crate) fn add_file(source: &Path, target: &Path) -> io::Result<()> {
     fs::hard_link(source, target).or_else(|_| fs::copy(source, target).map(drop))
 }
 
+/// Like [`add_file`], for a file that was unpacked from an archive, and so may be changed.
+pub(crate) fn make_runnable(path: &Path) -> io::Result<()> {
+    let head = Head::read(path)?;
+    if !(head.is_script || head.is_binary_program) || head.runs() {
+        return Ok(());
+    }
+    let metadata = fs::metadata(path)?;
+    let mode = metadata.permissions().mode();
+    if head.is_from_windows && metadata.len() <= MAX_SCRIPT_BYTES {
+        let script = for_unix(&fs::read(path)?);
+        fs::remove_file(path)?;
+        fs::write(path, script)?;
+    }
+    // Those who may read it may execute it.
+    fs::set_permissions(path, Permissions::from_mode(mode | (mode & 0o444) >> 2))
+}
+
 /// Makes the shipped files executable that a command line names as programs. They need no `#!` line.
 pub(super) fn prepare(directory: &Path, line: &str) -> io::Result<()> {
     let is_inside = |name: &&str| {
         Path::new(name).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
     };
-    for path in
-        programs(line).filter(is_inside).map(|name| directory.join(name)).filter(|path| path.is_file())
-    {
+    let names = programs(line).filter(is_inside).filter(|name| !leaves_archive(directory, Path::new(name)));
+    for path in names.map(|name| directory.join(name)).filter(|path| path.is_file()) {
         let head = Head::read(&path)?;
         if !head.runs() {
             let copy = directory.join(format!(".quorate-{:016x}", fastrand::u64(..)));
@@ -100,6 +118,14 @@ pub(super) fn prepare(directory: &Path, line: &str) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns whether a link in an unpacked archive leads a path to a directory outside of it.
+fn leaves_archive(directory: &Path, path: &Path) -> bool {
+    let resolve = |path: &Path| fs::canonicalize(directory.join(path)).ok();
+    let parent = path.parent().unwrap_or(path);
+    let Some(first) = parent.components().find(|part| *part != Component::CurDir) else { return false };
+    resolve(parent).zip(resolve(first.as_ref())).is_none_or(|(parent, archive)| !parent.starts_with(archive))
 }
 
 fn copy_program(source: &Path, target: &Path, head: &Head) -> io::Result<()> {
@@ -161,18 +187,19 @@ pub(super) fn with_aliases(directory: &Path, line: &str) -> String {
     aliases.chain([line.to_owned()]).collect()
 }
 
-/// Returns why the shell may be unable to run a script that a command line names, and the remedy.
-pub(super) fn obstacle(directory: &Path, line: &str) -> Option<String> {
+/// Returns why the shell may be unable to run a script that a command line names, and the remedy. `option` ships
+/// files.
+pub(super) fn obstacle(directory: &Path, line: &str, option: &str) -> Option<String> {
     programs(line).filter(|name| name.contains('/') && directory.join(name).is_file()).find_map(|name| {
         let head = Head::read(&directory.join(name)).ok()?;
         if head.is_from_windows {
             Some(format!(
                 "{name} has the line ends (CRLF) or the byte order mark of Windows; convert it with dos2unix, or ship \
-                 it with --file"
+                 it with {option}"
             ))
         } else {
             (!head.is_executable)
-                .then(|| format!("{name} is not executable; run chmod +x on it, or ship it with --file"))
+                .then(|| format!("{name} is not executable; run chmod +x on it, or ship it with {option}"))
         }
     })
 }

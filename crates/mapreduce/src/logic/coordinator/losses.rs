@@ -182,7 +182,10 @@ impl Coordinator {
         for (job, entry) in &self.jobs {
             let timeout = entry.spec.task_timeout;
             for attempt in entry.tracker.stalled(self.now, timeout) {
-                let why = format!("no progress for {timeout:?}; if this is normal, increase --task-timeout");
+                let options =
+                    entry.plan.as_ref().and_then(|plan| plan.setup.job.options().ok()).unwrap_or_default();
+                let limit = options.wording("--task-timeout", "-D mapred.task.timeout");
+                let why = format!("no progress for {timeout:?}; if this is normal, increase {limit}");
                 let failure = TaskFailure::function(entry.with_input(attempt.task, &why));
                 stalled.push((Work { job: *job, attempt }, failure));
             }

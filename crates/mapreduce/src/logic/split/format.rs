@@ -3,9 +3,23 @@
 use super::Compression;
 
 /// File name suffixes of formats that are not supported.
-const UNSUPPORTED: [&str; 17] = [
-    ".lzma", ".lz4", ".lzo", ".snappy", ".Z", ".zip", ".7z", ".tar", ".tgz", ".tbz", ".tbz2", ".txz",
-    ".tzst", ".tar.gz", ".tar.zst", ".tar.bz2", ".tar.xz",
+const UNSUPPORTED: [&str; 16] = [
+    ".lzma",
+    ".lzo",
+    ".lzo_deflate",
+    ".Z",
+    ".zip",
+    ".7z",
+    ".tar",
+    ".tgz",
+    ".tbz",
+    ".tbz2",
+    ".txz",
+    ".tzst",
+    ".tar.gz",
+    ".tar.zst",
+    ".tar.bz2",
+    ".tar.xz",
 ];
 /// The first bytes of zip, 7z, lz4, lzop, snappy and compress.
 const UNSUPPORTED_STARTS: [&[u8]; 6] = [
@@ -16,6 +30,9 @@ const UNSUPPORTED_STARTS: [&[u8]; 6] = [
     b"\xff\x06\0\0sNaPpY",
     b"\x1f\x9d\x90",
 ];
+
+/// The maximum size of a chunk of Hadoop's Snappy and LZ4, compressed or not. By default, Hadoop writes 256 KiB.
+pub(crate) const MAX_CHUNK_BYTES: usize = 64 << 20;
 
 /// How a file is compressed. The plan of a job has only the coarser [`Compression`], so tasks find this out again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +46,10 @@ pub(crate) enum Format {
     Zlib,
     /// Deflate without them, which other programs write to such files.
     Deflate,
+    /// The blocks of Hadoop's `SnappyCodec`. Only the name of a file tells this format.
+    Snappy,
+    /// The blocks of Hadoop's `Lz4Codec`, likewise.
+    Lz4,
 }
 
 impl Format {
@@ -39,6 +60,7 @@ impl Format {
             _ if Self::is_unsupported(path) => None,
             (Self::Plain, found) => found,
             (_, Some(found)) if found != Self::Plain => Some(found),
+            (named @ (Self::Snappy | Self::Lz4), _) => begins_with_block(head).then_some(named),
             (Self::Zlib, _) if !is_zlib(head) => Some(Self::Deflate),
             (named, _) => Some(named),
         }
@@ -51,8 +73,15 @@ impl Format {
             Some((_, "bz2")) => Self::Bzip2,
             Some((_, "xz")) => Self::Xz,
             Some((_, "deflate" | "zz")) => Self::Zlib,
+            Some((_, "snappy")) => Self::Snappy,
+            Some((_, "lz4")) => Self::Lz4,
             _ => Self::Plain,
         }
+    }
+
+    /// Returns whether a file is named like the blocks of Hadoop, which workers below feature level 7 cannot read.
+    pub(crate) fn is_named_as_blocks(path: &str) -> bool {
+        matches!(Self::of_name(path), Self::Snappy | Self::Lz4)
     }
 
     pub(super) fn is_unsupported(path: &str) -> bool {
@@ -82,8 +111,20 @@ impl Format {
         match self {
             Self::Plain => Compression::Plain,
             Self::Zstd => Compression::Zstd,
-            Self::Gzip | Self::Bzip2 | Self::Xz | Self::Zlib | Self::Deflate => Compression::Gzip,
+            _ => Compression::Gzip,
         }
+    }
+}
+
+/// Returns whether a file begins as Hadoop's blocks do. The tools of Snappy and LZ4 use the same suffixes for frames.
+fn begins_with_block(head: &[u8]) -> bool {
+    const LEGACY_LZ4: i32 = 0x0221_4c18;
+    let number = |at: usize| head.get(at..)?.first_chunk().map(|bytes| i32::from_be_bytes(*bytes));
+    match (number(0), number(4)) {
+        (Some(0), _) => true,
+        (Some(LEGACY_LZ4), _) => false,
+        (Some(1..), Some(chunk @ 1..)) => chunk.unsigned_abs() as usize <= MAX_CHUNK_BYTES,
+        _ => head.is_empty(),
     }
 }
 
@@ -110,6 +151,10 @@ mod tests {
             ("a.gz", b"\x28\xb5\x2f\xfd", Some(Format::Zstd)),
             ("a.deflate", b"x\x01y", Some(Format::Zlib)),
             ("a.deflate", b"KL", Some(Format::Deflate)),
+            ("a.snappy", b"\0\0\0\x02\0\0\0\x04\x02\x04b\n", Some(Format::Snappy)),
+            ("a.snappy", b"\xff\x06\0\0sNaPpY", None),
+            ("a.lz4", b"\0\0\0\0", Some(Format::Lz4)),
+            ("a.lz4", b"\x04\x22\x4d\x18\x64\x40\xa7\x02", None),
             ("a.tar.xz", b"\xfd7zXZ\0", None),
         ] {
             assert_eq!(Format::of(path, head), format, "{path} {head:?}");
