@@ -99,12 +99,9 @@ def cluster(binary: Path, directory: Path, environment: dict[str, str]) -> Itera
 
 def check(binary: Path, directory: Path) -> None:
     # The steps of docs/hadoop.md.
-    home, root = directory / "hadoop", directory / "hdfs"
-    (home / "bin").mkdir(parents=True)
-    (home / "bin/hadoop").symlink_to(binary)
-    (home / "hadoop-streaming.jar").touch()
-    root.mkdir()
+    home, root = directory / "hadoop", directory / "hadoop/hdfs"
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("QUORATE_", "HADOOP_"))}
+    subprocess.run([binary, "hadoop", "setup", home], env=environment, stdout=subprocess.DEVNULL, check=True)
     environment |= {"HADOOP_HOME": str(home), "QUORATE_HADOOP_ROOT": str(root), "TMPDIR": str(directory)}
     environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
 

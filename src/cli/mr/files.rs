@@ -19,9 +19,14 @@ pub(super) fn check_commands(job: &Job, dashes: &str) -> Result<(), Failure> {
         (Role::Combiner, job.combiner.as_ref()),
         (Role::Reducer, Some(&job.reducer)),
     ];
+    let archives = job.options().map_err(Failure::usage)?.archives;
+    let is_in_archive = |word: &String| {
+        let first = Path::new(word).iter().find(|part| *part != ".");
+        archives.iter().any(|archive| first.is_some_and(|first| first == archive.name.as_str()))
+    };
     for (role, function) in functions {
         let Some(Function::Command { line }) = function else { continue };
-        for word in possible_files(line) {
+        for word in possible_files(line).into_iter().filter(|word| !is_in_archive(word)) {
             if Path::new(&word).is_relative() && Path::new(&word).is_file() && !is_shipped(&word, &job.files)
             {
                 return Err(Failure::usage(remedy(dashes, role, &word, &job.files)));

@@ -164,7 +164,7 @@ fn collect_job(JobArgs { job, cluster }: &JobArgs, output: Option<PathBuf>) -> R
             // The output is complete, so the command succeeds even if the cluster does not answer any more.
             if let Ok(summary) = client.job(*job).await {
                 problems::warn_of_commands(&summary.status);
-                warn_about_input(&summary.status.counters);
+                warn_about_input(&summary.status.counters, true);
             }
             Ok(files)
         })?;

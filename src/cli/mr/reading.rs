@@ -60,9 +60,10 @@ impl ReadingArgs {
     }
 }
 
-/// Prints a warning for each kind of doubtful input that a job has counted.
-pub(super) fn warn_about_input(counters: &Counters) {
+/// Prints a warning for each kind of doubtful input that a job has counted. The remedies are options of `mr run`.
+pub(super) fn warn_about_input(counters: &Counters, with_remedies: bool) {
     for (name, advice) in WARNINGS {
+        let advice = advice.split_once("; ").filter(|_| !with_remedies).map_or(advice, |(effect, _)| effect);
         match counters.get(TASK, name) {
             0 => {}
             count => warn(format_args!("{name}: {count}; {advice}")),

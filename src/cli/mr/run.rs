@@ -195,7 +195,7 @@ impl Args {
             (None, report)
         };
         problems::warn("damaged input files, read up to the damage", &report.status.damaged);
-        warn_about_input(&report.status.counters);
+        warn_about_input(&report.status.counters, true);
         problems::warn_of_commands(&report.status);
         let text = show::report(finished.as_ref().map(|finished| finished.job), &report);
         print(self.cluster.json, text, &show::report_value(finished, &report))

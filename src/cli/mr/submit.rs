@@ -138,7 +138,7 @@ fn submit_error(error: ClerkError) -> Failure {
 
 /// Returns the number of slots of all workers. Waits for the first worker for as long as a request may take, because
 /// workers report a moment after the cluster has started, or after a failover.
-async fn wait_for_slots(client: &Client) -> Result<u32, Failure> {
+async fn wait_for_slots(client: &Client, job: &Job) -> Result<u32, Failure> {
     let started = Instant::now();
     loop {
         let workers = client.workers().await?;
@@ -147,11 +147,14 @@ async fn wait_for_slots(client: &Client) -> Result<u32, Failure> {
             return Ok(slots);
         }
         if client.deadline().is_some_and(|deadline| started.elapsed() >= deadline) {
-            return Err(Failure::new(
-                exit::UNAVAILABLE,
+            let text = if job.naming().streaming {
+                "no worker is running; start a worker with `quorate mr worker`, or run the job on this machine without \
+                 QUORATE_HADOOP_CLUSTER"
+            } else {
                 "no worker is running; wait longer with --timeout, start a worker with `quorate mr worker`, or run the \
-                 job on this machine without --cluster",
-            ));
+                 job on this machine without --cluster"
+            };
+            return Err(Failure::new(exit::UNAVAILABLE, text));
         }
         tokio::time::sleep(WORKER_INTERVAL).await;
     }
@@ -159,7 +162,7 @@ async fn wait_for_slots(client: &Client) -> Result<u32, Failure> {
 
 /// Plans a job and uploads its files.
 async fn prepare(client: &Client, job: Job) -> Result<Plan, Failure> {
-    let slots = wait_for_slots(client).await?;
+    let slots = wait_for_slots(client, &job).await?;
     let planning = Planning::start(move |control| plan_with_files(job, slots, control));
     let planning = planning.map_err(exit::no_thread)?;
     let (plan, files) = loop {

@@ -8,15 +8,17 @@ use std::time::UNIX_EPOCH;
 use clap::{Args, FromArgMatches};
 
 use super::options::Options;
-use super::paths::FileSystem;
-use super::stage::Stage;
+use super::paths::{FileSystem, utf8};
+use super::stage::{Place, Stage};
 use super::translate::{Translation, translate};
 use super::{FAILED, HELP, UNKNOWN, log, print_text};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::mr::reading::warn_about_input;
 use crate::cli::mr::{files, local, problems, submit};
 use crate::cli::progress;
-use crate::logic::mapreduce::job::SUCCESS;
+use crate::logic::features::REPLICAS;
+use crate::logic::mapreduce::job::{Function, SUCCESS};
+use crate::logic::mapreduce::options::JobOptions;
 use crate::mapreduce::encoder::empty_file;
 use crate::mapreduce::input::find;
 use crate::mapreduce::local::{JobReport, LocalOptions};
@@ -27,13 +29,18 @@ const CLUSTER_VARIABLE: &str = "QUORATE_HADOOP_CLUSTER";
 /// Hadoop's exit code if the input is missing, the output exists, or the cluster does not answer.
 const NOT_LAUNCHED: u8 = 5;
 
-/// Runs the command, and returns its exit code.
-pub(super) fn run(jar: &str, words: &[&str]) -> Result<u8, Failure> {
+/// Refuses any JAR file but that of Hadoop Streaming.
+pub(super) fn check_name(jar: &str) -> Result<(), Failure> {
     if !Path::new(jar).file_name().is_some_and(|name| name.to_string_lossy().contains("streaming")) {
         let text =
             format!("{jar:?} is not the JAR file of Hadoop Streaming, and Java programs are not supported");
         return Err(Failure::new(UNKNOWN, text));
     }
+    Ok(())
+}
+
+/// Runs a job, and returns the exit code.
+pub(super) fn run(words: &[&str]) -> Result<u8, Failure> {
     let outcome = match Options::parse(words) {
         Ok(options) if options.help => return print_text(HELP),
         Ok(options) => run_job(options),
@@ -60,7 +67,38 @@ fn run_job(options: Options) -> Result<(), Failure> {
     let file_system = FileSystem::from_environment().map_err(invalid)?;
     let mut translation = translate(options, file_system, &id, cluster.is_some()).map_err(invalid)?;
     translation.notes.iter().for_each(log::warn);
-    let _stage = stage_files(&mut translation, cluster.is_some()).map_err(invalid)?;
+    let place = place(&translation, cluster.as_ref()).map_err(|failure| not_launched(failure.message))?;
+    let hadoop_combiner = has_combiner_command(&translation) && place != Place::OldCluster;
+    translation.job.add_options(JobOptions { hadoop_combiner, ..JobOptions::default() });
+    let Translation { shipped, file_system, .. } = &translation;
+    let stage = (!shipped.is_empty()).then(|| Stage::create(shipped, file_system, place));
+    let stage = stage.transpose().map_err(invalid)?;
+    run_staged(translation, stage.as_ref(), cluster, &id).map_err(|failure| match &stage {
+        Some(stage) => Failure::new(failure.code, stage.explain(failure.message)),
+        None => failure,
+    })
+}
+
+fn has_combiner_command(translation: &Translation) -> bool {
+    matches!(translation.job.combiner, Some(Function::Command { .. }))
+}
+
+/// Asks for the feature level only if the job would use the newest one, but can do without it.
+fn place(translation: &Translation, cluster: Option<&ClusterArgs>) -> Result<Place, Failure> {
+    let Some(cluster) = cluster else { return Ok(Place::ThisMachine) };
+    let matters =
+        has_combiner_command(translation) || translation.shipped.iter().any(|shipped| shipped.is_archive);
+    let is_old = matters && cluster.run(async |client| Ok(client.cluster().await?.level))? < REPLICAS;
+    Ok(if is_old { Place::OldCluster } else { Place::Cluster })
+}
+
+fn run_staged(
+    mut translation: Translation,
+    stage: Option<&Stage>,
+    cluster: Option<ClusterArgs>,
+    id: &str,
+) -> Result<(), Failure> {
+    add_files(&mut translation, stage, cluster.is_some()).map_err(invalid)?;
     find_paths(&mut translation).map_err(not_launched)?;
 
     log::info(format_args!("Running job: job_{id}"));
@@ -70,10 +108,10 @@ fn run_job(options: Options) -> Result<(), Failure> {
         exit::UNAVAILABLE | exit::MAYBE if cluster.is_some() => Failure::new(NOT_LAUNCHED, failure.message),
         _ => Failure::new(FAILED, format!("Job not successful! {}", failure.message)),
     })?;
-    warn_about_input(&report.status.counters);
+    warn_about_input(&report.status.counters, false);
     problems::warn_of_commands(&report.status);
     remove_unwanted_files(&translation)
-        .map_err(|error| invalid(format!("cannot remove empty files from the output: {error}")))?;
+        .map_err(|error| invalid(format!("cannot remove files from the output: {error}")))?;
     log::info(" map 100% reduce 100%");
     log::info(format_args!("Job job_{id} completed successfully"));
     log::counters(&report.status);
@@ -96,24 +134,31 @@ fn cluster() -> Result<Option<ClusterArgs>, String> {
     })
 }
 
-/// Adds the shipped files to the job. They exist until the result is dropped.
-fn stage_files(translation: &mut Translation, on_cluster: bool) -> Result<Option<Stage>, String> {
-    let Translation { job, shipped, file_system, .. } = translation;
-    let stage = (!shipped.is_empty()).then(|| Stage::create(shipped, file_system)).transpose()?;
-    if let Some(stage) = stage.as_ref().filter(|_| job.runs_commands()) {
+/// Adds the shipped files to the job.
+fn add_files(
+    Translation { job, .. }: &mut Translation,
+    stage: Option<&Stage>,
+    on_cluster: bool,
+) -> Result<(), String> {
+    if let Some(stage) = stage.filter(|_| job.runs_commands()) {
         job.files.clone_from(&stage.files);
+        job.add_options(JobOptions { archives: stage.archives.clone(), ..JobOptions::default() });
     }
     if on_cluster || stage.is_some() {
         // The options have the same names here, with one dash.
         files::check_commands(job, "-").map_err(|failure| failure.message)?;
     }
-    Ok(stage)
+    Ok(())
 }
 
 /// Adds the inputs to the job, and checks what Hadoop checks before it starts one.
 fn find_paths(translation: &mut Translation) -> Result<(), String> {
-    let Translation { job, inputs, output, file_system, .. } = translation;
-    if fs::symlink_metadata(&job.output.directory).is_ok() {
+    let Translation { job, inputs, output, file_system, discards_output, .. } = translation;
+    if *discards_output {
+        // The output may exist then.
+        let name = format!("_temporary-{:016x}", fastrand::u64(..));
+        job.output.directory = utf8(&Path::new(&job.output.directory).join(name))?;
+    } else if fs::symlink_metadata(&job.output.directory).is_ok() {
         return Err(format!("Output directory {output} already exists; remove it or choose another one"));
     }
     job.inputs = inputs.iter().map(|list| file_system.inputs(list)).collect::<Result<Vec<_>, _>>()?.concat();
@@ -127,9 +172,7 @@ fn execute(
     cluster: Option<&ClusterArgs>,
 ) -> Result<JobReport, Failure> {
     let Some(cluster) = cluster else {
-        let report = local::run_locally(job.clone(), &LocalOptions::default())?;
-        problems::warn("skipped input files", &report.skipped);
-        return Ok(report);
+        return local::run_locally(job.clone(), &LocalOptions::default());
     };
     let (finished, report) = submit::run_on_cluster(job.clone(), Path::new(&job.output.directory), cluster)?;
     log::info(format_args!("`quorate mr status {}` shows the job on the cluster", finished.job));
@@ -138,9 +181,15 @@ fn execute(
 
 /// Removes the files that Hadoop would not have written.
 fn remove_unwanted_files(
-    Translation { job, lazy_output, marks_success, .. }: &Translation,
+    Translation { job, lazy_output, marks_success, discards_output, .. }: &Translation,
 ) -> io::Result<()> {
     let directory = Path::new(&job.output.directory);
+    if *discards_output {
+        if *marks_success {
+            fs::rename(directory.join(SUCCESS), directory.with_file_name(SUCCESS))?;
+        }
+        return fs::remove_dir_all(directory);
+    }
     if *lazy_output {
         let empty = empty_file(job.naming().codec)?;
         for entry in fs::read_dir(directory)? {

@@ -1,19 +1,22 @@
 //! hadoop: takes the command lines of Hadoop.
 //!
-//! * `jar.rs`: runs a job of Hadoop Streaming. `options.rs` and `properties.rs` read its command line, `translate.rs`
-//!   and `command.rs` turn it into a job, `stage.rs` gathers its files, and `log.rs` reports on it.
-//! * `fs.rs`: the commands for files. `paths.rs`: where Hadoop's paths are on this machine.
+//! * `jar.rs`: runs a job of Hadoop Streaming. `options.rs`, `properties.rs` and `conf.rs` read its command line,
+//!   `translate.rs` and `command.rs` turn it into a job, `stage.rs` gathers its files, and `log.rs` reports on it.
+//! * `fs/`: the commands for files. `paths.rs`: where Hadoop's paths are on this machine.
+//! * `setup.rs`: creates the links to this program.
 //!
 //! Scripts and libraries read the output and the exit codes of these commands. So they are those of Hadoop, and the
 //! rules for other commands do not apply.
 
 mod command;
+mod conf;
 mod fs;
 mod jar;
 mod log;
 mod options;
 mod paths;
 mod properties;
+mod setup;
 mod stage;
 mod translate;
 
@@ -23,8 +26,15 @@ use std::path::Path;
 use crate::cli::output::print;
 use crate::node::exit::Failure;
 
-/// The name of the command, and of a link to the program that stands for it.
+/// The name of the command.
 const NAME: &str = "hadoop";
+/// Hadoop's programs. Each of these names stands for the command, also as the name of a link to this program.
+const NAMES: [&str; 4] = [NAME, "hdfs", "yarn", "mapred"];
+/// The files in the directory of `--config` whose properties can concern a command.
+const SITE_FILES: [&str; 2] = ["core-site.xml", "mapred-site.xml"];
+/// The size of a block of HDFS, and so of a split. With smaller ones, a mapper that skips the first line of its input
+/// would lose lines that it does not lose in Hadoop.
+const BLOCK_BYTES: u64 = 128 << 20;
 /// The release of Hadoop that `version` names. Libraries choose commands and names of properties by it.
 const HADOOP_VERSION: &str = "3.4.0";
 /// Hadoop's exit code for invalid options and for failures.
@@ -34,14 +44,16 @@ const UNKNOWN: u8 = 255;
 
 const HELP: &str = "\
 Commands:
+  setup DIR                            create the links hadoop, hdfs, yarn and mapred, and a directory for HDFS
   jar hadoop-streaming.jar OPTION...   run a job; the JAR file need not exist
-  fs -COMMAND PATH...                  -ls, -mkdir, -put, -get, -getmerge, -cat, -rm, -du, -touchz, -test
+  streaming OPTION...                  the same
+  fs, dfs -COMMAND PATH...             -ls, -mkdir, -put, -get, -getmerge, -cp, -mv, -rm, -cat, -text, -test, ...
   version
 
 Options of a job:
   -input PATH,...   -output DIR   -mapper COMMAND   -combiner COMMAND   -reducer COMMAND|aggregate|NONE
   -file PATH   -files PATH#NAME,...   -archives PATH#NAME,...   -cmdenv NAME=VALUE   -numReduceTasks N
-  -partitioner CLASS   -inputformat CLASS   -lazyOutput   -D PROPERTY=VALUE
+  -partitioner CLASS   -inputformat CLASS   -outputformat CLASS   -lazyOutput   -D PROPERTY=VALUE   -conf FILE
 
 Environment:
   QUORATE_HADOOP_CLUSTER   HOST:PORT,... of a cluster that runs the jobs [default: this machine]
@@ -50,6 +62,7 @@ Environment:
 Exit codes are those of Hadoop: 1 for invalid options and failed jobs, 5 if a job cannot be started.
 
 Examples:
+  quorate hadoop setup ~/hadoop
   quorate hadoop jar hadoop-streaming.jar -input books -output counts -mapper m.py -reducer r.py -file m.py r.py
   quorate hadoop jar hadoop-streaming.jar -D mapreduce.job.reduces=0 -input 'logs/{a,b}' -output out -mapper cat
   quorate hadoop fs -put books /user/me/books
@@ -57,7 +70,7 @@ Examples:
 
 /// Run a command line of Hadoop Streaming as it is.
 ///
-/// A link to this program with the name `hadoop` does the same.
+/// A link to this program with the name `hadoop`, `hdfs`, `yarn` or `mapred` does the same.
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "quorate hadoop [ARG]...", after_help = HELP)]
 pub(in crate::cli) struct Args {
@@ -66,10 +79,13 @@ pub(in crate::cli) struct Args {
     words: Vec<String>,
 }
 
-/// Returns the words for the parser: with the name of the command, if the program was called by this name.
+/// Returns the words for the parser: with the name of the command, if the program was called by one of its names.
 pub(in crate::cli) fn complete(program: &OsStr, words: impl Iterator<Item = OsString>) -> Vec<OsString> {
-    let is_link = Path::new(program).file_name().is_some_and(|name| name == NAME);
-    let words: Vec<OsString> = is_link.then(|| NAME.into()).into_iter().chain(words).collect();
+    let is_name = |name: &OsStr| NAMES.iter().any(|known| name == *known);
+    let mut words = words.peekable();
+    let is_hadoop =
+        Path::new(program).file_name().is_some_and(is_name) || words.next_if(|word| is_name(word)).is_some();
+    let words: Vec<OsString> = is_hadoop.then(|| NAME.into()).into_iter().chain(words).collect();
     match words.as_slice() {
         // The parser would pass it on.
         [first, .., last] if first == NAME && last == "--help" => vec![first.clone(), last.clone()],
@@ -80,12 +96,27 @@ pub(in crate::cli) fn complete(program: &OsStr, words: impl Iterator<Item = OsSt
 impl Args {
     pub(in crate::cli) fn run(self) -> Result<u8, Failure> {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        match words.as_slice() {
-            ["jar", jar, options @ ..] => jar::run(jar, options),
+        let (site_files, words) = shell_options(&words)?;
+        let with_site_files = |options: &[&str], run: fn(&[&str]) -> Result<u8, Failure>| {
+            let generic = site_files.iter().flat_map(|file| ["-conf", file.as_str()]);
+            run(&generic.chain(options.iter().copied()).collect::<Vec<_>>())
+        };
+        match words {
+            ["jar", jar, options @ ..] => {
+                jar::check_name(jar).and_then(|()| with_site_files(options, jar::run))
+            }
+            ["streaming", options @ ..] => with_site_files(options, jar::run),
+            ["setup", home] => setup::run(home),
+            ["setup", ..] => Err(Failure::new(FAILED, "write `hadoop setup` and the directory to create")),
+            // Scripts ask for these before their first job. There are no classes, and HDFS is always writable.
+            ["classpath"] | ["classpath", "--glob"] => print_text(""),
+            ["dfsadmin", "-safemode", "get" | "leave" | "wait" | "forceExit"] => {
+                print_text("Safe mode is OFF")
+            }
             ["jar"] => {
                 Err(Failure::new(UNKNOWN, "write `hadoop jar hadoop-streaming.jar` and the options of a job"))
             }
-            ["fs" | "dfs", words @ ..] => fs::run(words),
+            ["fs" | "dfs", words @ ..] => with_site_files(words, fs::run),
             ["version"] => {
                 let own = env!("CARGO_PKG_VERSION");
                 print_text(&format!(
@@ -97,11 +128,33 @@ impl Args {
             [other, ..] => Err(Failure::new(
                 FAILED,
                 format!(
-                    "`hadoop {}` is not supported; the commands are jar, fs and version",
+                    "`{}` is not supported; the commands are jar, streaming, fs, dfs, setup and version",
                     other.escape_debug()
                 ),
             )),
         }
+    }
+}
+
+/// Reads the options before the command. Returns the configuration files that they name, and the other words.
+fn shell_options<'a>(mut words: &'a [&'a str]) -> Result<(Vec<String>, &'a [&'a str]), Failure> {
+    let mut files = Vec::new();
+    loop {
+        words = match words {
+            ["--config", directory, ..] if !Path::new(directory).is_dir() => {
+                return Err(Failure::new(
+                    FAILED,
+                    format!("Cannot find configuration directory {directory:?}"),
+                ));
+            }
+            ["--config", directory, rest @ ..] => {
+                files = SITE_FILES.map(|name| format!("{directory}/{name}")).to_vec();
+                files.retain(|file| Path::new(file).exists());
+                rest
+            }
+            ["--loglevel", _, rest @ ..] | ["--debug", rest @ ..] => rest,
+            _ => return Ok((files, words)),
+        };
     }
 }
 

@@ -46,6 +46,19 @@ impl Shipped {
 }
 
 impl Options {
+    /// Returns the number of words at the start that are generic options and their values.
+    pub(super) fn count_generic(words: &[&str]) -> usize {
+        let mut count = 0;
+        while let Some(word) = words.get(count) {
+            count += match *word {
+                "-D" | "-conf" | "-fs" | "-jt" | "-files" | "-archives" | "-libjars" | "-tokenCacheFile" => 2,
+                _ if word.starts_with("-D") => 1,
+                _ => break,
+            };
+        }
+        count.min(words.len())
+    }
+
     /// Parses the words after the JAR file. Unlike Hadoop, it also accepts generic options after the others.
     pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
         let mut options = Self::default();
@@ -72,8 +85,8 @@ impl Options {
                     options.shipped.extend(Shipped::list(value()?, name == "archives", true))
                 }
                 "cmdenv" => options.add_variables(value()?)?,
-                "D" | "jobconf" => options.properties.set(value()?)?,
-                "fs" | "dfs" => options.properties.set(&format!("fs.defaultFS={}", value()?))?,
+                "D" | "jobconf" => options.properties.set(value()?),
+                "fs" | "dfs" => options.properties.set(&format!("fs.defaultFS={}", value()?)),
                 "io" => match value()? {
                     text if text.eq_ignore_ascii_case("text") => {}
                     other => {
@@ -87,9 +100,7 @@ impl Options {
                     value()?;
                     options.ignored.push(word.to_owned());
                 }
-                "conf" | "additionalconfspec" => {
-                    return Err(format!("{word} is not supported; set the properties of the file with -D"));
-                }
+                "conf" | "additionalconfspec" => options.properties.load(value()?)?,
                 "inputreader" => return Err(format!("{word} is not supported; a record is a line of text")),
                 // These take any number of values, so that the shell can expand a pattern.
                 "input" | "file" | "cacheFile" | "cacheArchive" => {
@@ -99,7 +110,7 @@ impl Options {
                     }
                 }
                 _ => match name.strip_prefix('D') {
-                    Some(property) => options.properties.set(property)?,
+                    Some(property) => options.properties.set(property),
                     None => return Err(format!("unknown option {word:?}; -help lists the options")),
                 },
             }

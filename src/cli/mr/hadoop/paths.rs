@@ -1,15 +1,18 @@
 //! Finds the paths and patterns of Hadoop on this machine, where a directory stands for HDFS.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, OsStr};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use glob::Pattern;
 
+use super::properties::Properties;
 use crate::logic::mapreduce::split::is_url;
 
 /// The directory that stands for HDFS.
 pub(super) const ROOT_VARIABLE: &str = "QUORATE_HADOOP_ROOT";
+/// The name of the user in HDFS.
+pub(super) const USER_VARIABLE: &str = "HADOOP_USER_NAME";
 /// A part of a path with one of these is a pattern.
 const SPECIAL: [char; 4] = ['*', '?', '[', '\\'];
 /// The maximum number of paths that the braces in a pattern stand for.
@@ -35,8 +38,19 @@ pub(super) struct Entry {
 
 impl Entry {
     pub(super) fn child(&self, name: &str) -> Self {
-        let slash = if self.shown.is_empty() || self.shown.ends_with('/') { "" } else { "/" };
-        Self { shown: format!("{}{slash}{name}", self.shown), path: self.path.join(name) }
+        let parent = if self.shown == "." { "" } else { &self.shown };
+        let slash = if parent.is_empty() || parent.ends_with('/') { "" } else { "/" };
+        Self { shown: format!("{parent}{slash}{name}"), path: self.path.join(name) }
+    }
+
+    /// Returns the last part of its path.
+    pub(super) fn name(&self) -> String {
+        self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    /// Whether it is a directory, and not a link to one.
+    pub(super) fn is_plain_directory(&self) -> bool {
+        self.path.symlink_metadata().is_ok_and(|found| found.is_dir())
     }
 
     /// Returns the entries of a directory, sorted by name.
@@ -49,11 +63,6 @@ impl Entry {
             fs::read_dir(&self.path)?.map(|entry| entry.map(child)).collect::<Result<_, _>>()?;
         children.sort();
         Ok(children)
-    }
-
-    /// Whether jobs do not read it.
-    fn is_hidden(&self) -> bool {
-        self.path.file_name().is_some_and(|name| matches!(name.as_encoded_bytes().first(), Some(b'.' | b'_')))
     }
 }
 
@@ -69,11 +78,23 @@ impl FileSystem {
                 root.display()
             ));
         }
-        let variable = |name: &str| std::env::var(name).ok().filter(|user| !user.is_empty());
-        let own_name = || user_name(rustix::process::geteuid().as_raw());
-        let user =
-            ["HADOOP_USER_NAME", "LOGNAME", "USER"].into_iter().find_map(variable).unwrap_or_else(own_name);
-        Ok(Self { is_local: root.is_none(), root, user })
+        Ok(Self { is_local: root.is_none(), root, user: hadoop_user() })
+    }
+
+    /// Applies the property that says where paths without a scheme are.
+    pub(super) fn set_default(&mut self, properties: &mut Properties) {
+        if let Some(default) = properties.word("fs.defaultFS") {
+            self.is_local = default == "local" || default.starts_with("file:");
+        }
+    }
+
+    pub(super) fn is_in_hdfs(&self, path: &Path) -> bool {
+        self.root.as_ref().is_some_and(|root| path.starts_with(root))
+    }
+
+    /// Returns the entry for a path that need not exist.
+    pub(super) fn entry(&self, text: &str) -> Result<Entry, String> {
+        Ok(Entry { shown: text.to_owned(), path: self.path(text)? })
     }
 
     /// Returns the same, except that paths without a scheme are on this machine.
@@ -120,7 +141,7 @@ impl FileSystem {
         let mut all = Vec::new();
         for text in expand_braces(text)? {
             let (start, parts) = split_pattern(&text);
-            let mut found = vec![Entry { shown: start.to_owned(), path: self.path(start)? }];
+            let mut found = vec![self.entry(start)?];
             for part in parts {
                 let pattern = Pattern::new(&part)
                     .map_err(|error| format!("invalid pattern {text:?}: {}", error.msg))?;
@@ -151,11 +172,13 @@ impl FileSystem {
             }
             let (start, parts) = split_pattern(text);
             let mut found = self.glob(text)?;
-            found.retain(|entry| parts.is_empty() || !entry.is_hidden());
+            found.retain(|entry| parts.is_empty() || !entry.path.file_name().is_some_and(is_hidden));
+            // In Hadoop, wildcards match such names in the middle of a path. In the patterns of a job, they do not.
+            let has_hidden_part = |entry: &Entry| entry.path.iter().rev().take(parts.len()).any(is_hidden);
             if found.is_empty() {
                 let path = self.path(text)?;
                 return Err(format!("Input path does not exist: {text} ({})", path.display()));
-            } else if parts.is_empty() || text.contains('{') {
+            } else if parts.is_empty() || text.contains('{') || found.iter().any(has_hidden_part) {
                 inputs.extend(found.iter().map(|entry| utf8(&entry.path)).collect::<Result<Vec<_>, _>>()?);
             } else {
                 // Every worker gets the inputs, and a pattern may match very many files.
@@ -169,6 +192,18 @@ impl FileSystem {
 
 pub(super) fn utf8(path: &Path) -> Result<String, String> {
     path.to_str().map(str::to_owned).ok_or_else(|| format!("the path {} is not UTF-8", path.display()))
+}
+
+/// Whether jobs do not read a file with this name.
+fn is_hidden(name: &OsStr) -> bool {
+    matches!(name.as_encoded_bytes().first(), Some(b'.' | b'_'))
+}
+
+/// Returns the name of the user in HDFS.
+pub(super) fn hadoop_user() -> String {
+    let variable = |name: &str| std::env::var(name).ok().filter(|user| !user.is_empty());
+    let own_name = || user_name(rustix::process::geteuid().as_raw());
+    [USER_VARIABLE, "LOGNAME", "USER"].into_iter().find_map(variable).unwrap_or_else(own_name)
 }
 
 /// Returns the name of a user of this machine, or else the number.
@@ -192,19 +227,29 @@ pub(super) fn user_name(id: libc::uid_t) -> String {
 fn split_pattern(text: &str) -> (&str, Vec<String>) {
     let Some(special) = text.find(SPECIAL) else { return (text, Vec::new()) };
     let (start, rest) = text.split_at(text[..special].rfind('/').map_or(0, |slash| slash + 1));
-    let translate = |part: &str| {
-        let (mut pattern, mut chars) = (String::new(), part.chars());
-        while let Some(c) = chars.next() {
-            match c {
-                '\\' => pattern += &Pattern::escape(&chars.next().unwrap_or(c).to_string()),
-                '^' if pattern.ends_with('[') => pattern.push('!'),
-                '*' if pattern.ends_with('*') => {}
-                _ => pattern.push(c),
-            }
-        }
-        pattern
-    };
     (start, rest.split('/').filter(|part| !["", "."].contains(part)).map(translate).collect())
+}
+
+/// Returns a pattern without braces in the syntax of [`Pattern`].
+fn translate(part: &str) -> String {
+    let (mut pattern, mut chars) = (String::new(), part.chars());
+    while let Some(c) = chars.next() {
+        match c {
+            '\\' => pattern += &Pattern::escape(&chars.next().unwrap_or(c).to_string()),
+            '^' if pattern.ends_with('[') => pattern.push('!'),
+            '*' if pattern.ends_with('*') => {}
+            _ => pattern.push(c),
+        }
+    }
+    pattern
+}
+
+/// Returns the alternatives of a pattern for names.
+pub(super) fn name_patterns(text: &str) -> Result<Vec<Pattern>, String> {
+    let parse = |one: &String| {
+        Pattern::new(&translate(one)).map_err(|error| format!("invalid pattern {text:?}: {}", error.msg))
+    };
+    expand_braces(text)?.iter().map(parse).collect()
 }
 
 /// Returns each character that is not escaped, with its position and the number of braces around it.

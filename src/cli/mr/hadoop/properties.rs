@@ -1,7 +1,10 @@
 //! The properties of a job (`-D`), under their old and new names.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::str::FromStr;
+
+use super::conf::{self, Setting};
 
 /// The old and the new names of the properties that have an effect, or that commands are known to read.
 const RENAMED: &[(&str, &str)] = &[
@@ -21,6 +24,9 @@ const RENAMED: &[(&str, &str)] = &[
     ("mapred.map.tasks", "mapreduce.job.maps"),
     ("mapred.mapoutput.key.class", "mapreduce.map.output.key.class"),
     ("mapred.mapoutput.value.class", "mapreduce.map.output.value.class"),
+    ("mapred.max.map.failures.percent", "mapreduce.map.failures.maxpercent"),
+    ("mapred.max.reduce.failures.percent", "mapreduce.reduce.failures.maxpercent"),
+    ("mapred.max.split.size", "mapreduce.input.fileinputformat.split.maxsize"),
     ("mapred.min.split.size", "mapreduce.input.fileinputformat.split.minsize"),
     ("mapred.output.compress", "mapreduce.output.fileoutputformat.compress"),
     ("mapred.output.compression.codec", "mapreduce.output.fileoutputformat.compress.codec"),
@@ -30,6 +36,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("mapred.reduce.child.env", "mapreduce.reduce.env"),
     ("mapred.reduce.max.attempts", "mapreduce.reduce.maxattempts"),
     ("mapred.reduce.tasks", "mapreduce.job.reduces"),
+    ("mapred.skip.map.max.skip.records", "mapreduce.map.skip.maxrecords"),
+    ("mapred.skip.reduce.max.skip.groups", "mapreduce.reduce.skip.maxgroups"),
     ("mapred.task.timeout", "mapreduce.task.timeout"),
     ("mapred.text.key.comparator.options", "mapreduce.partition.keycomparator.options"),
     ("mapred.text.key.partitioner.options", "mapreduce.partition.keypartitioner.options"),
@@ -57,7 +65,15 @@ const UNSUPPORTED: &[(&str, Option<&str>)] = &[
     ("stream.reduce.input", Some("text")),
     ("stream.reduce.output", Some("text")),
     ("stream.stderr.reporter.prefix", Some("reporter:")),
-    ("textinputformat.record.delimiter", None),
+];
+
+/// The properties with which Hadoop lets a job succeed without a part of its input.
+const LEAVING_OUT: &[&str] = &[
+    "mapreduce.input.fileinputformat.input.dir.nonrecursive.ignore.subdirs",
+    "mapreduce.map.failures.maxpercent",
+    "mapreduce.map.skip.maxrecords",
+    "mapreduce.reduce.failures.maxpercent",
+    "mapreduce.reduce.skip.maxgroups",
 ];
 
 /// The first parts of the names of Hadoop's own properties. All others belong to the commands of the job.
@@ -68,6 +84,8 @@ const NAMESPACES: &[&str] = &["dfs", "fs", "hadoop", "io", "ipc", "mapred", "map
 pub(super) struct Properties {
     values: BTreeMap<String, Property>,
     read: BTreeSet<String>,
+    /// Warnings for the user.
+    pub(super) notes: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -75,17 +93,45 @@ struct Property {
     /// The name as the user wrote it, for messages.
     written: String,
     value: String,
+    /// Whether a configuration file cannot change it.
+    is_final: bool,
+}
+
+fn new_name(written: &str) -> &str {
+    RENAMED.iter().find(|(old, _)| *old == written).map_or(written, |(_, new)| *new)
 }
 
 impl Properties {
     /// Sets `NAME=VALUE`.
-    pub(super) fn set(&mut self, text: &str) -> Result<(), String> {
-        let (written, value) =
-            text.split_once('=').ok_or_else(|| format!("-D {text:?} is not NAME=VALUE"))?;
-        let written = written.trim();
-        let name = RENAMED.iter().find(|(old, _)| *old == written).map_or(written, |(_, new)| *new);
-        self.values
-            .insert(name.to_owned(), Property { written: written.to_owned(), value: value.to_owned() });
+    pub(super) fn set(&mut self, text: &str) {
+        let Some((written, value)) = text.split_once('=') else {
+            return self.notes.push(format!("as in Hadoop, -D {text:?} has no effect; write NAME=VALUE"));
+        };
+        let property =
+            Property { written: written.trim().to_owned(), value: value.to_owned(), is_final: true };
+        self.values.insert(new_name(&property.written).to_owned(), property);
+    }
+
+    /// Sets the properties of a configuration file, unless the command line sets them.
+    pub(super) fn load(&mut self, path: &str) -> Result<(), String> {
+        let local = path.strip_prefix("file://").or(path.strip_prefix("file:")).unwrap_or(path);
+        let settings = match std::fs::read(local) {
+            Ok(bytes) => conf::parse(&String::from_utf8_lossy(&bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.notes.push(format!(
+                    "as in Hadoop, -conf {path} has no effect, because the file does not exist"
+                ));
+                Ok(Vec::new())
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        let settings = settings.map_err(|error| format!("cannot read the configuration {path}: {error}"))?;
+        for Setting { name: written, value, is_final } in settings {
+            let name = new_name(&written).to_owned();
+            if !self.values.get(&name).is_some_and(|property| property.is_final) {
+                self.values.insert(name, Property { written, value, is_final });
+            }
+        }
         Ok(())
     }
 
@@ -105,14 +151,19 @@ impl Properties {
         number.map_err(|_| format!("{} is not a valid number", self.shown(name)))
     }
 
-    pub(super) fn flag(&mut self, name: &str) -> Result<Option<bool>, String> {
-        let flag = self.word(name).map(|word| word.to_lowercase().parse()).transpose();
-        flag.map_err(|_| format!("{} is neither true nor false", self.shown(name)))
+    /// Returns `None` for anything but `true` and `false`, because Hadoop then takes the default.
+    pub(super) fn flag(&mut self, name: &str) -> Option<bool> {
+        let flag = self.word(name)?.to_lowercase().parse().ok();
+        if flag.is_none() {
+            self.notes.push(format!("as in Hadoop, {} has no effect; write true or false", self.shown(name)));
+        }
+        flag
     }
 
     /// Returns a property as the user wrote it.
     pub(super) fn shown(&self, name: &str) -> String {
-        let show = |Property { written, value }: &Property| format!("-D {written}={}", value.escape_debug());
+        let show =
+            |Property { written, value, .. }: &Property| format!("-D {written}={}", value.escape_debug());
         self.values.get(name).map_or_else(|| name.to_owned(), show)
     }
 
@@ -123,6 +174,14 @@ impl Properties {
             if self.word(name).is_some_and(|value| !is_supported(&value)) {
                 return Err(format!(
                     "{} is not supported, and the result would differ without it",
+                    self.shown(name)
+                ));
+            }
+        }
+        for name in LEAVING_OUT {
+            if self.word(name).is_some_and(|value| !["0", "false"].contains(&value.as_str())) {
+                self.notes.push(format!(
+                    "{} has no effect: a job reads all its input or fails, where Hadoop could leave out a part",
                     self.shown(name)
                 ));
             }

@@ -1,80 +1,169 @@
-//! Gathers the files of a job in a temporary directory: under their new names, and with archives unpacked.
+//! Gathers the files and archives of a job in a temporary directory, under their new names.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufReader};
+use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 use super::options::Shipped;
 use super::paths::{FileSystem, utf8};
+use crate::logic::mapreduce::shipped::{Archive, MAX_BYTES};
+use crate::mapreduce::archive;
+use crate::mapreduce::job_files::JobFiles;
+
+/// Where a job runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    ThisMachine,
+    Cluster,
+    /// A cluster below feature level 7, whose workers cannot unpack archives.
+    OldCluster,
+}
 
 /// The directory, which is removed when this is dropped.
 pub(super) struct Stage {
     directory: PathBuf,
+    /// The directory in HDFS for archives that are too large to be shipped, if there are any.
+    shared: Option<PathBuf>,
+    /// The name of each entry, and the file that the user has named.
+    sources: Vec<(String, PathBuf)>,
     /// The paths of the entries, for [`Job::files`](crate::logic::mapreduce::job::Job::files).
     pub(super) files: Vec<String>,
+    pub(super) archives: Vec<Archive>,
 }
 
 impl Stage {
-    pub(super) fn create(shipped: &[Shipped], file_system: &FileSystem) -> Result<Self, String> {
-        let directory = std::env::temp_dir().join(format!("quorate-hadoop-{:016x}", fastrand::u64(..)));
+    pub(super) fn create(
+        shipped: &[Shipped],
+        file_system: &FileSystem,
+        place: Place,
+    ) -> Result<Self, String> {
+        let directory = std::env::temp_dir().join(unique_name());
         let created = DirBuilder::new().mode(0o700).create(&directory);
         created.map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
-        let mut stage = Self { directory, files: Vec::new() };
-        let mut added: Vec<(String, PathBuf)> = Vec::new();
+        let mut stage =
+            Self { directory, shared: None, sources: Vec::new(), files: Vec::new(), archives: Vec::new() };
+        let mut archives = Vec::new();
         for Shipped { path, name, is_archive, is_local } in shipped {
             let found = if *is_local { file_system.local().glob(path)? } else { file_system.glob(path)? };
             if found.is_empty() {
                 return Err(format!("File: {path} does not exist."));
             }
-            for source in found.into_iter().map(|entry| entry.path) {
-                let own_name = source.file_name().unwrap_or_default().to_string_lossy();
-                let name = name.clone().unwrap_or_else(|| own_name.into_owned());
+            for entry in found {
+                let name = name.clone().unwrap_or_else(|| entry.name());
                 if ["", ".", ".."].contains(&name.as_str()) || name.contains('/') {
                     return Err(format!("{name:?} is not a valid name for {path} in the working directory"));
                 }
-                match added.iter().find(|(other, _)| *other == name) {
-                    Some((_, other)) if *other == source => continue,
-                    Some((_, other)) => {
-                        let (other, source) = (other.display(), source.display());
-                        return Err(format!(
-                            "{other} and {source} would both be {name}; rename one with #NAME"
-                        ));
-                    }
-                    None => {}
+                if !stage.add_name(&name, &entry.path)? {
+                    continue;
                 }
-                let target = stage.directory.join(&name);
-                let done = if *is_archive { unpack(&source, &target) } else { symlink(&source, &target) };
-                done.map_err(|error| format!("cannot ship {}: {error}", source.display()))?;
-                stage.files.push(utf8(&target)?);
-                added.push((name, source));
+                match is_zip(&entry.path).filter(|_| *is_archive) {
+                    Some(is_zip) => archives.push((Archive { name, is_zip, shared: None }, entry.path)),
+                    None => stage.add_link(&name, &entry.path)?,
+                }
             }
         }
+        for (archive, source) in archives {
+            stage.add_archive(archive, &source, file_system, place).map_err(|error| stage.explain(error))?;
+        }
         Ok(stage)
+    }
+
+    /// Returns false if the file has been added before.
+    fn add_name(&mut self, name: &str, source: &Path) -> Result<bool, String> {
+        match self.sources.iter().find(|(other, _)| other == name) {
+            Some((_, other)) if other == source => Ok(false),
+            Some((_, other)) => {
+                let (other, source) = (other.display(), source.display());
+                Err(format!("{other} and {source} would both be {name}; rename one with #NAME"))
+            }
+            None => {
+                self.sources.push((name.to_owned(), source.to_owned()));
+                Ok(true)
+            }
+        }
+    }
+
+    fn add_link(&mut self, name: &str, source: &Path) -> Result<(), String> {
+        let target = self.directory.join(name);
+        symlink(source, &target).map_err(|error| cannot_ship(source, &error))?;
+        self.files.push(utf8(&target)?);
+        Ok(())
+    }
+
+    fn add_archive(
+        &mut self,
+        mut archive: Archive,
+        source: &Path,
+        file_system: &FileSystem,
+        place: Place,
+    ) -> Result<(), String> {
+        let shown = source.display().to_string();
+        archive::check(&shown, source, archive.is_zip).map_err(|failure| failure.message)?;
+        if place == Place::OldCluster {
+            let target = self.directory.join(&archive.name);
+            archive::unpack(&shown, source, archive.is_zip, &target, &|| Ok(()))
+                .map_err(|failure| failure.message)?;
+            self.files.push(utf8(&target)?);
+            return Ok(());
+        }
+        let size = |path: &Path| path.metadata().map_or(0, |found| found.len());
+        let shipped: u64 = JobFiles::find(&self.files)?.files.iter().map(|(_, path)| size(path)).sum();
+        if place == Place::Cluster && shipped + size(source) > MAX_BYTES {
+            // Shipped files pass through the memory and the log of every node.
+            let path = self
+                .share(&archive.name, source, file_system)
+                .map_err(|error| cannot_ship(source, &error))?;
+            archive.shared = Some((utf8(&path)?, size(source)));
+        } else {
+            self.add_link(&archive.name, source)?;
+        }
+        self.archives.push(archive);
+        Ok(())
+    }
+
+    /// Returns the path under which workers find a file. Like Hadoop, it copies a local file to HDFS.
+    fn share(&mut self, name: &str, source: &Path, file_system: &FileSystem) -> std::io::Result<PathBuf> {
+        let Some(root) = file_system.root.as_ref().filter(|_| !file_system.is_in_hdfs(source)) else {
+            return Ok(source.to_owned());
+        };
+        let directory = self.shared.get_or_insert_with(|| root.join(format!(".{}", unique_name())));
+        fs::create_dir_all(&*directory)?;
+        let (source, target) = (fs::canonicalize(source)?, directory.join(name));
+        fs::hard_link(&source, &target).or_else(|_| fs::copy(&source, &target).map(drop))?;
+        Ok(target)
+    }
+
+    /// Replaces the paths in this directory, which mean nothing to the user, by those of the user's files.
+    pub(super) fn explain(&self, message: String) -> String {
+        let mut sources: Vec<_> = self.sources.iter().collect();
+        // A name may be the start of another one.
+        sources.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
+        sources.into_iter().fold(message, |message, (name, source)| {
+            message.replace(&*self.directory.join(name).to_string_lossy(), &source.to_string_lossy())
+        })
     }
 }
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        // If this fails, the system cleans its temporary directory at some time.
-        let _ = fs::remove_dir_all(&self.directory);
+        for directory in self.shared.iter().chain([&self.directory]) {
+            // What is left does no harm.
+            let _ = fs::remove_dir_all(directory);
+        }
     }
 }
 
-/// Unpacks an archive into a new directory. Like Hadoop, it goes by the suffix, and ships other files as they are.
-fn unpack(archive: &Path, target: &Path) -> io::Result<()> {
+fn unique_name() -> String {
+    format!("quorate-hadoop-{:016x}", fastrand::u64(..))
+}
+
+fn cannot_ship(source: &Path, error: &std::io::Error) -> String {
+    format!("cannot ship {}: {error}", source.display())
+}
+
+/// Returns whether an archive is a zip or a tar file. Like Hadoop, it goes by the suffix, and other files stay packed.
+fn is_zip(archive: &Path) -> Option<bool> {
     let name = archive.to_string_lossy().to_lowercase();
-    let open = || {
-        fs::create_dir(target)?;
-        File::open(archive).map(BufReader::new)
-    };
-    if name.ends_with(".zip") || name.ends_with(".jar") {
-        Ok(zip::ZipArchive::new(open()?)?.extract(target)?)
-    } else if name.ends_with(".tar.gz") || name.ends_with(".tgz") {
-        tar::Archive::new(flate2::bufread::MultiGzDecoder::new(open()?)).unpack(target)
-    } else if name.ends_with(".tar") {
-        tar::Archive::new(open()?).unpack(target)
-    } else {
-        symlink(archive, target)
-    }
+    let suffixes = [(".zip", true), (".jar", true), (".tar.gz", false), (".tgz", false), (".tar", false)];
+    suffixes.into_iter().find(|(suffix, _)| name.ends_with(suffix)).map(|(_, is_zip)| is_zip)
 }

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use super::BLOCK_BYTES;
 use super::command::Commands;
 use super::options::{Options, Shipped};
-use super::paths::{FileSystem, utf8};
+use super::paths::{FileSystem, ROOT_VARIABLE, USER_VARIABLE, utf8};
 use super::properties::Properties;
 use crate::logic::mapreduce::job::{Function, Job, Limits, Role};
 use crate::logic::mapreduce::key_fields::KeyField;
@@ -14,9 +15,6 @@ use crate::logic::mapreduce::order::KeyOrder;
 use crate::logic::mapreduce::streaming::{Cut, Hash, RecordKey, Streaming};
 use crate::mapreduce::hadoop_classes::{AGGREGATE, AGGREGATE_COMBINER, IDENTITY};
 
-/// The size of a block of HDFS, and so of a split. With smaller ones, a mapper that skips the first line of its input
-/// would lose lines that it does not lose in Hadoop.
-const BLOCK_BYTES: u64 = 128 << 20;
 const DEFAULT_TIMEOUT_MS: u64 = 600_000;
 /// Stands for no timeout: a hundred years.
 const NO_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
@@ -43,6 +41,8 @@ pub(super) struct Translation {
     pub(super) lazy_output: bool,
     /// Whether the output has the file `_SUCCESS`.
     pub(super) marks_success: bool,
+    /// Whether the lines of the output are thrown away.
+    pub(super) discards_output: bool,
     /// Warnings for the user.
     pub(super) notes: Vec<String>,
     /// The number of map tasks that the user would like to have.
@@ -51,9 +51,9 @@ pub(super) struct Translation {
 }
 
 impl Translation {
-    /// Sets the size of the splits, for an input of this size.
+    /// Sets the size of the splits, for an input of this size, unless the input format has set it.
     pub(super) fn divide(&mut self, input_bytes: u64) {
-        if self.job.limits.lines_per_task.is_none() {
+        if self.job.limits.lines_per_task.is_none() && self.job.limits.split_bytes.is_none() {
             let wanted = input_bytes.div_ceil(self.maps.max(1)).min(BLOCK_BYTES);
             self.job.limits.split_bytes = Some(wanted.max(self.min_split_bytes).max(1));
         }
@@ -69,9 +69,7 @@ pub(super) fn translate(
 ) -> Result<Translation, String> {
     let mut properties = std::mem::take(&mut options.properties);
     properties.check()?;
-    if let Some(default) = properties.word("fs.defaultFS") {
-        file_system.is_local = default == "local" || default.starts_with("file:");
-    }
+    file_system.set_default(&mut properties);
     if options.inputs.is_empty() {
         return Err("Required argument: -input <name>".into());
     }
@@ -86,14 +84,15 @@ pub(super) fn translate(
     let root = file_system.root.as_deref().map(utf8).transpose()?;
     let rules = lines(&mut properties, id, root)?;
     let mut translator = Translator { options: &options, properties, job, rules, notes: Vec::new() };
-    translator.formats()?;
+    translator.input_format()?;
+    let discards_output = translator.output_format()?;
     translator.functions(on_cluster)?;
     if translator.job.reducers != Some(0) {
         translator.order()?;
         translator.partitions()?;
     }
     translator.limits()?;
-    translator.environment(&file_system.user)?;
+    translator.environment(&file_system.user);
 
     let Translator { mut properties, mut job, rules, mut notes, .. } = translator;
     job.add_options(JobOptions { streaming: Some(rules), ..JobOptions::default() });
@@ -101,8 +100,9 @@ pub(super) fn translate(
     job.check()?;
     let maps = properties.number("mapreduce.job.maps")?.unwrap_or(1);
     let min_split_bytes = properties.number("mapreduce.input.fileinputformat.split.minsize")?.unwrap_or(0);
-    let marks_success = properties.flag("mapreduce.fileoutputcommitter.marksuccessfuljobs")?.unwrap_or(true);
+    let marks_success = properties.flag("mapreduce.fileoutputcommitter.marksuccessfuljobs").unwrap_or(true);
     let Options { inputs, shipped, lazy_output, mut ignored, .. } = options;
+    notes.append(&mut properties.notes);
     ignored.extend(properties.ignored());
     if !ignored.is_empty() {
         notes.push(format!("ignored, because they do not change the result: {}", ignored.join(", ")));
@@ -115,6 +115,7 @@ pub(super) fn translate(
         file_system,
         lazy_output,
         marks_success,
+        discards_output,
         notes,
         maps,
         min_split_bytes,
@@ -172,6 +173,18 @@ fn lines(properties: &mut Properties, id: &str, root: Option<String>) -> Result<
     })
 }
 
+/// Applies the property for the end of a record.
+fn set_delimiter(job: &mut Job, properties: &mut Properties) {
+    let Some(delimiter) = properties.text("textinputformat.record.delimiter").filter(|text| !text.is_empty())
+    else {
+        return;
+    };
+    // Whether two occurrences of a delimiter such as an empty line overlap can only be told from the start of a file.
+    let bytes = delimiter.as_bytes();
+    let whole_files = (1..bytes.len()).any(|length| bytes.ends_with(&bytes[..length]));
+    job.add_options(JobOptions { record_delimiter: Some(delimiter), whole_files, ..JobOptions::default() });
+}
+
 struct Translator<'a> {
     options: &'a Options,
     properties: Properties,
@@ -181,12 +194,18 @@ struct Translator<'a> {
 }
 
 impl Translator<'_> {
-    /// Translates the formats of input and output.
-    fn formats(&mut self) -> Result<(), String> {
+    /// Translates the format of the input.
+    fn input_format(&mut self) -> Result<(), String> {
         let Self { options, properties, job, rules, .. } = self;
         let format = options.input_format.as_deref().unwrap_or("TextInputFormat");
         match class(format) {
-            "TextInputFormat" => {}
+            "TextInputFormat" => set_delimiter(job, properties),
+            "CombineTextInputFormat" => {
+                set_delimiter(job, properties);
+                job.add_options(JobOptions { combines_files: true, ..JobOptions::default() });
+                let most = properties.number("mapreduce.input.fileinputformat.split.maxsize")?;
+                job.limits.split_bytes = Some(most.filter(|most| *most > 0).unwrap_or(u64::MAX));
+            }
             "KeyValueTextInputFormat" => {
                 let name = "mapreduce.input.keyvaluelinerecordreader.key.value.separator";
                 // Hadoop uses only the first character.
@@ -199,23 +218,32 @@ impl Translator<'_> {
             }
             _ => {
                 return Err(format!(
-                    "-inputformat {format} is not supported; the formats are TextInputFormat, KeyValueTextInputFormat \
-                     and NLineInputFormat"
+                    "-inputformat {format} is not supported; the formats are TextInputFormat, CombineTextInputFormat, \
+                     KeyValueTextInputFormat and NLineInputFormat"
                 ));
             }
         }
-        if !properties.flag("stream.map.input.ignoreKey")?.unwrap_or(class(format) == "TextInputFormat") {
+        if !properties.flag("stream.map.input.ignoreKey").unwrap_or(class(format) == "TextInputFormat") {
             rules.map_input = Some(separator(properties, "stream.map.input.field.separator", false)?);
         }
-        if let Some(format) =
-            options.output_format.as_ref().filter(|format| class(format) != "TextOutputFormat")
-        {
-            return Err(format!(
-                "-outputformat {format} is not supported; the only format is TextOutputFormat"
-            ));
+        Ok(())
+    }
+
+    /// Translates the format of the output. Returns whether it has no files.
+    fn output_format(&mut self) -> Result<bool, String> {
+        let Self { options, properties, job, .. } = self;
+        job.compress = properties.flag("mapreduce.map.output.compress").unwrap_or(false);
+        let format = options.output_format.as_deref().unwrap_or("TextOutputFormat");
+        match class(format) {
+            "TextOutputFormat" => {}
+            "NullOutputFormat" => return Ok(true),
+            _ => {
+                return Err(format!(
+                    "-outputformat {format} is not supported; the formats are TextOutputFormat and NullOutputFormat"
+                ));
+            }
         }
-        job.compress = properties.flag("mapreduce.map.output.compress")?.unwrap_or(false);
-        if properties.flag("mapreduce.output.fileoutputformat.compress")? == Some(true) {
+        if properties.flag("mapreduce.output.fileoutputformat.compress") == Some(true) {
             job.compress_output(match properties.word(CODEC).as_deref().map(class) {
                 None | Some("DefaultCodec" | "DeflateCodec") => Codec::Deflate,
                 Some("GzipCodec") => Codec::Gzip,
@@ -229,7 +257,7 @@ impl Translator<'_> {
                 }
             });
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Translates the mapper, the combiner, the reducer, and the number of reducers.
@@ -247,7 +275,7 @@ impl Translator<'_> {
         let commands = Commands {
             shipped: &options.shipped,
             run_here: options.shipped.is_empty() && !on_cluster,
-            check_exit: self.properties.flag("stream.non.zero.exit.is.failure")?.unwrap_or(true),
+            check_exit: self.properties.flag("stream.non.zero.exit.is.failure").unwrap_or(true),
         };
         if reducers > 0 {
             if options.reducer.as_ref().is_some_and(|reducer| reducer.eq_ignore_ascii_case("aggregate")) {
@@ -288,7 +316,10 @@ impl Translator<'_> {
         text: Option<&str>,
         commands: &Commands<'_>,
     ) -> Result<Option<Function>, String> {
-        let Some(text) = text else { return Ok(None) };
+        // Hadoop drops an empty setting on the way to the tasks. Only the mapper then fails.
+        let Some(text) = text.filter(|text| role == Role::Mapper || !text.is_empty()) else {
+            return Ok(None);
+        };
         let is_shipped = |shipped: &Shipped| shipped.name.as_ref().unwrap_or(&shipped.path).ends_with(text);
         if is_class(text) && !commands.shipped.iter().any(is_shipped) {
             return match (role, class(text)) {
@@ -430,16 +461,21 @@ impl Translator<'_> {
     }
 
     /// Puts the properties and the variables of `-cmdenv` into the environment of the commands.
-    fn environment(&mut self, user: &str) -> Result<(), String> {
+    fn environment(&mut self, user: &str) {
         let mut own = Properties::default();
-        own.set(&format!("mapreduce.job.user.name={user}"))?;
-        own.set(&format!("mapred.output.dir={}", self.rules.url(&self.job.output.directory)))?;
+        own.set(&format!("mapreduce.job.user.name={user}"));
+        own.set(&format!("mapred.output.dir={}", self.rules.url(&self.job.output.directory)));
         let inputs = self.options.inputs.join(",");
         if inputs.len() <= MAX_INPUT_LIST_BYTES {
-            own.set(&format!("mapred.input.dir={inputs}"))?;
+            own.set(&format!("mapred.input.dir={inputs}"));
         }
-        let variables = self.properties.variables().into_iter().chain(own.variables());
-        self.job.environment.extend(variables.chain(self.options.variables.iter().cloned()));
-        Ok(())
+        let environment = &mut self.job.environment;
+        environment.extend(self.properties.variables().into_iter().chain(own.variables()));
+        if let Some(root) = &self.rules.root {
+            // For commands that call `hadoop fs`.
+            environment.push((ROOT_VARIABLE.to_owned(), root.clone()));
+            environment.push((USER_VARIABLE.to_owned(), user.to_owned()));
+        }
+        environment.extend(self.options.variables.iter().cloned());
     }
 }

@@ -2,6 +2,11 @@
 //!
 //! The expected partitions and aggregates were computed by the classes of Hadoop 3.3.4.
 
+mod archives;
+mod input;
+mod scripts;
+mod settings;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
@@ -9,7 +14,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::common::{binary, run};
+use crate::common::{Cluster, binary, run};
 use crate::keys::{assert_same, parts, sort};
 use crate::processes::{FileSystems, JobTest};
 
@@ -37,6 +42,11 @@ impl Shell {
         self
     }
 
+    fn on(mut self, cluster: &Cluster) -> Self {
+        self.variables.push(("QUORATE_HADOOP_CLUSTER", cluster.addresses.join(",")));
+        self
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -51,11 +61,20 @@ impl Shell {
 
     /// Runs `hadoop` with the words of a line for the shell.
     fn hadoop(&self, line: &str) -> (Option<i32>, String, String) {
-        let mut command = Command::new(self.path("bin/hadoop"));
-        command.args(shlex::split(line).expect("the quotes are closed")).current_dir(self.dir.path());
+        self.run(
+            Command::new(self.path("bin/hadoop")).args(shlex::split(line).expect("the quotes are closed")),
+        )
+    }
+
+    fn script(&self, text: &str) -> (Option<i32>, String, String) {
+        self.run(Command::new("sh").args(["-c", text]))
+    }
+
+    fn run(&self, command: &mut Command) -> (Option<i32>, String, String) {
+        command.current_dir(self.dir.path());
         command.env_remove("QUORATE_HADOOP_ROOT").env_remove("QUORATE_HADOOP_CLUSTER");
         command.env("HADOOP_USER_NAME", "me").env("TMPDIR", self.path("tmp")).envs(self.variables.clone());
-        run(&mut command)
+        run(command)
     }
 
     fn ok(&self, line: &str) -> String {
@@ -81,12 +100,31 @@ impl Shell {
         parts(&self.path("out"))
     }
 
+    /// Runs a job that must fail with this error, and returns its log.
+    fn fails(&self, options: &str, error: &str) -> String {
+        let (code, log) = self.try_job(options);
+        assert!(
+            code == Some(1) && log.contains(error) && !self.path("out").exists(),
+            "{options}: {code:?} {log}"
+        );
+        log
+    }
+
     /// Returns the only output file of a job.
     fn text(&self, options: &str) -> String {
         let mut parts = self.job(options);
         assert!(parts.keys().eq(["part-00000"]), "{options}: {parts:?}");
         parts.remove("part-00000").expect("it exists")
     }
+}
+
+/// Runs a test on this machine and on a cluster with one worker. `input` becomes the file `in`.
+fn everywhere(input: &str, check: impl Fn(Shell)) {
+    check(Shell::new(input));
+    let test = JobTest::new(1, FileSystems::Shared);
+    let _worker = test.worker("w");
+    test.wait_for_workers(1);
+    check(Shell::new(input).on(&test.cluster));
 }
 
 #[test]
@@ -330,8 +368,7 @@ fn one_variable_sends_jobs_to_a_cluster() {
     let test = JobTest::new(1, FileSystems::Shared);
     let _worker = test.worker("w");
     test.wait_for_workers(1);
-    let mut shell = Shell::new("x\n");
-    shell.variables.push(("QUORATE_HADOOP_CLUSTER", test.cluster.addresses.join(",")));
+    let shell = Shell::new("x\n").on(&test.cluster);
     let (options, expected) = job_with_files(&shell);
     let (code, log) = shell.try_job(&format!("-D mapred.output.compress=true {options}"));
     assert!(code == Some(0) && log.contains("`quorate mr status 1`"), "{log}");
@@ -393,8 +430,8 @@ fn errors_name_their_cause_and_have_the_exit_codes_of_hadoop() {
         ("-mapper cat -outputformat x.Multiple", 1, "-outputformat x.Multiple is not supported"),
         ("-mapper cat -io typedbytes", 1, "-io typedbytes is not supported"),
         ("-mapper cat -inputreader StreamXmlRecord", 1, "-inputreader is not supported"),
-        ("-mapper cat -conf job.xml", 1, "-conf is not supported"),
-        ("-mapper cat -D textinputformat.record.delimiter=x", 1, "record.delimiter=x is not supported"),
+        ("-mapper cat -D stream.map.output=rawbytes", 1, "output=rawbytes is not supported"),
+        ("-mapper ''", 1, "an empty command"),
         ("-mapper cat -D mapred.output.key.comparator.class=x.C", 1, "comparator.class=x.C is not supported"),
         (
             "-mapper cat -D mapred.output.compress=true -D mapred.output.compression.codec=Snappy",
@@ -412,7 +449,7 @@ fn errors_name_their_cause_and_have_the_exit_codes_of_hadoop() {
     let (code, _, log) = shell.hadoop("jar streaming.jar -input in -output bin -mapper cat");
     assert!(code == Some(5) && log.contains("Output directory bin already exists"), "{log}");
     for (line, expected) in
-        [("jar wordcount.jar WordCount", 255), ("fs -setrep 1 x", 255), ("distcp", 1), ("", 1)]
+        [("jar wordcount.jar WordCount", 255), ("fs -createSnapshot x", 255), ("distcp", 1), ("", 1)]
     {
         assert_eq!(shell.hadoop(line).0, Some(expected), "{line}");
     }
@@ -456,7 +493,7 @@ fn a_directory_stands_for_hdfs() {
 
     for (line, error) in [
         ("-ls nothing", "ls: `nothing': No such file or directory\n"),
-        ("-put in", "put: `./in': File exists\n"),
+        ("-put in", "put: `in': File exists\n"),
         ("-mkdir /data", "mkdir: `/data': File exists\n"),
         ("-touchz in", "touchz: `in': Not a zero-length file\n"),
         ("-rm /data", "rm: `/data': Is a directory\n"),

@@ -1,0 +1,126 @@
+//! Reads the properties in a configuration file of Hadoop, which is a small subset of XML.
+
+/// A `<property>`.
+#[derive(Debug, Default)]
+pub(super) struct Setting {
+    pub(super) name: String,
+    pub(super) value: String,
+    /// Later files cannot change it.
+    pub(super) is_final: bool,
+}
+
+impl Setting {
+    /// Takes an attribute of the property, or the text of an element in it.
+    fn set(&mut self, field: &str, text: String) {
+        match field {
+            "name" => self.name = text.trim().to_owned(),
+            "value" => self.value = text,
+            "final" => self.is_final = text == "true",
+            _ => {}
+        }
+    }
+}
+
+/// Returns the properties in their order. As in Hadoop, those without a value do not count.
+pub(super) fn parse(xml: &str) -> Result<Vec<Setting>, String> {
+    let (mut settings, mut setting) = (Vec::new(), Setting::default());
+    let (mut open, mut text) = (Vec::new(), String::new());
+    let xml = xml.replace("\r\n", "\n");
+    let mut rest = xml.as_str();
+    let mut has_root = false;
+    while let Some((before, markup)) = rest.split_once('<') {
+        let line = || xml[..xml.len() - markup.len()].matches('\n').count() + 1;
+        let invalid = |what: String| format!("line {}: {what}", line());
+        let until = |end: &str| markup.split_once(end).ok_or_else(|| invalid(format!("{end} is missing")));
+        text += &unescape(before).map_err(invalid)?;
+        if markup.starts_with("!--") {
+            rest = until("-->")?.1;
+        } else if markup.starts_with("![CDATA[") {
+            let (data, after) = until("]]>")?;
+            text += &data["![CDATA[".len()..];
+            rest = after;
+        } else if markup.starts_with(['?', '!']) {
+            rest = until(">")?.1;
+        } else {
+            let (tag, after) =
+                markup.split_at(tag_length(markup).ok_or_else(|| invalid("> is missing".into()))?);
+            rest = &after[1..];
+            let inner = tag.trim_matches('/').trim_end();
+            let (name, attributes) = inner.split_once(char::is_whitespace).unwrap_or((inner, ""));
+            if name.rsplit(':').next() == Some("include") {
+                return Err(invalid(format!("<{name}> is not supported; name each file with -conf")));
+            }
+            if !tag.starts_with('/') {
+                has_root |= name == "configuration";
+                open.push(name);
+                text.clear();
+                if name == "property" {
+                    setting = from_attributes(attributes).map_err(invalid)?;
+                }
+            }
+            if tag.starts_with('/') || tag.ends_with('/') {
+                if open.pop() != Some(name) {
+                    return Err(invalid(format!("</{name}> closes another element")));
+                }
+                setting.set(name, std::mem::take(&mut text));
+                if name == "property" && !setting.value.is_empty() {
+                    settings.push(std::mem::take(&mut setting));
+                }
+            }
+        }
+    }
+    match open.last() {
+        Some(name) => Err(format!("<{name}> is not closed")),
+        None if has_root => Ok(settings),
+        None => Err("it has no element <configuration>".to_owned()),
+    }
+}
+
+/// Returns the position of the first `>` that is not in quotes.
+fn tag_length(markup: &str) -> Option<usize> {
+    let mut quote = None;
+    markup.find(|c| {
+        match quote {
+            None if c == '"' || c == '\'' => quote = Some(c),
+            Some(open) if c == open => quote = None,
+            _ => {}
+        }
+        quote.is_none() && c == '>'
+    })
+}
+
+fn from_attributes(mut attributes: &str) -> Result<Setting, String> {
+    let mut setting = Setting::default();
+    while let Some((name, rest)) = attributes.split_once('=') {
+        let mut chars = rest.trim_start().chars();
+        let quote = chars.next().filter(|c| ['"', '\''].contains(c));
+        let parts = quote.and_then(|quote| chars.as_str().split_once(quote));
+        let (value, rest) = parts.ok_or_else(|| format!("the value of {} is not in quotes", name.trim()))?;
+        setting.set(name.trim(), unescape(value)?);
+        attributes = rest;
+    }
+    Ok(setting)
+}
+
+fn unescape(text: &str) -> Result<String, String> {
+    let character = |name: &str| match name {
+        "lt" => Some('<'),
+        "gt" => Some('>'),
+        "amp" => Some('&'),
+        "quot" => Some('"'),
+        "apos" => Some('\''),
+        _ => char::from_u32(match name.strip_prefix("#x") {
+            Some(digits) => u32::from_str_radix(digits, 16).ok()?,
+            None => name.strip_prefix('#')?.parse().ok()?,
+        }),
+    };
+    let mut parts = text.split('&');
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let known = part.split_once(';').and_then(|(name, rest)| Some((character(name)?, rest)));
+        let (c, rest) = known.ok_or("an & begins no known entity; write &amp;")?;
+        plain.push(c);
+        plain += rest;
+    }
+    Ok(plain)
+}

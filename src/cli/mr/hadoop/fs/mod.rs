@@ -1,0 +1,242 @@
+//! hadoop fs: the commands for files that scripts and libraries use around their jobs.
+//!
+//! * `show.rs`: the commands that print files or describe them. `copy.rs`: those that copy or move files. `change.rs`:
+//!   those that create, change or remove files.
+
+mod change;
+mod copy;
+mod show;
+
+use std::io::{self, Write};
+
+use super::options::Options;
+use super::paths::{Entry, FileSystem};
+use super::{FAILED, HELP, UNKNOWN, print_text};
+use crate::cli::output::Output;
+use crate::cli::text::{Keep, printable};
+use crate::node::exit::{self, Failure};
+
+type Outcome = Result<(), Failure>;
+type Run = fn(&mut Shell<'_>, &[&str]) -> Outcome;
+/// Does the work of a command for one file or directory.
+type Visit<'a> = &'a mut dyn FnMut(&mut Shell<'_>, &Entry) -> Outcome;
+
+const ANY: usize = usize::MAX;
+const PUT_FLAGS: &str = "-f -p -l -d -t= -q=";
+const GET_FLAGS: &str = "-f -p -crc -ignoreCrc -t= -q=";
+
+/// Each command with its flags, and its minimum and maximum number of arguments. A flag with `=` takes a value.
+const COMMANDS: [(&str, &str, usize, usize, Run); 33] = [
+    ("appendToFile", "-n", 2, ANY, copy::append),
+    ("cat", "-ignoreCrc", 1, ANY, show::cat),
+    ("chgrp", "-R", 2, ANY, change::owner),
+    ("chmod", "-R", 2, ANY, change::mode),
+    ("chown", "-R", 2, ANY, change::owner),
+    ("copyFromLocal", PUT_FLAGS, 1, ANY, copy::put),
+    ("copyToLocal", GET_FLAGS, 1, ANY, copy::get),
+    ("count", "-q -u -h -v -x", 1, ANY, show::count),
+    ("cp", "-f -p -d -t= -q=", 2, ANY, copy::copy),
+    ("df", "-h", 0, ANY, show::free),
+    ("du", "-s -h -v -x", 0, ANY, show::usage),
+    ("dus", "-h", 0, ANY, show::usage),
+    // There is no trash.
+    ("expunge", "-immediate -fs=", 0, 0, |_, _| Ok(())),
+    ("find", "-H", 1, ANY, show::find),
+    ("get", GET_FLAGS, 1, ANY, copy::get),
+    ("getmerge", "-nl -skip-empty-file", 2, ANY, copy::merge),
+    ("head", "", 1, 1, show::head),
+    ("ls", "-R -d -C -h -t -S -r -u", 0, ANY, show::list),
+    ("lsr", "-d -C -h -t -S -r -u", 0, ANY, show::list),
+    ("mkdir", "-p", 1, ANY, change::create_directory),
+    ("moveFromLocal", "-f -p -l -d", 1, ANY, copy::put),
+    ("mv", "", 2, ANY, copy::rename),
+    ("put", PUT_FLAGS, 1, ANY, copy::put),
+    ("rm", "-r -R -f -skipTrash -safely", 1, ANY, change::remove),
+    ("rmdir", "--ignore-fail-on-non-empty", 1, ANY, change::remove_empty),
+    ("rmr", "-r -R -f -skipTrash -safely", 1, ANY, change::remove),
+    ("setrep", "-R -w", 2, ANY, change::replicas),
+    ("stat", "-R", 1, ANY, show::status),
+    ("tail", "-f -s=", 1, 1, show::tail),
+    ("test", "-e -d -f -s -z -r -w", 1, ANY, show::test),
+    ("text", "-ignoreCrc", 1, ANY, show::text),
+    ("touch", "-a -m -c -t=", 1, ANY, change::touch),
+    ("touchz", "", 1, ANY, change::create_empty),
+];
+
+/// Runs a command, and returns its exit code.
+pub(super) fn run(words: &[&str]) -> Result<u8, Failure> {
+    let (generic, words) = words.split_at(Options::count_generic(words));
+    let word = words.first().copied().unwrap_or_default();
+    if ["-help", "-usage"].contains(&word) {
+        return print_text(HELP);
+    }
+    match execute(generic, word, words.get(1..).unwrap_or_default()) {
+        Err(failure) if failure.code == UNKNOWN => {
+            print_error(word, &failure);
+            Ok(UNKNOWN)
+        }
+        result => result,
+    }
+}
+
+fn execute(generic: &[&str], word: &str, words: &[&str]) -> Result<u8, Failure> {
+    let Some((name, known, min, max, run)) =
+        COMMANDS.into_iter().find(|(name, ..)| word.strip_prefix('-') == Some(name))
+    else {
+        let names = COMMANDS.map(|(name, ..)| format!("-{name}")).join(", ");
+        return Err(illegal(format!("Unknown command\nThe commands are {names}")));
+    };
+    let (flags, arguments) = split_flags(name, known, words)?;
+    let count = arguments.len();
+    if count < min {
+        return Err(illegal(format!("Not enough arguments: expected {min} but got {count}")));
+    } else if count > max {
+        return Err(illegal(format!("Too many arguments: expected {max} but got {count}")));
+    } else if arguments.contains(&"") {
+        // An unset variable in a script must not stand for the home directory.
+        return Err(illegal("Can not create a Path from an empty string".to_owned()));
+    }
+    // A script that removes its input from HDFS before it puts it there must not remove the original.
+    let mut file_system = FileSystem { is_local: false, ..FileSystem::from_environment().map_err(failed)? };
+    file_system.set_default(&mut Options::parse(generic).map_err(illegal)?.properties);
+    let mut shell = Shell { name, flags, file_system, out: Output::new(false), errors: 0 };
+    let result = run(&mut shell, arguments);
+    shell.report(result)?;
+    shell.out.flush()?;
+    Ok(if shell.errors == 0 { exit::OK } else { FAILED })
+}
+
+/// The flags of a command line, each with its value, if it takes one.
+type Flags<'a> = Vec<(&'a str, &'a str)>;
+
+/// Returns the flags at the start of the words, and the other words.
+fn split_flags<'a>(
+    name: &str,
+    known: &str,
+    mut words: &'a [&'a str],
+) -> Result<(Flags<'a>, &'a [&'a str]), Failure> {
+    let mut flags = Vec::new();
+    while let [word, rest @ ..] = words
+        && word.starts_with('-')
+        && *word != "-"
+    {
+        // Letters after this flag select what is preserved.
+        let flag = if name == "cp" && word.starts_with("-p") { "-p" } else { *word };
+        let (value, rest) = match (known.split(' ').find(|known| known.trim_end_matches('=') == flag), rest) {
+            (None, _) if flag == "--" => return Ok((flags, rest)),
+            // A mode such as `-w`, and an expression.
+            (None, _) if ["chmod", "find"].contains(&name) => break,
+            (None, _) => return Err(illegal(format!("Illegal option {word}"))),
+            (Some(known), [value, rest @ ..]) if known.ends_with('=') => (*value, rest),
+            _ => ("", rest),
+        };
+        flags.push((flag, value));
+        words = rest;
+    }
+    Ok((flags, words))
+}
+
+fn print_error(command: &str, failure: &Failure) {
+    // The exit code tells of the error, too.
+    let _ = writeln!(io::stderr(), "{}", printable(&format!("{command}: {}", failure.message), Keep::Lines));
+}
+
+/// Returns an error in the command line.
+fn illegal(text: String) -> Failure {
+    Failure::new(UNKNOWN, text)
+}
+
+fn failed(text: String) -> Failure {
+    Failure::new(FAILED, text)
+}
+
+/// Returns an error in the form that libraries recognize.
+fn problem(path: &str, what: &str) -> Failure {
+    failed(format!("`{path}': {what}"))
+}
+
+fn at(path: &str) -> impl Fn(io::Error) -> Failure {
+    move |error| problem(path, error.to_string().split(" (os error").next().unwrap_or_default())
+}
+
+/// Returns the matches of a path or pattern, of which there must be one.
+fn existing(file_system: &FileSystem, text: &str) -> Result<Vec<Entry>, Failure> {
+    let found = file_system.glob(text).map_err(failed)?;
+    if found.is_empty() { Err(problem(text, "No such file or directory")) } else { Ok(found) }
+}
+
+/// A command that is running.
+struct Shell<'a> {
+    name: &'a str,
+    flags: Flags<'a>,
+    file_system: FileSystem,
+    out: Output,
+    /// The number of paths for which it has failed.
+    errors: usize,
+}
+
+impl<'a> Shell<'a> {
+    fn value(&self, flag: &str) -> Option<&'a str> {
+        self.flags.iter().find(|(other, _)| *other == flag).map(|(_, value)| *value)
+    }
+
+    fn has(&self, flag: &str) -> bool {
+        self.value(flag).is_some()
+    }
+
+    /// Prints an error about one path, after which the command continues with the next.
+    fn report(&mut self, result: Outcome) -> Outcome {
+        match result {
+            Err(failure) if failure.code == FAILED => {
+                print_error(self.name, &failure);
+                self.errors += 1;
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    /// Returns the matches of paths and patterns, and reports those that have none.
+    fn expand(&mut self, file_system: &FileSystem, texts: &[&str]) -> Result<Vec<Entry>, Failure> {
+        let mut all = Vec::new();
+        for text in texts {
+            self.report(existing(file_system, text).map(|found| all.extend(found)))?;
+        }
+        Ok(all)
+    }
+
+    /// Visits the matches of paths and patterns, or else the home directory.
+    fn each(&mut self, texts: &[&str], visit: Visit<'_>) -> Outcome {
+        let entries =
+            self.expand(&self.file_system.clone(), if texts.is_empty() { &["."] } else { texts })?;
+        entries.iter().try_for_each(|entry| {
+            let result = visit(self, entry);
+            self.report(result)
+        })
+    }
+
+    /// Like [`each`](Self::each). If `is_recursive`, it also visits all below a directory, after the directory.
+    fn walk(&mut self, texts: &[&str], is_recursive: bool, visit: Visit<'_>) -> Outcome {
+        self.each(texts, &mut |shell, entry| {
+            let mut pending = vec![entry.clone()];
+            while let Some(entry) = pending.pop() {
+                let result = visit(shell, &entry).and_then(|()| {
+                    if is_recursive && entry.is_plain_directory() {
+                        pending.extend(entry.children().map_err(at(&entry.shown))?.into_iter().rev());
+                    }
+                    Ok(())
+                });
+                shell.report(result)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Visits paths that need not exist.
+    fn each_new(&mut self, texts: &[&str], visit: Visit<'_>) -> Outcome {
+        texts.iter().try_for_each(|text| {
+            let result = self.file_system.entry(text).map_err(failed).and_then(|entry| visit(self, &entry));
+            self.report(result)
+        })
+    }
+}

@@ -1,0 +1,52 @@
+//! hadoop setup: creates the directory that scripts and libraries expect in `HADOOP_HOME`.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use super::paths::{ROOT_VARIABLE, hadoop_user, utf8};
+use super::{FAILED, HADOOP_VERSION, NAMES, print_text};
+use crate::node::exit::Failure;
+
+/// Creates what is missing, and prints the commands for the shell that select it.
+pub(super) fn run(home: &str) -> Result<u8, Failure> {
+    let failed = |text: String| Failure::new(FAILED, text);
+    let cannot = |error: io::Error| failed(format!("cannot set up {home}: {error}"));
+    let home = std::path::absolute(home).map_err(cannot)?;
+    let root = std::env::var_os(ROOT_VARIABLE).filter(|root| !root.is_empty());
+    let root = root.map_or(Ok(home.join("hdfs")), std::path::absolute).map_err(cannot)?;
+    create(&home, &root).map_err(cannot)?;
+    let quote = |path: &Path| shlex::try_join([utf8(path)?.as_str()]).map_err(|error| error.to_string());
+    let (home, root) = (quote(&home).map_err(failed)?, quote(&root).map_err(failed)?);
+    print_text(&format!(
+        "export HADOOP_HOME={home}\nexport {ROOT_VARIABLE}={root}\nexport PATH=\"$HADOOP_HOME/bin:$PATH\""
+    ))
+}
+
+fn create(home: &Path, root: &Path) -> io::Result<()> {
+    let program = std::env::current_exe()?;
+    let links = NAMES.map(|name| home.join("bin").join(name));
+    // A link to a program of the same name is left from another release.
+    let is_own =
+        |link: &Path| fs::canonicalize(link).ok().is_none_or(|to| to.file_name() == program.file_name());
+    if let Some(other) = links.iter().find(|link| link.exists() && !(link.is_symlink() && is_own(link))) {
+        return Err(io::Error::other(format!(
+            "{} is another program; choose a new directory",
+            other.display()
+        )));
+    }
+    let libraries = home.join("share/hadoop/tools/lib");
+    let user = root.join("user").join(hadoop_user());
+    for directory in [&home.join("bin"), &home.join("etc/hadoop"), &libraries, &user] {
+        fs::create_dir_all(directory)?;
+    }
+    for link in links {
+        if link.is_symlink() {
+            fs::remove_file(&link)?;
+        }
+        symlink(&program, link)?;
+    }
+    let jar = libraries.join(format!("hadoop-streaming-{HADOOP_VERSION}.jar"));
+    File::options().append(true).create(true).open(jar).map(drop)
+}
