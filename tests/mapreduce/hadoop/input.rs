@@ -104,6 +104,29 @@ fn mr_run_skips_such_input_unless_it_is_strict() {
     assert_eq!(mr_run(&shell, "-i d --strict-input --exclude *.lz4").0, Some(0));
 }
 
+#[cfg(feature = "object-store")]
+#[test]
+fn objects_are_told_from_frames_with_the_same_suffix() {
+    use futures_util::FutureExt as _;
+    use object_store::ObjectStoreExt as _;
+    use quorate::mapreduce::input::{find, objects};
+    let store = object_store::memory::InMemory::new();
+    for (key, hex) in
+        [("a.lz4", "04224d186440a7"), ("b.lz4", LZ4), ("c.snappy", "ff060000"), ("d.snappy", SNAPPY)]
+    {
+        store.put(&key.into(), bytes(hex).into()).now_or_never().expect("in memory").expect("written");
+    }
+    objects::register("memory://codecs", std::sync::Arc::new(store)).expect("a URL");
+    let mut lines = 0;
+    let count = |_: &[u8]| {
+        lines += 1;
+        Ok(())
+    };
+    let skipped = quorate::mapreduce::cat::cat(&["memory://codecs".into()], None, |text| text, count);
+    assert_eq!((skipped.map(|skipped| skipped.count), lines), (Ok(2), 6));
+    assert!(find(&["memory://codecs/a.lz4".into()], &[]).is_err_and(|error| error.contains("unsupported")));
+}
+
 #[test]
 fn a_wildcard_matches_a_hidden_directory_in_the_middle_of_a_path() {
     let shell = Shell::new("");

@@ -115,7 +115,7 @@ fn files_are_copied_moved_and_removed() {
     let (code, output, error) = shell.script(
         "set -e; fs() { bin/hadoop fs \"$@\"; }
         fs -cp d e; fs -mv e/d f; fs -rmdir e; fs -mv 'f/[az]' f/s; fs -rmdir --ignore-fail-on-non-empty f
-        fs -appendToFile in in f/new; printf end | fs -appendToFile - f/new
+        cat in | fs -put /dev/stdin f/new; fs -appendToFile in f/new; printf end | fs -appendToFile - f/new
         mkdir own; echo moved > own/m; fs -moveFromLocal own f; test ! -e own
         touch -d @1000 in; fs -put -p in kept; fs -cp -ptp kept copy; fs -stat %Y copy
         fs -touch -c f/none; fs -touch f/t; fs -find f

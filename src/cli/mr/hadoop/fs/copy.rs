@@ -113,7 +113,8 @@ fn check_new(shell: &Shell<'_>, target: &Entry) -> Outcome {
 
 /// Refuses a target that is the source, or is in it, also through links.
 fn check_outside(source: &Entry, target: &Entry) -> Outcome {
-    let from = fs::canonicalize(&source.path).map_err(at(&source.shown))?;
+    // A pipe has no such path.
+    let Ok(from) = fs::canonicalize(&source.path) else { return Ok(()) };
     let what = match target
         .path
         .ancestors()
