@@ -223,7 +223,7 @@ fn restore_etcd_snapshot(
         let keys = import::prepare(client, port).await?;
         import::from_file(client, &keys, snapshot, &report).await
     })?;
-    Ok(Summary { keys: imported.keys, users: 0, warnings: imported.warnings })
+    Ok(Summary { keys: imported.keys, users: imported.users, warnings: imported.warnings })
 }
 
 fn restore_backup(file: &Path, cluster: &ClusterArgs) -> Result<Summary, Failure> {

@@ -24,8 +24,6 @@ use crate::node::security;
 pub(super) const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
 /// The path of the certificates. `--certificates` overrides it.
 pub(super) const CERTIFICATES_VARIABLE: &str = "QUORATE_CERTIFICATES";
-/// The token of a user. There is no flag for it, because other users of the machine can read command lines.
-const TOKEN_VARIABLE: &str = "QUORATE_TOKEN";
 
 /// The time limit for closing a session.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -72,7 +70,7 @@ pub(super) struct ClusterArgs {
 
 /// Returns the token of the user from the environment, or an empty one.
 pub(super) fn token() -> Token {
-    std::env::var_os(TOKEN_VARIABLE).map(|token| Token::from(&*token.to_string_lossy())).unwrap_or_default()
+    security::token_of_environment()
 }
 
 /// Parses a node ID such as `2` or `n2`.

@@ -22,7 +22,7 @@ use crate::node::maintenance::import::{self, Imported, Snapshot, Stage};
 /// The password of `--etcd-user`. There is no flag for it, because other users of the machine can read command lines.
 const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";
 
-/// Move the keys and leases of etcd into an empty cluster.
+/// Move the keys, leases and users of etcd into an empty cluster.
 ///
 /// Keys keep their versions and revisions, and leases their IDs. From a running etcd, the command copies all keys and
 /// follows their changes. When you have stopped the programs that write to etcd, it compares all keys and finishes.
@@ -53,7 +53,7 @@ pub(super) struct Args {
     /// Key of that certificate
     #[arg(long, value_name = "FILE", requires = "etcd_cert")]
     etcd_key: Option<PathBuf>,
-    /// User of etcd, whose password is in ETCDCTL_PASSWORD
+    /// User of etcd, whose password is in ETCDCTL_PASSWORD; only root can import the users
     #[arg(long, value_name = "NAME")]
     etcd_user: Option<String>,
     /// Remove what an unfinished import or restore has written, and serve clients; also opens a cluster that has
@@ -75,7 +75,7 @@ pub(super) fn parse_port(name: &str) -> Result<String, String> {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let Some(source) = &self.from_etcd else { return self.cancel() };
-        let Imported { keys, leases, source_revision, revision, warnings } = match source.to_str() {
+        let Imported { keys, leases, users, source_revision, revision, warnings } = match source.to_str() {
             Some(url) if url.contains("://") => self.import_running(url)?,
             _ => self.import_file(source)?,
         };
@@ -83,14 +83,17 @@ impl Args {
             // The work is done, so a failure to print the warning does not matter.
             let _ = writeln!(io::stderr(), "quorate: warning: {warning}");
         }
+        let with_users =
+            if users > 0 { format!(", with {},", counted(users, "user")) } else { String::new() };
         let text = format!(
-            "imported {} and {} as of revision {source_revision}; the cluster continues at revision {revision}",
+            "imported {} and {}{with_users} as of revision {source_revision}; the cluster continues at \
+             revision {revision}",
             counted(keys, "key"),
             counted(leases, "lease")
         );
         let value = json!({
             "keys": keys, "leases": leases, "source_revision": source_revision, "revision": revision,
-            "warnings": warnings,
+            "users": users, "warnings": warnings,
         });
         output::print(self.cluster.json, text, &value)
     }

@@ -5,7 +5,8 @@
 //! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim.
 //! * `mr/`: mr and hadoop. `etcd/`: etcd.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
-//!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`: user; `backup.rs`: backup, restore, check;
+//!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`, `password.rs`: user; `role.rs`: role;
+//!   `backup.rs`: backup, restore, check;
 //!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
@@ -46,10 +47,12 @@ mod migrate;
 mod mr;
 mod node;
 mod output;
+mod password;
 mod process_tree;
 mod progress;
 mod range;
 mod relay;
+mod role;
 mod shard;
 mod signals;
 mod sim;
@@ -157,6 +160,7 @@ enum Command {
     Verify(verify::Args),
     Cert(cert::Args),
     User(user::Args),
+    Role(role::Args),
     #[command(flatten)]
     Backup(backup::Command),
     Import(import::Args),
@@ -316,6 +320,7 @@ impl Command {
             Self::Verify(args) => args.run(),
             Self::Cert(args) => args.run(),
             Self::User(args) => args.run(),
+            Self::Role(args) => args.run(),
             Self::Backup(command) => command.run(),
             Self::Import(args) => args.run(),
             Self::Migrate(args) => args.run(),

@@ -1,21 +1,27 @@
-//! user: manages the users of a cluster with certificates, and their permissions.
+//! user: manages the users of a cluster, their permissions, and whether clients must log in.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
 use super::cluster::ClusterArgs;
 use super::output::print;
+use super::password;
+use super::role::shown;
 use super::text::aligned;
-use crate::logic::access::{Access, Token, User};
+use crate::client::Client;
+use crate::logic::access::{Access, AccountChange, ROOT, Roster, Secret, Token, User};
+use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
+use crate::logic::features::REPLICAS;
+use crate::messages::client::Consistency;
 use crate::net::tls::random_secret;
 use crate::node::exit::{self, Failure};
 
 /// Manage users and their permissions.
 ///
-/// Clients pass the token of a user in the environment variable QUORATE_TOKEN. Only clusters with certificates check
-/// it.
+/// Clients pass the token of a user in the environment variable QUORATE_TOKEN, or its name and password in QUORATE_USER
+/// and QUORATE_PASSWORD. Only clusters with certificates, or with logins on, check them.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -26,12 +32,13 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Add a user and print its token, which is shown only once.
+    /// Add a user and print its token, which is shown only once, or add one with a password.
     #[command(after_help = "Examples:
   quorate user add backend --write app/ --read config/   write keys under app/, read keys under config/
   quorate user add reports --read '' --jobs              read all keys, run jobs
   quorate user add alice --admin                         do everything
   quorate user add prometheus                            see the status and the metrics, as all users
+  quorate user add ops@example.org --password            ask for a password; roles give permissions
 
 To change the token of a user, add a second user, switch the clients to it, and remove the first.")]
     Add {
@@ -49,6 +56,46 @@ To change the token of a user, add a second user, switch the clients to it, and 
         /// Allow everything, including changes to the cluster and its users
         #[arg(long)]
         admin: bool,
+        /// Give it no token, but the password on the first line of standard input
+        #[arg(long, conflicts_with_all = ["read", "write", "jobs"])]
+        password: bool,
+        /// Give it neither a token nor a password; it logs in at the etcd port with a certificate
+        #[arg(long, conflicts_with_all = ["read", "write", "jobs", "password"])]
+        no_password: bool,
+    },
+    /// Replace the password or the token of a user with the password on standard input.
+    #[command(after_help = "Examples:
+  quorate user passwd ops@example.org")]
+    Passwd {
+        /// Name of the user
+        name: String,
+    },
+    /// Give a user a role. The role `root` makes it an administrator.
+    #[command(after_help = "Examples:
+  quorate user grant ops@example.org backend")]
+    Grant {
+        /// Name of the user
+        name: String,
+        /// Name of the role
+        role: String,
+    },
+    /// Take a role from a user.
+    #[command(after_help = "Examples:
+  quorate user revoke ops@example.org backend")]
+    Revoke {
+        /// Name of the user
+        name: String,
+        /// Name of the role
+        role: String,
+    },
+    /// Show or set whether every client must be a user, as `etcdctl auth enable` does.
+    #[command(after_help = "Examples:
+  quorate user add root --admin --password   logins need this user
+  quorate user logins on")]
+    Logins {
+        /// The new state
+        #[arg(value_parser = ["on", "off"])]
+        state: Option<String>,
     },
     /// List the users and their permissions.
     #[command(after_help = "Examples:
@@ -67,7 +114,57 @@ impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let json = self.cluster.json;
         match self.action {
-            Action::Add { name, read, write, jobs, admin } => {
+            Action::Add { name, admin, password, no_password, .. } if password || no_password => {
+                let password = password.then(password::read_new).transpose()?;
+                let add = AccountChange::AddUser { user: name.clone(), password };
+                let grant =
+                    admin.then(|| AccountChange::GrantRole { user: name.clone(), role: ROOT.to_owned() });
+                self.cluster.run(async |client| {
+                    for change in [add].into_iter().chain(grant) {
+                        client.change_accounts(change).await?;
+                    }
+                    Ok(())
+                })?;
+                print(json, format_args!("added user {}", shown(&name)), &json!({"user": name}))
+            }
+            Action::Passwd { name } => {
+                let change =
+                    AccountChange::SetPassword { user: name.clone(), password: password::read_new()? };
+                self.cluster.run(async |client| {
+                    // The cluster accepts the change without an effect, as etcd does.
+                    if *client.roster(false).await?.accounts.secret_of(&name) == Secret::NoPassword {
+                        let text =
+                            "the user was added without a password; remove it, and add it with --password";
+                        return Err(Failure::new(exit::REFUSED, text));
+                    }
+                    Ok(client.change_accounts(change).await?)
+                })?;
+                print_changed(json, &name)
+            }
+            Action::Grant { name, role } => {
+                let change = AccountChange::GrantRole { user: name.clone(), role };
+                self.cluster.run(async |client| Ok(client.change_accounts(change).await?))?;
+                print_changed(json, &name)
+            }
+            Action::Revoke { name, role } => {
+                let change = AccountChange::RevokeRole { user: name.clone(), role };
+                self.cluster.run(async |client| Ok(client.change_accounts(change).await?))?;
+                print_changed(json, &name)
+            }
+            Action::Logins { state } => {
+                let wanted = state.map(|state| state == "on");
+                let is_on = self.cluster.run(async |client| {
+                    let before = client.roster(false).await?.accounts.is_enabled;
+                    match wanted {
+                        Some(true) => client.turn_logins_on().await?,
+                        Some(false) => client.change_accounts(AccountChange::Disable).await?,
+                        None => {}
+                    }
+                    Ok(wanted.unwrap_or(before))
+                })?;
+                print(json, if is_on { "logins are on" } else { "logins are off" }, &json!({"logins": is_on}))
+            }
+            Action::Add { name, read, write, jobs, admin, .. } => {
                 let (read, write) = (read.into_iter().collect(), write.into_iter().collect());
                 let access = Access { read, write, jobs, admin, ..Access::default() };
                 let token = Token::new(random_secret());
@@ -79,31 +176,65 @@ impl Args {
             Action::Remove { name } => {
                 self.cluster.run(async |client| {
                     // Removing an unknown user is not an error for the cluster, because requests can be repeated.
-                    if !client.cluster_at(u64::MAX).await?.users.contains_key(&name) {
+                    let Some(user) = client.cluster_at(u64::MAX).await?.users.remove(&name) else {
                         let text = format!("no such user: {name}; `quorate user list` shows all");
                         return Err(Failure::new(exit::REFUSED, text));
+                    };
+                    match user.access.etcd_rules {
+                        true => {
+                            client.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await?
+                        }
+                        false => drop(
+                            client.change_cluster(ClusterChange::RemoveUser { name: name.clone() }).await?,
+                        ),
                     }
-                    Ok(client.change_cluster(ClusterChange::RemoveUser { name: name.clone() }).await?)
+                    Ok(())
                 })?;
                 print(json, format_args!("removed user {name}"), &json!({"removed": name}))
             }
-            Action::List => {
-                let users = self.cluster.run(async |client| Ok(client.cluster().await?.users))?;
-                let mut rows = vec![["USER", "PERMISSIONS"].map(str::to_owned)];
-                rows.extend(users.iter().map(|(name, user)| [name.clone(), permissions_text(&user.access)]));
-                let access: BTreeMap<_, _> = users.iter().map(|(name, user)| (name, &user.access)).collect();
-                print(json, aligned(&rows), &json!(access))
-            }
+            Action::List => list(json, &self.cluster.run(async |client| Ok(visible_users(client).await?))?),
         }
     }
 }
 
-fn permissions_text(access: &Access) -> String {
+fn print_changed(json: bool, name: &str) -> Result<u8, Failure> {
+    print(json, format_args!("changed user {}", shown(name)), &json!({"changed": name}))
+}
+
+/// Any node answers. Only an administrator sees the roles.
+async fn visible_users(client: &Client) -> Result<Roster, ClerkError> {
+    let map = client.cluster().await?;
+    let has_accounts = |user: &User| user.access.etcd_rules || has_ranges(&user.access);
+    if map.level >= REPLICAS && map.users.values().any(has_accounts) {
+        match client.with_consistency(Consistency::Stale).roster(false).await {
+            Err(ClerkError::PermissionDenied(_)) => {}
+            roster => return roster,
+        }
+    }
+    Ok(Roster { users: map.users, ..Roster::default() })
+}
+
+fn has_ranges(access: &Access) -> bool {
+    !access.readable.is_empty() || !access.writable.is_empty()
+}
+
+fn list(json: bool, Roster { users, accounts }: &Roster) -> Result<u8, Failure> {
+    let (mut rows, mut values) = (vec![["USER", "PERMISSIONS"].map(str::to_owned)], BTreeMap::new());
+    for (name, User { access, .. }) in users {
+        let roles = accounts.users.get(name).map(|account| account.roles.clone()).unwrap_or_default();
+        rows.push([shown(name), permissions_text(access, &roles)]);
+        let mut value = json!(access);
+        if !roles.is_empty() {
+            value["roles"] = json!(roles);
+        }
+        values.insert(name, value);
+    }
+    print(json, aligned(&rows), &json!(values))
+}
+
+fn permissions_text(access: &Access, roles: &BTreeSet<String>) -> String {
     if access.admin {
         return "everything".to_owned();
-    }
-    if *access == Access::default() {
-        return "see the status".to_owned();
     }
     let keys = |verb: &'static str, prefix: &String| match prefix.as_str() {
         "" => format!("{verb} all keys"),
@@ -112,5 +243,8 @@ fn permissions_text(access: &Access) -> String {
     let write = access.write.iter().map(|prefix| keys("write", prefix));
     let read = access.read.iter().map(|prefix| keys("read", prefix));
     let jobs = access.jobs.then(|| "run jobs".to_owned());
-    write.chain(read).chain(jobs).collect::<Vec<_>>().join(", ")
+    let unnamed = (roles.is_empty() && has_ranges(access)).then(|| "those of its roles".to_owned());
+    let roles = roles.iter().map(|role| format!("role {}", shown(role)));
+    let all: Vec<String> = write.chain(read).chain(jobs).chain(roles).chain(unnamed).collect();
+    if all.is_empty() { "see the status".to_owned() } else { all.join(", ") }
 }

@@ -1,12 +1,13 @@
 //! Status and administration of nodes.
 
 use super::{Client, unexpected_response};
+use crate::logic::access::{AccountChange, Roster};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::cluster::{CatalogChange, ClusterChange, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Range, Reply, Revision};
 use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, Latencies, NodeStatus};
-use crate::messages::client::Answer;
+use crate::messages::client::{Answer, Consistency};
 
 impl Client {
     /// Returns the status of a node and its shards; `None` for any node.
@@ -81,6 +82,37 @@ impl Client {
         change: CatalogChange,
     ) -> Result<ClusterMap, ClerkError> {
         self.cluster_map(AdminRequest::ChangeCatalog { request, change }).await
+    }
+
+    /// Changes a user or a role, exactly once.
+    #[doc(hidden)]
+    pub async fn change_accounts(&self, change: AccountChange) -> Result<(), ClerkError> {
+        self.change_catalog(fastrand::u64(1..), CatalogChange::Account(change)).await.map(drop)
+    }
+
+    /// Turns logins on. The caller must know that this client is an administrator: one that is so only because logins
+    /// are off loses its connections, and is refused instead of answered.
+    #[doc(hidden)]
+    pub async fn turn_logins_on(&self) -> Result<(), ClerkError> {
+        match self.change_accounts(AccountChange::Enable).await {
+            Err(ClerkError::PermissionDenied(_)) => Ok(()),
+            Err(ClerkError::Maybe)
+                if matches!(self.cluster().await, Err(ClerkError::PermissionDenied(_))) =>
+            {
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Returns the users and roles. With a client that makes stale reads, the latest changes may be missing.
+    #[doc(hidden)]
+    pub async fn roster(&self, hashes: bool) -> Result<Roster, ClerkError> {
+        let stale = self.consistency == Consistency::Stale;
+        match self.admin(None, AdminRequest::Roster { hashes, stale }).await? {
+            AdminReply::Roster(roster) => Ok(*roster),
+            _ => Err(unexpected_response()),
+        }
     }
 
     /// Reads keys of the client's shard (see [`with_shard`](Self::with_shard)) from a consistent copy that `node`

@@ -171,7 +171,8 @@ pub struct ClientOptions {
     /// The transport. Default: TCP. For a cluster with certificates, use
     /// [`TlsTransport::client`](crate::net::tls::TlsTransport::client).
     pub transport: Arc<dyn Transport>,
-    /// The token of a user, for a cluster with certificates: `"TOKEN".into()`. It is sent only over TLS.
+    /// The token of a user, for a cluster with certificates or logins: `"TOKEN".into()`. Without TLS, it is sent only
+    /// to a node that asks for a login.
     pub token: Token,
     /// Seed for the delays between attempts. Random by default.
     pub seed: Option<u64>,

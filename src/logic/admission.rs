@@ -2,15 +2,19 @@
 //!
 //! [`admit`] decides what the user may do, where the request enters the node. The KV server then checks that the
 //! request belongs to its shard, and that the cluster can execute it.
+//!
+//! The store has the catalog, with the hashes of the passwords. To clients, its value is empty ([`conceal`]), and no
+//! condition tells anything about it. Watches and reads of the history leave out all reserved keys anyway.
 
 use std::sync::Arc;
 
 use super::access::Access;
-use super::cluster::RESERVED_KEYS;
+use super::cluster::{CATALOG_KEY, RESERVED_KEYS};
 use super::features::Level;
 use super::ids::ShardId;
-use crate::messages::admin::AdminRequest;
-use crate::messages::client::{Request, RequestBody, ServerError};
+use super::kv::op::{Command, Compare, Op, OpResult, Record, Target, Txn};
+use crate::messages::admin::{AdminReply, AdminRequest};
+use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 
 /// A user whose token has been verified.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +43,7 @@ pub(crate) enum Refusal {
     #[error("keys that start with {RESERVED_KEYS} are reserved for the cluster")]
     ReservedKeys,
     /// `what` is the missing permission, as the end of a sentence.
-    #[error("the user {user} may not {what}")]
+    #[error("the user {} may not {what}", .user.escape_debug())]
     Denied { user: Arc<str>, what: String },
     #[error("only the leader may advance the log time")]
     Advance,
@@ -69,13 +73,58 @@ impl From<Refusal> for ServerError {
 }
 
 /// Admits a request of a user. `None` is a client with unrestricted access.
-pub(crate) fn admit(request: Request, user: Option<Principal<'_>>) -> Result<Admitted, Refusal> {
+pub(crate) fn admit(mut request: Request, user: Option<Principal<'_>>) -> Result<Admitted, Refusal> {
     if changes_reserved(&request) {
         return Err(Refusal::ReservedKeys);
+    }
+    if let RequestBody::Write { command: Command::Txn(txn), .. } = &mut request.body {
+        spare_catalog(txn)?;
+    } else if let RequestBody::Write { command: Command::Do(Op::Txn(txn)), .. } = &mut request.body {
+        spare_catalog(txn)?;
     }
     let Some(Principal { name, access }) = user else { return Ok(Admitted { request, user: None }) };
     check(access, &request.body).map_err(|what| Refusal::Denied { user: name.clone(), what })?;
     Ok(Admitted { request, user: (!access.admin).then(|| name.clone()) })
+}
+
+/// Takes the catalog out of the ranges whose values a transaction compares.
+fn spare_catalog(txn: &mut Txn) -> Result<(), Refusal> {
+    let key = CATALOG_KEY.as_bytes();
+    let mut rests = Vec::new();
+    for compare in txn.compare.iter_mut().filter(|compare| matches!(compare.target, Target::Value(_))) {
+        if compare.key == key {
+            return Err(Refusal::ReservedKeys);
+        }
+        if compare.key < key && compare.range_end > key {
+            rests.push(Compare { key: [key, &[0]].concat().into(), ..compare.clone() });
+            compare.range_end = key.into();
+        }
+    }
+    txn.compare.extend(rests.into_iter().filter(|rest| rest.key < rest.range_end));
+    txn.then.iter_mut().chain(&mut txn.or_else).try_for_each(|op| match op {
+        Op::Txn(nested) => spare_catalog(nested),
+        _ => Ok(()),
+    })
+}
+
+/// Empties the value of the catalog in an answer for a client.
+pub(crate) fn conceal(answer: &mut Answer) {
+    fn conceal_in(result: &mut OpResult) {
+        let records: &mut [Record] = match result {
+            OpResult::Record(record) => record.as_mut_slice(),
+            OpResult::Records { records, .. } | OpResult::Selected { records, .. } => records,
+            OpResult::Txn { results, .. } => return results.iter_mut().for_each(conceal_in),
+            _ => return,
+        };
+        records.iter_mut().filter(|record| record.key == CATALOG_KEY).for_each(|record| record.value.clear());
+    }
+    if let Answer::Kv(reply) = answer {
+        conceal_in(&mut reply.result);
+    } else if let Answer::Admin(admin) = answer
+        && let AdminReply::Backup { reply, .. } = &mut **admin
+    {
+        conceal_in(&mut reply.result);
+    }
 }
 
 /// Checks that a request whose keys are in the shard `home` may run `here`. A request without keys may run anywhere.
@@ -119,7 +168,6 @@ fn changes_reserved(request: &Request) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::kv::op::{Command, Op};
 
     fn put(shard: ShardId, key: &str) -> Request {
         Request {

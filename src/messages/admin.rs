@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::logic::access::Roster;
 use crate::logic::capacity::StoreLimit;
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap, CommittedMembers};
 use crate::logic::features::Level;
@@ -65,6 +66,20 @@ pub enum AdminRequest {
         request: u64,
         /// The change.
         change: CatalogChange,
+    },
+    /// The users and roles, for an administrator. Needs feature level [`REPLICAS`](crate::logic::features::REPLICAS).
+    #[doc(hidden)]
+    Roster {
+        /// Whether to include the hashes of the passwords, as a backup needs them.
+        hashes: bool,
+        /// Whether any node answers with what it knows, instead of the leader of the system shard.
+        stale: bool,
+    },
+    /// Answers `Done` when the node has this map or a newer one. The shard controller sends it to the other nodes.
+    #[doc(hidden)]
+    AwaitMap {
+        /// The number of the map.
+        number: u64,
     },
 }
 
@@ -139,6 +154,9 @@ pub enum AdminReply {
     /// To `ChangeCatalog`, if the change is not possible. Otherwise the reply is `Cluster`.
     #[doc(hidden)]
     Refused(CatalogError),
+    /// To `Roster`.
+    #[doc(hidden)]
+    Roster(Box<Roster>),
 }
 
 /// The numbers of requests that a node has answered since it started, by their duration. Element `i` counts those that

@@ -1,7 +1,7 @@
 //! The format of a backup, and the requests that read a shard for one. `docs/backup.md` describes the format.
 //!
 //! A line names the format. Each new one makes a release that would omit its contents reject the backup: format 2 adds
-//! the users, and format 3 versions, revisions and leases.
+//! the users, format 3 versions, revisions and leases, and format 4 passwords and roles.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::admin::{AdminReply, AdminRequest};
-use crate::logic::access::Users;
+use crate::logic::access::{Roster, Users};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, OpResult, Range, Record, Reply, Revision};
@@ -19,6 +19,7 @@ use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, OpResult, Range, Reco
 pub(crate) const FORMAT_1: &[u8] = b"quorate backup 1\n";
 pub(crate) const FORMAT_2: &[u8] = b"quorate backup 2\n";
 pub(crate) const FORMAT_3: &[u8] = b"quorate backup 3\n";
+pub(crate) const FORMAT_4: &[u8] = b"quorate backup 4\n";
 /// What that line begins with in every format.
 pub(crate) const ANY_FORMAT: &[u8] = b"quorate backup ";
 
@@ -42,6 +43,17 @@ pub(crate) enum Part {
     Leases(Vec<LoadedLease>),
     /// Keys of that shard.
     Keys(Vec<Record>),
+    /// In format 4, the third part: all users with their passwords and roles. The second has only those with tokens.
+    Roster(Roster),
+}
+
+/// Returns all that precedes the shards, in format 4 if it needs that, and else in format 3.
+pub(crate) fn head(begin: Part, roster: Roster) -> Vec<u8> {
+    let users = Part::Users(roster.accounts.users_with_tokens(&roster.users)).encode();
+    match roster.accounts.is_empty() {
+        true => [FORMAT_3, &begin.encode(), &users].concat(),
+        false => [FORMAT_4, &begin.encode(), &users, &Part::Roster(roster).encode()].concat(),
+    }
 }
 
 /// Key, value, and remaining time to live in milliseconds (0: unlimited).
@@ -65,7 +77,7 @@ impl Part {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let body = match self {
             // Permissions omit their empty fields, so the others need names.
-            Part::Users(_) => rmp_serde::to_vec_named(self),
+            Part::Users(_) | Part::Roster(_) => rmp_serde::to_vec_named(self),
             _ => rmp_serde::to_vec(self),
         };
         let body = body.expect("plain data has a MessagePack form");

@@ -83,7 +83,8 @@ pub struct Hello {
     /// The connecting node; `None` for a client.
     #[serde(default)]
     pub node: Option<NodeId>,
-    /// The random ID of the node's data directory, chosen when the directory was created; 0 for a client.
+    /// The random ID of the node's data directory, chosen when the directory was created. A client within a node
+    /// sends that of its node, and any other 0.
     #[serde(default)]
     pub store: u64,
     /// The ID of the other side's data directory according to the cluster map; 0 if unknown.
@@ -95,7 +96,8 @@ pub struct Hello {
     /// The address that the node listens on; empty for a client.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
-    /// Authenticates a client that has no node certificate. Only sent over TLS.
+    /// Authenticates a client that has no node certificate. Without TLS, it is only sent to a node that has refused the
+    /// client without it.
     #[serde(default, skip_serializing_if = "Token::is_empty")]
     pub token: Token,
 }

@@ -18,6 +18,7 @@ use super::handshake::{Peer, printable};
 use super::opening::goodbye;
 use super::outbound::Outbound;
 use super::settings::NetSettings;
+use super::standing::Standing;
 use super::traffic::Traffic;
 use super::translator::Translator;
 use super::transport::Stream;
@@ -49,6 +50,7 @@ pub struct Connection {
     pub(super) address: String,
     /// The user to whom the client's token belongs; `None` for unrestricted access.
     pub(super) user: Option<String>,
+    pub(super) standing: Standing,
     /// The memory for the long frames of a client.
     pub(super) budget: Option<Arc<Budget>>,
     /// Translates the frames of a client that are not packets.
@@ -99,6 +101,7 @@ impl Connection {
             settings,
             address: String::new(),
             user: None,
+            standing: Standing::Known,
             budget: None,
             translator: None,
             traffic: None,

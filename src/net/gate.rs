@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::handshake::Peer;
+use super::handshake::{HandshakeError, Peer};
 use super::log_limiter::LogLimiter;
 use super::outbound::Outbound;
 use super::router::{Ask, Responder, Router};
+use super::standing::Standing;
 use crate::logic::access::{Access, User, Users};
 use crate::logic::admission::{Admitted, Principal, Refusal, admit};
 use crate::logic::ids::NodeId;
@@ -23,6 +24,7 @@ pub struct Gate<'a> {
     peer: Peer,
     /// `None` for unrestricted access.
     login: Option<Login>,
+    pub(super) standing: Standing,
     log: &'a LogLimiter,
     outbound: Outbound,
     max_in_flight: usize,
@@ -64,6 +66,7 @@ impl<'a> Gate<'a> {
             router,
             peer,
             login,
+            standing: Standing::Known,
             log,
             outbound,
             max_in_flight,
@@ -80,11 +83,17 @@ impl<'a> Gate<'a> {
         if let Some(login) = &mut self.login {
             login.refresh()?;
         }
+        if self.standing.has_lapsed(&self.router) {
+            return Err(HandshakeError::NoToken.to_string());
+        }
         let mut envelopes = Vec::new();
         let mut asks = Vec::with_capacity(if self.peer == Peer::Client { packets.len() } else { 0 });
         for packet in packets {
             match packet {
                 Packet::Raft(envelope) => envelopes.push(self.check_envelope(envelope)?),
+                Packet::Request(request) if !self.standing.allows(&request.body) => {
+                    return Err(HandshakeError::NoToken.to_string());
+                }
                 Packet::Request(request) => asks.extend(self.admit(request)),
                 Packet::Cancel(id) => {
                     self.last_cancelled = self.last_cancelled.max(Some(id));
@@ -143,6 +152,8 @@ impl<'a> Gate<'a> {
         };
         match checked.map(Admitted::into_parts) {
             Ok((request, user)) => {
+                // No user has this name, so the answers show nothing that only users may see.
+                let user = user.or_else(|| (self.standing == Standing::Joining).then(|| "".into()));
                 let (outbound, open) = (self.outbound.clone(), self.in_flight.clone());
                 Some(Ask { request, reply: Responder::Remote { outbound, open, user } })
             }
@@ -159,7 +170,7 @@ impl<'a> Gate<'a> {
         if let Refusal::Denied { user, .. } = &refusal
             && let Some(repeats) = self.log.admit(&refusal.to_string())
         {
-            tracing::warn!(%user, repeats, "rejected request: {refusal}");
+            tracing::warn!(user = %user.escape_debug(), repeats, "rejected request: {refusal}");
         }
         refusal.into()
     }
@@ -175,7 +186,9 @@ impl Login {
         if self.users.has_changed().unwrap_or(false) {
             let known = self.users.borrow_and_update().get(&*self.name).cloned();
             let known = known.filter(|known| known.token == self.user.token);
-            self.user = known.ok_or_else(|| format!("the user {} was removed", self.name))?;
+            self.user = known.ok_or_else(|| {
+                format!("the user {} was removed, or has a new password", self.name.escape_debug())
+            })?;
         }
         Ok(())
     }

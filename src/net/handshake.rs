@@ -207,10 +207,13 @@ pub enum HandshakeError {
         node: NodeId,
     },
     /// The client has neither a certificate nor a token.
-    #[error("authentication required: set QUORATE_TOKEN; create tokens with `quorate user add`")]
+    #[error(
+        "authentication required: set QUORATE_TOKEN, or QUORATE_USER and QUORATE_PASSWORD; create users with \
+         `quorate user add`"
+    )]
     NoToken,
     /// The token belongs to no user.
-    #[error("invalid token: its user may have been removed, or may belong to another cluster")]
+    #[error("invalid token or password: its user may have been removed, or may belong to another cluster")]
     UnknownToken,
     /// The first frame holds the wrong kind of packet.
     #[error("the first frame must be {expected}: is this the right port?")]

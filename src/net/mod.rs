@@ -9,6 +9,7 @@
 //!   `budget`: limits the memory that calls and watchers hold.
 //! * [`codec`]: encodes and decodes frames.
 //! * [`handshake`]: the rules for accepting a peer, as pure functions; [`opening`] performs the handshake on a stream.
+//!   `standing`: who may connect while logins are on. `passwords`: checks them on a thread of their own.
 //! * [`transport`]: the byte streams: TCP, or the in-memory network of [`memory`] for tests and simulations. [`tls`]
 //!   wraps either.
 //! * `outbound`: [`Outbound`], the bounded send queue of a connection; `writer` drains it in batches.
@@ -59,11 +60,14 @@ pub mod memory;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod opening;
 mod outbound;
+#[cfg(feature = "server")]
+pub(crate) mod passwords;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod router;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod serve;
 mod settings;
+mod standing;
 pub mod tls;
 mod traffic;
 pub(crate) mod translator;

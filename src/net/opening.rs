@@ -18,6 +18,7 @@ use super::latecomer;
 use super::log_limiter::LogLimiter;
 use super::router::Router;
 use super::settings::NetSettings;
+use super::standing::{Standing, identify};
 use super::tls;
 use super::transport::{Incoming, Security, Stream, Transport};
 use crate::logic::access::Token;
@@ -124,14 +125,38 @@ pub async fn dial(
     expected: Option<(NodeId, &Router)>,
     settings: &NetSettings,
 ) -> Result<(Connection, Welcome), OpenError> {
+    let mut was_withheld = false;
+    loop {
+        let is_first = !was_withheld;
+        match dial_once(transport, address, hello, expected, settings, &mut was_withheld).await {
+            // The cluster has logins, but no certificates.
+            Err(OpenError::Goodbye { fatal: true, .. }) if is_first && was_withheld => {}
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Without TLS, a token could be read in transit. So this sends it only if an earlier attempt has withheld it.
+async fn dial_once(
+    transport: &dyn Transport,
+    address: &str,
+    hello: &Hello,
+    expected: Option<(NodeId, &Router)>,
+    settings: &NetSettings,
+    was_withheld: &mut bool,
+) -> Result<(Connection, Welcome), OpenError> {
     let mut stream = match timeout(settings.connect_timeout, transport.dial(address)).await {
         Ok(stream) => stream.map_err(OpenError::Unreachable)?,
         Err(_) => return Err(OpenError::TimedOut { what: "connecting", after: settings.connect_timeout }),
     };
     let mut buffer = BytesMut::new();
     let mut hello = hello.clone();
-    if stream.security == Security::Plain && hello.token.represented().is_none() {
-        // Without TLS, the token could be read in transit.
+    if hello.token.store() != 0 {
+        hello.store = hello.token.store();
+    }
+    let is_secret = !hello.token.is_empty() && hello.token.represented().is_none();
+    if stream.security == Security::Plain && is_secret && !*was_withheld {
+        *was_withheld = true;
         hello.token = Token::default();
     }
     if let Some((node, router)) = expected
@@ -189,46 +214,46 @@ pub async fn accept(
     settings: &NetSettings,
     log: &LogLimiter,
 ) -> Result<Connection, OpenError> {
-    let users = router.users().borrow().clone();
     let Incoming { remote, stream: opening } = incoming;
     let mut opened = None;
     let mut buffer = BytesMut::new();
-    let outcome: Result<(Peer, Option<String>, String), OpenError> = with_timeout(settings, async {
-        let stream = opened.insert(opening.await.map_err(OpenError::Tls)?);
-        let hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
-            Packet::Hello(hello) => hello,
-            Packet::EtcdMember { cluster_id, member_id } if stream.security != Security::Client => {
-                return Err(latecomer::answer(stream, router, cluster_id, member_id).await);
+    let outcome: Result<(Peer, Option<String>, Standing, String), OpenError> =
+        with_timeout(settings, async {
+            let stream = opened.insert(opening.await.map_err(OpenError::Tls)?);
+            let mut hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
+                Packet::Hello(hello) => hello,
+                Packet::EtcdMember { cluster_id, member_id } if stream.security != Security::Client => {
+                    return Err(latecomer::answer(stream, router, cluster_id, member_id).await);
+                }
+                _ => return Err(HandshakeError::Unexpected { expected: "a hello" }.into()),
+            };
+            let (user, standing) = identify(router, stream.security, &remote, &mut hello).await?;
+            let peer = handshake::check_hello(router.me(), &hello)?;
+            let recovery = router.map().map_or(0, |map| map.recovery);
+            let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
+            // Clients must not be able to stop a node.
+            if let Peer::Node { node: peer, .. } = peer {
+                router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
+                if let Err(error) = check_recovery(router, peer, &hello, &welcome) {
+                    // If the dialler is the one that must stop, it learns it from the welcome.
+                    send(stream, &Packet::Welcome(welcome)).await?;
+                    return Err(error);
+                }
+                router.introduce(&hello);
             }
-            _ => return Err(HandshakeError::Unexpected { expected: "a hello" }.into()),
-        };
-        let user = handshake::authenticate(stream.security, &users, &hello)?;
-        let peer = handshake::check_hello(router.me(), &hello)?;
-        let recovery = router.map().map_or(0, |map| map.recovery);
-        let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
-        // Clients must not be able to stop a node.
-        if let Peer::Node { node: peer, .. } = peer {
-            router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
-            if let Err(error) = check_recovery(router, peer, &hello, &welcome) {
-                // If the dialler is the one that must stop, it learns it from the welcome.
-                send(stream, &Packet::Welcome(welcome)).await?;
-                return Err(error);
+            router.check_peer(peer)?;
+            // Other nodes are accepted even so: clients must not be able to lock them out.
+            if let Some(limit) = over_limit.filter(|_| peer == Peer::Client) {
+                return Err(HandshakeError::TooManyConnections { limit }.into());
             }
-            router.introduce(&hello);
-        }
-        router.check_peer(peer)?;
-        // Other nodes are accepted even so: clients must not be able to lock them out.
-        if let Some(limit) = over_limit.filter(|_| peer == Peer::Client) {
-            return Err(HandshakeError::TooManyConnections { limit }.into());
-        }
-        send(stream, &Packet::Welcome(welcome)).await?;
-        Ok((peer, user, hello.address))
-    })
-    .await;
+            send(stream, &Packet::Welcome(welcome)).await?;
+            Ok((peer, user, standing, hello.address))
+        })
+        .await;
     match (outcome, opened) {
-        (Ok((peer, user, address)), Some(stream)) => {
+        (Ok((peer, user, standing, address)), Some(stream)) => {
             let mut connection = Connection::new(stream, peer, buffer, settings);
-            (connection.user, connection.address) = (user, address);
+            (connection.user, connection.standing, connection.address) = (user, standing, address);
             Ok(connection)
         }
         (Ok(_), None) => unreachable!("the hello was read from it"),
@@ -236,6 +261,12 @@ pub async fn accept(
         (Err(error), opened) => {
             if let Some(mut stream) = opened {
                 send_refusal(&mut stream, &error).await;
+                // Without TLS, every client first tries without its token.
+                if stream.security == Security::Plain
+                    && matches!(error, OpenError::Refused(HandshakeError::NoToken))
+                {
+                    return Err(error);
+                }
             }
             let reason = error.to_string();
             if let Some(repeats) = log.admit_as(error.kind(), &reason) {

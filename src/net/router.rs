@@ -38,6 +38,8 @@ pub struct Router {
     undelivered: AtomicU64,
     /// The budgets for the connections of clients, if this is a node.
     pub(crate) memory: OnceLock<Arc<Memory>>,
+    #[cfg(feature = "server")]
+    pub(crate) passwords: super::passwords::Passwords,
 }
 
 /// The requests that this node has sent to others.
@@ -61,6 +63,8 @@ impl Router {
             asked: Mutex::default(),
             undelivered: AtomicU64::new(0),
             memory: OnceLock::new(),
+            #[cfg(feature = "server")]
+            passwords: Default::default(),
         })
     }
 

@@ -1,5 +1,6 @@
 //! Handles an accepted connection, from the handshake until it ends.
 
+use std::future::pending;
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use super::opening::{OpenError, accept};
 use super::outbound::{Outbound, SendError};
 use super::router::{Announcement, Router};
 use super::settings::NetSettings;
+use super::standing::Standing;
 use super::translator::Translator;
 use crate::logic::cluster::Catalog;
 use crate::logic::features::REPLICAS;
@@ -70,6 +72,7 @@ pub(crate) async fn serve_with(
     }
     let _closing = Closing(&outbound);
     let mut gate = Gate::new(router.clone(), peer, user, outbound.clone(), settings.max_in_flight, log);
+    gate.standing = connection.standing;
     let end = run(connection, &mut gate, &outbound, &router, announcements).await;
     drop(permit);
     if let Peer::Node { node, .. } = peer {
@@ -112,7 +115,14 @@ async fn run(
     router: &Router,
     mut announcements: watch::Receiver<Announcement>,
 ) -> Disconnect {
-    let peer = connection.peer();
+    let (peer, standing) = (connection.peer(), connection.standing);
+    // It comes first, so that a poll that was waiting gets no answer.
+    let lapse = async {
+        match standing {
+            Standing::Unproven(_) => router.wait_until(|| standing.has_lapsed(router).then_some(())).await,
+            Standing::Known | Standing::Joining => pending().await,
+        }
+    };
     let announce = async {
         loop {
             router.announced(&announcements).await;
@@ -137,6 +147,7 @@ async fn run(
     let faults = LinkFaults::default();
     tokio::select! {
         biased;
+        () = lapse => Disconnect::Stopped,
         end = connection.run(outbound, &faults, |packets| gate.receive(packets)) => end,
         end = announce => end,
     }

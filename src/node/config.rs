@@ -180,6 +180,11 @@ pub struct EtcdConfig {
     pub key: PathBuf,
     pub client_authority: PathBuf,
     pub trust_certificates: bool,
+    /// Whether `trust_certificates` holds only while logins are off, as in etcd.
+    #[serde(skip)]
+    pub(crate) logins_end_trust: bool,
+    #[serde(default = "default_password_cost")]
+    pub password_cost: u32,
     pub max_request_bytes: u64,
     pub max_operations: u32,
     pub progress_interval_ms: u64,
@@ -209,6 +214,10 @@ pub enum SnapshotFormat {
     Quorate,
     /// A database of etcd.
     Etcd,
+}
+
+fn default_password_cost() -> u32 {
+    crate::logic::etcd::accounts::DEFAULT_COST
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]

@@ -199,7 +199,11 @@ pub(super) fn supervisor(
         saves_etcd_format: config.etcd.snapshot_format == SnapshotFormat::Etcd,
         mirror: mirror.port(),
         keys,
-        policy: Policy { has_users, trusts_certificates: trust_certificates },
+        policy: Policy {
+            has_users,
+            trusts_certificates: trust_certificates && !config.etcd.logins_end_trust,
+        },
+        password_cost: config.etcd.password_cost,
         max_operations: config.etcd.max_operations as usize,
         max_request_bytes,
         progress_interval: Duration::from_millis(config.etcd.progress_interval_ms),

@@ -73,7 +73,9 @@ pub(super) async fn worker(
 ) -> Result<Tree, Failure> {
     let slots = if options.slots == 0 { cpus() } else { options.slots };
     let memory = usize::try_from(options.memory_bytes).unwrap_or(usize::MAX);
-    let client = connect(&options, &net).await?;
+    // A worker outside a node has no shards, and needs a node certificate if the cluster asks for users.
+    let token = Token::default().within_node(if router.me().shards > 0 { router.me().store } else { 0 });
+    let client = connect(&options, &net, token.clone()).await?;
     let (fetching, serving) = (ActorSlot::new("shuffle-client"), ActorSlot::new("shuffle-server"));
     router.register(Service::Worker, Incoming::sink(serving.port()));
     let context = AttemptContext {
@@ -88,8 +90,7 @@ pub(super) async fn worker(
     let reader = Background::start("mapreduce-reader").map_err(no_thread)?;
     let server = ShuffleServerSpec::new(store.clone(), reader);
     let knows_users = router.me().shards > 0 || options.transport.certificate_expiry().is_none();
-    // No token is needed, because the connection uses a node certificate.
-    let (cluster, transport, token) = (options.cluster, options.transport, Token::default());
+    let (cluster, transport) = (options.cluster, options.transport);
     let shuffle_client = ShuffleClientSpec { cluster, net, transport, token };
     let mut supervisor = Tree::new("worker").policy(policy);
     if !knows_users {
@@ -110,13 +111,18 @@ pub(super) async fn worker(
 }
 
 /// Creates the client with which a worker sends requests to the cluster.
-pub(super) async fn connect(options: &WorkerOptions, net: &NetSettings) -> Result<Client, Failure> {
+pub(super) async fn connect(
+    options: &WorkerOptions,
+    net: &NetSettings,
+    token: Token,
+) -> Result<Client, Failure> {
     let options = ClientOptions {
         cluster: options.cluster.clone(),
         stateless: true,
         deadline: Some(CALL_DEADLINE),
         net: net.clone(),
         transport: options.transport.clone(),
+        token,
         ..ClientOptions::new(options.endpoints.clone())
     };
     Client::local(options).await.map_err(no_cluster)

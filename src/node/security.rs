@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,6 +31,17 @@ pub(crate) fn peer_transport(
     match config.member.tls.clone() {
         Some(files) => TlsTransport::peer(inner, files).map_err(|error| Failure::usage(error.to_string())),
         None => node_transport(inner, &config.security),
+    }
+}
+
+/// Returns the token that the environment has, or else one for its name and password, or else an empty one. There are
+/// no flags for them, because other users of the machine can read command lines.
+pub(crate) fn token_of_environment() -> Token {
+    let [token, user, password] = ["QUORATE_TOKEN", "QUORATE_USER", "QUORATE_PASSWORD"].map(std::env::var_os);
+    let token = token.map(|token| Token::from(&*token.to_string_lossy())).unwrap_or_default();
+    match user.zip(password).filter(|(user, _)| token.is_empty() && !user.is_empty()) {
+        Some((user, password)) => Token::of_password(&user.to_string_lossy(), password.as_bytes()),
+        None => token,
     }
 }
 

@@ -9,6 +9,7 @@ mod faults;
 mod import;
 mod leases;
 mod locks;
+mod logins;
 mod members;
 mod memory;
 mod monitoring;

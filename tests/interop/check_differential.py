@@ -18,12 +18,28 @@ Exceptions, with their reasons:
    Quorate sends one with the overall effect.
 9. Events are compared as one sequence, because servers may group them differently. Progress is left to `cargo test`:
    etcd 3.4 lets it overtake events.
+
+The second half draws users, roles and logins, and requests under them. Its further exceptions:
+
+10. Revisions are not compared, because each change of a user advances Quorate's. Nor are tokens. They are not used
+    after `auth disable`, which invalidates only etcd's.
+11. Where etcd 3.4 checks less than 3.6, nothing is drawn: nested transactions, `prev_kv` and leases of puts in
+    transactions, compactions, leases without a login, and reads and renewals of leases other than by root. Neither are
+    permissions without keys, which 3.6 refuses, or the permissions of the role root, which 3.6 shows as all keys.
+12. If a request is invalid and its client has no valid token, etcd reports the former, and Quorate the latter. Such a
+    client does not watch: etcd cancels its watchers, and Quorate ends its stream. Nor does it send an empty
+    transaction, which etcd allows.
+13. A new password is not empty, and not for a user without one: 3.4 would accept it at a login, or keep its hash.
+14. No range ends before its first key. Quorate allows such a range to a user who has that key; whether etcd does
+    depends on the shape of its tree of permissions.
 """
 
 import base64
 import http.client
 import json
+import os
 import random
+import subprocess
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
@@ -39,6 +55,11 @@ LEASES = [1, 2, 3, 77, (1 << 63) - 1, 1 << 62 | 1 << 40]
 NEGATIVE_LEASES = [-1, -(1 << 63)]
 FAULTS_OF_A_BRANCH = ("key not found", "lease not found", "has been compacted", "future revision")
 MAX_WATCHERS = 6
+USERS = ["root", "ann", "ops@example.org", "ü /:", "without"]
+ROLES = ["root", "a", "b", "c"]
+PASSWORDS = ["secret", " secret", "x" * 72, "pä:ß"]
+FAULTS_OF_A_CLIENT = ("user name is empty", "invalid auth token")
+FAULTS_OF_A_REQUEST = ("not provided", "is provided", "duplicate key given in txn request", "in txn request")
 
 
 def encode(data: bytes) -> str:
@@ -64,18 +85,22 @@ class Server:
     def __init__(self, *addresses: str) -> None:
         self.addresses = addresses
         self.connections = [http.client.HTTPConnection(address, timeout=60) for address in addresses]
+        self.tokens = {"forger": "guess.1"}
 
-    def call(self, turn: int, path: str, request: Json) -> Json:
+    def headers(self, user: str) -> dict[str, str]:
+        return {"Authorization": self.tokens[user]} if user else {}
+
+    def call(self, turn: int, path: str, request: Json, user: str = "") -> Json:
         connection = self.connections[turn % len(self.connections)]
-        connection.request("POST", f"/v3/{path}", json.dumps(request))
+        connection.request("POST", f"/v3/{path}", json.dumps(request), self.headers(user))
         response = connection.getresponse()
         return {"status": response.status, **normalize(json.load(response))}
 
 
 class Watcher:
-    def __init__(self, address: str, request: Json) -> None:
+    def __init__(self, address: str, request: Json, headers: dict[str, str] | None = None) -> None:
         self.connection = http.client.HTTPConnection(address, timeout=60)
-        self.connection.request("POST", "/v3/watch", json.dumps({"create_request": request}))
+        self.connection.request("POST", "/v3/watch", json.dumps({"create_request": request}), headers or {})
         self.response = self.connection.getresponse()
         self.created = self.next()
 
@@ -298,21 +323,171 @@ class Comparison:
             self.call(path, request)
 
 
+def without_revisions(value: Any) -> Any:
+    if isinstance(value, list):
+        return [without_revisions(element) for element in value]
+    if not isinstance(value, dict):
+        return value
+    revisions = ("header", "create_revision", "mod_revision")
+    return {name: without_revisions(field) for name, field in value.items() if name not in revisions}
+
+
+class LoginGenerator(Generator):
+    def any_revision(self) -> int:
+        return 0
+
+    def keys(self, range_probability: float) -> Json:
+        keys = super().keys(range_probability)
+        first, end = (base64.b64decode(keys.get(name, "")) for name in ("key", "range_end"))
+        return keys if end in (b"", b"\0") or end > first else {"key": keys["key"]}
+
+    def operation(self, depth: int) -> Json:
+        operation = super().operation(3)
+        for name in ("lease", "prev_kv"):
+            operation.get("request_put", {}).pop(name, None)
+        return operation
+
+    def name(self, names: list[str]) -> str:
+        return "" if self.chance(0.02) else self.random.choice(names)
+
+    def permission(self) -> Json:
+        first, end = (self.random.choice(KEYS) for _ in range(2))
+        end = self.random.choice([b"", b"\0", end if end > first else b"\0", end if end > first else b""])
+        return {"key": encode(first), "range_end": encode(end)}
+
+    def of_accounts(self) -> tuple[str, Json]:
+        user, role, password = self.name(USERS), self.name(ROLES), self.random.choice(PASSWORDS)
+        plain_role = self.name(ROLES[1:])
+        given_role = "root" if user == "root" or self.chance(0.03) else plain_role
+        kind = {"permType": self.random.choice(["READ", "WRITE", "READWRITE"])}
+        choices: list[tuple[float, str, Json]] = [
+            (6, "enable", {}),
+            (0.7, "disable", {}),
+            (8, "user/add", {"name": user, "password": password, "options": {"no_password": user == "without"}}),
+            (1, "user/delete", {"name": user}),
+            (2, "user/changepw", {"name": self.name(USERS[:-1]), "password": password}),
+            (14, "user/grant", {"user": user, "role": given_role}),
+            (4, "user/revoke", {"name": user, "role": role}),
+            (4, "user/get", {"name": user}),
+            (1, "user/list", {}),
+            (6, "role/add", {"name": role}),
+            (2, "role/delete", {"role": role}),
+            (12, "role/grant", {"name": plain_role, "perm": self.permission() | kind}),
+            (8, "role/revoke", {"role": plain_role} | self.permission()),
+            (4, "role/get", {"role": plain_role}),
+            (1, "role/list", {}),
+        ]
+        _, path, request = self.random.choices(choices, [weight for weight, _, _ in choices])[0]
+        return f"auth/{path}", request
+
+
+class LoginComparison(Comparison):
+    def __init__(self, etcd: Server, quorate: Server, cluster: Cluster, seed: int) -> None:
+        super().__init__(etcd, quorate, seed)
+        self.cluster, self.draws, self.is_enabled = cluster, LoginGenerator(seed), False
+        self.passwords: dict[str, str] = {}
+        # The users whose tokens are valid.
+        self.valid: set[str] = set()
+
+    def call_as(self, user: str, path: str, request: Json) -> Json:
+        self.counts["requests"] += 1
+        answers = []
+        for server in (self.etcd, self.quorate):
+            answer = without_revisions(server.call(self.counts["requests"], path, request, user))
+            if "token" in answer:
+                server.tokens[request["name"]] = answer.pop("token")
+            answers.append(answer)
+        wanted, found = answers
+        errors = [str(answer.get("error", "")) for answer in answers]
+        self.counts["denied"] += errors[0].endswith("permission denied")
+        self.counts["allowed to other users than root"] += not errors[0] and user in self.valid - {"root"}
+        is_invalid = errors[0].endswith(FAULTS_OF_A_REQUEST) and errors[1].endswith(FAULTS_OF_A_CLIENT)
+        if not is_invalid and not all(error.endswith(FAULTS_OF_A_BRANCH) for error in errors):
+            self.require_equal(f"as {user!r}: {path} {json.dumps(request)}", wanted, found)
+        return dict(wanted)
+
+    def log_in(self, name: str, password: str) -> None:
+        if "error" not in self.call_as("", "auth/authenticate", {"name": name, "password": password}):
+            self.valid.add(name)
+
+    def change_accounts(self, user: str) -> None:
+        path, request = self.draws.of_accounts()
+        if "error" in self.call_as(user, path, request):
+            return
+        if path in ("auth/user/add", "auth/user/changepw", "auth/user/delete"):
+            self.passwords[request["name"]] = request.get("password", "")
+            self.valid.discard(request["name"])
+        elif path in ("auth/enable", "auth/disable"):
+            self.is_enabled = path == "auth/enable"
+            if not self.is_enabled:
+                self.valid.clear()
+                self.etcd.tokens, self.quorate.tokens = {"forger": "guess.1"}, {"forger": "guess.1"}
+
+    def compare_native_port(self, user: str) -> None:
+        key = self.draws.random.choice(KEYS)
+        wanted = "error" in self.call_as(user, "kv/range", {"key": encode(key)})
+        command = [str(self.cluster.context.binary), "get", "--hex", key.hex(), "--timeout", "60s"]
+        environment = {"QUORATE_TOKEN": self.quorate.tokens[user], "QUORATE_ENDPOINTS": self.cluster.native[1]}
+        done = subprocess.run(command, capture_output=True, check=False, env=os.environ | environment)
+        self.require_equal(f"whether the native port denies {key!r} to {user}", wanted, b"may not" in done.stderr)
+        self.counts["at the native port"] += 1
+
+    def step(self) -> None:
+        draws = self.draws
+        if self.is_enabled and "root" not in self.valid:
+            self.log_in("root", self.passwords["root"])
+        # etcd 3.4 checks a token even while logins are off.
+        user = draws.random.choice(["", *self.etcd.tokens, *sorted(self.valid) * 3]) if self.is_enabled else ""
+        admin = "root" if self.is_enabled else ""
+        path, request = draws.request()
+        if draws.chance(0.12 if self.is_enabled else 0.7):
+            self.change_accounts(admin if draws.chance(0.8) else user)
+        elif draws.chance(0.04):
+            name = draws.name(USERS)
+            self.log_in(name, self.passwords.get(name, "") if draws.chance(0.8) else draws.random.choice(PASSWORDS))
+        elif user in self.valid and draws.chance(0.01):
+            self.compare_native_port(user)
+        elif path == "watch":
+            self.watch_as(user if user in self.valid else admin, request)
+        elif path == "kv/compaction" or (path == "kv/txn" and puts_and_deletes_a_key(request)):
+            pass
+        elif path == "kv/txn" and not any(request.values()):
+            self.call_as(admin, path, request)
+        elif path.startswith("lease/"):
+            is_checked = user in self.valid and path in ("lease/grant", "lease/revoke")
+            self.call_as(user if is_checked else admin, path, request)
+        else:
+            self.call_as(user, path, request)
+
+    def watch_as(self, user: str, request: Json) -> None:
+        watchers = [Watcher(it.addresses[-1], request, it.headers(user)) for it in (self.etcd, self.quorate)]
+        self.require_equal(f"as {user!r}: watch {request}", *(without_revisions(it.created) for it in watchers))
+        for watcher in watchers:
+            watcher.connection.close()
+
+
 def run(context: Context) -> str:
     program, address = context.etcd_program("etcd"), f"127.0.0.1:{context.port()}"
     url, peer = f"http://{address}", f"http://127.0.0.1:{context.port()}"
     options = [f"--data-dir={context.directory}/data/etcd", "--unsafe-no-fsync", f"--initial-cluster=default={peer}"]
     options += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
     options += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
-    context.start("etcd", [program, *options])
-    cluster = Cluster(context)
+    context.start("etcd", [program, *options, "--bcrypt-cost=4"])
+    cluster = Cluster(context, etcd="password_cost = 4\n")
     wait_for("etcd", lambda: get_json(f"{url}/health")["health"] == "true")
     comparison = Comparison(Server(address), Server(*cluster.etcd.values()), context.seed)
     try:
         while comparison.counts["requests"] < context.requests:
             comparison.step()
         comparison.compare_all_events()
+        while comparison.watchers:
+            comparison.close(0)
+        counts = comparison.counts
+        comparison = LoginComparison(comparison.etcd, comparison.quorate, cluster, context.seed)
+        while comparison.counts["requests"] < context.requests // 2:
+            comparison.step()
     except (OSError, http.client.HTTPException) as error:
         raise Failure(f"--seed {context.seed}, request {comparison.counts['requests']}: {error!r}") from error
-    counts = ", ".join(f"{count} {name}" for name, count in comparison.counts.items())
-    return f"no difference to {execute([program, '--version']).splitlines()[0]}; --seed {context.seed}: {counts}"
+    plain, logins = (", ".join(f"{count} {name}" for name, count in it.items()) for it in (counts, comparison.counts))
+    version = execute([program, "--version"]).splitlines()[0]
+    return f"no difference to {version}; --seed {context.seed}: {plain}; with users: {logins}"

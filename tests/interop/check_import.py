@@ -189,6 +189,9 @@ def run(context: Context) -> str:
         quorate(cluster, "import", "--from-etcd", etcd.url, "--etcd-user", "root", "--idle", "100ms")
     finally:
         del os.environ["ETCDCTL_PASSWORD"]
+    refused = execute(etcdctl(context, cluster.etcd[1], "get", "a"), code=1)
+    expect("user name is empty" in refused, True, f"whether logins are on after the import ({refused})")
+    execute(etcdctl(context, cluster.etcd[2], "--user=root:secret", "auth", "disable"))
     check("the import with a password")
     expect(quorate(cluster, "import", "--from-etcd", file)["revision"], revision + GAP, "the revision")
     check("the import of a snapshot")

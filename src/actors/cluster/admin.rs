@@ -147,6 +147,8 @@ impl Admin {
             AdminRequest::Cluster
             | AdminRequest::ClusterAt { .. }
             | AdminRequest::ChangeCluster(_)
+            | AdminRequest::Roster { .. }
+            | AdminRequest::AwaitMap { .. }
             | AdminRequest::ChangeCatalog { .. } => {
                 caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));
             }

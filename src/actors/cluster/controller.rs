@@ -16,11 +16,11 @@ use std::time::Duration;
 use actix::prelude::*;
 use actix_supervision::Port;
 use bytes::Bytes;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::store::{LocalStore, StoreError};
-use crate::logic::access::{Access, Token, User, Users};
+use crate::logic::access::{Access, Roster, Token, User, Users};
 use crate::logic::cluster::{
     CATALOG_KEY, Catalog, CatalogChange, CatalogError, ClusterChange, ClusterMap, Configuration, Description,
     MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
@@ -50,6 +50,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the status of other nodes.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a change of the users waits for the other nodes to have it. A client repeats its request after a second.
+const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The file with the token of the first administrator. Its methods may block: they run only while a cluster is new.
 pub trait FirstToken: Send + Sync {
@@ -84,6 +87,8 @@ pub struct Controller {
     spec: ControllerSpec,
     /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
     none_replaced_at: Arc<AtomicU64>,
+    /// The last term in which this node, as the leader, has compared its map with that in the store.
+    refreshed_in: Arc<AtomicU64>,
     /// What the catalog should say about this node.
     description: Option<Description>,
 }
@@ -98,7 +103,7 @@ enum Change {
 impl Controller {
     /// Creates a controller.
     pub fn new(spec: ControllerSpec) -> Self {
-        Controller { spec, none_replaced_at: Arc::default(), description: None }
+        Controller { spec, none_replaced_at: Arc::default(), refreshed_in: Arc::default(), description: None }
     }
 
     /// Makes the controller keep this description of its node in the catalog.
@@ -127,8 +132,27 @@ impl ControllerSpec {
             }
             AdminRequest::ChangeCatalog { request, change } => {
                 self.check_leads().await?;
+                if matches!(change, CatalogChange::Account(_)) {
+                    self.ensure_first_user().await?;
+                }
                 let refusal = |error| Answer::Admin(Box::new(AdminReply::Refused(error)));
                 Ok(self.commit(Change::Catalog(request, change)).await?.map_or_else(refusal, answer))
+            }
+            AdminRequest::Roster { hashes, stale } => {
+                let (users, catalog) = if stale {
+                    (self.known()?.users, Catalog::clone(&self.router.catalog()))
+                } else {
+                    self.check_leads().await?;
+                    (self.newest().await?.0.users, self.catalog().await?)
+                };
+                let roster = Roster { users, accounts: catalog.accounts.for_client(hashes) };
+                let reply = Answer::Admin(Box::new(AdminReply::Roster(Box::new(roster))));
+                if catalog.is_awaited { Err(ServerError::NotLeader { leader: None }) } else { Ok(reply) }
+            }
+            AdminRequest::AwaitMap { number } => {
+                let arrival = self.router.wait_until(|| self.router.map().filter(|map| map.number >= number));
+                timeout(SPREAD_TIMEOUT, arrival).await.map_err(|_| ServerError::Unknown)?;
+                Ok(Answer::Admin(Box::new(AdminReply::Done)))
             }
             _ => Err(ServerError::Invalid("not for the shard controller".to_owned())),
         }
@@ -165,6 +189,28 @@ impl ControllerSpec {
         {
             tracing::warn!(target: LOG, level, %error, "cannot raise the feature level; will retry");
         }
+    }
+
+    /// Adopts the map of the store once in each term as the leader. All nodes may have crashed before they wrote the
+    /// last change to their disks, and it may have turned logins on or removed a user.
+    async fn refresh(self, refreshed_in: Arc<AtomicU64>) {
+        if self.router.level() < REPLICAS || self.router.users().borrow().is_empty() {
+            return;
+        }
+        let Ok(peer) = self.peer.ask(ObservePeer, TIMEOUT).await else { return };
+        if peer.status.is_leader()
+            && peer.status.term != refreshed_in.load(Ordering::Relaxed)
+            && self.commit(Change::Catalog(0, CatalogChange::Nothing)).await.is_ok()
+        {
+            refreshed_in.store(peer.status.term, Ordering::Relaxed);
+        }
+    }
+
+    /// Waits until the connected nodes have a map, so that none of them serves what it denies.
+    async fn spread(&self, number: u64) {
+        let mut responses = self.router.ask_connected(AdminRequest::AwaitMap { number });
+        // A node that hangs must not prevent changes.
+        let _ = timeout(SPREAD_TIMEOUT, async { while responses.recv().await.is_some() {} }).await;
     }
 
     /// Updates the cluster map if this node has another address than before. Only the node itself does this, so that
@@ -375,8 +421,13 @@ impl ControllerSpec {
                     Err(StoreError::Unavailable(_)) => return Err(ServerError::Unknown),
                 }
             }
+            let changes_rights =
+                next.map.users != newest.map.users || next.catalog.accounts != newest.catalog.accounts;
             self.router.adopt_catalog(next.catalog);
             self.router.adopt(next.map.clone());
+            if changes_rights && next.map.level >= REPLICAS {
+                self.spread(next.map.number).await;
+            }
             return Ok(Ok(next.map));
         }
         Err(ServerError::Busy { limit: "concurrent cluster changes".to_owned() })
@@ -387,8 +438,12 @@ impl ControllerSpec {
 fn record(before: &Configuration, next: &Configuration) -> Vec<Op> {
     let encode = |map: &ClusterMap| rmp_serde::to_vec_named(map).expect("a map is plain data");
     let number = before.map.number;
-    let mut ops =
-        vec![Op::put(newest_key(), encode(&next.map)), Op::put(key_of(number), encode(&before.map))];
+    // Many maps are kept, and there may be thousands of users with passwords.
+    let kept = ClusterMap {
+        users: before.catalog.accounts.users_with_tokens(&before.map.users),
+        ..before.map.clone()
+    };
+    let mut ops = vec![Op::put(newest_key(), encode(&next.map)), Op::put(key_of(number), encode(&kept))];
     ops.extend(number.checked_sub(KEPT_MAPS).map(|old| Op::Delete { key: key_of(old) }));
     ops.extend((next.replaced != before.replaced).then(|| record_replaced(&next.replaced)));
     if next.catalog != before.catalog {
@@ -419,6 +474,16 @@ fn key_of(number: u64) -> Bytes {
     format!("{MAP_KEY}/{number}").into()
 }
 
+/// Takes the other users out of a map, unless the reader was added with a token. etcd shows them only to `root`.
+fn hide_users(router: &Router, reader: &str, answer: &mut Answer) {
+    if router.users().borrow().get(reader).is_none_or(|user| user.access.etcd_rules)
+        && let Answer::Admin(reply) = answer
+        && let AdminReply::Cluster(map) = &mut **reply
+    {
+        map.users.retain(|name, _| name == reader);
+    }
+}
+
 fn answer(map: ClusterMap) -> Answer {
     Answer::Admin(Box::new(AdminReply::Cluster(Box::new(map))))
 }
@@ -429,6 +494,9 @@ impl Actor for Controller {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(CHECK_INTERVAL, |controller, ctx| {
             ctx.spawn(controller.spec.clone().raise_level().into_actor(controller));
+            ctx.spawn(
+                controller.spec.clone().refresh(controller.refreshed_in.clone()).into_actor(controller),
+            );
             ctx.spawn(controller.spec.clone().update_address().into_actor(controller));
             if let Some(description) = controller.description.clone() {
                 ctx.spawn(controller.spec.clone().describe(description).into_actor(controller));
@@ -464,7 +532,15 @@ impl Handler<Incoming> for Controller {
             let kind = if is_change { Kind::Stateless } else { Kind::Read };
             let caller = Caller::new(ask.reply, ask.request.id, kind);
             let spec = self.spec.clone();
-            ctx.spawn(async move { caller.answer(spec.serve(request).await) }.into_actor(self));
+            let work = async move {
+                let router = spec.router.clone();
+                let mut result = spec.serve(request).await;
+                if let (Some(reader), Ok(answer), false) = (caller.user(), &mut result, is_change) {
+                    hide_users(&router, reader, answer);
+                }
+                caller.answer(result);
+            };
+            ctx.spawn(work.into_actor(self));
         }
     }
 }

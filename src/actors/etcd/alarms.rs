@@ -49,7 +49,11 @@ impl Client<'_> {
     pub(super) async fn alarm(self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match request.action {
             GET if matches!(request.alarm, 0 | NOSPACE) => self.gateway.own().alarms().await,
-            GET | DEACTIVATE => Vec::new(),
+            GET => Vec::new(),
+            _ if self.login.is_some_and(|login| login.is_plain_etcd_user()) => {
+                return Err(Status::PERMISSION_DENIED);
+            }
+            DEACTIVATE => Vec::new(),
             _ => {
                 return Err(Status::fixed(
                     Code::Unimplemented,

@@ -81,6 +81,7 @@ impl Client<'_> {
 
     /// Returns when the node leads the shard of the port. Unlike in etcd, any node accepts this call.
     pub(super) async fn move_leader(self, request: MoveLeaderRequest) -> Result<Done, Status> {
+        self.verify()?;
         if self.login.is_some_and(|login| !login.user.access.admin) {
             return Err(Status::PERMISSION_DENIED);
         }

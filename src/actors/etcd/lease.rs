@@ -2,6 +2,8 @@
 
 mod keep_alive;
 
+use bytes::Bytes;
+
 use super::Client;
 use crate::logic::etcd::keyspace::lease_id;
 use crate::logic::etcd::proto::{
@@ -9,7 +11,7 @@ use crate::logic::etcd::proto::{
     LeaseTimeToLiveResponse,
 };
 use crate::logic::etcd::status::Status;
-use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply};
+use crate::logic::kv::op::{Command, LeaseId, Op, OpResult, Range, Reply};
 
 /// The range of a time to live in seconds. A shorter one is raised.
 const MIN_TTL: i64 = 2;
@@ -48,8 +50,13 @@ impl Client<'_> {
         let OpResult::LeaseStatus { status, .. } = result else { return Err(Status::UNEXPECTED) };
         let (ttl, granted_ttl) =
             status.map_or((-1, 0), |found| (seconds(found.left_ms), seconds(found.ttl_ms)));
-        let (mut keys, mut rest) = (Vec::new(), request.keys.then(|| self.keys.all()));
-        // A user may not read all keys, but may list those of a lease if it may read each of them.
+        let keys = if request.keys { self.keys_of(lease).await? } else { Vec::new() };
+        Ok(LeaseTimeToLiveResponse { header: self.header(revision), id: request.id, ttl, granted_ttl, keys })
+    }
+
+    /// A user may not read all keys, but may list those of a lease if it may read each of them.
+    async fn keys_of(self, lease: LeaseId) -> Result<Vec<Bytes>, Status> {
+        let (mut keys, mut rest) = (Vec::new(), Some(self.keys.all()));
         while let Some(range) = rest {
             let reply =
                 self.gateway.own().read(Op::Lease { lease, keys: Some(Box::new(range.clone())) }).await?;
@@ -58,18 +65,25 @@ impl Client<'_> {
             };
             for record in records {
                 keys.extend(self.keys.strip(&record.key));
-                self.login.map_or(Ok(()), |login| login.check(&Op::Get { key: record.key }))?;
+                self.check(&Op::Get { key: record.key })?;
             }
             rest = (!next.is_empty()).then_some(Range { start: next, ..range });
         }
-        Ok(LeaseTimeToLiveResponse { header: self.header(revision), id: request.id, ttl, granted_ttl, keys })
+        Ok(keys)
     }
 
     pub(super) async fn leases(self) -> Result<LeaseLeasesResponse, Status> {
+        // etcd lists them for every user that may read all their keys.
+        let is_plain = self.login.is_some_and(|login| login.is_plain_etcd_user());
+        let reader = if is_plain { self.gateway.own() } else { self };
+        let checks_keys = is_plain && self.check(&Op::Range(self.keys.all())).is_err();
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let Reply { revision, result } = self.read_newest(Op::Leases { after }).await?;
+            let Reply { revision, result } = reader.read_newest(Op::Leases { after }).await?;
             let OpResult::Leases { leases, more } = result else { return Err(Status::UNEXPECTED) };
+            for status in leases.iter().filter(|_| checks_keys) {
+                self.keys_of(status.lease).await?;
+            }
             all.extend(leases.iter().map(|status| Lease { id: lease_id(status.lease) }));
             if !more {
                 return Ok(LeaseLeasesResponse { header: self.header(revision), leases: all });

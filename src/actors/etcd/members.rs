@@ -47,14 +47,6 @@ impl Client<'_> {
         timeout(REQUEST_TIMEOUT, arrival).await.map(drop).map_err(|_| Status::TIMED_OUT)
     }
 
-    /// Checks that the client may administer the cluster. A trusted certificate is not enough if there are users.
-    pub(super) fn check_admin(self) -> Result<(), Status> {
-        match self.login.map_or(!self.gateway.spec.policy.has_users, |login| login.user.access.admin) {
-            true => Ok(()),
-            false => Err(Status::PERMISSION_DENIED),
-        }
-    }
-
     async fn change_member(self, change: MemberChange) -> Result<(), Status> {
         self.check_admin()?;
         self.change_catalog(CatalogChange::Member(change)).await

@@ -8,7 +8,9 @@
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
 //! `alarms`, `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is
 //! restored. `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
+//! `accounts` has the calls for users and roles, and `logins` finds out who a client is.
 
+mod accounts;
 mod alarms;
 mod cluster;
 mod compaction;
@@ -17,6 +19,7 @@ mod feed;
 mod isolated;
 mod kv;
 mod lease;
+mod logins;
 mod members;
 mod monitor;
 mod restores;
@@ -40,19 +43,22 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::feed::Feed;
+use self::logins::CatchUp;
 pub(crate) use self::monitor::Monitor;
 use self::monitor::{AskRevision, Detach, Findings};
 use self::restores::Restores;
 use super::clerk::Invoke;
 use super::clerk::renewer::Renew;
 use crate::actors::shard::watching::{FollowLeader, WatchMessage};
-use crate::logic::access::Users;
+use crate::logic::access::{AccountChange, Users};
 use crate::logic::clerk::{Action, Outcome};
 use crate::logic::cluster::Description;
-use crate::logic::etcd::auth::{Login, Policy};
+use crate::logic::etcd::auth::{Credentials, Login, Policy};
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::method::Method;
-use crate::logic::etcd::proto::{AuthStatusResponse, AuthenticateResponse, Done, Empty, ResponseHeader};
+use crate::logic::etcd::proto::{
+    Done, Empty, NameRequest, ResponseHeader, RevokeRoleRequest, RoleRequest, UserRoleRequest,
+};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::txn;
 use crate::logic::features::HISTORY;
@@ -90,7 +96,9 @@ pub(crate) trait Clerks: Send + Sync {
 /// The settings and dependencies of a gateway.
 pub(crate) struct GatewaySpec {
     pub(crate) keys: Keyspace,
+    /// Whom the port admits while logins are off.
     pub(crate) policy: Policy,
+    pub(crate) password_cost: u32,
     pub(crate) max_operations: usize,
     pub(crate) max_request_bytes: usize,
     pub(crate) progress_interval: Duration,
@@ -129,6 +137,7 @@ type UrlOf = dyn Fn(NodeId, &str) -> String + Send + Sync;
 pub(crate) struct Gateway {
     spec: GatewaySpec,
     findings: Findings,
+    caught_up: CatchUp,
     /// The IDs of the cluster and of this member.
     ids: OnceLock<(u64, u64)>,
     restores: Restores,
@@ -145,6 +154,8 @@ struct Client<'a> {
     keys: &'a Keyspace,
     /// `None`: all keys of the port.
     login: Option<&'a Login>,
+    /// `None` for the gateway's own requests.
+    credentials: Option<&'a Credentials>,
 }
 
 impl Gateway {
@@ -152,6 +163,7 @@ impl Gateway {
         Arc::new(Gateway {
             spec,
             findings: Findings::default(),
+            caught_up: CatchUp::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
             snapshots: snapshot::Turns::default(),
@@ -162,7 +174,7 @@ impl Gateway {
 
     /// Returns the client for the gateway's own requests.
     fn own(&self) -> Client<'_> {
-        Client { gateway: self, keys: &self.spec.keys, login: None }
+        Client { gateway: self, keys: &self.spec.keys, login: None, credentials: None }
     }
 
     fn users(&self) -> Arc<Users> {
@@ -225,33 +237,37 @@ impl Gateway {
     }
 
     async fn serve(&self, call: Call) -> Result<(), Status> {
-        let Call { method, credentials, needs_leader, mut requests, responses } = call;
+        let Call { method, credentials, remote, needs_leader, mut requests, responses } = call;
         // Rare steps are boxed here and below, because the future of every call is allocated and copied.
         if !self.has_cluster() {
             Box::pin(self.wait_for_cluster()).await?;
         }
         if method == Method::Authenticate {
-            let token = self.spec.policy.authenticate(&requests.only().await?, &self.users())?;
-            let response =
-                AuthenticateResponse { header: self.last_header(), token: token.expose().to_owned() };
+            let response = Box::pin(self.authenticate(&remote, requests.only().await?)).await?;
             return responses.send(&response).await;
         }
-        let login = self.spec.policy.identify(&credentials, &self.users());
-        if login.is_err() && method == Method::MemberList && credentials.token.is_empty() {
-            return responses.send(&self.own().client_urls()).await;
+        let login = match self.identify(&credentials).await {
+            Ok(Some(login)) if method.is_for_root() && login.is_plain_etcd_user() => {
+                Err(Status::PERMISSION_DENIED)
+            }
+            login => login,
+        };
+        if login.is_err() {
+            Box::pin(requests.skip()).await;
+            if method == Method::MemberList && credentials.token.is_empty() {
+                return responses.send(&self.own().client_urls()).await;
+            }
         }
         let login = login?;
-        let check = || match &login {
-            Some(login) if !login.is_current(&self.users()) => Err(Status::INVALID_TOKEN),
-            _ if needs_leader && self.findings.is_leaderless() => Err(Status::NO_LEADER),
-            _ => Ok(()),
-        };
-        check()?;
+        let client = Client { login: login.as_ref(), credentials: Some(&credentials), ..self.own() };
+        let check_leader =
+            || if needs_leader && self.findings.is_leaderless() { Err(Status::NO_LEADER) } else { Ok(()) };
+        let check = || client.verify().and_then(|()| check_leader());
+        check_leader()?;
         if matches!(method, Method::Status | Method::MemberList) {
             // They read nothing from the store, whose revision would show a restore.
             self.check_restores(0).await;
         }
-        let client = Client { login: login.as_ref(), ..self.own() };
         if method.has_time_limit() {
             return client.serve(method, requests, responses).await;
         }
@@ -386,10 +402,38 @@ impl<'a> Client<'a> {
             Method::Defragment => {
                 unary(input, output, async move |Empty {}| Ok(Done { header: self.gateway.last_header() }))
             }
-            Method::AuthStatus => unary(input, output, async move |Empty {}| {
-                let enabled = self.gateway.spec.policy.has_users;
-                Ok(AuthStatusResponse { header: self.gateway.last_header(), enabled, auth_revision: 0 })
+            Method::AuthStatus => unary(input, output, move |Empty {}| self.auth_status()),
+            Method::AuthEnable => {
+                unary(input, output, move |Empty {}| self.change_accounts(AccountChange::Enable))
+            }
+            Method::AuthDisable => unary(input, output, move |Empty {}| self.disable_logins()),
+            Method::UserAdd => unary(input, output, move |request| self.add_user(request)),
+            Method::UserGet => unary(input, output, move |request| self.get_user(request)),
+            Method::UserList => unary(input, output, move |Empty {}| self.list_users()),
+            Method::UserDelete => unary(input, output, move |NameRequest { name }| {
+                self.change_accounts(AccountChange::RemoveUser { user: name })
             }),
+            Method::UserChangePassword => unary(input, output, move |request| self.change_password(request)),
+            Method::UserGrantRole => unary(input, output, move |UserRoleRequest { user, role }| {
+                self.change_accounts(AccountChange::GrantRole { user, role })
+            }),
+            Method::UserRevokeRole => unary(input, output, move |RevokeRoleRequest { name, role }| {
+                self.change_accounts(AccountChange::RevokeRole { user: name, role })
+            }),
+            Method::RoleAdd => unary(input, output, move |NameRequest { name }| {
+                self.change_accounts(AccountChange::AddRole { role: name })
+            }),
+            Method::RoleGet => unary(input, output, move |request| self.get_role(request)),
+            Method::RoleList => unary(input, output, move |Empty {}| self.list_roles()),
+            Method::RoleDelete => unary(input, output, move |RoleRequest { role }| {
+                self.change_accounts(AccountChange::RemoveRole { role })
+            }),
+            Method::RoleGrantPermission => {
+                unary(input, output, move |request| self.grant_permission(request))
+            }
+            Method::RoleRevokePermission => {
+                unary(input, output, move |request| self.revoke_permission(request))
+            }
             Method::Authenticate => unreachable!("it is served before the client is known"),
             Method::Lock => unary(input, output, move |request| self.lock(request)),
             Method::Unlock => unary(input, output, move |request| self.unlock(request)),
@@ -430,6 +474,7 @@ impl<'a> Client<'a> {
     }
 
     async fn running_clerk(self) -> Result<Port<Invoke>, Status> {
+        self.verify()?;
         let mut clerk = self.clerk();
         if !clerk.is_up() {
             let start = async {

@@ -203,10 +203,13 @@ impl Monitor {
     /// Acts on the present users, and again when they change.
     fn follow_users(&mut self, ctx: &mut Context<Self>) {
         let (gateway, users) = (self.gateway.clone(), self.gateway.users());
+        let has_logins = gateway.spec.router.has_logins();
         gateway.spec.clerks.retain(&users);
         gateway.findings.changed.notify_waiters();
         let change = async move {
-            gateway.spec.router.wait_until(|| (!Arc::ptr_eq(&users, &gateway.users())).then_some(())).await;
+            let router = &gateway.spec.router;
+            let is_same = || Arc::ptr_eq(&users, &gateway.users()) && router.has_logins() == has_logins;
+            router.wait_until(|| (!is_same()).then_some(())).await;
         };
         ctx.spawn(change.into_actor(self).map(|(), monitor, ctx| monitor.follow_users(ctx)));
     }

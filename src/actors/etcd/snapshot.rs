@@ -8,13 +8,13 @@ use ring::digest::{Context, SHA256};
 
 pub(super) use self::database::Turns;
 use super::Client;
-use crate::logic::access::Users;
+use crate::logic::access::Roster;
 use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{Empty, SnapshotResponse};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Revision};
-use crate::messages::backup::{FORMAT_3, Part, ShardSaver};
+use crate::messages::backup::{Part, ShardSaver, head};
 use crate::messages::client::Answer;
 use crate::net::etcd::{Requests, Responses};
 
@@ -72,7 +72,8 @@ impl Client<'_> {
         if self.gateway.spec.saves_etcd_format {
             return self.send_database(responses).await;
         }
-        self.login.map_or(Ok(()), |login| login.check(&Op::Range(self.keys.all())))?;
+        self.check(&Op::Range(self.keys.all()))?;
+        self.gateway.catch_up().await;
         let _memory = responses.reserve_for_pages(PAGE_BYTES + self.gateway.spec.max_request_bytes).await?;
         let router = &self.gateway.spec.router;
         let map = router.map().ok_or(Status::NO_LEADER)?;
@@ -87,13 +88,13 @@ impl Client<'_> {
             }
         }
         let Measured { node, mut saver, mut parts, bytes, keys } = started?;
-        // All keys of a port give no right to the hashes of tokens.
-        let users = match self.login {
-            Some(login) if login.user.access.admin => map.users.clone(),
-            _ => Users::new(),
+        // All keys of a port give no right to the hashes of tokens and passwords.
+        let accounts = router.catalog().accounts.for_client(true);
+        let roster = match self.check_admin().is_ok() && (self.login.is_some() || !accounts.is_empty()) {
+            true => Roster { users: map.users.clone(), accounts },
+            false => Roster::default(),
         };
-        let begin = Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() };
-        let head = [FORMAT_3, &begin.encode(), &Part::Users(users).encode()].concat();
+        let head = head(Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() }, roster);
         let mut tail = Part::End { keys }.encode();
         let length = (head.len() + bytes + tail.len()).next_multiple_of(BLOCK);
         tail.resize(length - head.len() - bytes, 0);

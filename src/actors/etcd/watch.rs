@@ -2,8 +2,10 @@
 
 mod events;
 
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -14,10 +16,11 @@ use super::Client;
 use super::monitor::{AskRevision, Current};
 use super::subscriber::Subscriber;
 use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
+use crate::logic::access::Users;
 use crate::logic::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{self, NO_WATCHER, Watchers};
-use crate::logic::kv::op::{KvError, Op, Revision};
+use crate::logic::kv::op::{Changes, KvError, Op, Revision};
 use crate::logic::watch::Notice;
 use crate::net::budget::Share;
 use crate::net::etcd::{Requests, Responses};
@@ -43,6 +46,7 @@ enum Turn {
     Current(Vec<WatchRequest>, Current),
     Report,
     Memory,
+    Users(Arc<Users>),
 }
 
 impl Client<'_> {
@@ -54,6 +58,8 @@ impl Client<'_> {
         let (mut is_open, mut is_paused, mut report) = (true, false, pin!(sleep(spec.progress_interval)));
         // Requests that wait for the current revision. The watchers go on meanwhile.
         let mut waiting: Option<LocalBoxFuture<'_, Turn>> = None;
+        // The users as of the last check of the watchers, unless the client may watch all keys.
+        let mut checked = self.login.filter(|login| !login.user.access.admin).map(|_| self.gateway.users());
         loop {
             let takes_requests = is_open && waiting.is_none();
             let current = async {
@@ -62,9 +68,16 @@ impl Client<'_> {
                     None => pending().await,
                 }
             };
+            // The gateway wakes the call when the users change.
+            let new_users =
+                poll_fn(|_| match checked.as_ref().map(|checked| (checked, self.gateway.users())) {
+                    Some((checked, users)) if !Arc::ptr_eq(checked, &users) => Poll::Ready(users),
+                    _ => Poll::Pending,
+                });
             // Events come last, because there may always be more.
             let turn = tokio::select! {
                 biased;
+                users = new_users => Turn::Users(users),
                 turn = current => turn,
                 request = requests.next(), if takes_requests => Turn::Request(request?),
                 () = &mut report, if stream.watchers.wants_reports() => Turn::Report,
@@ -73,6 +86,12 @@ impl Client<'_> {
             };
             let had_reports = stream.watchers.wants_reports();
             match turn {
+                Turn::Users(users) => {
+                    let before = checked.replace(users.clone()).unwrap_or_default();
+                    if self.login.is_some_and(|login| login.current(&before) != login.current(&users)) {
+                        Box::pin(stream.cancel_denied()).await?;
+                    }
+                }
                 Turn::Request(None) => is_open = false,
                 Turn::Request(Some(first)) => {
                     let batch = arrived(first, &mut requests, &mut is_open)?;
@@ -183,12 +202,7 @@ impl Stream<'_> {
 
     fn create(&mut self, request: &WatchCreateRequest, current: Revision) -> Result<i64, String> {
         let changes = watch::cursor(self.client.keys, request, current);
-        // The watch server checks no rights of a subscriber.
-        if let Some(Err(refusal)) =
-            self.client.login.map(|login| login.check(&Op::Changes(Box::new(changes.clone()))))
-        {
-            return Err(format!("rpc error: code = PermissionDenied desc = {}", refusal.message));
-        }
+        self.check(&changes)?;
         let needed = self.watchers.bytes() + watch::footprint(&changes);
         self.memory.resize(needed).map_err(|refusal| Status::from(refusal).message.into_owned())?;
         let created = self.watchers.create(request, changes.clone());
@@ -198,6 +212,27 @@ impl Stream<'_> {
         self.subscriber.tell(Subscribe::Start { number, changes, origin });
         self.client.gateway.spec.watchers.inc();
         Ok(id)
+    }
+
+    /// The watch server checks no rights of a subscriber. The error is the reason for cancelling the watcher.
+    fn check(&self, changes: &Changes) -> Result<(), String> {
+        let denied =
+            |_| format!("rpc error: code = PermissionDenied desc = {}", Status::PERMISSION_DENIED.message);
+        self.client.check(&Op::Changes(Box::new(changes.clone()))).map_err(denied)
+    }
+
+    /// Cancels the watchers whose keys the user may no longer read.
+    async fn cancel_denied(&mut self) -> Result<(), Status> {
+        let denied = |(number, cursor)| Some((number, self.check(cursor).err()?));
+        for (number, cancel_reason) in self.watchers.cursors().filter_map(denied).collect::<Vec<_>>() {
+            let Some(watch_id) = self.watchers.get(number).map(|watcher| watcher.id) else { continue };
+            self.cancel(watch_id);
+            let header = self.client.gateway.last_header();
+            let response =
+                WatchResponse { header, watch_id, canceled: true, cancel_reason, ..Default::default() };
+            self.responses.send(&response).await?;
+        }
+        Ok(())
     }
 
     /// Removes a watcher. Returns whether it existed.

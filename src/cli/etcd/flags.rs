@@ -24,7 +24,7 @@ const FLAGS: &[(Treatment, &str)] = &[
         "help? h? version? config-file name data-dir wal-dir listen-peer-urls listen-client-urls
          listen-client-http-urls listen-metrics-urls initial-advertise-peer-urls advertise-client-urls initial-cluster
          initial-cluster-state initial-cluster-token election-timeout quota-backend-bytes max-request-bytes max-txn-ops
-         auto-compaction-mode auto-compaction-retention watch-progress-notify-interval*
+         bcrypt-cost auto-compaction-mode auto-compaction-retention watch-progress-notify-interval*
          log-level log-outputs log-output log-format debug?",
     ),
     (
@@ -51,7 +51,7 @@ const FLAGS: &[(Treatment, &str)] = &[
          raft-read-timeout raft-write-timeout downgrade-check-time* next-cluster-version-compatible? v2-deprecation
          grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout max-concurrent-streams
          socket-reuse-address? socket-reuse-port? enable-grpc-gateway? client-cert-file client-key-file cors
-         host-whitelist peer-skip-client-san-verification*? auth-token auth-token-ttl bcrypt-cost",
+         host-whitelist peer-skip-client-san-verification*? auth-token auth-token-ttl",
     ),
     // Monitoring.
     (

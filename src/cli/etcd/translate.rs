@@ -84,6 +84,7 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     config.member.tls = peers;
     config.etcd.tls_rules = clients.map(|files| files.rules).unwrap_or_default();
     config.etcd.ignores_common_names = !given.is_on("client-cert-auth")?;
+    config.etcd.logins_end_trust = true;
     etcd::check(&config, NodeId(1))?;
     Ok(Member { config, bootstrap, self_signed, data_dir, wal_dir: given.text("wal-dir").map(PathBuf::from) })
 }
@@ -164,6 +165,11 @@ impl Settings<'_> {
                 Some(..0) => return Err(self.given.invalid(flag, "it must not be negative")),
                 Some(value) => self.set_within_range(path, flag, value),
             }
+        }
+        match self.given.number("bcrypt-cost")? {
+            // etcd uses its default instead.
+            None | Some(..4 | 32..) => {}
+            Some(cost) => self.set("etcd.password_cost", "bcrypt-cost", cost),
         }
         let flag = "watch-progress-notify-interval";
         if let Some(interval @ 1..) = self.given.milliseconds(flag)? {

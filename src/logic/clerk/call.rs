@@ -94,6 +94,7 @@ impl Action {
                     AdminRequest::TransferLeader { .. }
                     | AdminRequest::ClusterAt { .. }
                     | AdminRequest::ChangeCluster(_)
+                    | AdminRequest::Roster { stale: false, .. }
                     | AdminRequest::ChangeCatalog { .. },
                 ..
             } => Destination::Leader,
@@ -139,7 +140,10 @@ impl Action {
             Action::Admin {
                 request: AdminRequest::Latencies | AdminRequest::BackupLeases { .. }, ..
             } => HISTORY,
-            Action::Admin { request: AdminRequest::ChangeCatalog { .. }, .. } => REPLICAS,
+            Action::Admin {
+                request: AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. },
+                ..
+            } => REPLICAS,
             Action::Admin { .. } | Action::MapReduce(_) => FIRST,
         }
     }
@@ -178,6 +182,7 @@ impl Action {
                     | AdminRequest::Latencies
                     | AdminRequest::Cluster
                     | AdminRequest::ClusterAt { .. }
+                    | AdminRequest::Roster { .. }
                     | AdminRequest::Backup { .. }
                     | AdminRequest::BackupLeases { .. }
             ),

@@ -1,7 +1,5 @@
 //! Translates users, roles and their changes from and to the forms that etcd has in its API, its database and its log.
 
-#![allow(dead_code, reason = "its callers follow")]
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -32,7 +30,7 @@ const NOTHING: i32 = 3;
 const ALL: Bytes = Bytes::from_static(&[0]);
 
 /// The cost with which etcd hashes passwords by default.
-const DEFAULT_COST: u32 = 10;
+pub(crate) const DEFAULT_COST: u32 = 10;
 
 /// Users and roles as etcd stores them.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -187,13 +185,6 @@ pub(crate) fn import(stored: &Stored, map: &mut ClusterMap, catalog: &mut Catalo
     merged.map_err(|error| format!("cannot take the users and roles of etcd: {error}"))?;
     catalog.accounts.is_enabled |= stored.is_enabled;
     Ok(())
-}
-
-/// Like [`export_port`], for a port without a name whose settings are unknown. They count as asking for a login if a
-/// user has a token.
-pub(crate) fn export(map: &ClusterMap, catalog: &Catalog) -> Stored {
-    let has_tokens = map.users.values().any(|user| !user.access.etcd_rules);
-    export_port(&map.users, &catalog.accounts, &plain_keys(), has_tokens)
 }
 
 /// Returns the users and roles as etcd stores them. `has_users`: the settings of the port ask for a login.

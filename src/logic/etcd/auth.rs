@@ -1,9 +1,7 @@
 //! Determines who a client is.
 
-use super::proto::AuthenticateRequest;
 use super::status::Status;
 use crate::logic::access::{Token, User, Users, user_of};
-use crate::logic::kv::op::Op;
 
 /// What a client has presented.
 #[derive(Clone, Debug, Default)]
@@ -30,14 +28,14 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    /// Whether the user still exists, with the same token and permissions.
-    pub(crate) fn is_current(&self, users: &Users) -> bool {
-        users.get(&self.name) == Some(&self.user)
+    /// Whether the user follows etcd's rules, and lacks the role `root`.
+    pub(crate) fn is_plain_etcd_user(&self) -> bool {
+        self.user.access.etcd_rules && !self.user.access.admin
     }
 
-    /// Checks a read whose result does not come from a request of this user.
-    pub(crate) fn check(&self, op: &Op) -> Result<(), Status> {
-        self.user.access.check_op(op).map_err(|_| Status::PERMISSION_DENIED)
+    /// Returns the user as it is now, unless it was removed or has another token. Its permissions may have changed.
+    pub(crate) fn current<'a>(&self, users: &'a Users) -> Option<&'a User> {
+        users.get(&self.name).filter(|user| user.token == self.user.token)
     }
 }
 
@@ -54,16 +52,5 @@ impl Policy {
             None => return Err(Status::USER_EMPTY),
         };
         Ok(Some(Login { name: name.to_owned(), user: user.clone() }))
-    }
-
-    /// Checks a password, which is the token of the user. It also serves as the token of later calls, so that every
-    /// node accepts it, also after a restart.
-    pub(crate) fn authenticate(self, request: &AuthenticateRequest, users: &Users) -> Result<Token, Status> {
-        let token = Token::from(request.password.as_str());
-        match user_of(users, &token) {
-            _ if !self.has_users => Err(Status::AUTH_NOT_ENABLED),
-            Some((name, _)) if name == request.name => Ok(token),
-            _ => Err(Status::AUTH_FAILED),
-        }
     }
 }

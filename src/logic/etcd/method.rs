@@ -63,6 +63,21 @@ methods! {
     Snapshot "/etcdserverpb.Maintenance/Snapshot" "maintenance/snapshot": Empty -> SnapshotResponse,
     Authenticate "/etcdserverpb.Auth/Authenticate" "auth/authenticate": AuthenticateRequest -> AuthenticateResponse,
     AuthStatus "/etcdserverpb.Auth/AuthStatus" "auth/status": Empty -> AuthStatusResponse,
+    AuthEnable "/etcdserverpb.Auth/AuthEnable" "auth/enable": Empty -> Done,
+    AuthDisable "/etcdserverpb.Auth/AuthDisable" "auth/disable": Empty -> Done,
+    UserAdd "/etcdserverpb.Auth/UserAdd" "auth/user/add": UserAddRequest -> Done,
+    UserGet "/etcdserverpb.Auth/UserGet" "auth/user/get": NameRequest -> RolesResponse,
+    UserList "/etcdserverpb.Auth/UserList" "auth/user/list": Empty -> UsersResponse,
+    UserDelete "/etcdserverpb.Auth/UserDelete" "auth/user/delete": NameRequest -> Done,
+    UserChangePassword "/etcdserverpb.Auth/UserChangePassword" "auth/user/changepw": PasswordRequest -> Done,
+    UserGrantRole "/etcdserverpb.Auth/UserGrantRole" "auth/user/grant": UserRoleRequest -> Done,
+    UserRevokeRole "/etcdserverpb.Auth/UserRevokeRole" "auth/user/revoke": RevokeRoleRequest -> Done,
+    RoleAdd "/etcdserverpb.Auth/RoleAdd" "auth/role/add": NameRequest -> Done,
+    RoleGet "/etcdserverpb.Auth/RoleGet" "auth/role/get": RoleRequest -> RoleGetResponse,
+    RoleList "/etcdserverpb.Auth/RoleList" "auth/role/list": Empty -> RolesResponse,
+    RoleDelete "/etcdserverpb.Auth/RoleDelete" "auth/role/delete": RoleRequest -> Done,
+    RoleGrantPermission "/etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant": GrantPermissionRequest -> Done,
+    RoleRevokePermission "/etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke": RevokePermissionRequest -> Done,
     Lock "/v3lockpb.Lock/Lock" "lock/lock": CampaignRequest -> LockResponse,
     Unlock "/v3lockpb.Lock/Unlock" "lock/unlock": UnlockRequest -> Done,
     Campaign "/v3electionpb.Election/Campaign" "election/campaign": CampaignRequest -> CampaignResponse,
@@ -72,19 +87,15 @@ methods! {
     Resign "/v3electionpb.Election/Resign" "election/resign": ProclaimRequest -> Done,
 }
 
-/// The calls for which Quorate has a command of its own: the beginnings of their paths, and the advice.
-const REPLACED: &[(&str, &str, &str)] =
-    &[("/etcdserverpb.Auth/", "auth/", "use `quorate user`, and security.certificates in the configuration")];
-
-fn unimplemented(advice: Option<&(&str, &str, &str)>) -> Status {
-    let advice = advice.map_or("see \"Coming from etcd\" in the manual", |(_, _, advice)| advice);
-    Status::new(Code::Unimplemented, format!("Quorate does not have this call of etcd; {advice}"))
-}
+const UNIMPLEMENTED: Status = Status::fixed(
+    Code::Unimplemented,
+    "Quorate does not have this call of etcd; see \"Coming from etcd\" in the manual",
+);
 
 impl Method {
     pub(crate) fn of_grpc(path: &str) -> Result<Method, Status> {
         let found = METHODS.iter().find(|known| known.grpc == path).map(|known| known.method);
-        found.ok_or_else(|| unimplemented(REPLACED.iter().find(|(start, _, _)| path.starts_with(start))))
+        found.ok_or(UNIMPLEMENTED)
     }
 
     pub(crate) fn of_json(path: &str) -> Result<Method, Status> {
@@ -92,7 +103,7 @@ impl Method {
             ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|version| path.strip_prefix(version));
         let path = path.ok_or(Status::fixed(Code::NotFound, "not found; the API is below /v3/"))?;
         let found = METHODS.iter().find(|known| known.json.contains(&path)).map(|known| known.method);
-        found.ok_or_else(|| unimplemented(REPLACED.iter().find(|(_, start, _)| path.starts_with(start))))
+        found.ok_or(UNIMPLEMENTED)
     }
 
     /// Returns the path in gRPC.
@@ -113,6 +124,14 @@ impl Method {
     /// Whether the call ends within a time limit. The others wait for other clients.
     pub(crate) fn has_time_limit(self) -> bool {
         !self.is_stream() && !matches!(self, Method::Lock | Method::Campaign)
+    }
+
+    /// Whether etcd serves the call only to the role `root`, although users with tokens may make it here.
+    pub(crate) fn is_for_root(self) -> bool {
+        matches!(
+            self,
+            Method::Defragment | Method::Hash | Method::HashKv | Method::Snapshot | Method::AuthStatus
+        )
     }
 
     pub(crate) fn all() -> impl Iterator<Item = Method> {

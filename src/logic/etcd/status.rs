@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::logic::access::AccountError;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{CatalogError, MemberError};
 use crate::logic::kv::limits::{Exceeded, Limit};
@@ -70,6 +71,17 @@ impl Status {
         TOO_LARGE: InvalidArgument "request is too large",
         USER_EMPTY: InvalidArgument "user name is empty",
         AUTH_FAILED: InvalidArgument "authentication failed, invalid user ID or password",
+        ROLE_EMPTY: InvalidArgument "role name is empty",
+        PERMISSION_NOT_GIVEN: InvalidArgument "permission not given",
+        INVALID_AUTH_CHANGE: InvalidArgument "invalid auth management",
+        NO_ROOT_USER: FailedPrecondition "root user does not exist",
+        NO_ROOT_ROLE: FailedPrecondition "root user does not have root role",
+        USER_EXISTS: FailedPrecondition "user name already exists",
+        USER_NOT_FOUND: FailedPrecondition "user name not found",
+        ROLE_EXISTS: FailedPrecondition "role name already exists",
+        ROLE_NOT_FOUND: FailedPrecondition "role name not found",
+        ROLE_NOT_GRANTED: FailedPrecondition "role is not granted to the user",
+        PERMISSION_NOT_GRANTED: FailedPrecondition "permission is not granted to the role",
         BAD_MEMBER_URLS: InvalidArgument "given member URLs are invalid",
         MEMBER_NOT_FOUND: NotFound "member not found",
         MEMBER_EXISTS: FailedPrecondition "member ID already exist",
@@ -138,10 +150,30 @@ impl From<MemberError> for Status {
     }
 }
 
+impl From<AccountError> for Status {
+    fn from(error: AccountError) -> Status {
+        match error {
+            AccountError::EmptyUser => Status::USER_EMPTY,
+            AccountError::EmptyRole => Status::ROLE_EMPTY,
+            AccountError::UserExists => Status::USER_EXISTS,
+            AccountError::RoleExists => Status::ROLE_EXISTS,
+            AccountError::NoUser => Status::USER_NOT_FOUND,
+            AccountError::NoRole => Status::ROLE_NOT_FOUND,
+            AccountError::RoleNotGranted => Status::ROLE_NOT_GRANTED,
+            AccountError::PermissionNotGranted => Status::PERMISSION_NOT_GRANTED,
+            AccountError::NoRoot => Status::NO_ROOT_USER,
+            AccountError::RootIsNoAdmin => Status::NO_ROOT_ROLE,
+            AccountError::EmptyRange | AccountError::RootIsNeeded => Status::INVALID_AUTH_CHANGE,
+            error => Status::new(Code::FailedPrecondition, error.to_string()),
+        }
+    }
+}
+
 impl From<CatalogError> for Status {
     fn from(error: CatalogError) -> Status {
         match error {
             CatalogError::Member(error) => error.into(),
+            CatalogError::Account(error) => error.into(),
             error => Status::new(Code::FailedPrecondition, error.to_string()),
         }
     }

@@ -45,6 +45,22 @@ fn translate_nested(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Re
     Ok(txn)
 }
 
+/// Checks the keys of all conditions with `check`. Their translation may need fewer permissions than etcd asks for.
+pub(crate) fn check_conditions(
+    keys: &Keyspace,
+    request: &TxnRequest,
+    check: &dyn Fn(&Op) -> Result<(), Status>,
+) -> Result<(), Status> {
+    for compare in &request.compare {
+        check(&match compare.range_end.is_empty() {
+            true => Op::Get { key: keys.key(&compare.key) },
+            false => Op::Range(keys.range(&compare.key, &compare.range_end)),
+        })?;
+    }
+    let mut nested = request.success.iter().chain(&request.failure).filter_map(|op| op.request_txn.as_ref());
+    nested.try_for_each(|nested| check_conditions(keys, nested, check))
+}
+
 /// Whether the result of a transaction may have many records.
 pub(crate) fn returns_ranges(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match operation(op) {

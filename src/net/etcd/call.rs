@@ -43,6 +43,9 @@ const TURN_BYTES: usize = 64 << 10;
 /// The time in which the request of a call must arrive, unless the call has a stream of them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a refusal waits for the rest of its request.
+const SKIP_TIMEOUT: Duration = Duration::from_secs(1);
+
 const GONE: Status = Status::fixed(Code::Unavailable, "the client has disconnected");
 
 /// Executes calls. Its futures are dropped when the client cancels.
@@ -65,6 +68,8 @@ pub(crate) trait Service: Send + Sync {
 pub(crate) struct Call {
     pub(crate) method: Method,
     pub(crate) credentials: Credentials,
+    /// The address of the client.
+    pub(crate) remote: Rc<str>,
     /// Whether the client prefers an error to waiting while there is no leader.
     pub(crate) needs_leader: bool,
     pub(crate) requests: Requests,
@@ -140,6 +145,21 @@ impl Requests {
                 None => return Err(Status::invalid("the request ends within a message")),
             }
         }
+    }
+
+    /// Reads the body of a call that is refused, and drops it. In HTTP/1, the connection would otherwise be closed, and
+    /// a client that is still sending would not learn that it must log in again.
+    pub(crate) async fn skip(&mut self) {
+        let (body, mut left) = (&mut self.body, 2 * self.max_bytes);
+        let read = async {
+            while matches!(body, Incoming::Http1(_))
+                && left > 0
+                && let Some(Ok(frame)) = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
+            {
+                left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+            }
+        };
+        let _ = timeout(SKIP_TIMEOUT, read).await;
     }
 
     /// Returns the request of a call that has only one. In JSON, an empty body is an empty request.

@@ -214,7 +214,7 @@ impl EtcdClient {
         let framed = frame(request)?;
         let start = async {
             let (response, mut requests) = self.sender.clone().ready().await?.send_request(head, false)?;
-            requests.send_data(framed, !method.is_stream())?;
+            requests.send_data(framed, !method.is_stream() || method == Method::Snapshot)?;
             Ok::<_, h2::Error>((response.await?.into_parts(), requests))
         };
         let started = timeout(self.timeout, start).await.map_err(|_| unavailable("no answer in time"))?;

@@ -328,7 +328,8 @@ impl EtcdPort {
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
         let requests =
             Requests::new(body, method, is_json, self.max_request_bytes, &self.memory, self.metrics.clone())?;
-        let call = |responses| Call { method, credentials, needs_leader, requests, responses };
+        let remote = peer.remote.clone();
+        let call = |responses| Call { method, credentials, remote, needs_leader, requests, responses };
         let work = |responses| {
             let work = self.service.clone().call(call(responses));
             self.clone().execute(work, method, time_limit, peer.remote.clone()).boxed_local()
@@ -362,7 +363,7 @@ impl EtcdPort {
                 %remote,
                 reason = %status.message,
                 repeats,
-                "a login at the etcd port failed; the password must be the token that `quorate user add` has printed"
+                "a login at the etcd port failed; a user without a password must give the token from `quorate user add`"
             );
         }
         result

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
 
+use crate::logic::admission::conceal;
 use crate::logic::ids::ShardId;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
@@ -30,10 +31,13 @@ impl Responder {
     ///
     /// # Errors
     /// When the response was certainly not delivered.
-    pub fn tell(&self, response: Response) -> Result<(), SendError> {
+    pub fn tell(&self, mut response: Response) -> Result<(), SendError> {
         match self {
             Responder::Local(client) => client.send(response).map_err(|_| SendError::Closed),
-            Responder::Remote { outbound, .. } => outbound.try_send(response),
+            Responder::Remote { outbound, .. } => {
+                response.result.iter_mut().for_each(conceal);
+                outbound.try_send(response)
+            }
         }
     }
 
@@ -76,7 +80,9 @@ impl Ask {
                 AdminRequest::Cluster
                 | AdminRequest::ClusterAt { .. }
                 | AdminRequest::ChangeCluster(_)
-                | AdminRequest::ChangeCatalog { .. },
+                | AdminRequest::ChangeCatalog { .. }
+                | AdminRequest::Roster { .. }
+                | AdminRequest::AwaitMap { .. },
             ) => Service::Controller,
             RequestBody::Admin(_) => Service::Admin,
             RequestBody::MapReduce(request) if request.is_for_worker() => Service::Worker,

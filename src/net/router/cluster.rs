@@ -76,6 +76,16 @@ impl Router {
         self.cluster.catalog.borrow().clone()
     }
 
+    /// Returns whether logins are on; `None` while a node that has joined cannot tell.
+    pub(crate) fn has_logins(&self) -> Option<bool> {
+        let catalog = self.catalog();
+        match catalog.is_awaited {
+            // They cannot be on without users.
+            true => self.cluster.users.borrow().is_empty().then_some(false),
+            false => Some(catalog.accounts.is_enabled),
+        }
+    }
+
     /// Sets the users. [`adopt`](Self::adopt) does so too; call this in a process without a cluster map.
     pub fn set_users(&self, users: &Users) {
         self.cluster.users.send_if_modified(|known| {
@@ -106,7 +116,6 @@ impl Router {
     }
 
     /// Waits until `check` returns a value. It is called whenever the cluster map, with its users, may have changed.
-    #[cfg(feature = "server")]
     pub(crate) async fn wait_until<T>(&self, check: impl FnMut() -> Option<T>) -> T {
         wait_until(&self.cluster.announced, check).await
     }

@@ -77,6 +77,12 @@ impl Router {
         self.peers.read().keys().copied().filter(|node| *node != self.me.node).collect()
     }
 
+    /// Whether this is the ID of the data directory of a node.
+    pub(in crate::net) fn knows_store(&self, store: u64) -> bool {
+        store != 0
+            && (store == self.me.store || self.peers.read().values().any(|entry| entry.store == Some(store)))
+    }
+
     /// Returns the address of a node; empty if unknown.
     pub fn address(&self, node: NodeId) -> String {
         self.peers.read().get(&node).map(|entry| entry.address.clone()).unwrap_or_default()

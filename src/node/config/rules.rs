@@ -7,6 +7,7 @@ use toml::{Table, Value};
 use super::problems::ConfigProblems;
 use super::{ClusterNode, Config, HOST_PLACEHOLDER, ID_PLACEHOLDER};
 use crate::actors::mapreduce::journal::MIN_STORE_LIMITS;
+use crate::logic::access::PASSWORD_COSTS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::limits::caps;
 use crate::logic::notation::parse_endpoint;
@@ -27,6 +28,7 @@ const RANGES: &[(&str, i64, i64)] = &[
     ("node.max_memory_bytes", 0, 1024 * TIB),
     ("etcd.max_request_bytes", KIB, caps::VALUE_BYTES as i64),
     ("etcd.max_operations", 1, 2048),
+    ("etcd.password_cost", *PASSWORD_COSTS.start() as i64, *PASSWORD_COSTS.end() as i64),
     ("etcd.progress_interval_ms", 100, HOUR_MS),
     ("etcd.keep_history_ms", 0, 3650 * DAY_MS),
     ("etcd.keep_revisions", 0, i64::MAX),

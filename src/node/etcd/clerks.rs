@@ -8,7 +8,7 @@ use actix_supervision::{ActorSlot, Child, Port, Tree, TreeRef};
 
 use crate::actors::clerk::{ClerkActor, ClerkSettings, Invoke};
 use crate::actors::etcd::Clerks;
-use crate::logic::access::{Token, Users};
+use crate::logic::access::{Token, User, Users};
 use crate::logic::clerk::ClerkOptions;
 use crate::logic::etcd::auth::Login;
 use crate::net::router::Router;
@@ -38,9 +38,17 @@ struct Table {
 }
 
 struct UserClerk {
-    login: Login,
+    /// The user at the start of the clerk.
+    user: User,
     name: String,
     slot: ActorSlot<ClerkActor>,
+}
+
+impl UserClerk {
+    /// Whether it can go on for the user. The nodes check each of its requests against the present permissions.
+    fn fits(&self, user: &User) -> bool {
+        self.user.token == user.token && self.user.access.may_have_leases() == user.access.may_have_leases()
+    }
 }
 
 impl UserClerks {
@@ -60,7 +68,7 @@ impl UserClerks {
                 clerk,
                 net,
                 transport: shared.transport.clone(),
-                token: Token::default(),
+                token: Token::default().within_node(shared.router.me().store),
             },
             router: shared.router.clone(),
             supervisor: supervisor.handle(),
@@ -72,12 +80,12 @@ impl UserClerks {
         (clerks, supervisor.child(own))
     }
 
-    fn child(&self, name: &str, login: Option<&Login>, purpose: Purpose) -> Child<ClerkActor> {
+    fn child(&self, name: &str, user: Option<&User>, purpose: Purpose) -> Child<ClerkActor> {
         let (mut settings, router) = (self.settings.clone(), self.router.clone());
-        if let Some(Login { user, .. }) = login {
-            settings.token = Token::on_behalf_of(user);
+        if let Some(user) = user {
+            settings.token = Token::on_behalf_of(user).within_node(router.me().store);
             // Only writers may open a session, and transactions that only read need none.
-            settings.clerk.stateless = user.access.write.is_empty();
+            settings.clerk.stateless = !user.access.may_have_leases();
         }
         settings.clerk.stateless |= purpose == Purpose::Renewals;
         Child::new(name, move |_| ClerkActor::new(settings.clone()).within_node(router.clone()))
@@ -102,17 +110,18 @@ impl UserClerks {
     fn clerk(&self, login: Option<&Login>, purpose: Purpose) -> Port<Invoke> {
         let Some(login) = login else { return self.own(purpose) };
         // A call may have begun before its user was removed. It must not start a clerk that nothing would stop.
-        if !login.is_current(&self.router.users().borrow()) {
+        let users = self.router.users().borrow().clone();
+        let Some(user) = login.current(&users) else {
             return ActorSlot::<ClerkActor>::vacant("clerk").port();
-        }
-        if login.user.access.admin {
+        };
+        if user.access.admin {
             return self.own(purpose);
         }
         let (mut table, key) = (self.table(), (login.name.clone(), purpose));
-        if table.by_name.get(&key).is_none_or(|clerk| clerk.login != *login) {
+        if table.by_name.get(&key).is_none_or(|clerk| !clerk.fits(user)) {
             table.last += 1;
             let name = format!("clerk-{}", table.last);
-            let clerk = UserClerk { login: login.clone(), slot: ActorSlot::new(name.as_str()), name };
+            let clerk = UserClerk { user: user.clone(), slot: ActorSlot::new(name.as_str()), name };
             if let Some(outdated) = table.by_name.insert(key.clone(), clerk) {
                 self.supervisor.stop_child(outdated.name);
             }
@@ -121,7 +130,7 @@ impl UserClerks {
         let port = clerk.slot.port();
         if !port.is_up() {
             // This has no effect if it is starting or restarting. After a restart of the supervisor it is not.
-            self.supervisor.start_child(self.child(&clerk.name, Some(login), purpose).slot(&clerk.slot));
+            self.supervisor.start_child(self.child(&clerk.name, Some(user), purpose).slot(&clerk.slot));
         }
         port
     }
@@ -137,7 +146,9 @@ impl Clerks for UserClerks {
     }
 
     fn retain(&self, users: &Users) {
-        for (_, clerk) in self.table().by_name.extract_if(.., |_, clerk| !clerk.login.is_current(users)) {
+        let is_outdated =
+            |name: &String, clerk: &UserClerk| users.get(name).is_none_or(|user| !clerk.fits(user));
+        for (_, clerk) in self.table().by_name.extract_if(.., |(name, _), clerk| is_outdated(name, clerk)) {
             self.supervisor.stop_child(clerk.name);
         }
     }

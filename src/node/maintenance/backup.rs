@@ -7,7 +7,7 @@
 //! [`HISTORY`] writes format 1 or 2, which have only keys, values and users, and are restored with ordinary puts.
 
 mod loading;
-mod users;
+pub(super) mod users;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::loading::REVISION_GAP;
 use crate::client::Client;
-use crate::logic::access::Users;
+use crate::logic::access::{Roster, Users};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
 use crate::logic::features::{HISTORY, REPLICAS};
@@ -31,7 +31,10 @@ use crate::logic::kv::op::{Command, Lifetime, Op, Range, Revision};
 use crate::logic::kv::{Sharding, quoted};
 use crate::logic::messagepack;
 use crate::messages::admin::{NodeStatus, ReplicaRole};
-use crate::messages::backup::{ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, Part, SavedKey, ShardSaver};
+use crate::messages::backup::{
+    ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, Part, SavedKey, ShardSaver, head,
+};
+use crate::messages::client::Consistency;
 use crate::node::monitoring::cluster_status;
 
 /// How a snapshot of etcd begins: the header of the first page of bbolt, and the first byte of its magic number.
@@ -142,31 +145,33 @@ pub(crate) async fn save_with_summary(
     progress: &dyn Fn(u64, u64),
 ) -> Result<Summary, BackupError> {
     let mut warnings = Vec::new();
-    let mut map = client.cluster().await?;
+    let (mut map, mut is_newest) = (client.cluster().await?, false);
     if client.reads_stale() {
         warnings.push(MAY_BE_OLD.to_owned());
     } else {
         // The keys can be saved even if the system shard has no leader.
         match client.cluster_at(u64::MAX).await {
-            Ok(newest) => map = newest,
+            Ok(newest) => (map, is_newest) = (newest, true),
             Err(_) if map.users.is_empty() => {}
             Err(error) => warnings.push(format!("the latest changes of users may be missing: {error}")),
         }
     }
     let was_restoring = is_restoring(client).await;
-    let users = map.users.len() as u64;
+    let roster = match map.level >= REPLICAS {
+        true if is_newest => client.roster(true).await?,
+        true => client.with_consistency(Consistency::Stale).roster(true).await?,
+        false => Roster { users: std::mem::take(&mut map.users), ..Roster::default() },
+    };
+    let users = roster.users.len() as u64;
     // The older nodes of a cluster cannot list their leases, and their release must be able to restore the backup.
     let shards = (map.level >= HISTORY).then_some(map.shards);
-    let format = match (shards, users) {
-        (Some(_), _) => FORMAT_3,
-        (None, 0) => FORMAT_1,
-        (None, _) => FORMAT_2,
+    let begin = Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() };
+    let head = match (shards, users) {
+        (Some(_), _) => head(begin, roster),
+        (None, 0) => [FORMAT_1, &begin.encode()].concat(),
+        (None, _) => [FORMAT_2, &begin.encode(), &Part::Users(roster.users).encode()].concat(),
     };
-    out.writer().write_all(format).map_err(unwritable)?;
-    out.part(&Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() })?;
-    if format != FORMAT_1 {
-        out.part(&Part::Users(map.users))?;
-    }
+    out.writer().write_all(&head).map_err(unwritable)?;
     let (mut keys, mut down) = (0, BTreeSet::new());
     for shard in (1..=map.shards).map(ShardId) {
         keys += save_shard(&client.with_shard(shard), shard, shards, &mut down, out, &|now, all| {
@@ -305,7 +310,8 @@ struct Reader<R> {
     /// The id of the backup.
     id: u64,
     users: Users,
-    /// Whether it has format 3.
+    roster: Roster,
+    /// Whether it has format 3 or 4.
     has_revisions: bool,
 }
 
@@ -314,7 +320,7 @@ impl<R: Read> Reader<R> {
     fn new(mut from: R) -> Result<Self, BackupError> {
         let mut format = [0; FORMAT_1.len()];
         from.read_exact(&mut format).map_err(unreadable)?;
-        if ![FORMAT_1, FORMAT_2, FORMAT_3].contains(&&format[..]) {
+        if ![FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4].contains(&&format[..]) {
             let text = match format.starts_with(ANY_FORMAT) {
                 _ if format == *ETCD_FORMAT => {
                     "it is a snapshot of etcd, which must be read from a regular file; use `quorate restore FILE`"
@@ -324,12 +330,18 @@ impl<R: Read> Reader<R> {
             };
             return Err(BackupError::Damaged(text.to_owned()));
         }
-        let mut reader = Reader { from, id: 0, users: Users::new(), has_revisions: format == FORMAT_3 };
+        let has_revisions = format == FORMAT_3 || format == FORMAT_4;
+        let mut reader =
+            Reader { from, id: 0, users: Users::new(), roster: Roster::default(), has_revisions };
         let Part::Begin { id, .. } = reader.part()? else { return Err(misplaced_part()) };
         reader.id = id;
         if format != FORMAT_1 {
             let Part::Users(users) = reader.part()? else { return Err(misplaced_part()) };
             reader.users = users;
+        }
+        if format == FORMAT_4 {
+            let Part::Roster(roster) = reader.part()? else { return Err(misplaced_part()) };
+            reader.roster = roster;
         }
         Ok(reader)
     }
@@ -443,7 +455,22 @@ pub(crate) async fn restore_with_summary(
     contents: &Contents,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
-    let mut reader = Reader::new(from)?;
+    let reader = Reader::new(from)?;
+    let has_logins = reader.roster.accounts.is_enabled;
+    let mut summary = restore_contents(client, reader, contents, progress).await?;
+    // This comes last, because it may end the rights of this client.
+    if has_logins {
+        users::turn_logins_on(client, &mut summary).await;
+    }
+    Ok(summary)
+}
+
+async fn restore_contents(
+    client: &Client,
+    mut reader: Reader<impl Read>,
+    contents: &Contents,
+    progress: &dyn Fn(u64),
+) -> Result<Summary, BackupError> {
     // A load would not add the prefix.
     if reader.has_revisions && !client.has_key_prefix() {
         let mut summary = loading::restore(client, reader, contents, progress).await?;
@@ -458,7 +485,7 @@ pub(crate) async fn restore_with_summary(
     let (mut read, mut leased, mut saved_marker) = (0, 0, None);
     let keys = loop {
         let (count, mut records): (_, Vec<_>) = match reader.part()? {
-            Part::Begin { .. } | Part::Users(_) => return Err(misplaced_part()),
+            Part::Begin { .. } | Part::Users(_) | Part::Roster(_) => return Err(misplaced_part()),
             Part::Shard { .. } | Part::Leases(_) => continue,
             Part::Records(records) => (records.len(), records),
             Part::Keys(records) => (records.len(), records.into_iter().filter_map(SavedKey::of).collect()),
@@ -475,7 +502,7 @@ pub(crate) async fn restore_with_summary(
     };
     let mut summary = Summary { keys, ..Summary::default() };
     // The users come last, so that their clients cannot connect to a cluster that has only some of the keys.
-    users::restore(client, &reader.users, &mut summary).await?;
+    users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
     client.delete(MARKER).await?;
     match saved_marker {
         Some(saved) if is_backup_id(&saved.1) => {
@@ -593,7 +620,7 @@ mod tests {
         for (format, problem) in [
             (FORMAT_1, "0 keys, expected 2"),
             (FORMAT_2, "its parts are incomplete"),
-            (b"quorate backup 4\n", "a newer version"),
+            (b"quorate backup 5\n", "a newer version"),
         ] {
             let bad = backup(format, &[begin(), Part::End { keys: 2 }]);
             let error = verify(&bad[..]).expect_err(problem).to_string();

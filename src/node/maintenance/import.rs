@@ -2,7 +2,9 @@
 //!
 //! * `live`: from a running etcd.
 //! * `file`: from a snapshot. `bolt`: its format.
+//! * `accounts`: the users and roles.
 
+mod accounts;
 pub(super) mod bolt;
 mod file;
 mod live;
@@ -25,11 +27,6 @@ use crate::node::maintenance::backup::closed_shards;
 /// The time to live of a lease that keys have, but that etcd has lost, in seconds.
 const LOST_LEASE_TTL: i64 = 3600;
 
-/// The warning for a source that has authentication enabled.
-const DROPPED_AUTHENTICATION: &str = "etcd has authentication enabled, but its users and roles were not imported. \
-    Unless the nodes have security.certificates or etcd.client_authority, any client may write every key, even with a \
-    wrong password. Set one of them, and add the users with `quorate user add`";
-
 /// What an import is doing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
@@ -46,6 +43,7 @@ pub(crate) enum Stage {
 pub(crate) struct Imported {
     pub keys: u64,
     pub leases: u64,
+    pub users: u64,
     /// The revision of etcd, and the first one that the cluster serves.
     pub source_revision: Revision,
     pub revision: Revision,
@@ -169,6 +167,6 @@ impl Destination {
         }
         let revision = self.loader.open(after).await?;
         warnings.extend(closed_shards(&self.client).await);
-        Ok(Imported { keys, leases: count, source_revision, revision, warnings })
+        Ok(Imported { keys, leases: count, users: 0, source_revision, revision, warnings })
     }
 }

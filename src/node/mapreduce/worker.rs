@@ -223,7 +223,7 @@ impl Worker {
 /// Asks the cluster for its name. Workers exchange data only within a cluster, because a worker of another cluster may
 /// have taken over an address.
 async fn find_cluster(options: &WorkerOptions) -> Result<String, Failure> {
-    let client = mapreduce::connect(options, &NetSettings::default()).await?;
+    let client = mapreduce::connect(options, &NetSettings::default(), Default::default()).await?;
     loop {
         match client.cluster().await {
             Ok(map) => return Ok(map.cluster),

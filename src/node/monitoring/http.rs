@@ -22,7 +22,7 @@ use axum::http::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Response};
@@ -65,6 +65,10 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 const EVENT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of connections. A few more are accepted for health checks.
 const MAX_CONNECTIONS: usize = 256;
+
+/// The address of the client of a request.
+#[derive(Clone)]
+struct Remote(Arc<str>);
 
 /// The shared state of the handlers.
 struct AppState {
@@ -118,6 +122,7 @@ async fn open(
         stateless: true,
         deadline: Some(NODE_TIMEOUT),
         transport: shared.transport.clone(),
+        token: Token::default().within_node(shared.router.me().store),
         ..ClientOptions::new([&*shared.address])
     };
     let client = Client::local(options).await.map_err(|error| error.to_string())?;
@@ -169,6 +174,7 @@ async fn serve(accepted: Accepted, routes: axum::Router, log: &LogLimiter, hands
         Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),
         Err(_) => return refuse("TLS handshake timed out"),
     };
+    let routes = routes.layer(Extension(Remote(remote.as_str().into())));
     connection::serve(stream, routes, over_limit.is_some()).await;
     drop(permit);
 }
@@ -204,20 +210,27 @@ fn has_local_host(request: &Request) -> bool {
     })
 }
 
-/// Accepts the same clients as the main port: all without TLS, else nodes and users. Every user may read everything
-/// here except keys.
-fn is_known(state: &AppState, security: Security, headers: &HeaderMap) -> bool {
+/// Whether a client must be a user, as at the main port.
+fn needs_user(state: &AppState, security: Security) -> bool {
     match security {
-        Security::Plain | Security::Node => true,
-        Security::Client => token(headers)
-            .is_some_and(|token| user_of(&state.shared.router.users().borrow(), &token).is_some()),
+        Security::Plain => state.shared.router.has_logins() != Some(false),
+        Security::Node => false,
+        Security::Client => true,
     }
+}
+
+/// Accepts the same clients as the main port. Every user may read everything here except keys.
+fn is_known(state: &AppState, security: Security, headers: &HeaderMap) -> bool {
+    !needs_user(state, security)
+        || token(headers)
+            .is_some_and(|token| user_of(&state.shared.router.users().borrow(), &token).is_some())
 }
 
 async fn authenticate(
     State(state): State<Arc<AppState>>,
     Extension(security): Extension<Security>,
-    request: Request,
+    Extension(Remote(remote)): Extension<Remote>,
+    mut request: Request,
     next: Next,
 ) -> Response {
     // With certificates, the token protects the data. With `insecure`, the node may have any name.
@@ -226,14 +239,22 @@ async fn authenticate(
                     set security.certificates, or security.insecure = true.\n";
         return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
     }
+    // The handlers see the token for a password, so a new password ends what they send.
+    if !is_known(&state, security, request.headers())
+        && let Some((name, password)) = name_and_password(request.headers())
+        && let Ok(token) = state.shared.router.log_in(&remote, &name, password.as_bytes()).await
+        && let Ok(header) = HeaderValue::try_from(format!("Bearer {}", token.expose()))
+    {
+        request.headers_mut().insert(AUTHORIZATION, header);
+    }
     if is_known(&state, security, request.headers()) {
         return next.run(request).await;
     }
     if let Some(repeats) = state.log.admit("token") {
         tracing::warn!(target: LOG, repeats, "refused an HTTP request without a valid token");
     }
-    let text =
-        "Authentication required: use a token as the password, with any user name, or as a bearer token.\n";
+    let text = "Authentication required: give the name and password of a user, or a token as the password with any \
+                name, or as a bearer token.\n";
     (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Basic realm=\"Quorate\"")], text).into_response()
 }
 
@@ -243,9 +264,14 @@ fn token(headers: &HeaderMap) -> Option<Token> {
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(Token::from(value));
     }
+    name_and_password(headers).map(|(_, password)| Token::from(password.as_str()))
+}
+
+fn name_and_password(headers: &HeaderMap) -> Option<(String, String)> {
+    let (scheme, value) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let decoded = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
-    let (_, password) = decoded.split_once(':').filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    Some(Token::from(password))
+    let (name, password) = decoded.split_once(':').filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    Some((name.to_owned(), password.to_owned()))
 }
 
 async fn page() -> impl IntoResponse {

@@ -7,6 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::client::{Client, ClientOptions};
+use crate::logic::access::Token;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange, MemberChange};
 use crate::logic::features::REPLICAS;
@@ -62,6 +63,12 @@ pub async fn join(
     let mut options = ClientOptions::new(endpoints.iter().cloned());
     (options.deadline, options.stateless) = (Some(JOIN_TIMEOUT), true);
     options.transport = security::peer_transport(options.transport, config)?;
+    // While logins are on, a node without certificates needs an administrator, unless one has added it as a member.
+    options.token = if config.member.was_added {
+        Token::default().within_node(store)
+    } else {
+        security::token_of_environment()
+    };
     let client = Client::local(options).await.map_err(|error| unavailable(endpoints, &error))?;
     tracing::info!(target: LOG, address, "joining the cluster at {}", endpoints.join(", "));
     let map = client.cluster().await.map_err(|error| unavailable(endpoints, &error))?;

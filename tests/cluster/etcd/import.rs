@@ -106,7 +106,9 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     let (revision, etcd) = (number(&header(&source).await["revision"]), Etcd::connect(&port.of(1)).await);
     assert_eq!(
         serde_json::from_slice::<Value>(&output.stdout).expect("JSON"),
-        json!({"keys": 30, "leases": 2, "source_revision": revision, "revision": revision + 1, "warnings": []})
+        json!({
+            "keys": 30, "leases": 2, "users": 0, "source_revision": revision, "revision": revision + 1, "warnings": [],
+        })
     );
     assert_eq!(contents(&etcd).await, contents(&source).await);
     assert_eq!(closed_shards(&new), 0);
@@ -158,7 +160,7 @@ async fn a_snapshot_of_etcd_is_imported_saved_through_the_port_and_restored() {
     assert!(code == Some(65) && stderr.contains("use `quorate restore FILE`"), "{stderr}");
     assert_eq!(
         succeed(&cluster, &["import", "--from-etcd", text(&file)]),
-        json!({"keys": 11, "leases": 2, "source_revision": 50, "revision": 1_000_000_050, "warnings": []})
+        json!({"keys": 11, "leases": 2, "users": 0, "source_revision": 50, "revision": 1_000_000_050, "warnings": []})
     );
     let expected =
         (serde_json::from_str(include_str!("snapshot.json")).expect("JSON"), vec![(-5, 3600), (7, 3600)]);

@@ -14,7 +14,7 @@ use super::client::{Etcd, number, put, range};
 use crate::common::wait::{wait_for, wait_until, with_details};
 use crate::common::{Reserved, binary, tail};
 
-struct Member {
+pub(super) struct Member {
     name: &'static str,
     /// For clients, for peers, and one to move to.
     reserved: Reserved,
@@ -24,17 +24,17 @@ struct Member {
 }
 
 impl Member {
-    fn new(name: &'static str) -> Member {
+    pub(super) fn new(name: &'static str) -> Member {
         let reserved = Reserved::addresses(3);
         let (peer, dir) = (reserved.addresses[1].clone(), tempfile::tempdir().expect("a directory"));
         Member { name, reserved, peer, dir, process: None }
     }
 
-    fn peer_url(&self) -> String {
+    pub(super) fn peer_url(&self) -> String {
         format!("http://{}", self.peer)
     }
 
-    fn client_url(&self) -> String {
+    pub(super) fn client_url(&self) -> String {
         format!("http://{}", self.reserved.addresses[0])
     }
 
@@ -46,7 +46,7 @@ impl Member {
         tail(&std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default(), 40)
     }
 
-    fn start(&mut self, others: &[&Member], state: &str) {
+    pub(super) fn start(&mut self, others: &[&Member], state: &str) {
         let entry = |member: &Member| format!("{}={}", member.name, member.peer_url());
         let cluster: Vec<String> = others.iter().copied().chain([&*self]).map(entry).collect();
         let log = std::fs::File::options().create(true).append(true).open(self.dir.path().join("log"));
@@ -68,7 +68,7 @@ impl Member {
     }
 
     /// Returns a connection when the member serves reads.
-    async fn etcd(&self) -> Etcd {
+    pub(super) async fn etcd(&self) -> Etcd {
         wait_for(with_details(self.name, || self.log()), async || {
             let etcd = Etcd::try_connect(&self.reserved.addresses[0], None).await.ok()?;
             etcd.try_call("kv/range", range("a", "")).await.ok().map(|_| etcd)
@@ -107,7 +107,7 @@ impl Drop for Member {
 }
 
 /// Returns the ID of the new member.
-async fn add(etcd: &Etcd, member: &Member, is_learner: bool) -> Value {
+pub(super) async fn add(etcd: &Etcd, member: &Member, is_learner: bool) -> Value {
     let request = json!({"peerURLs": [member.peer_url()], "isLearner": is_learner});
     etcd.call("cluster/member/add", request).await["member"]["ID"].clone()
 }

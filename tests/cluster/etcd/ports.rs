@@ -81,7 +81,7 @@ async fn metrics_count_the_calls_watchers_and_connections_of_each_port() {
         main.call("kv/put", put(key, "")).await;
     }
     main.try_call("kv/put", put("", "")).await.expect_err("it has no key");
-    main.try_call("auth/enable", json!({})).await.expect_err("it is not served");
+    main.try_call("maintenance/downgrade", json!({})).await.expect_err("it is not served");
     shows(&[
         r#"quorate_etcd_calls_total{code="OK",method="Put",port="etcd"} 2"#,
         r#"quorate_etcd_calls_total{code="InvalidArgument",method="Put",port="etcd"} 1"#,

@@ -54,16 +54,14 @@ impl Client<'_> {
     pub(super) async fn send_database(self, responses: Responses) -> Result<(), Status> {
         let spec = &self.gateway.spec;
         // The database has the hashes of the passwords. Without them, a restored etcd would let everybody in.
-        let has_logins = spec.policy.has_users || spec.router.catalog().accounts.is_enabled;
-        if has_logins && !self.login.is_some_and(|login| login.user.access.admin) {
-            return Err(Status::PERMISSION_DENIED);
-        }
+        self.check_admin()?;
         let turn = self.gateway.snapshots.0.clone().acquire_owned().await.expect("it is never closed");
         let memory = responses
             .reserve_for_pages(3 * BATCH_BYTES + 2 * spec.max_request_bytes + LEAST_SORT_BYTES)
             .await?;
         let store = self.freeze().await?;
         let (more_memory, sort_bytes) = self.more_memory(&store);
+        self.gateway.catch_up().await;
         let map = spec.router.map().ok_or(Status::NO_LEADER)?;
         let (keys, catalog) = (self.keys.clone(), spec.router.catalog());
         let accounts = accounts::export_port(&map.users, &catalog.accounts, &keys, spec.policy.has_users);

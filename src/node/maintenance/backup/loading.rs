@@ -47,7 +47,9 @@ pub(super) async fn restore(
     let (mut summary, mut read, mut newest) = (Summary::default(), 0, 0);
     loop {
         match reader.part()? {
-            Part::Begin { .. } | Part::Users(_) | Part::Records(_) => return Err(misplaced_part()),
+            Part::Begin { .. } | Part::Users(_) | Part::Roster(_) | Part::Records(_) => {
+                return Err(misplaced_part());
+            }
             Part::Shard { shards, revision } => {
                 (restore.keeps_ids, newest) = (shards == map.shards, revision.max(newest));
                 restore.saved.clear();
@@ -85,7 +87,7 @@ pub(super) async fn restore(
                     continues 10^9 above them";
         summary.warnings.push(text.to_owned());
     }
-    users::restore(client, &reader.users, &mut summary).await?;
+    users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
     try_join_all(restore.loaders.into_values().map(|loader| loader.open(after))).await?;
     Ok(summary)
 }

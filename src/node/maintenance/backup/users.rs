@@ -1,16 +1,27 @@
-//! Adds the users of a backup to a cluster, which may have users of its own.
+//! Adds the users and roles of a backup or an import to a cluster, which may have users of its own.
 
 use super::Summary;
 use crate::actors::cluster::controller::FIRST_USER;
 use crate::client::Client;
-use crate::logic::access::{User, Users};
+use crate::logic::access::{AccountChange, Roster, Secret, User, Users};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
+use crate::logic::features::REPLICAS;
+
+/// What it means that logins stay off, although the source had them on.
+pub(in crate::node::maintenance) const NO_LOGINS: &str = "logins are not on here. Unless the nodes have \
+    security.certificates or etcd.client_authority, any client may write every key, even with a wrong password. Add \
+    the missing users with `quorate user add`, and run `quorate user logins on`";
 
 /// Adds the saved users. No user of the cluster changes, because the token of this client may belong to it.
-pub(super) async fn restore(client: &Client, saved: &Users, summary: &mut Summary) -> Result<(), ClerkError> {
+pub(super) async fn restore(
+    client: &Client,
+    saved: &Users,
+    roster: &Roster,
+    summary: &mut Summary,
+) -> Result<(), ClerkError> {
     let mut existing = client.cluster_at(u64::MAX).await?.users;
-    if saved.is_empty() && !existing.is_empty() {
+    if saved.is_empty() && roster.users.is_empty() && !existing.is_empty() {
         summary.warnings.push("the backup has no users; add them with `quorate user add`".to_owned());
     }
     // A cluster of an earlier release creates no administrator once it has any user, so those come first.
@@ -42,7 +53,42 @@ pub(super) async fn restore(client: &Client, saved: &Users, summary: &mut Summar
             )),
         });
     }
+    merge(client, roster, summary).await
+}
+
+/// Adds the roles, and the users that have no tokens.
+pub(in crate::node::maintenance) async fn merge(
+    client: &Client,
+    saved: &Roster,
+    summary: &mut Summary,
+) -> Result<(), ClerkError> {
+    if saved.accounts.users.is_empty() && saved.accounts.roles.is_empty() {
+        return Ok(());
+    }
+    if client.cluster().await?.level < REPLICAS {
+        let text = "the users with passwords and the roles were left out, because a node has an older version; \
+                    `quorate status` names it";
+        summary.warnings.push(text.to_owned());
+        return Ok(());
+    }
+    // The cluster does the same, but cannot return what it has left out.
+    let Roster { mut users, mut accounts } = client.roster(true).await?;
+    let merged = accounts.merge(&mut users, saved);
+    summary.warnings.extend(merged.map_err(|error| ClerkError::Invalid(error.to_string()))?);
+    client.change_accounts(AccountChange::Merge(Box::new(saved.clone()))).await?;
+    let without_tokens = saved.accounts.users.iter().filter(|(_, account)| account.secret != Secret::Token);
+    let added = without_tokens.filter(|(name, account)| *accounts.secret_of(name) == account.secret);
+    summary.users += added.count() as u64;
     Ok(())
+}
+
+/// The keys are there already, so a failure is only a warning.
+pub(in crate::node::maintenance) async fn turn_logins_on(client: &Client, summary: &mut Summary) {
+    if let Err(error) = client.turn_logins_on().await {
+        summary
+            .warnings
+            .push(format!("cannot turn logins on, as the source had them: {error}; so {NO_LOGINS}"));
+    }
 }
 
 /// Returns the name that a saved user has or gets in the cluster, or `None` if an operator has replaced the user.

@@ -11,7 +11,7 @@ use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use super::bolt::{Bolt, Cursor, Error, damaged};
-use super::{DROPPED_AUTHENTICATION, Destination, Imported, Leases, Stage, unfinished};
+use super::{Destination, Imported, Leases, Stage, accounts, unfinished};
 use crate::client::Client;
 use crate::logic::etcd::accounts::Stored;
 use crate::logic::etcd::keyspace::Keyspace;
@@ -222,7 +222,6 @@ impl<R: Read + Seek> Snapshot<R> {
     fn read_authentication(&mut self) -> Result<(), Error> {
         let is_enabled =
             self.entries("auth")?.iter().any(|(key, value)| key == "authEnabled" && value[..] == [1]);
-        self.warnings.extend(is_enabled.then(|| DROPPED_AUTHENTICATION.to_owned()));
         self.accounts = Stored {
             is_enabled,
             revision: self.number("auth", "authRevision")?.unwrap_or(0),
@@ -261,6 +260,7 @@ pub(crate) async fn from_file(
 ) -> Result<Imported, Failure> {
     let mut destination = Destination::begin(client, keys).await?;
     let copy = async {
+        let added = accounts::add(client, keys, &snapshot.accounts()).await?;
         let (mut changes, mut copied) = (snapshot.changes()?, 0);
         while let Some(change) = snapshot.next_change(&mut changes)? {
             destination.add(change).await?;
@@ -272,6 +272,7 @@ pub(crate) async fn from_file(
         let after = snapshot.revision + REVISION_GAP - 1;
         let mut imported = destination.finish(snapshot.leases, snapshot.revision, after).await?;
         imported.warnings.extend(snapshot.warnings);
+        added.finish(client, &mut imported).await;
         Ok(imported)
     };
     copy.await.map_err(unfinished)

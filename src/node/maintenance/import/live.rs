@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::stream::{StreamExt, iter};
 use tokio::time::{Instant, timeout_at};
 
-use super::{DROPPED_AUTHENTICATION, Destination, Imported, Leases, Stage, record, unfinished};
+use super::{Destination, Imported, Leases, Stage, accounts, record, unfinished};
 use crate::client::Client;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::method::Method;
@@ -88,7 +88,7 @@ pub(crate) async fn from_running(
 ) -> Result<Imported, Failure> {
     // If etcd refuses the user, the cluster stays open.
     etcd.call::<RangeResponse>(Method::Range, &all_keys(1)).await?;
-    let has_authentication = etcd.has_authentication().await;
+    let mut added = accounts::add_running(client, keys, etcd).await?;
     let mut problem = None;
     for _ in 0..MAX_ATTEMPTS {
         match attempt(Destination::begin(client, keys).await?, etcd, idle, progress).await {
@@ -96,7 +96,8 @@ pub(crate) async fn from_running(
                 imported
                     .warnings
                     .extend(problem.map(|text| format!("the keys were copied again, because {text}")));
-                imported.warnings.extend(has_authentication.then(|| DROPPED_AUTHENTICATION.to_owned()));
+                added.compare(etcd).await;
+                added.finish(client, &mut imported).await;
                 return Ok(imported);
             }
             Err(Stop::Again(text)) => problem = Some(text),

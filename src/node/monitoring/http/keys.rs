@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 
-use super::{AppState, has_local_host, token, unavailable};
+use super::{AppState, has_local_host, needs_user, token, unavailable};
 use crate::client::Client;
 use crate::logic::access::user_of;
 use crate::logic::clerk::ClerkError;
@@ -69,13 +69,13 @@ fn check_access(
     headers: &HeaderMap,
     range: &Range,
 ) -> Result<(), String> {
-    match security {
-        Security::Plain | Security::Node => return Ok(()),
-        Security::Client => {}
+    if !needs_user(state, security) {
+        return Ok(());
     }
     let users = state.shared.router.users().borrow().clone();
     let (name, user) =
         token(headers).and_then(|token| user_of(&users, &token)).ok_or("The user was removed.\n")?;
+    let name = name.escape_debug();
     user.access.check_op(&Op::Range(range.clone())).map_err(|what| {
         if let Some(repeats) = state.log.admit("keys") {
             tracing::warn!(target: LOG, user = %name, repeats, "rejected HTTP request: the user {name} may not {what}");
@@ -83,6 +83,7 @@ fn check_access(
         let allowed: Vec<String> =
             user.access.read.union(&user.access.write).map(|prefix| format!("{prefix:?}")).collect();
         match allowed.is_empty() {
+            _ if !user.access.readable.is_empty() => format!("The user {name} may not {what}.\n"),
             true => format!("The user {name} may not read keys.\n"),
             false => {
                 format!("The user {name} may read only keys that start with {}.\n", allowed.join(" or "))

@@ -1,0 +1,149 @@
+//! The service `Auth`: lists and changes users and roles.
+
+use bytes::Bytes;
+
+use super::Client;
+use crate::logic::access::{AccountChange, PASSWORD_BYTES, PASSWORD_COSTS, PasswordHash, ROOT};
+use crate::logic::cluster::CatalogChange;
+use crate::logic::etcd::accounts::{decode_hash, permission, permission_at, root_permission};
+use crate::logic::etcd::proto::{
+    AuthStatusResponse, Done, GrantPermissionRequest, NameRequest, PasswordRequest, Permission,
+    RevokePermissionRequest, RoleGetResponse, RoleRequest, RolesResponse, UserAddRequest, UsersResponse,
+};
+use crate::logic::etcd::status::{Code, Status};
+use crate::logic::features::REPLICAS;
+
+const LONG_PASSWORD: Status = Status::fixed(Code::Unknown, "bcrypt: password length exceeds 72 bytes");
+const OLDER_NODE: Status =
+    Status::fixed(Code::FailedPrecondition, "a node has an older version; `quorate status` names it");
+const FIXED_LOGINS: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "the settings of this node ask for a user: security.certificates or etcd.client_authority",
+);
+
+impl Client<'_> {
+    pub(super) async fn auth_status(self) -> Result<AuthStatusResponse, Status> {
+        self.gateway.catch_up().await;
+        Ok(AuthStatusResponse {
+            header: self.gateway.last_header(),
+            enabled: self.gateway.policy().has_users,
+            auth_revision: self.gateway.spec.router.catalog().accounts.revision(),
+        })
+    }
+
+    pub(super) async fn change_accounts(self, change: AccountChange) -> Result<Done, Status> {
+        self.check_admin()?;
+        if self.gateway.spec.router.level() < REPLICAS {
+            return Err(OLDER_NODE);
+        }
+        // The change is made with the rights of the node, which may have missed that the client has lost its own.
+        self.change_catalog(CatalogChange::Nothing).await?;
+        self.check_admin()?;
+        self.change_catalog(CatalogChange::Account(change)).await?;
+        Ok(Done { header: self.gateway.last_header() })
+    }
+
+    pub(super) async fn disable_logins(self) -> Result<Done, Status> {
+        self.check_admin()?;
+        let spec = &self.gateway.spec;
+        if spec.policy.has_users && !spec.router.catalog().accounts.is_enabled {
+            return Err(FIXED_LOGINS);
+        }
+        self.change_accounts(AccountChange::Disable).await
+    }
+
+    /// Returns the hash for a request. A password overrides a hash.
+    async fn new_hash(self, password: String, hashed: &str) -> Result<PasswordHash, Status> {
+        self.check_admin()?;
+        if password.is_empty() && !hashed.is_empty() {
+            return decode_hash(hashed).filter(PasswordHash::is_usable).ok_or_else(|| {
+                let most = PASSWORD_COSTS.end();
+                Status::invalid(format!(
+                    "hashedPassword must be a hash of bcrypt in base64, of cost {most} at most"
+                ))
+            });
+        }
+        if password.len() > PASSWORD_BYTES {
+            return Err(LONG_PASSWORD);
+        }
+        let spec = &self.gateway.spec;
+        spec.router.passwords.hash(password, spec.password_cost).await.ok_or(Status::TOO_MANY_REQUESTS)
+    }
+
+    pub(super) async fn add_user(self, request: UserAddRequest) -> Result<Done, Status> {
+        let password = match request.options.is_some_and(|options| options.no_password) {
+            true => None,
+            false => Some(self.new_hash(request.password, &request.hashed_password).await?),
+        };
+        self.change_accounts(AccountChange::AddUser { user: request.name, password }).await
+    }
+
+    pub(super) async fn change_password(self, request: PasswordRequest) -> Result<Done, Status> {
+        // As in etcd, no password fits afterwards, although a user can be added with the empty one.
+        let password = match request.password.is_empty() && request.hashed_password.is_empty() {
+            true => PasswordHash::default(),
+            false => self.new_hash(request.password, &request.hashed_password).await?,
+        };
+        self.change_accounts(AccountChange::SetPassword { user: request.name, password }).await
+    }
+
+    pub(super) async fn grant_permission(self, request: GrantPermissionRequest) -> Result<Done, Status> {
+        self.check_admin()?;
+        let permission = permission(self.keys, &request.perm.ok_or(Status::PERMISSION_NOT_GIVEN)?);
+        self.change_accounts(AccountChange::Grant { role: request.name, permission }).await
+    }
+
+    pub(super) async fn revoke_permission(self, request: RevokePermissionRequest) -> Result<Done, Status> {
+        let RevokePermissionRequest { role, key, range_end } = request;
+        let granted = permission(self.keys, &Permission { kind: 0, key, range_end });
+        // The change must not keep the memory of the request.
+        let [key, range_end] = [granted.key, granted.range_end].map(|bound| Bytes::copy_from_slice(&bound));
+        self.change_accounts(AccountChange::Revoke { role, key, range_end }).await
+    }
+
+    fn roles_of(self, name: &str) -> Option<Vec<String>> {
+        let (users, catalog) = (self.gateway.users(), self.gateway.spec.router.catalog());
+        Some(catalog.accounts.roles_of(name, users.get(name)?))
+    }
+
+    /// Every user may read its own roles.
+    pub(super) async fn get_user(self, NameRequest { name }: NameRequest) -> Result<RolesResponse, Status> {
+        self.gateway.catch_up().await;
+        match self.login.is_some_and(|login| login.name == name) {
+            true => self.verify()?,
+            false => self.check_admin()?,
+        }
+        let roles = self.roles_of(&name).ok_or(Status::USER_NOT_FOUND)?;
+        Ok(RolesResponse { header: self.gateway.last_header(), roles })
+    }
+
+    /// Every user may read the permissions of its own roles.
+    pub(super) async fn get_role(self, RoleRequest { role }: RoleRequest) -> Result<RoleGetResponse, Status> {
+        self.gateway.catch_up().await;
+        match self.login.and_then(|login| self.roles_of(&login.name)).is_some_and(|own| own.contains(&role)) {
+            true => self.verify()?,
+            false => self.check_admin()?,
+        }
+        let catalog = self.gateway.spec.router.catalog();
+        let granted = catalog.accounts.roles.get(&role).ok_or(Status::ROLE_NOT_FOUND)?;
+        let perm = match role == ROOT {
+            true => vec![root_permission()],
+            false => granted.iter().filter_map(|granted| permission_at(self.keys, granted)).collect(),
+        };
+        Ok(RoleGetResponse { header: self.gateway.last_header(), perm })
+    }
+
+    pub(super) async fn list_users(self) -> Result<UsersResponse, Status> {
+        self.gateway.catch_up().await;
+        self.check_admin()?;
+        let users = self.gateway.users().keys().cloned().collect();
+        Ok(UsersResponse { header: self.gateway.last_header(), users })
+    }
+
+    pub(super) async fn list_roles(self) -> Result<RolesResponse, Status> {
+        self.gateway.catch_up().await;
+        self.check_admin()?;
+        let roles = self.gateway.spec.router.catalog().accounts.roles.keys().cloned().collect();
+        Ok(RolesResponse { header: self.gateway.last_header(), roles })
+    }
+}

@@ -1,0 +1,251 @@
+//! Checks and hashes passwords for all ports of a node.
+//!
+//! That is slow on purpose, so it has a thread of its own, with a low priority, and a bounded queue. The queue prefers
+//! the hosts, connections and names with the fewest failed and waiting attempts. So a flood of wrong passwords mostly
+//! waits for itself.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use ring::digest::{Digest, SHA256, digest};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::router::Router;
+use super::tls::random_secret;
+use crate::logic::access::{Accounts, MAX_NAME_BYTES, PASSWORD_BYTES, PasswordHash, ROOT, Secret, Token};
+use crate::logic::etcd::accounts::hash_password;
+
+/// The number of attempts that may wait, and for how long.
+const MAX_WAITING: usize = 1024;
+const MAX_WAIT: Duration = Duration::from_secs(7);
+
+/// All sources with at least this many attempts rank alike. Otherwise a client would wait behind all earlier attempts
+/// of a flood from its own host.
+const MANY_ATTEMPTS: u32 = 3;
+
+/// The attempts are forgotten after this time. This and the remembered passwords have at most this many entries.
+const MEMORY: Duration = Duration::from_secs(60);
+const MAX_ENTRIES: usize = 16_384;
+
+/// The nice value of the thread.
+const NICENESS: i32 = 5;
+
+/// Why a login has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LoginError {
+    /// The user does not exist, or has another password.
+    Wrong,
+    /// The user was added without a password.
+    NoPassword,
+    /// Too many others are waiting.
+    Busy,
+}
+
+/// The queue of a node. Its thread runs only while it has work.
+#[derive(Default)]
+pub(crate) struct Passwords(Arc<Mutex<Queue>>);
+
+/// The host, the connection and the name of an attempt.
+type Sources = [String; 3];
+
+#[derive(Default)]
+struct Queue {
+    /// By the attempts of their sources, and then by their arrival.
+    waiting: BTreeMap<([u32; 3], u64), Attempt>,
+    arrivals: u64,
+    attempts: HashMap<String, u32>,
+    counted_since: Option<Instant>,
+    is_running: bool,
+    /// For each user, a quick hash of the last password that was right, together with its slow hash.
+    accepted: HashMap<String, Digest>,
+}
+
+struct Attempt {
+    sources: Sources,
+    work: Work,
+    /// Gets the hash, if the password fits it.
+    reply: oneshot::Sender<Option<PasswordHash>>,
+}
+
+enum Work {
+    /// Without a user, it only takes the time.
+    Check {
+        user: Option<String>,
+        password: Vec<u8>,
+        hash: PasswordHash,
+    },
+    Hash {
+        password: String,
+        cost: u32,
+    },
+}
+
+fn sources(remote: &str, name: &str) -> Sources {
+    let host = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
+    let name = &name[..name.floor_char_boundary(MAX_NAME_BYTES)];
+    [format!("host {host}"), format!("connection {remote}"), format!("name {name}")]
+}
+
+impl Queue {
+    /// Adds an attempt. If the queue is full, the last one in its order is dropped.
+    fn push(&mut self, attempt: Attempt) {
+        if self.counted_since.is_none_or(|since| since.elapsed() > MEMORY)
+            || self.attempts.len() > MAX_ENTRIES
+        {
+            self.attempts.clear();
+            self.counted_since = Some(Instant::now());
+        }
+        let rank = attempt.sources.clone().map(|source| {
+            let count = self.attempts.entry(source).or_default();
+            *count = count.saturating_add(1);
+            MANY_ATTEMPTS.min(*count)
+        });
+        self.arrivals += 1;
+        self.waiting.insert((rank, self.arrivals), attempt);
+        if self.waiting.len() > MAX_WAITING {
+            self.waiting.pop_last();
+        }
+    }
+
+    /// Returns the next attempt. If there is none, the thread must end.
+    fn pop(&mut self) -> Option<Attempt> {
+        let next = self.waiting.pop_first().map(|(_, attempt)| attempt);
+        self.is_running = next.is_some();
+        next
+    }
+
+    fn forgive(&mut self, sources: &Sources) {
+        for source in sources {
+            if let Some(count) = self.attempts.get_mut(source) {
+                *count = count.saturating_sub(1);
+            }
+        }
+    }
+}
+
+fn run(queue: &Mutex<Queue>) {
+    // On Linux, this concerns only the calling thread. If it fails, the others merely get no preference.
+    let _ = rustix::process::nice(NICENESS);
+    loop {
+        let Some(Attempt { sources, work, reply }) = queue.lock().pop() else { return };
+        if reply.is_closed() {
+            continue;
+        }
+        let result = match work {
+            Work::Check { user, password, hash } => check(queue, user, &password, &hash).then_some(hash),
+            Work::Hash { password, cost } => Some(hash_password(&password, cost, &random_secret())),
+        };
+        if result.is_some() {
+            queue.lock().forgive(&sources);
+        }
+        // The client may have gone.
+        let _ = reply.send(result);
+    }
+}
+
+/// A right password is quick from its second time on. That is looked up only here, when it is the turn of the attempt:
+/// before the queue, the lookup would answer guesses at any rate.
+fn check(queue: &Mutex<Queue>, user: Option<String>, password: &[u8], hash: &PasswordHash) -> bool {
+    let quick = digest(&SHA256, &[hash.expose().as_bytes(), password].concat());
+    let is_known =
+        |user| queue.lock().accepted.get(user).is_some_and(|known| known.as_ref() == quick.as_ref());
+    if user.as_ref().is_some_and(is_known) {
+        return true;
+    }
+    let is_right = bcrypt::verify(password, hash.expose()).unwrap_or(false);
+    let Some(user) = user.filter(|_| is_right) else { return false };
+    let mut queue = queue.lock();
+    if queue.accepted.len() > MAX_ENTRIES {
+        queue.accepted.clear();
+    }
+    queue.accepted.insert(user, quick);
+    true
+}
+
+fn usable(secret: &Secret) -> Option<&PasswordHash> {
+    if let Secret::Password(hash) = secret { Some(hash).filter(|hash| hash.is_usable()) } else { None }
+}
+
+/// Returns a hash that takes as long as those of the users.
+fn stand_in(accounts: &Accounts) -> Option<&PasswordHash> {
+    usable(accounts.secret_of(ROOT)).or_else(|| accounts.users.values().find_map(|it| usable(&it.secret)))
+}
+
+impl Passwords {
+    async fn submit(&self, sources: Sources, work: Work) -> Result<Option<PasswordHash>, LoginError> {
+        let (reply, result) = oneshot::channel();
+        {
+            let mut queue = self.0.lock();
+            queue.push(Attempt { sources, work, reply });
+            if !queue.is_running {
+                let (shared, thread) =
+                    (self.0.clone(), std::thread::Builder::new().name("passwords".to_owned()));
+                // If there is no thread to be had, the next attempt tries again.
+                queue.is_running = thread.spawn(move || run(&shared)).is_ok();
+            }
+        }
+        timeout(MAX_WAIT, result).await.ok().and_then(Result::ok).ok_or(LoginError::Busy)
+    }
+
+    /// Hashes a new password. Returns `None` if too many others are waiting.
+    pub(crate) async fn hash(&self, password: String, cost: u32) -> Option<PasswordHash> {
+        self.submit(Sources::default(), Work::Hash { password, cost }).await.ok().flatten()
+    }
+}
+
+impl Router {
+    /// Returns the token for a password, which may also be that token itself. `remote` is the address of the client.
+    pub(crate) async fn log_in(
+        &self,
+        remote: &str,
+        name: &str,
+        password: &[u8],
+    ) -> Result<Token, LoginError> {
+        let token = Token::from(&*String::from_utf8_lossy(password));
+        if self.users().borrow().get(name).is_some_and(|user| user.token == token.digest()) {
+            return Ok(token);
+        }
+        let catalog = self.catalog();
+        let secret = catalog.accounts.secret_of(name);
+        let refusal = if *secret == Secret::NoPassword { LoginError::NoPassword } else { LoginError::Wrong };
+        let (user, token) = (usable(secret).map(|_| name.to_owned()), catalog.accounts.token_of(name));
+        let hash = usable(secret).or_else(|| stand_in(&catalog.accounts)).ok_or(refusal)?.clone();
+        drop(catalog);
+        let password = password[..password.len().min(PASSWORD_BYTES)].to_vec();
+        let checked =
+            self.passwords.submit(sources(remote, name), Work::Check { user, password, hash }).await?;
+        checked.and(token).ok_or(refusal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(queue: &mut Queue, remote: &str, name: &str) {
+        let work = Work::Hash { password: String::new(), cost: 4 };
+        queue.push(Attempt { sources: sources(remote, name), work, reply: oneshot::channel().0 });
+    }
+
+    #[test]
+    fn a_flood_keeps_out_no_other_host_connection_or_name() {
+        // Each flood shares all but one source with the client.
+        for (is_same_host, has_one_connection, name) in
+            [(false, false, "root"), (true, true, "root"), (true, false, "x")]
+        {
+            let mut queue = Queue::default();
+            for number in 0..3 * MAX_WAITING {
+                let port = if has_one_connection { 2 } else { 2 + number };
+                push(&mut queue, &format!("{}:{port}", if is_same_host { "a" } else { "b" }), name);
+            }
+            push(&mut queue, "a:1", "root");
+            assert_eq!(queue.waiting.len(), MAX_WAITING);
+            let position =
+                queue.waiting.values().position(|attempt| attempt.sources == sources("a:1", "root"));
+            assert!(position.is_some_and(|position| position < MANY_ATTEMPTS as usize), "{position:?}");
+        }
+    }
+}

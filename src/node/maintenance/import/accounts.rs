@@ -1,0 +1,107 @@
+//! Imports the users and roles of etcd. Its API returns no hashes of passwords, so a running etcd must give a snapshot.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{Imported, Snapshot};
+use crate::client::Client;
+use crate::logic::etcd::accounts::{Stored, roster};
+use crate::logic::etcd::keyspace::Keyspace;
+use crate::logic::etcd::method::Method;
+use crate::logic::etcd::proto::{AuthStatusResponse, Empty, RolesResponse, SnapshotResponse, UsersResponse};
+use crate::logic::etcd::status::Status;
+use crate::net::etcd::EtcdClient;
+use crate::node::exit::{self, Failure};
+use crate::node::maintenance::backup::{Summary, users};
+
+/// How long etcd may take for the next part of a snapshot.
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The users that an import has added. Logins are turned on last, because that ends the rights of its own client.
+#[derive(Default)]
+pub(super) struct Added {
+    summary: Summary,
+    has_logins: bool,
+    /// The revision of the users and roles in etcd.
+    revision: u64,
+}
+
+/// Adds the users and roles, with their permissions on the keys of a port.
+pub(super) async fn add(client: &Client, keys: &Keyspace, stored: &Stored) -> Result<Added, Failure> {
+    let saved = roster(stored, keys).map_err(|text| Failure::new(exit::DAMAGED, text))?;
+    let mut summary = Summary::default();
+    users::merge(client, &saved, &mut summary).await?;
+    Ok(Added { summary, has_logins: stored.is_enabled, revision: stored.revision })
+}
+
+/// Like [`add`], for a running etcd. If that does not give its users away, the result only has a warning.
+pub(super) async fn add_running(
+    client: &Client,
+    keys: &Keyspace,
+    etcd: &EtcdClient,
+) -> Result<Added, Failure> {
+    let reason = match download(etcd).await {
+        Ok(stored) => return add(client, keys, &stored).await,
+        Err(reason) => reason,
+    };
+    let mut warning = format!(
+        "the users and roles of etcd were not imported: {reason}. They come with an import as the user root, or from \
+         a snapshot"
+    );
+    if etcd.has_authentication().await {
+        warning = format!("{warning}. etcd has authentication enabled, but {}", users::NO_LOGINS);
+    }
+    Ok(Added { summary: Summary { warnings: vec![warning], ..Summary::default() }, ..Added::default() })
+}
+
+async fn download(etcd: &EtcdClient) -> Result<Stored, String> {
+    let refused = |status: Status| status.message.into_owned();
+    let users: UsersResponse = etcd.call(Method::UserList, &Empty {}).await.map_err(refused)?;
+    let roles: RolesResponse = etcd.call(Method::RoleList, &Empty {}).await.map_err(refused)?;
+    if users.users.is_empty() && roles.roles.is_empty() {
+        return Ok(Stored::default());
+    }
+    let unwritable =
+        |error| format!("cannot keep its snapshot in a temporary file, for which TMPDIR is used: {error}");
+    let mut file = nameless_file().map_err(unwritable)?;
+    let mut parts = etcd.stream(Method::Snapshot, &Empty {}).await.map_err(refused)?;
+    loop {
+        let next = timeout(PART_TIMEOUT, parts.next()).await.unwrap_or(Err(Status::TIMED_OUT));
+        let Some(SnapshotResponse { blob, .. }) = next.map_err(refused)? else { break };
+        file.write_all(&blob).map_err(unwritable)?;
+    }
+    io::Seek::rewind(&mut file).map_err(unwritable)?;
+    let snapshot =
+        Snapshot::open(file).map_err(|_| "its snapshot does not have etcd's format, or is damaged")?;
+    Ok(snapshot.accounts())
+}
+
+/// Creates a file that no other process can open, and that ends with this one.
+fn nameless_file() -> io::Result<File> {
+    let path = std::env::temp_dir().join(format!("quorate-import-{:016x}", fastrand::u64(..)));
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    fs::remove_file(path).map(|()| file)
+}
+
+impl Added {
+    /// Warns if the users of a running etcd are no longer those that were added. etcd 3.4 does not tell.
+    pub(super) async fn compare(&mut self, etcd: &EtcdClient) {
+        let status = etcd.call::<AuthStatusResponse>(Method::AuthStatus, &Empty {}).await;
+        if self.revision > 0 && status.is_ok_and(|status| status.auth_revision > self.revision) {
+            let text = "the users or roles of etcd have changed during the import; repeat those changes here";
+            self.summary.warnings.push(text.to_owned());
+        }
+    }
+
+    pub(super) async fn finish(mut self, client: &Client, imported: &mut Imported) {
+        if self.has_logins {
+            users::turn_logins_on(client, &mut self.summary).await;
+        }
+        imported.users = self.summary.users;
+        imported.warnings.extend(self.summary.warnings);
+    }
+}
