@@ -153,6 +153,7 @@ async fn a_single_member_goes_on_after_its_last_entry_until_the_files_of_etcd_ch
 
 #[test]
 fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written() {
+    type Damage = fn(&Path);
     fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = fs::read(path).expect("a file");
         change(&mut bytes);
@@ -161,14 +162,14 @@ fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written()
     fn link(path: &Path, target: &Path) {
         fs::remove_file(path).and_then(|()| symlink(target, path)).expect("a link");
     }
-    let fifo: fn(&Path) = |path| {
+    let fifo: Damage = |path| {
         fs::remove_file(path).expect("removed");
         assert!(Command::new("mkfifo").arg(path).status().expect("it runs").success());
     };
-    let zeros: fn(&Path) = |path| link(path, Path::new("/dev/zero"));
-    let sparse: fn(&Path) =
+    let zeros: Damage = |path| link(path, Path::new("/dev/zero"));
+    let sparse: Damage =
         |path| fs::File::create(path).and_then(|file| file.set_len(1 << 36)).expect("a hole");
-    let cycle: fn(&Path) = |path| {
+    let cycle: Damage = |path| {
         edit(path, |bytes| {
             // The first child of each branch page becomes that page itself.
             for page in bytes.chunks_mut(PAGE).filter(|page| page[8..10] == [1, 0]) {
@@ -176,7 +177,7 @@ fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written()
             }
         });
     };
-    let cases: [(&str, fn(&Path), &str); 14] = [
+    let cases: [(&str, Damage, &str); 14] = [
         (DATABASE, fifo, "not a regular file"),
         (DATABASE, zeros, "not a regular file"),
         (DATABASE, sparse, "not a database"),
