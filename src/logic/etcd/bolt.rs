@@ -11,17 +11,17 @@ const PAGE_BYTES: usize = 4096;
 /// The size of the header of a page, and of an element.
 const HEADER_BYTES: usize = 16;
 
-const MAGIC: u32 = 0xed0c_daed;
-const VERSION: u32 = 2;
+pub(crate) const MAGIC: u32 = 0xed0c_daed;
+pub(crate) const VERSION: u32 = 2;
 
 /// The kinds of pages.
-const BRANCH: u16 = 0x01;
-const LEAF: u16 = 0x02;
+pub(crate) const BRANCH: u16 = 0x01;
+pub(crate) const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 const FREELIST: u16 = 0x10;
 
 /// The flag of an element whose value is a bucket.
-const IS_BUCKET: u32 = 1;
+pub(crate) const IS_BUCKET: u32 = 1;
 
 /// The page after the two meta pages. It lists the free pages, of which there are none.
 const FREELIST_PAGE: u64 = 2;
@@ -64,7 +64,7 @@ impl Layout {
 }
 
 /// Returns the checksum of a meta page: FNV-1a.
-fn fnv(bytes: &[u8]) -> u64 {
+pub(crate) fn fnv(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))

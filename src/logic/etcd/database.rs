@@ -31,11 +31,11 @@ const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_remove
 
 /// A value of the bucket `lease`.
 #[derive(Clone, PartialEq, Message)]
-struct StoredLease {
+pub(crate) struct StoredLease {
     #[prost(int64, tag = 1)]
-    id: i64,
+    pub(crate) id: i64,
     #[prost(int64, tag = 2)]
-    ttl: i64,
+    pub(crate) ttl: i64,
 }
 
 /// The contents of a database.

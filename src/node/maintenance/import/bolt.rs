@@ -13,16 +13,11 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-const MAGIC: u32 = 0xed0c_daed;
-const VERSION: u32 = 2;
+use crate::logic::etcd::bolt::{BRANCH, IS_BUCKET, LEAF, MAGIC, VERSION, fnv};
 
 /// The size of the header of a page, of an element, and of the header of a bucket.
 const HEADER: u64 = 16;
 const META: usize = 64;
-
-const BRANCH: u16 = 1;
-const LEAF: u16 = 2;
-const IS_BUCKET: u32 = 1;
 
 /// A tree of this depth would have billions of keys.
 const MAX_DEPTH: usize = 32;
@@ -99,12 +94,6 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(field(bytes, at))
-}
-
-fn fnv(bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 impl<R: Read + Seek> Bolt<R> {

@@ -14,6 +14,7 @@ use super::bolt::{Bolt, Cursor, Error, damaged};
 use super::{Destination, Imported, Leases, Stage, accounts, unfinished};
 use crate::client::Client;
 use crate::logic::etcd::accounts::Stored;
+use crate::logic::etcd::database::StoredLease;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::proto::KeyValue;
 use crate::logic::kv::limits::caps;
@@ -29,14 +30,6 @@ const NOT_A_SNAPSHOT: &str = "the file is the database of a member, not a snapsh
 
 /// The maximum memory for the entries of a bucket other than `key` and `lease`.
 const MAX_BUCKET_BYTES: usize = 64 << 20;
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredLease {
-    #[prost(int64, tag = 1)]
-    id: i64,
-    #[prost(int64, tag = 2)]
-    ttl: i64,
-}
 
 /// A snapshot that has been checked.
 pub(crate) struct Snapshot<R> {
