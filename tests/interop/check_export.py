@@ -70,12 +70,12 @@ def check_changes(context: Context, member: Restored) -> None:
 def check_logins(member: Restored, wanted: list[str]) -> None:
     expect(accounts(member.context, member.url), wanted, "the users and roles")
     expect(member.ctl("--user=app:other get /k/none"), "", "a permitted read")
-    for line, error in [
-        ("get /k/none", "user name is empty"),
-        ("--user=app:wrong get /k/none", "authentication failed"),
-        ("--user=app:other put /k/none x", "permission denied"),
+    for line, code, error in [
+        ("get /k/none", 1, "user name is empty"),
+        ("--user=app:wrong get /k/none", 2, "authentication failed"),
+        ("--user=app:other put /k/none x", 1, "permission denied"),
     ]:
-        expect(error in member.ctl(line, code=1), True, f"the refusal of {line!r}")
+        expect(error in member.ctl(line, code), True, f"the refusal of {line!r}")
 
 
 def fill(context: Context, cluster: Cluster) -> None:
@@ -83,7 +83,7 @@ def fill(context: Context, cluster: Cluster) -> None:
     writer = Writer(url, context.seed)
     for _ in range(300):
         writer.step()
-    # Three levels of pages; with --full, more keys than are sorted at once in little memory.
+    # Enough for three levels of pages.
     for batch in reversed(range(4000 if context.is_full else 60)):
         puts = [{"request_put": {"key": b64(f"many/{n}/{batch}"), "value": b64("v" * n)}} for n in range(100)]
         get_json(f"{url}/v3/kv/txn", {"success": puts})
@@ -118,7 +118,7 @@ def run(context: Context) -> str:
         "auth enable",
     ]:
         execute(etcdctl(context, url, *line.split()))
-    refusal = execute(etcdctl(context, url, "--user=app:other", "snapshot", "save", f"{plain}.denied"), code=2)
+    refusal = execute(etcdctl(context, url, "--user=app:other", "snapshot", "save", f"{plain}.denied"), code=5)
     expect("permission denied" in refusal, True, "the refusal of a snapshot")
     protected, protected_revision = save(context, url, "protected.db", ROOT)
     wanted_accounts = accounts(context, url)
@@ -139,4 +139,7 @@ def run(context: Context) -> str:
         found = json.loads(member.ctl(f"{ROOT} get --prefix many/ --limit=1 -w json"))
         expect(found["header"]["revision"] >= protected_revision, True, "the revision with users")
         context.kill(member.process)
+    other = Cluster(context, "other")
+    other.quorate("restore", protected, "--timeout", "60s")
+    expect(accounts(context, f"http://{other.etcd[1]}"), wanted_accounts, "the users after `quorate restore`")
     return f"etcd and Quorate serve {len(wanted)} keys and leases, and the users, after `etcdctl snapshot restore`"
