@@ -285,18 +285,21 @@ impl Up {
         if let Some(address) = &web {
             text += &format!("Web page: {address}\n");
         }
-        let scheme = if self.config.etcd.certificate.as_os_str().is_empty() { "http" } else { "https" };
-        let etcd = cluster.nodes.iter().filter_map(|node| self.config.etcd_address(node.id));
-        let etcd = etcd.map(|address| format!("{scheme}://{address}")).collect::<Vec<_>>().join(",");
+        let urls_of = |name: &str| {
+            let url = |node: NodeId| {
+                let port = self.config.etcd_ports(node).find(|port| port.name == name)?;
+                let (address, entrance) = self.config.entrances(node, &port).swap_remove(0);
+                Some(format!("{}://{address}", if entrance.has_tls { "https" } else { "http" }))
+            };
+            cluster.nodes.iter().filter_map(|node| url(node.id)).collect::<Vec<_>>().join(",")
+        };
+        let etcd = urls_of(&self.config.etcd.name);
         if !etcd.is_empty() {
             text += &format!("For clients of etcd: {etcd}\n");
         }
         let mut further = json!({});
         for port in &self.config.etcd.ports {
-            let of_nodes = cluster.nodes.iter().flat_map(|node| self.config.etcd_ports(node.id));
-            let urls =
-                of_nodes.filter(|own| own.name == port.name).map(|own| format!("{scheme}://{}", own.address));
-            let urls = urls.collect::<Vec<_>>().join(",");
+            let urls = urls_of(&port.name);
             text += &format!("For clients of etcd, port {}: {urls}\n", port.name);
             further[&port.name] = urls.into();
         }

@@ -125,8 +125,8 @@ fn check_exposure(config: &Config, id: NodeId) -> Result<(), Failure> {
     let Some((address, _)) = exposed.filter(|_| !config.security.insecure) else { return Ok(()) };
     Err(Failure::usage(format!(
         "refusing to serve etcd's API on {address} without TLS and authentication: any machine that can reach it could \
-         read and change all data. Set etcd.certificate, etcd.key and etcd.client_authority, or set \
-         security.insecure = true (or --insecure) to listen anyway"
+         read and change all data. Set etcd.certificate, etcd.key and etcd.client_authority, and use https in \
+         etcd.listen_urls, or set security.insecure = true (or --insecure) to listen anyway"
     )))
 }
 

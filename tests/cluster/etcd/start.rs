@@ -357,6 +357,32 @@ async fn a_native_node_has_the_same_listeners_and_notifies_its_manager() {
     assert_eq!(members(&Etcd::connect(second).await).await[0][2], json!([format!("http://{first}")]));
 }
 
+#[test]
+fn the_listeners_of_a_native_node_are_checked() {
+    let machine = Machine::new();
+    for (settings, expected) in [
+        ("listen_urls = ['localhost:1']", "etcd.listen_urls[0] (line 3): must be a URL"),
+        ("listen_urls = 'http://localhost:1'", "expected an array, found"),
+        ("listen_urls = ['https://localhost:1']", "also needs etcd.certificate"),
+        (
+            "listen_urls = ['http://localhost:1']\naddress = 'localhost:2'",
+            "cannot be combined with etcd.address",
+        ),
+        ("listen_urls = ['http://localhost:1', 'http://0.0.0.0:2']", "on 0.0.0.0:2 without TLS"),
+        ("metrics_urls = ['http://localhost:1']", "also needs etcd.address"),
+        (
+            "metrics_urls = ['http://localhost:1']\naddress = 'localhost:1'",
+            "the address of another of its ports",
+        ),
+        ("keep_history_ms = '1h'\nkeep_revisions = 9", "cannot be combined with etcd.keep_history_ms"),
+    ] {
+        machine.write("node.toml", format!("cluster.join = ['localhost:9']\n[etcd]\n{settings}\n"));
+        let (_, _, error) =
+            common::run(common::quorate(&[], &["config", "check"]).arg(machine.path("node.toml")));
+        assert!(error.contains(expected), "{settings}: {error}");
+    }
+}
+
 #[tokio::test]
 async fn the_settings_of_debian_and_of_apisix_start_a_member() {
     let _namespaces = match Namespaces::enter(2) {

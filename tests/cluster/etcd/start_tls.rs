@@ -34,8 +34,9 @@ impl Authority<'_> {
     }
 
     /// Creates a directory with the files of a member, as kubeadm names them.
-    fn issue(&self, dir: &str, name: &str, host: &str, serial: u64) {
-        let mut params = CertificateParams::new([host.to_owned()]).expect("a host");
+    fn issue(&self, dir: &str, name: &str, hosts: &str, serial: u64) {
+        let mut params =
+            CertificateParams::new(hosts.split(',').map(str::to_owned).collect::<Vec<_>>()).expect("hosts");
         params.distinguished_name.push(DnType::CommonName, name);
         params.serial_number = Some(serial.into());
         let key = KeyPair::generate().expect("a key");
@@ -150,8 +151,8 @@ async fn members_know_each_other_by_host_and_allowed_name() {
         get(&machine, &named(0), "old", "500ms").is_err() && a.log().contains("certificates reloaded")
     };
     wait_until("the list is reloaded", is_refused).await;
-    authority.issue("b", "etcd", "localhost", 6);
-    assert_eq!(get(&machine, &named(0), "b", "60s"), Ok("1".to_owned()));
+    authority.issue("a", "etcd", "localhost,127.0.0.1", 6);
+    wait_until("the new certificate is used", async || get(&machine, &peers[0], "b", "60s").is_ok()).await;
 }
 
 #[tokio::test]
@@ -206,5 +207,5 @@ async fn members_make_their_own_certificates() {
     wait_until("the port serves", async || is_served(&machine, &clients[0], files[0], None, &TLS13).await)
         .await;
     let missing = get(&machine, &peers[1], "a.etcd/quorate-tls/peer", "60s").expect_err("no such key");
-    assert!(missing.contains("key"), "{missing}");
+    assert!(missing.contains("no such key"), "{missing}");
 }
