@@ -7,7 +7,7 @@ pub(super) enum Treatment {
     Honoured,
     /// It tunes a part of etcd that Quorate lacks, or asks for less than Quorate does anyway.
     Ignored,
-    /// Unless it is off, what it asks for is missing. That harms no data, and shows at the first use.
+    /// Unless it is off, what it asks for is missing. Common setups have it on, so that is only a warning.
     Missing(&'static str),
     /// Unless it is off, the member does not start.
     Refused(&'static str),
@@ -51,7 +51,7 @@ const FLAGS: &[(Treatment, &str)] = &[
          raft-read-timeout raft-write-timeout downgrade-check-time* next-cluster-version-compatible? v2-deprecation
          grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout max-concurrent-streams
          socket-reuse-address? socket-reuse-port? enable-grpc-gateway? client-cert-file client-key-file cors
-         host-whitelist peer-skip-client-san-verification*? auth-token auth-token-ttl",
+         host-whitelist peer-skip-client-san-verification*?",
     ),
     // Monitoring.
     (
@@ -74,6 +74,10 @@ const FLAGS: &[(Treatment, &str)] = &[
     (
         Missing("Quorate has no v2 API, like etcd 3.6; clients must use the v3 API"),
         "enable-v2? experimental-enable-v2v3",
+    ),
+    (
+        Missing("Quorate's tokens do not expire; to end those of a user, set its password again"),
+        "auth-token auth-token-ttl",
     ),
     (Missing("Quorate does not rotate its log; use logrotate with copytruncate"), "enable-log-rotation?"),
     (

@@ -123,7 +123,7 @@ impl Given {
     /// Notes or refuses the flags that are not honoured.
     pub(super) fn treat_others(&mut self, has_data: bool) -> Result<(), Failure> {
         for Value { text, origin, treatment } in self.values.values() {
-            let is_off = text.is_empty() || text == "off" || parse_switch(text) == Some(false);
+            let is_off = ["", "simple"].contains(&text.as_str()) || parse_switch(text) == Some(false);
             match treatment {
                 Treatment::Honoured => {}
                 Treatment::Missing(what) if !is_off => {

@@ -258,6 +258,7 @@ snapshot-count: 10000
 proxy: 'off'
 log-outputs: [stderr, own.log]
 log-levle: debug
+auth-token-ttl: 60
 client-transport-security: &security
   cert-file: ~
   auto-tls: false
@@ -275,6 +276,7 @@ peer-transport-security:
         json!([["one", [format!("http://{peer}")], [format!("http://{by_name}")]]])
     );
     for note in [
+        "auth-token-ttl (etcd.yml, line 19) is ignored: Quorate's tokens do not expire",
         "only etcd.yml counts, and not --name, ETCD_DATA_DIR",
         "log-levle (etcd.yml, line 18) is ignored, as in etcd; did you mean log-level?",
         "max-request-bytes (etcd.yml, line 12) is out of the range of etcd.max_request_bytes, which is set to 8388608",
@@ -305,6 +307,7 @@ peer-transport-security:
         ("GET /livez", 200),
         ("GET /readyz?verbose", 200),
         ("GET /health", 200),
+        ("GET /metrics", 200),
         ("GET /version", 404),
         ("POST /v3/maintenance/status", 404),
     ] {

@@ -89,7 +89,7 @@ async fn is_served(
         }
     };
     let Ok(etcd) = Etcd::try_connect(address, Some(config)).await else { return false };
-    etcd.post("/v3/maintenance/status", "{}").await.is_ok_and(|response| response.status() == 200)
+    etcd.post("/v3/kv/range", range("a", "").to_string()).await.is_ok_and(|response| response.status() == 200)
 }
 
 /// Runs `quorate get a` with the certificates in `dir`. Returns the value or the error.
@@ -187,6 +187,37 @@ async fn each_address_for_clients_has_tls_as_its_url_says() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn a_certificate_names_its_user_only_with_logins_and_client_cert_auth() {
+    let (machine, reserved) = (Machine::new(), Reserved::addresses(3));
+    let [peer, secure, plain] = &reserved.addresses[..] else { unreachable!() };
+    let authority = Authority::new(&machine);
+    authority.issue("root", "root", "localhost", 1);
+    authority.issue("app", "app", "localhost", 2);
+    let line = format!(
+        "--listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} --bcrypt-cost 4 \
+         --listen-client-urls https://{secure},http://{plain} --cert-file app/peer.crt --key-file app/peer.key \
+         --trusted-ca-file ca.crt --election-timeout 100"
+    );
+    let serves = async |dir| is_served(&machine, secure, "ca.crt", Some(dir), &TLS13).await;
+    let member = machine.start("one", &format!("{line} --client-cert-auth"));
+    let etcd = member.client(plain).await;
+    member.logs("node is up").await;
+    assert!(serves("app").await);
+    etcd.call("auth/user/add", json!({"name": "root", "password": "secret"})).await;
+    etcd.call("auth/role/add", json!({"name": "root"})).await;
+    etcd.call("auth/user/grant", json!({"user": "root", "role": "root"})).await;
+    etcd.call("auth/enable", json!({})).await;
+    assert_eq!((serves("root").await, serves("app").await), (true, false));
+
+    drop(member);
+    let member = machine.start("one", &line);
+    member.logs("node is up").await;
+    let login = json!({"name": "root", "password": "secret"});
+    Etcd::connect(plain).await.call("auth/authenticate", login).await;
+    assert!(!serves("root").await);
 }
 
 #[tokio::test]
