@@ -195,9 +195,13 @@ impl Host {
         }
         let is_empty =
             self.spec.host_state.all().iter().all(|(_, (presence, _))| *presence == Presence::Absent);
-        if map.is_removed(self.spec.router.me().node) && is_empty {
+        if self.is_removed() && is_empty {
             (self.spec.stop_node)(ExitReason::Removed);
         }
+    }
+
+    fn is_removed(&self) -> bool {
+        self.spec.router.map().is_some_and(|map| map.is_removed(self.spec.router.me().node))
     }
 
     fn adopt(&mut self, map: ClusterMap, ctx: &mut Context<Self>) {
@@ -246,6 +250,11 @@ impl Host {
         ctx.spawn(gone.into_actor(self).map(move |gone, host, ctx| match gone {
             Ok(()) => {
                 tracing::info!(target: LOG, %shard, %birth, "replica deleted: it was removed from its shard");
+                host.spec.host_state.set(shard, Presence::Absent, incarnation);
+                host.reconcile(ctx);
+            }
+            // The operator may have deleted the directory, and the node deletes all of it when it ends.
+            Err(_) if host.is_removed() => {
                 host.spec.host_state.set(shard, Presence::Absent, incarnation);
                 host.reconcile(ctx);
             }

@@ -159,6 +159,21 @@ impl DataDir {
         self.delete_contents()
     }
 
+    /// Returns whether another program has begun to delete the directory of a removed node, as kubeadm does at once.
+    /// If so, deletes what the node has written meanwhile, because the next member needs an empty directory.
+    pub(crate) fn finish_deletion(path: &Path) -> bool {
+        if path.join(IDENTITY_FILE).try_exists().unwrap_or(true) {
+            return false;
+        }
+        // What remains is left to the operator.
+        for name in NODE_FILES.into_iter().chain([LOCK_FILE, REMOVED_FILE, JOINING_FILE]) {
+            let _ = delete(&path.join(name));
+            let _ = delete(&path.join(temporary_name(name)));
+        }
+        let _ = fs::remove_dir(path);
+        true
+    }
+
     fn delete_contents(&self) -> Result<(), Failure> {
         NODE_FILES.iter().try_for_each(|name| delete(&self.path.join(name)))
     }

@@ -121,10 +121,13 @@ pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
     });
     let open = || DataDir::open(&config.data_dir(id), &config.cluster.id, id);
     match &outcome {
-        // kubeadm empties the directory as soon as the member is removed, and the next member needs it empty.
-        Err(failure) if failure.code == REMOVED && DataDir::owner(&config.data_dir(id))?.is_none() => {}
-        // If this fails, the next start deletes the rest.
-        Err(failure) if failure.code == REMOVED => open()?.retire(&config.mapreduce.dir)?,
+        Err(failure) if failure.code == REMOVED && !DataDir::finish_deletion(&config.data_dir(id)) => {
+            // If this fails, the next start deletes the rest.
+            let retired = open().and_then(|dir| dir.retire(&config.mapreduce.dir));
+            if !DataDir::finish_deletion(&config.data_dir(id)) {
+                retired?;
+            }
+        }
         Err(failure) if failure.code == OUTDATED => open()?.mark_outdated(&failure.message)?,
         _ => {}
     }

@@ -5,6 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate::logic::ids::NodeId;
 use quorate::messages::admin::ShardStatus;
 use quorate::{Client, ClientOptions};
 use serde_json::{Value, json};
@@ -76,12 +77,25 @@ impl Member {
         .await
     }
 
-    async fn wait_for_replica(&self, holds: impl Fn(&ShardStatus) -> bool) {
+    async fn wait_for_replica(&self, holds: impl Fn(&ShardStatus, NodeId) -> bool) {
         let client = Client::connect(ClientOptions::new([&*self.peer])).await.expect("the client starts");
         wait_until(with_details("the replica", || self.log()), async || {
             let map = client.cluster().await.expect("the node answers");
             let node = map.members().find(|(_, member)| member.address == self.peer).map(|(node, _)| node);
-            node.is_some() && client.status(node).await.is_ok_and(|status| status.shards.iter().any(&holds))
+            let Some(node) = node else { return false };
+            client
+                .status(node)
+                .await
+                .is_ok_and(|status| status.shards.iter().any(|replica| holds(replica, node)))
+        })
+        .await;
+    }
+
+    /// A replica that catches up passes through the earlier memberships, so the role alone says nothing.
+    async fn wait_for_vote(&self, members: usize) {
+        self.wait_for_replica(|replica, node| {
+            let is_member = replica.members.len() == members && replica.members.contains(&node);
+            is_member && replica.learners.is_empty() && !replica.is_changing
         })
         .await;
     }
@@ -152,7 +166,7 @@ async fn a_cluster_grows_from_one_member_and_shrinks_without_a_failed_request() 
     assert!(refusal(&etcd, "add", json!({"peerURLs": [two.peer_url()]})).await.contains("already exists"));
     assert!(refusal(&etcd, "promote", json!({"ID": learner})).await.contains("in sync with leader"));
     two.start(&[&one], "existing");
-    two.wait_for_replica(|replica| replica.role == "learner" && replica.keys > 0).await;
+    two.wait_for_replica(|replica, _| replica.role == "learner" && replica.keys > 0).await;
     assert_eq!(two.etcd().await.call("maintenance/status", json!({})).await["isLearner"], true);
     // A learner is no part of a majority.
     two.kill();
@@ -162,7 +176,7 @@ async fn a_cluster_grows_from_one_member_and_shrinks_without_a_failed_request() 
         etcd.try_call("cluster/member/promote", json!({"ID": learner})).await.is_ok()
     })
     .await;
-    two.wait_for_replica(|replica| replica.role != "learner").await;
+    two.wait_for_vote(2).await;
     assert_eq!(
         refusal(&etcd, "promote", json!({"ID": learner})).await,
         "etcdserver: can only promote a learner member"
@@ -170,7 +184,7 @@ async fn a_cluster_grows_from_one_member_and_shrinks_without_a_failed_request() 
 
     let voter = add(&etcd, &three, false).await;
     three.start(&[&one, &two], "existing");
-    three.wait_for_replica(|replica| replica.role == "follower" && !replica.is_changing).await;
+    three.wait_for_vote(3).await;
     let started = json!({"ID": voter, "name": "three", "peerURLs": [three.peer_url()], "clientURLs": [three.client_url()]});
     assert_eq!(list(&two.etcd().await).await[1], started);
 
@@ -202,7 +216,7 @@ async fn members_are_replaced_while_others_stay_dead() {
     add(&etcd, &four, false).await;
     etcd.call("kv/put", put("kept", "")).await;
     four.start(&[&one, &two, &absent], "existing");
-    four.wait_for_replica(|replica| replica.role == "follower" && !replica.is_changing).await;
+    four.wait_for_vote(4).await;
     etcd.call("cluster/member/remove", json!({"ID": dead})).await;
 
     // A member that has lost its disk must not vote again under its old ID.
@@ -214,7 +228,7 @@ async fn members_are_replaced_while_others_stay_dead() {
     five.peer = two.peer.clone();
     add(&etcd, &five, false).await;
     five.start(&[&one, &four], "existing");
-    five.wait_for_replica(|replica| replica.role == "follower" && !replica.is_changing).await;
+    five.wait_for_vote(3).await;
     one.kill();
     let last = five.etcd().await;
     assert_eq!(number(&last.call("kv/range", range("kept", "")).await["kvs"][0]["version"]), 2);
@@ -243,7 +257,7 @@ async fn a_member_moves_to_another_peer_url_while_it_runs_or_is_down() {
     let moved = add(&etcd, &three, false).await;
     three.start(&[&one, &two], "existing");
     for member in [&two, &three] {
-        member.wait_for_replica(|replica| replica.role == "follower" && replica.members.len() == 3).await;
+        member.wait_for_vote(3).await;
     }
     three.kill();
     three.peer = three.reserved.addresses[2].clone();
