@@ -126,12 +126,22 @@ impl Target {
 
     /// Creates a client on this thread. It connects when the first request is sent.
     pub(super) async fn client(&self, timeout: Duration, stateless: bool) -> Result<Client, Failure> {
+        self.client_with(token(), timeout, stateless).await
+    }
+
+    /// Like [`client`](Self::client), with another token than that of the environment.
+    pub(super) async fn client_with(
+        &self,
+        token: Token,
+        timeout: Duration,
+        stateless: bool,
+    ) -> Result<Client, Failure> {
         let options = ClientOptions {
             cluster: self.cluster.clone(),
             deadline: Some(timeout),
             stateless,
             transport: self.transport()?,
-            token: token(),
+            token,
             ..ClientOptions::new(self.endpoints.clone())
         };
         Ok(Client::local(options).await?)

@@ -18,12 +18,15 @@ use super::output;
 use super::signals::{Signals, watch};
 use crate::client::Client;
 use crate::launcher::{Console, Launcher, Notice, Order, Outcome, Settings, check_addresses};
+use crate::logic::access::Token;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Range;
 use crate::node::config::{Config, WARNED_VARIABLE};
 use crate::node::etcd;
 use crate::node::exit::{self, Failure};
+use crate::node::machine::environment::NodeFiles;
+use crate::node::machine::identity::RealFiles;
 use crate::node::process::logging::{FLUSH_TIMEOUT, colours};
 
 /// Run a cluster on this machine, with one process per node.
@@ -330,8 +333,13 @@ impl Up {
 fn wait_until_ready(config: &Config) -> impl Future<Output = Result<(), Failure>> + use<> {
     let target = Target::of(config);
     let timeout = Duration::from_secs(config.launcher.ready_timeout_s);
+    // Logins may be on, so the launcher connects as a part of its nodes. They report a damaged file themselves.
+    let store_of =
+        |node: NodeId| Some(RealFiles(config.data_dir(node)).read_map().ok()??.nodes.get(&node)?.store);
+    let store = config.cluster.nodes.iter().find_map(|node| store_of(node.id).filter(|store| *store != 0));
     async move {
-        let client = target.client(timeout, true).await?;
+        let client =
+            target.client_with(Token::default().within_node(store.unwrap_or(0)), timeout, true).await?;
         // The cluster knows the number of shards better than the configuration, once it has been created.
         wait_for_leader(&client, ShardId(1)).await?;
         for shard in client.sharding().await?.all().skip(1) {

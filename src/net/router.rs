@@ -7,7 +7,7 @@ mod cluster;
 mod peers;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
@@ -36,6 +36,8 @@ pub struct Router {
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
+    /// Whether clients may have certificates that pass for those of nodes, as with etcd's.
+    pub(crate) shares_authority: AtomicBool,
     /// The budgets for the connections of clients, if this is a node.
     pub(crate) memory: OnceLock<Arc<Memory>>,
     #[cfg(feature = "server")]
@@ -62,6 +64,7 @@ impl Router {
             services: RwLock::default(),
             asked: Mutex::default(),
             undelivered: AtomicU64::new(0),
+            shares_authority: AtomicBool::new(false),
             memory: OnceLock::new(),
             #[cfg(feature = "server")]
             passwords: Default::default(),

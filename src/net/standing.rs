@@ -2,6 +2,8 @@
 //!
 //! Without certificates, a node is known by the ID of its data directory. The clients within a node send that ID, too.
 
+use std::sync::atomic::Ordering;
+
 use super::handshake::authenticate;
 use super::opening::OpenError;
 use super::router::Router;
@@ -43,6 +45,14 @@ impl Standing {
     }
 }
 
+impl Router {
+    /// Whether a connection with this security gives a client all rights only while logins are off.
+    pub(crate) fn trusts_until_logins(&self, security: Security) -> bool {
+        security == Security::Plain
+            || (security == Security::Node && self.shares_authority.load(Ordering::Relaxed))
+    }
+}
+
 /// Like [`authenticate`], but also takes passwords, and asks for a user if logins are on.
 pub(super) async fn identify(
     router: &Router,
@@ -51,7 +61,7 @@ pub(super) async fn identify(
     hello: &mut Hello,
 ) -> Result<(Option<String>, Standing), OpenError> {
     let mut standing = Standing::Known;
-    if security == Security::Plain && hello.node.is_none() && !router.knows_store(hello.store) {
+    if router.trusts_until_logins(security) && hello.node.is_none() && !router.knows_store(hello.store) {
         match router.wait_until(|| router.has_logins()).await {
             false => standing = Standing::Unproven(hello.store),
             true if hello.store != 0 => return Ok((None, Standing::Joining)),

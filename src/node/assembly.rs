@@ -370,6 +370,7 @@ fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, cata
     };
     let nodes = config.cluster.nodes.iter().map(|node| (node.id, node.address.clone()));
     let router = Router::new(me, nodes);
+    router.shares_authority.store(config.etcd.logins_end_trust, std::sync::atomic::Ordering::Relaxed);
     router.adopt_catalog(catalog);
     match map {
         Some(map) => drop(router.adopt(map)),

@@ -180,7 +180,7 @@ pub struct EtcdConfig {
     pub key: PathBuf,
     pub client_authority: PathBuf,
     pub trust_certificates: bool,
-    /// Whether `trust_certificates` holds only while logins are off, as in etcd.
+    /// Whether a certificate gives a client all rights only while logins are off, as in etcd.
     #[serde(skip)]
     pub(crate) logins_end_trust: bool,
     #[serde(default = "default_password_cost")]

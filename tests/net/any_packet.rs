@@ -293,7 +293,13 @@ fn result(rng: &mut Rng) -> Result<Answer, ServerError> {
 
 fn user(rng: &mut Rng) -> User {
     let prefixes = |rng: &mut Rng| list(rng, text).into_iter().collect();
-    let access = Access { read: prefixes(rng), write: prefixes(rng), jobs: rng.bool(), admin: rng.bool() };
+    let access = Access {
+        read: prefixes(rng),
+        write: prefixes(rng),
+        jobs: rng.bool(),
+        admin: rng.bool(),
+        ..Access::default()
+    };
     User { token: text(rng), access }
 }
 

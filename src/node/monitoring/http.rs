@@ -212,11 +212,9 @@ fn has_local_host(request: &Request) -> bool {
 
 /// Whether a client must be a user, as at the main port.
 fn needs_user(state: &AppState, security: Security) -> bool {
-    match security {
-        Security::Plain => state.shared.router.has_logins() != Some(false),
-        Security::Node => false,
-        Security::Client => true,
-    }
+    let router = &state.shared.router;
+    security == Security::Client
+        || (router.trusts_until_logins(security) && router.has_logins() != Some(false))
 }
 
 /// Accepts the same clients as the main port. Every user may read everything here except keys.

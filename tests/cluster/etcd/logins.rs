@@ -1,6 +1,8 @@
 //! Users with passwords and roles. `tests/interop` compares what they may do with a real etcd.
 
 use std::cell::Cell;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 
 use futures_util::future::{join, join_all};
 use quorate::logic::access::{Access, Account, AccountChange, Permission, Roster, Secret, Token, User};
@@ -37,7 +39,7 @@ async fn grant(etcd: &Etcd, kind: &str, key: &str, end: &str) {
 }
 
 /// Adds `root`, and a user that may use the keys from `a` to before `c`, and write `w`. Turns logins on.
-async fn set_up(etcd: &Etcd) {
+pub(super) async fn set_up(etcd: &Etcd) {
     etcd.call("auth/role/add", json!({"name": "app"})).await;
     for (kind, key, end) in [("READWRITE", "a", "b"), ("READWRITE", "b", "c"), ("WRITE", "w", "")] {
         grant(etcd, kind, key, end).await;
@@ -60,7 +62,7 @@ async fn log_in(etcd: &Etcd, name: &str) -> Etcd {
 }
 
 /// Checks what [`set_up`] has arranged.
-async fn assert_protected(etcd: &Etcd) {
+pub(super) async fn assert_protected(etcd: &Etcd) {
     assert_eq!(etcd.try_call("kv/range", range("secret", "")).await, Err(NO_USER.to_owned()));
     let ops = log_in(etcd, OPS).await;
     ops.call("kv/range", range("a", "c")).await;
@@ -387,6 +389,35 @@ async fn a_cluster_holds_thousands_of_users_and_refuses_more() {
     let client = cluster.client().await;
     let earlier = client.cluster_at(client.cluster().await.expect("the map").number - 1).await;
     assert!(earlier.expect("it is kept").users.is_empty(), "earlier maps stay small");
+}
+
+#[tokio::test]
+async fn a_refusal_keeps_the_connection_of_http1_and_the_launcher_needs_no_login() {
+    let (mut cluster, etcd, port) = single_node(QUICK).await;
+    set_up(&etcd).await;
+    let (mut stream, mut responses) =
+        (TcpStream::connect(port.of(1)).await.expect("it listens"), String::new());
+    stream.set_nodelay(true).expect("it is open");
+    for connection in ["keep-alive", "close"] {
+        let head =
+            format!("POST /v3/kv/range HTTP/1.1\r\nConnection: {connection}\r\nContent-Length: 2\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.expect("sent");
+        // Python's clients send the body by itself, too.
+        etcd.try_call("kv/range", range("a", "")).await.expect_err("it has no user");
+        stream.write_all(b"{}").await.expect("sent");
+    }
+    stream.read_to_string(&mut responses).await.expect("received");
+    assert_eq!(responses.matches("HTTP/1.1 400").count(), 2, "{responses}");
+
+    cluster.kill_node(NodeId(1));
+    let data = cluster.data_dir(NodeId(1)).parent().expect("it is in that of all nodes").to_owned();
+    let mut up = common::quorate(&[], &["up", "--json", "--data", import::text(&data), "--config"]);
+    up.arg(data.with_file_name("cluster.toml")).stdout(Stdio::piped()).stderr(Stdio::null());
+    let (mut up, mut line) = (up.spawn().expect("it starts"), String::new());
+    BufReader::new(up.stdout.as_mut().expect("it is piped")).read_line(&mut line).expect("it is readable");
+    common::signal(up.id(), libc::SIGTERM);
+    up.wait().expect("it ends");
+    assert!(line.contains("\"ready\":true"), "{line}");
 }
 
 #[tokio::test]

@@ -153,6 +153,13 @@ async fn members_know_each_other_by_host_and_allowed_name() {
     wait_until("the list is reloaded", is_refused).await;
     authority.issue("a", "etcd", "localhost,127.0.0.1", 6);
     wait_until("the new certificate is used", async || get(&machine, &peers[0], "b", "60s").is_ok()).await;
+
+    // With kubeadm, clients have such certificates, too.
+    super::logins::set_up(&etcd).await;
+    assert!(
+        get(&machine, &named(0), "b", "60s").is_err_and(|error| error.contains("authentication required"))
+    );
+    super::logins::assert_protected(&super::client::Etcd::connect(&clients[1]).await).await;
 }
 
 #[tokio::test]
