@@ -173,7 +173,11 @@ def run(context: Context) -> str:
 
     cluster = Cluster(context, "other")
 
-    def check(what: str) -> None:
+    def check(what: str, has_logins: bool = False) -> None:
+        if has_logins:
+            refusal = execute(etcdctl(context, cluster.etcd[1], "get", "a"), code=1)
+            expect("user name is empty" in refusal, True, f"whether logins are on after {what}")
+            execute(etcdctl(context, cluster.etcd[2], "--user=root:secret", "auth", "disable"))
         expect_same(contents(cluster.etcd[1]), wanted, f"after {what} (seed {context.seed})")
         cluster.quorate("del", "--prefix", "", "--all", "--timeout", "60s")
 
@@ -189,15 +193,12 @@ def run(context: Context) -> str:
         quorate(cluster, "import", "--from-etcd", etcd.url, "--etcd-user", "root", "--idle", "100ms")
     finally:
         del os.environ["ETCDCTL_PASSWORD"]
-    refused = execute(etcdctl(context, cluster.etcd[1], "get", "a"), code=1)
-    expect("user name is empty" in refused, True, f"whether logins are on after the import ({refused})")
-    execute(etcdctl(context, cluster.etcd[2], "--user=root:secret", "auth", "disable"))
-    check("the import with a password")
+    check("the import with a password", has_logins=True)
     expect(quorate(cluster, "import", "--from-etcd", file)["revision"], revision + GAP, "the revision")
     check("the import of a snapshot")
     context.kill(etcd.process)
     quorate(cluster, "import", "--from-etcd", str(context.directory / "data/etcd/member/snap/db"))
-    check("the import of the database of a member")
+    check("the import of the database of a member", has_logins=True)
 
     quorate(cluster, "restore", saved)
     new = header(cluster.etcd[1])
