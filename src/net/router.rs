@@ -38,6 +38,8 @@ pub struct Router {
     undelivered: AtomicU64,
     /// Whether clients may have certificates that pass for those of nodes, as with etcd's.
     pub(crate) shares_authority: AtomicBool,
+    /// Whether clients of etcd need a certificate, so that those without one must not get in at another port.
+    pub(crate) needs_certificates: AtomicBool,
     /// The budgets for the connections of clients, if this is a node.
     pub(crate) memory: OnceLock<Arc<Memory>>,
     #[cfg(feature = "server")]
@@ -65,6 +67,7 @@ impl Router {
             asked: Mutex::default(),
             undelivered: AtomicU64::new(0),
             shares_authority: AtomicBool::new(false),
+            needs_certificates: AtomicBool::new(false),
             memory: OnceLock::new(),
             #[cfg(feature = "server")]
             passwords: Default::default(),

@@ -51,6 +51,14 @@ impl Router {
         security == Security::Plain
             || (security == Security::Node && self.shares_authority.load(Ordering::Relaxed))
     }
+
+    /// Whether a client on such a connection must be a user; `None` while that is not known.
+    pub(crate) fn needs_user(&self, security: Security) -> Option<bool> {
+        match security == Security::Plain && self.needs_certificates.load(Ordering::Relaxed) {
+            true => Some(true),
+            false => self.has_logins(),
+        }
+    }
 }
 
 /// Like [`authenticate`], but also takes passwords, and asks for a user if logins are on.
@@ -62,7 +70,7 @@ pub(super) async fn identify(
 ) -> Result<(Option<String>, Standing), OpenError> {
     let mut standing = Standing::Known;
     if router.trusts_until_logins(security) && hello.node.is_none() && !router.knows_store(hello.store) {
-        match router.wait_until(|| router.has_logins()).await {
+        match router.wait_until(|| router.needs_user(security)).await {
             false => standing = Standing::Unproven(hello.store),
             true if hello.store != 0 => return Ok((None, Standing::Joining)),
             true => security = Security::Client,

@@ -10,6 +10,7 @@ pub(super) mod shared;
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use actix_supervision::{ActorSlot, AnyChild, Child, FutureActor, Port, Registry, Tree, TreeRef};
@@ -370,7 +371,10 @@ fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, cata
     };
     let nodes = config.cluster.nodes.iter().map(|node| (node.id, node.address.clone()));
     let router = Router::new(me, nodes);
-    router.shares_authority.store(config.etcd.logins_end_trust, std::sync::atomic::Ordering::Relaxed);
+    let (is_etcd, has_authority) =
+        (config.etcd.logins_end_trust, !config.etcd.client_authority.as_os_str().is_empty());
+    router.shares_authority.store(is_etcd, Ordering::Relaxed);
+    router.needs_certificates.store(is_etcd && has_authority, Ordering::Relaxed);
     router.adopt_catalog(catalog);
     match map {
         Some(map) => drop(router.adopt(map)),

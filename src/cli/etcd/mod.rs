@@ -31,6 +31,10 @@ use crate::node::{etcd, security};
 /// The name of the command, and of a link to the program that stands for it.
 const NAME: &str = "etcd";
 
+/// The remedies of a node name Quorate's own commands, which start no member of etcd.
+const REPLACE: &str = "With etcd's tools, replace this member like this: `etcdctl member remove`, empty its data \
+                       directory, `etcdctl member add`, and start it with --initial-cluster-state=existing";
+
 const HELP: &str = "\
 Member:
   --name default   --data-dir NAME.etcd   --wal-dir DIR   --config-file YAML   --version
@@ -120,5 +124,8 @@ fn serve(Member { config, bootstrap, self_signed, data_dir, wal_dir }: Member) -
     etcd::check_certificates(&config)?;
     let transport = security::peer_transport(TcpTransport::shared(), &config)?;
     takeover::prepare(&config, &bootstrap, &data_dir, wal_dir.as_deref(), &transport)?;
-    run_member(config, &bootstrap)
+    run_member(config, &bootstrap).map_err(|Failure { code, message }| match code {
+        exit::DAMAGED => Failure::new(code, format!("{message}. {REPLACE}")),
+        _ => Failure::new(code, message),
+    })
 }

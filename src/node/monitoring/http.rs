@@ -214,7 +214,7 @@ fn has_local_host(request: &Request) -> bool {
 fn needs_user(state: &AppState, security: Security) -> bool {
     let router = &state.shared.router;
     security == Security::Client
-        || (router.trusts_until_logins(security) && router.has_logins() != Some(false))
+        || (router.trusts_until_logins(security) && router.needs_user(security) != Some(false))
 }
 
 /// Accepts the same clients as the main port. Every user may read everything here except keys.

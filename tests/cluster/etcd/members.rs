@@ -224,6 +224,8 @@ async fn members_are_replaced_while_others_stay_dead() {
     std::fs::remove_dir_all(two.data()).expect("deleted");
     two.start(&[&one, &four], "existing");
     assert!(two.exit().await.contains("etcdctl member remove"), "{}", two.log());
+    two.start(&[&one, &absent], "new");
+    assert!(two.exit().await.contains("`etcdctl member remove`, empty"), "{}", two.log());
     etcd.call("cluster/member/remove", json!({"ID": second})).await;
     five.peer = two.peer.clone();
     add(&etcd, &five, false).await;

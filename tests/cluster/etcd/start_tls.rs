@@ -187,6 +187,8 @@ async fn each_address_for_clients_has_tls_as_its_url_says() {
         let member = machine.start("one", &format!("{line} --key-file own/peer.key {more}"));
         member.client(plain).await;
         member.logs("node is up").await;
+        let (_, _, error) = common::run(&mut common::quorate(std::slice::from_ref(peer), &["get", "a"]));
+        assert!(error.contains("authentication required"), "the peer port has no TLS: {error}");
         for (version, is_allowed) in [(&TLS12, has_tls12), (&TLS13, has_tls13)] {
             for dir in [Some("app"), Some("web"), Some("old"), None] {
                 let served = is_served(&machine, secure, "ca.crt", dir, version).await;
