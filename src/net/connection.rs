@@ -23,6 +23,7 @@ use super::traffic::Traffic;
 use super::translator::Translator;
 use super::transport::Stream;
 use super::writer::Writer;
+use crate::messages::client::{Request, RequestBody};
 use crate::messages::wire::Packet;
 
 /// Free space reserved in the read buffer before every read, in bytes.
@@ -194,11 +195,11 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
             let before = self.buffer.len();
             let decoded = self.decode(&mut batch);
             let any = !batch.is_empty();
+            if self.buffer.len() < before {
+                self.end_long_frame(batch.first());
+            }
             if any && let Err(reason) = sink(batch) {
                 return Disconnect::NotAllowed(reason);
-            }
-            if self.buffer.len() < before && self.frame.take().is_some() {
-                self.buffer = BytesMut::from(&self.buffer[..]);
             }
             let drained = match decoded {
                 Ok(drained) => drained,
@@ -281,6 +282,17 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
             Some(_) => {}
         }
         Ok(())
+    }
+
+    /// Frees the buffer of a long frame, if one was decoded. A write keeps its share, because it may wait in the
+    /// mailbox of a busy server.
+    fn end_long_frame(&mut self, packet: Option<&Packet>) {
+        let Some((mut share, _)) = self.frame.take() else { return };
+        self.buffer = BytesMut::from(&self.buffer[..]);
+        if let Some(Packet::Request(Request { id, body: RequestBody::Write { .. }, .. })) = packet {
+            share.set(share.bytes() / 2);
+            self.outbound.hold(*id, share);
+        }
     }
 
     async fn read(&mut self) -> io::Result<usize> {

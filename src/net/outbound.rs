@@ -1,6 +1,6 @@
 //! The send queue of a connection: bounded by packets and by bytes, and usable from any thread.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -88,6 +88,8 @@ struct State {
     stats: OutboundStats,
     /// The memory of the responses to a client of a node.
     share: Option<Share>,
+    /// The memory of the long writes that have no response yet, by their IDs. They outlast a closed connection.
+    held: BTreeMap<u64, Share>,
 }
 
 impl Outbound {
@@ -105,6 +107,7 @@ impl Outbound {
             cancelled: BTreeSet::new(),
             stats: OutboundStats::default(),
             share: None,
+            held: BTreeMap::new(),
         };
         let shared = Shared {
             max_packets: settings.queue_packets,
@@ -122,6 +125,11 @@ impl Outbound {
     /// Makes the queued responses count for a budget.
     pub(super) fn charge_to(&self, share: Share) {
         self.shared.state.lock().share = Some(share);
+    }
+
+    /// Keeps the memory of a request until its response is sent, or nothing can send one.
+    pub(super) fn hold(&self, id: u64, share: Share) {
+        self.shared.state.lock().held.insert(id, share);
     }
 
     /// Returns whether the queue counts for a budget.
@@ -326,6 +334,9 @@ impl State {
         max_packets: usize,
         mut max_bytes: usize,
     ) -> Result<(), SendError> {
+        if let Packet::Response(response) = &packet {
+            self.held.remove(&response.id);
+        }
         if self.closed {
             return Err(SendError::Closed);
         }

@@ -88,7 +88,7 @@ def members(cluster: Cluster, ctl: Etcdctl) -> None:
     expect(len({found["HashKV"]["hash"] for found in hashes}), 1, "the number of different hashes")
     ctl.check("alarm list", "")
     ctl("defrag")
-    ctl.check_error("member remove 3", "quorate node")
+    ctl.check_error("member remove 9", "etcdserver: member not found")
 
 
 def move_leader(context: Context, cluster: Cluster) -> None:

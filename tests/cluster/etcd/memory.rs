@@ -9,6 +9,7 @@ use http_body_util::BodyExt;
 use prost::Message;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;
+use quorate::messages::admin::Chaos;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -132,14 +133,18 @@ async fn responses_in_json_stay_within_the_limit_over_http1_and_with_many_short_
 
 #[tokio::test]
 async fn native_reads_and_large_writes_stay_within_the_limit() {
-    let (cluster, _etcd, _port) = single_node(LIMIT).await;
+    let settings = format!("{LIMIT}\n[chaos]\nenabled = true\n[runtime]\narbiters = 2");
+    let (cluster, _etcd, _port) = single_node(&settings).await;
     let work = async |number: usize| {
         let client = cluster.client().await.with_deadline(Duration::from_secs(120));
         client.put(format!("k{}", number % 4), vec![b'v'; 1 << 20]).await.expect("it is served in its turn");
         client.get("k0").await.expect("it is served in its turn");
         client
     };
-    let clients = join_all((0..200).map(work)).await;
+    // Meanwhile the writes wait in the mailbox of the server.
+    let operator = cluster.client().await.with_deadline(Duration::from_secs(2));
+    let hang = operator.chaos(NodeId(1), Chaos::Hang { actor: "node/shard-1/kv".to_owned(), ms: 2000 });
+    let (_, clients) = tokio::join!(hang, join_all((0..250).map(work)));
     let peak = peak_mib(&cluster, NodeId(1));
     println!("peak: {peak} MiB");
     assert!(peak <= 256, "{peak} MiB");
