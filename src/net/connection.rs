@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, sleep};
@@ -264,6 +264,11 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
         Some(())
     }
 
+    /// Returns the length of the frame that is arriving, without its header.
+    fn announced_length(&self) -> usize {
+        u32::from_be_bytes(*self.buffer.first_chunk().expect("the frame has begun")) as usize
+    }
+
     /// Waits for memory before the rest of a long frame is read. Meanwhile TCP holds up the client.
     async fn reserve_for_frame(&mut self) -> Result<(), Disconnect> {
         let Some(budget) = self.budget.as_ref().filter(|_| self.buffer.len() > READ_CHUNK) else {
@@ -271,10 +276,9 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
         };
         match &self.frame {
             None => {
-                let length =
-                    u32::from_be_bytes(*self.buffer.first_chunk().expect("the frame has begun")) as usize;
                 // The request is a copy of the frame.
-                self.frame = Some((Box::pin(budget.reserve(2 * length)).await, Instant::now()));
+                let share = Box::pin(budget.reserve(2 * self.announced_length())).await;
+                self.frame = Some((share, Instant::now()));
             }
             Some((_, since)) if since.elapsed() > LONG_FRAME_TIMEOUT && budget.is_short() => {
                 return Err(Disconnect::IdleTimeout(LONG_FRAME_TIMEOUT));
@@ -301,8 +305,12 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
         }
         // For a long frame the buffer grows with the data received, not with the length that the header announces.
         self.buffer.reserve(READ_CHUNK.max(self.buffer.len()));
-        let free = self.buffer.capacity() - self.buffer.len();
-        let read = match self.reader.read_buf(&mut self.buffer).await {
+        let mut free = self.buffer.capacity() - self.buffer.len();
+        if self.frame.is_some() {
+            // The next frame has no share yet.
+            free = free.min(HEADER + self.announced_length() - self.buffer.len());
+        }
+        let read = match self.reader.read_buf(&mut (&mut self.buffer).limit(free)).await {
             // A TLS connection closed without close_notify. Truncation is detected anyway, because frames have a
             // length.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,

@@ -9,15 +9,14 @@ use http_body_util::BodyExt;
 use prost::Message;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;
-use quorate::messages::admin::Chaos;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::client::{Etcd, frame, number, put, range, with};
 use super::{Port, RANGE, RangeRequest, single_node};
-use crate::common::Cluster;
 use crate::common::wait::wait_until;
+use crate::common::{self, Cluster};
 use crate::hostile_clients::memory;
 
 const LIMIT: &str = "[node]\nmax_memory_bytes = \"256MiB\"";
@@ -133,22 +132,23 @@ async fn responses_in_json_stay_within_the_limit_over_http1_and_with_many_short_
 
 #[tokio::test]
 async fn native_reads_and_large_writes_stay_within_the_limit() {
-    let settings = format!("{LIMIT}\n[chaos]\nenabled = true\n[runtime]\narbiters = 2");
-    let (cluster, _etcd, _port) = single_node(&settings).await;
+    let (cluster, _etcd, _port) = single_node(LIMIT).await;
     let work = async |number: usize| {
         let client = cluster.client().await.with_deadline(Duration::from_secs(120));
         client.put(format!("k{}", number % 4), vec![b'v'; 1 << 20]).await.expect("it is served in its turn");
         client.get("k0").await.expect("it is served in its turn");
         client
     };
-    // Meanwhile the writes wait in the mailbox of the server.
-    let operator = cluster.client().await.with_deadline(Duration::from_secs(2));
-    let hang = operator.chaos(NodeId(1), Chaos::Hang { actor: "node/shard-1/kv".to_owned(), ms: 2000 });
-    let (_, clients) = tokio::join!(hang, join_all((0..250).map(work)));
+    let clients = join_all((0..200).map(work)).await;
+    drop(clients);
+    // These keep writing, and repeat what takes long, so requests pile up at the server and in their connections.
+    let line = "bench put --clients 200 --conns 200 --keys 4 --value-size 1048576 --seconds 3";
+    let words: Vec<&str> = line.split(' ').collect();
+    let (_, report, error) = common::run(&mut common::quorate(&cluster.addresses, &words));
+    assert!(report.contains("operations"), "{report}{error}");
     let peak = peak_mib(&cluster, NodeId(1));
     println!("peak: {peak} MiB");
     assert!(peak <= 256, "{peak} MiB");
-    drop(clients);
 }
 
 #[tokio::test]
