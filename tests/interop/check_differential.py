@@ -32,6 +32,7 @@ The second half draws users, roles and logins, and requests under them. Its furt
 13. A new password is not empty, and not for a user without one: 3.4 would accept it at a login, or keep its hash.
 14. No range ends before its first key. Quorate allows such a range to a user who has that key; whether etcd does
     depends on the shape of its tree of permissions.
+15. Only root watches a range without an end. etcd checks only the first key of such a watcher, and Quorate all.
 """
 
 import base64
@@ -448,7 +449,8 @@ class LoginComparison(Comparison):
         elif user in self.valid and draws.chance(0.01):
             self.compare_native_port(user)
         elif path == "watch":
-            self.watch_as(user if user in self.valid else admin, request)
+            is_checked = user in self.valid and request.get("range_end") != encode(b"\0")
+            self.watch_as(user if is_checked else admin, request)
         elif path == "kv/compaction" or (path == "kv/txn" and puts_and_deletes_a_key(request)):
             pass
         elif path == "kv/txn" and not any(request.values()):
