@@ -1,8 +1,8 @@
 //! Checks and hashes passwords for all ports of a node.
 //!
-//! That is slow on purpose, so it has a thread of its own, with a low priority, and a bounded queue. The queue prefers
-//! the hosts, connections and names with the fewest failed and waiting attempts. So a flood of wrong passwords mostly
-//! waits for itself.
+//! Hashing is slow to resist guessing, so it has a thread of its own, with a low priority, and a bounded queue. The
+//! queue prefers the hosts, connections and names with the fewest failed and waiting attempts. So a flood of wrong
+//! passwords mostly delays its own sender.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -26,8 +26,9 @@ const MAX_WAIT: Duration = Duration::from_secs(7);
 /// of a flood from its own host.
 const MANY_ATTEMPTS: u32 = 3;
 
-/// The attempts are forgotten after this time. This and the remembered passwords have at most this many entries.
+/// How long attempts are counted.
 const MEMORY: Duration = Duration::from_secs(60);
+/// The maximum number of attempt counters, and of remembered passwords.
 const MAX_ENTRIES: usize = 16_384;
 
 /// The nice value of the thread.

@@ -130,7 +130,7 @@ pub(crate) fn decode_hash(text: &str) -> Option<PasswordHash> {
     BASE64_STANDARD.decode(text).ok().map(|hash| PasswordHash::new(&hash))
 }
 
-/// Hashes a password, which is slow on purpose. Only its first 72 bytes count.
+/// Hashes a password, which is slow to resist guessing. Only its first 72 bytes count.
 pub(crate) fn hash_password(password: &str, cost: u32, random: &[u8]) -> PasswordHash {
     let salt = *random.first_chunk().expect("there must be 16 random bytes");
     let parts = bcrypt::hash_with_salt(password, cost, salt).expect("the cost must be valid");

@@ -43,7 +43,7 @@ impl From<KeyRanges> for Vec<KeyRange> {
 }
 
 impl KeyRanges {
-    /// Whether there is no key.
+    /// Returns whether the ranges contain no key.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -7,7 +7,7 @@
 //! 2. With the promises of a majority, it proposes what it has accepted before, or else its own data.
 //! 3. The others accept that by storing a copy. When a majority has accepted the same ballot, the data is chosen.
 //!
-//! Whoever has accepted a later ballot counts as more up-to-date, so every later proposal repeats the chosen data.
+//! A member that has accepted a later ballot is more up-to-date, so every later proposal repeats the chosen data.
 //! There are no other messages than [`Offer`]s, which say only what is on disk, and may be arbitrarily old.
 
 use std::collections::BTreeSet;
