@@ -47,7 +47,7 @@ impl KeyPrefix {
             OpResult::Txn { results, .. } => results.iter_mut().for_each(|result| self.remove_from(result)),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => {}
             OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Leases { .. } => {}
-            OpResult::LoadStatus(_) | OpResult::Renewed(_) => {}
+            OpResult::LoadStatus(_) | OpResult::Renewed(_) | OpResult::Moment(_) | OpResult::Vote(_) => {}
         }
     }
 
@@ -66,9 +66,9 @@ impl KeyPrefix {
             Op::Get { key } | Op::Put { key, .. } | Op::Append { key, .. } => self.add(key),
             Op::Delete { key } | Op::Incr { key, .. } => self.add(key),
             Op::SetValue { key, .. } | Op::SetLifetime { key, .. } => self.add(key),
-            Op::Range(Range { start, end, .. }) | Op::DeleteRange { start, end } => {
-                self.add_to_range(start, end)
-            }
+            Op::Range(Range { start, end, .. })
+            | Op::DeleteRange { start, end }
+            | Op::Moment { start, end } => self.add_to_range(start, end),
             Op::Select(select) => self.add_to_range(&mut select.range.start, &mut select.range.end),
             Op::Changes(changes) => self.add_to_range(&mut changes.start, &mut changes.end),
             Op::Lease { keys: Some(range), .. } => self.add_to_range(&mut range.start, &mut range.end),

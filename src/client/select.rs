@@ -1,6 +1,5 @@
 //! Reads with more options than a range: of the past, counted, filtered or sorted.
 
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -224,7 +223,7 @@ fn take_merged(cursors: &mut [Cursor], select: &Select) -> Vec<Record> {
     if let [only] = cursors {
         return std::mem::take(&mut only.records).into();
     }
-    let order = |one: &Record, other: &Record| compare(select, one, other);
+    let order = |one: &Record, other: &Record| select.compare(one, other);
     let ends =
         cursors.iter().filter(|cursor| cursor.rest.is_some()).filter_map(|cursor| cursor.records.back());
     let last = ends.min_by(|one, other| order(one, other)).cloned();
@@ -236,11 +235,4 @@ fn take_merged(cursors: &mut [Cursor], select: &Select) -> Vec<Record> {
     }
     merged.sort_by(order);
     merged
-}
-
-/// Compares two records as a shard does.
-fn compare(select: &Select, one: &Record, other: &Record) -> Ordering {
-    let order = select.order.compare(one, other);
-    let order = if select.reverse { order.reverse() } else { order };
-    order.then_with(|| one.key.cmp(&other.key))
 }

@@ -47,6 +47,8 @@ pub(crate) enum Refusal {
     Denied { user: Arc<str>, what: String },
     #[error("only the leader may advance the log time")]
     Advance,
+    #[error("only nodes may send the steps of a transaction; send the transaction itself")]
+    Step,
     #[error("this request belongs to shard {}, not {}", .home.0, .here.0)]
     WrongShard { home: ShardId, here: ShardId },
     #[error("this request needs feature level {needed}, and the cluster uses {used}")]
@@ -65,9 +67,11 @@ impl From<Refusal> for ServerError {
             Refusal::Level { .. } => ServerError::Invalid(format!(
                 "{refusal}: some node has an older version, or cannot be reached; `quorate status` names it"
             )),
-            Refusal::ReservedKeys | Refusal::Advance | Refusal::WrongShard { .. } | Refusal::NoHistory => {
-                ServerError::Invalid(refusal.to_string())
-            }
+            Refusal::ReservedKeys
+            | Refusal::Advance
+            | Refusal::Step
+            | Refusal::WrongShard { .. }
+            | Refusal::NoHistory => ServerError::Invalid(refusal.to_string()),
         }
     }
 }

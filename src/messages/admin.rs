@@ -9,8 +9,9 @@ use crate::logic::capacity::StoreLimit;
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap, CommittedMembers};
 use crate::logic::features::Level;
 use crate::logic::ids::{Index, NodeId, ShardId, Term};
-use crate::logic::kv::HeldLock;
+use crate::logic::is_default;
 use crate::logic::kv::op::{LeaseId, Range, Reply, Revision};
+use crate::logic::kv::{HeldLock, TxnStatus};
 
 /// A query or command for a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,6 +285,9 @@ pub struct ShardStatus {
     /// Whether a restore or an import has begun and not finished, so that the shard serves no clients.
     #[serde(default)]
     pub is_closed: bool,
+    /// The transactions over several shards.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub transactions: TxnStatus,
 }
 
 impl ShardStatus {

@@ -147,6 +147,7 @@ impl ServerError {
                                empty store with `quorate import --cancel`)";
         match error {
             KvError::Loading => ServerError::Busy { limit: LOADING.to_owned() },
+            KvError::Reserved { .. } | KvError::Deferred(_) => ServerError::Busy { limit: error.to_string() },
             error => ServerError::Refused(error),
         }
     }

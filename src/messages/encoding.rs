@@ -90,7 +90,7 @@ fn request_cost(request: &Request) -> usize {
     const FIXED: usize = 176;
     FIXED
         + match &request.body {
-            RequestBody::Write { command, .. } => {
+            RequestBody::Write { command, .. } if command.step().is_none() => {
                 let parts = match command {
                     Command::Do(op) => parts(op),
                     Command::Txn(txn) => parts_of_txn(txn),

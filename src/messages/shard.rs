@@ -226,7 +226,7 @@ pub struct Applied {
 pub struct Queries {
     /// Chosen by the KV server and repeated in the answers.
     pub id: u64,
-    /// The index that must be applied; 0: answer at once.
+    /// The index that must be applied; 0: answer at once, even if a transaction has reserved the keys.
     pub index: Index,
     /// The read operations.
     pub reads: Vec<Op>,

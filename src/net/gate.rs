@@ -139,12 +139,16 @@ impl<'a> Gate<'a> {
         if Some(id) <= self.last_cancelled {
             self.outbound.reuse(id);
         }
+        let step = if let RequestBody::Write { command, .. } = &request.body { command.step() } else { None };
         let reserve = match request.body {
             RequestBody::Write { command: Command::RenewMany { .. }, .. } => URGENT_REQUESTS,
+            // Parts that wait for keys must not keep out the steps that release them.
+            _ if step.is_some_and(|step| step.is_ending()) => self.max_in_flight,
             _ => 0,
         };
         let checked = match Arc::strong_count(&self.in_flight) > self.max_in_flight.saturating_add(reserve) {
             true => Err(ServerError::Busy { limit: "unanswered requests per connection".to_owned() }),
+            false if step.is_some() && self.peer == Peer::Client => Err(Refusal::Step.into()),
             false => {
                 let user = self.login.as_ref().map(Login::principal);
                 admit(request, user).map_err(|refusal| self.report(refusal))

@@ -153,8 +153,8 @@ impl Router {
         responses
     }
 
-    /// Sends a request to another node, if it is connected, and returns its ID. The response may be lost, so the caller
-    /// must [`forget`](Self::forget) a request for which it no longer waits.
+    /// Sends a request to this node or to one that is connected, and returns its ID. The response may be lost, so the
+    /// caller must [`forget`](Self::forget) a request for which it no longer waits.
     pub(crate) fn ask(
         &self,
         node: NodeId,
@@ -162,12 +162,18 @@ impl Router {
         body: RequestBody,
         reply: &UnboundedSender<Response>,
     ) -> Option<u64> {
-        let link = self.outbound(node).filter(|link| link.is_connected())?;
+        let link = self.outbound(node).filter(|link| link.is_connected());
         let mut asked = self.asked.lock();
         asked.last_id += 1;
         let id = asked.last_id;
-        link.try_send(Request { id, shard, body }).ok()?;
-        asked.recipients.insert(id, reply.clone());
+        let request = Request { id, shard, body };
+        if node == self.me.node {
+            drop(asked);
+            self.deliver_asks(vec![Ask { request, reply: Responder::Local(reply.clone()) }]);
+        } else {
+            link?.try_send(request).ok()?;
+            asked.recipients.insert(id, reply.clone());
+        }
         Some(id)
     }
 

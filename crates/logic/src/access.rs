@@ -193,7 +193,7 @@ impl Access {
                 Err("administer the cluster".to_owned())
             }
             Command::Load { .. } | Command::UseLevel { .. } => Err("administer the cluster".to_owned()),
-            Command::Restricted { .. } => Err("administer the cluster".to_owned()),
+            Command::Restricted { .. } | Command::Step(_) => Err("administer the cluster".to_owned()),
             Command::Grant { .. } | Command::GrantWithId { .. } => self.check_writer(),
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => self.check_writer(),
             Command::RenewMany { .. } => self.check_writer(),

@@ -30,5 +30,7 @@ pub const JOB_OPTIONS: Level = HISTORY;
 /// Users can have passwords and roles, and share leases.
 /// Jobs can have archives, input in Snappy and LZ4, and more of Hadoop's rules.
 pub const REPLICAS: Level = 7;
+/// Adds transactions over several shards, and [`Op::Moment`](super::kv::op::Op::Moment).
+pub const TRANSACTIONS: Level = 8;
 /// The highest level that this program supports.
-pub const NEWEST: Level = REPLICAS;
+pub const NEWEST: Level = TRANSACTIONS;

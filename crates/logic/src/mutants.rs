@@ -128,6 +128,10 @@ mutants! {
     ServesForeignKeys: "a shard accepts keys of another shard";
     OverwritesConfigurations: "the shard controller overwrites a newer configuration";
     PagesSkipKeys: "a page of keys from several shards ends at the last shard's end instead of the first's";
+    LatePrepareReserves: "a participant prepares an attempt that it has already finished";
+    ReadsPassReservations: "a linearizable read does not wait for a key that is reserved for writing";
+    ReservedKeysExpire: "keys and leases expire while a transaction has reserved them";
+    AnswersBeforeDecision: "a transaction over several shards is answered before its decision is committed";
     // Changes of the cluster.
     RemovesReplacedAtOnce: "a replaced node is removed from the cluster while it still votes or leads";
     RemovesVoters: "the shard controller removes a node that still votes or leads";

@@ -279,6 +279,7 @@ async fn status(spec: AdminSpec) -> NodeStatus {
         let watches = spec.host_state.watches(ports.shard);
         status.watchers = watches.waiting.load(Ordering::Relaxed);
         status.watch_events = watches.events.load(Ordering::Relaxed);
+        status.transactions = spec.host_state.transactions(ports.shard).lock().clone();
         shards.push(status);
     }
     NodeStatus {

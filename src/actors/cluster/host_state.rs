@@ -9,6 +9,7 @@ use crate::actors::shard::watching::WatchCounts;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::founding::Founding;
 use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::TxnStatus;
 use crate::logic::raft::entry::Incarnation;
 use crate::messages::wire::Packet;
 use crate::net::link::LinkEvent;
@@ -38,6 +39,7 @@ pub struct HostState {
     /// The newest map that other nodes have sent and the host has not processed.
     received_map: Mutex<Option<ClusterMap>>,
     watches: Mutex<BTreeMap<ShardId, Arc<WatchCounts>>>,
+    transactions: Mutex<BTreeMap<ShardId, Arc<Mutex<TxnStatus>>>>,
 }
 
 impl HostState {
@@ -53,6 +55,11 @@ impl HostState {
     /// Returns the statistics of the watches of a shard. They outlive its replica.
     pub(crate) fn watches(&self, shard: ShardId) -> Arc<WatchCounts> {
         self.watches.lock().entry(shard).or_default().clone()
+    }
+
+    /// Returns the status of the transactions of a shard, which its KV server updates.
+    pub(crate) fn transactions(&self, shard: ShardId) -> Arc<Mutex<TxnStatus>> {
+        self.transactions.lock().entry(shard).or_default().clone()
     }
 
     /// Records an event on the link to a node. Returns whether the host should act on it immediately.

@@ -1,9 +1,10 @@
 //! The applier of a shard: applies committed entries to the replicated store, and answers reads. `scans` has the
 //! reads of ranges, `slow` the entries that run on another thread, `feed` the work for watches, `ahead` the decoding of
-//! commands.
+//! commands, `news` the reports on transactions over several shards.
 
 mod ahead;
 mod feed;
+mod news;
 mod scans;
 mod slow;
 
@@ -26,6 +27,7 @@ use crate::messages::shard::{
 };
 use crate::storage::StorageError;
 use feed::Feed;
+use news::Reporter;
 use scans::ScanQueues;
 
 /// Entries to apply before the thread's other actors run. After a restart there may be hundreds of thousands.
@@ -56,8 +58,8 @@ pub struct Applier {
     report_upto: Index,
     /// Reads that wait until their index is applied.
     waiting: BTreeMap<Index, Vec<Queries>>,
-    /// Reads whose index is applied: the ID of each batch, and its remaining operations.
-    due: VecDeque<(u64, std::vec::IntoIter<Op>)>,
+    /// Reads whose index is applied: the ID of each batch, whether it is stale, and its remaining operations.
+    due: VecDeque<(u64, bool, std::vec::IntoIter<Op>)>,
     scans: ScanQueues,
     /// Whether another slice of answers is scheduled.
     answering: bool,
@@ -68,6 +70,7 @@ pub struct Applier {
     snapshot_wanted: Option<TakeSnapshot>,
     status: SharedJob<ApplierStatus>,
     feed: Feed,
+    reporter: Reporter,
 }
 
 /// What the KV server learns about the entries of a slice.
@@ -100,6 +103,7 @@ impl Applier {
             snapshot_wanted: None,
             status: SharedJob::default(),
             feed: Feed::default(),
+            reporter: Reporter::default(),
         }
     }
 
@@ -122,10 +126,12 @@ impl Applier {
                     let Some(command) = self.next_command(position, &encoded) else { break };
                     self.announce(&command.command, encoded.len());
                     if self.state.machine.is_slow(&command) {
-                        slow = Some((position, command));
+                        slow = Some((position, command, encoded));
                         break;
                     }
-                    self.state.machine.apply(position.index, command)
+                    let outcome = self.state.machine.apply(position.index, command);
+                    self.collect_news(position, &encoded);
+                    outcome
                 }
                 other => self.skip(position, other),
             };
@@ -137,8 +143,8 @@ impl Applier {
         self.send_journal();
         self.take_wanted_snapshot();
         self.take_due(ctx);
-        if let Some((position, command)) = slow {
-            self.apply_slowly(position, command, ctx);
+        if let Some((position, command, encoded)) = slow {
+            self.apply_slowly(position, command, encoded, ctx);
         } else if !self.queue.is_empty() && !self.is_stuck {
             self.continue_later(ctx);
         }
@@ -201,7 +207,8 @@ impl Applier {
         self.replica.observer.observe(self.replica.shard, || Observation::Loaded { last: *last, machine });
     }
 
-    fn report(&self, Report { outcomes, deleted }: Report) {
+    fn report(&mut self, Report { outcomes, deleted }: Report) {
+        self.send_news();
         let machine = &self.state.machine;
         self.replica.size.set(machine.stats().bytes);
         let applied = Applied {
@@ -219,8 +226,8 @@ impl Applier {
             if *first.key() > self.state.last.index {
                 break;
             }
-            for Queries { id, reads, .. } in first.remove() {
-                self.due.push_back((id, reads.into_iter()));
+            for Queries { id, index, reads } in first.remove() {
+                self.due.push_back((id, index == 0, reads.into_iter()));
             }
         }
         if !self.answering {
@@ -234,7 +241,7 @@ impl Applier {
         self.answering = false;
         let mut bytes = 0;
         while bytes < ANSWER_SLICE
-            && let Some((id, mut reads)) = self.due.pop_front()
+            && let Some((id, is_stale, mut reads)) = self.due.pop_front()
         {
             let mut outcomes = Vec::with_capacity(reads.len());
             while bytes < ANSWER_SLICE
@@ -243,7 +250,10 @@ impl Applier {
                 if outcomes.len() % PREFETCH_KEYS == 0 {
                     self.state.machine.prefetch(std::iter::once(&op).chain(reads.as_slice()));
                 }
-                let outcome = self.state.machine.read(&op);
+                let outcome = match self.state.machine.blocker_of_read(&op).filter(|_| !is_stale) {
+                    None => self.state.machine.read(&op),
+                    Some(blocker) => Err(news::error_of_read(op.clone(), blocker)),
+                };
                 // These may have looked at far more than they return.
                 if matches!(op, Op::Select(_) | Op::Changes(_)) {
                     bytes += SEARCH_OVERHEAD;
@@ -256,7 +266,7 @@ impl Applier {
             let _ = self.replica.server.tell(ServerMessage::Answers { id, outcomes });
             if reads.len() > 0 {
                 // Small batches need not wait for large ones.
-                self.due.push_back((id, reads));
+                self.due.push_back((id, is_stale, reads));
             }
         }
         if !self.due.is_empty() {
@@ -319,6 +329,7 @@ impl Actor for Applier {
 
     fn started(&mut self, _: &mut Self::Context) {
         self.show_loaded();
+        self.reporter.start_over();
         self.report(Report::default());
     }
 }
@@ -341,6 +352,7 @@ impl Handler<ApplierMessage> for Applier {
                 let outdated = (std::mem::replace(&mut self.state, state), std::mem::take(&mut self.queue));
                 self.replica.snapshot_writer.run(move || drop(outdated));
                 self.ahead.clear();
+                self.reporter.start_over();
                 self.snapshot_wanted = None;
                 self.show_loaded();
                 self.apply_slice(ctx);

@@ -1,9 +1,12 @@
 //! The KV server of a shard: receives client requests and answers them. `reading` handles reads, `following` those at
 //! a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive at the wrong node,
-//! `quota` the size limit of the store, and `history` that of its history.
+//! `quota` the size limit of the store, and `history` that of its history. `coordinating` and `participating` handle
+//! transactions over several shards.
 
+mod coordinating;
 mod following;
 mod history;
+mod participating;
 mod quota;
 mod reading;
 mod redirect;
@@ -14,6 +17,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use actix_supervision::Port;
+use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::reads::Scans;
@@ -27,6 +31,7 @@ use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{
     Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
 };
+use crate::logic::kv::two_phase::{Queue, Step, Transactions};
 use crate::logic::kv::{Limits, Sharding, Stats};
 use crate::logic::requests::batching::should_send_batch;
 use crate::logic::requests::clock::{IdleTime, LogClock};
@@ -41,7 +46,9 @@ use crate::messages::shard::{
 };
 use crate::net::LogLimiter;
 use crate::net::router::Ask;
+use coordinating::Coordinating;
 use following::Following;
+use participating::Parked;
 use quota::Quota;
 use reading::ReadBatch;
 use redirect::Redirects;
@@ -51,6 +58,9 @@ const LOG: &str = "quorate::actors::kv_server";
 
 /// How often the leader checks for expired data in the store.
 const EXPIRY_TICK: Duration = Duration::from_millis(50);
+
+/// A decision with larger results takes its turn with the other commands.
+const URGENT_STEP_BYTES: usize = 4 << 10;
 
 /// The settings of a KV server.
 #[derive(Clone)]
@@ -88,7 +98,8 @@ pub struct KvServer {
     proposals: Vec<Proposal>,
     /// Their total size in bytes.
     waiting_bytes: usize,
-    /// Renewals, which are proposed before those commands and without pacing, because a late one loses its lease.
+    /// Renewals, which are proposed before those commands and without pacing, because a late one loses its lease. The
+    /// steps that end transactions join them, because other commands wait for these.
     renewals: Vec<Proposal>,
     pacer: Pacer,
     linearizable: ReadBatch,
@@ -110,6 +121,11 @@ pub struct KvServer {
     watches: Option<Port<WatchMessage>>,
     /// Actors that follow the leadership.
     followers: Vec<UnboundedSender<Leadership>>,
+    /// The transactions over several shards, as the applier has last reported them.
+    transactions: Transactions,
+    coordinating: Coordinating,
+    /// Requests that wait for reserved keys.
+    parked: Queue<Parked>,
     redirects: Redirects,
     rejections: LogLimiter,
     flushing: bool,
@@ -122,6 +138,7 @@ impl KvServer {
     pub fn new(replica: Replica, spec: KvServerSpec) -> Self {
         let pending = Pending::new(spec.max_pending_requests, spec.max_pending_bytes);
         KvServer {
+            parked: Queue::new(replica.shard),
             replica,
             spec,
             leadership: Leadership::default(),
@@ -151,6 +168,8 @@ impl KvServer {
             waits: Waits::default(),
             watches: None,
             followers: Vec::new(),
+            transactions: Transactions::default(),
+            coordinating: Coordinating::default(),
             redirects: Redirects::default(),
             rejections: LogLimiter::default(),
             flushing: false,
@@ -166,7 +185,8 @@ impl KvServer {
         }
         match body {
             RequestBody::Write { stamp, command } => {
-                let is_repeatable = stamp.is_some() || matches!(command, Command::RenewMany { .. });
+                let is_repeatable =
+                    stamp.is_some() || matches!(command, Command::RenewMany { .. } | Command::Step(_));
                 let kind = if is_repeatable { Kind::Stamped } else { Kind::Stateless };
                 self.handle_write(caller(kind).timed(&self.spec.timings.writes), stamp, command);
             }
@@ -191,8 +211,8 @@ impl KvServer {
         if matches!(command, Command::Advance) {
             return caller.answer(Err(Refusal::Advance.into()));
         }
-        if let Err(error) = self.check_shard(|sharding| sharding.shard_of_command(&command)) {
-            return caller.answer(Err(error));
+        if let Err(error) = self.check_shard(|sharding| sharding.only_shard_of(&command)) {
+            return self.handle_spanning(caller, stamp, command, error);
         }
         if let Err(error) = self.check_started(|| command.passes_load()) {
             return caller.answer(Err(error));
@@ -201,18 +221,33 @@ impl KvServer {
             Ok(used) => used,
             Err(error) => return caller.answer(Err(error)),
         };
+        if let Command::Step(step) = command {
+            return self.handle_step(caller, *step);
+        }
         let user = (used >= OWNERS).then(|| caller.user().unwrap_or_default().to_owned());
         // An entry of that level would start a history in the system shard.
         let can_restrict = used >= REPLICAS && self.replica.shard != ShardId::SYSTEM;
-        let no_growth = match self.spec.limits.check(&mut command, &self.expected_stats()) {
+        match self.check_limits(&mut command, caller.user(), can_restrict) {
+            Ok(restrictions) => self.propose(caller, user, stamp, command.restricted(restrictions)),
+            Err(error) => self.reject(caller, error),
+        }
+    }
+
+    /// Checks the command of a user against the limits. Returns the rules that only the store can check.
+    fn check_limits(
+        &self,
+        command: &mut Command,
+        user: Option<&str>,
+        can_restrict: bool,
+    ) -> Result<Restrictions, KvError> {
+        let no_growth = match self.spec.limits.check(command, &self.expected_stats()) {
             Ok(()) => false,
-            Err(error) if can_restrict && self.may_still_fit(&command, &error) => true,
-            Err(error) => return self.reject(caller, error),
+            Err(error) if can_restrict && self.may_still_fit(command, &error) => true,
+            Err(error) => return Err(error),
         };
-        let lease_user =
-            caller.user().filter(|_| can_restrict && (command.uses_leases() || command.grants_lease()));
-        let restrictions = lease_user.map(|name| self.lease_restrictions(name, &command)).unwrap_or_default();
-        self.propose(caller, user, stamp, command.restricted(Restrictions { no_growth, ..restrictions }));
+        let lease_user = user.filter(|_| can_restrict && (command.uses_leases() || command.grants_lease()));
+        let restrictions = lease_user.map(|name| self.lease_restrictions(name, command)).unwrap_or_default();
+        Ok(Restrictions { no_growth, ..restrictions })
     }
 
     /// Returns the rules for a user's leases. A user that was just removed may write no key.
@@ -243,14 +278,22 @@ impl KvServer {
     }
 
     fn propose(&mut self, caller: Caller, user: Option<String>, stamp: Option<Stamp>, command: Command) {
+        let is_ending = command.step().is_some_and(Step::is_ending) && command.payload() <= URGENT_STEP_BYTES;
+        // Nothing may pass the entry that starts the history, because that entry may also close the store.
+        let is_urgent = (command.is_renewal() || is_ending) && self.stats.oldest_revision > 0;
+        self.propose_encoded(caller, self.encode(user, stamp, command), is_urgent);
+    }
+
+    fn encode(&self, user: Option<String>, stamp: Option<Stamp>, command: Command) -> Bytes {
         let time_ms = self.log_clock.read(self.replica.clock.now());
         let max_value_bytes = command.appends().then_some(self.spec.limits.max_value_bytes);
-        // Nothing may pass the entry that starts the history, because that entry may also close the store.
-        let is_renewal = command.is_renewal() && self.stats.oldest_revision > 0;
-        let encoded = LogCommand { time_ms, stamp, max_value_bytes, command, user }.encode();
-        let admit = if is_renewal { Pending::admit_urgent } else { Pending::admit };
+        LogCommand { time_ms, stamp, max_value_bytes, command, user }.encode()
+    }
+
+    fn propose_encoded(&mut self, caller: Caller, encoded: Bytes, is_urgent: bool) {
+        let admit = if is_urgent { Pending::admit_urgent } else { Pending::admit };
         match admit(&mut self.pending, caller, encoded.len()) {
-            Ok(id) if is_renewal => self.renewals.push(Proposal { id, command: encoded }),
+            Ok(id) if is_urgent => self.renewals.push(Proposal { id, command: encoded }),
             Ok(id) => {
                 self.waiting_bytes += encoded.len();
                 self.proposals.push(Proposal { id, command: encoded });
@@ -394,7 +437,10 @@ impl KvServer {
         }
     }
 
-    fn answer_write(&mut self, caller: Caller, outcome: Outcome) {
+    fn answer_write(&mut self, caller: Caller, mut outcome: Outcome) {
+        if let Ok(Reply { result: OpResult::Vote(vote), .. }) = &mut outcome {
+            self.complete_vote(vote);
+        }
         match &outcome {
             Err(error @ (KvError::NotOwner { .. } | KvError::NotWriter { .. })) => {
                 let text = error.to_string();
@@ -432,6 +478,7 @@ impl KvServer {
 
     fn change_role(&mut self, now: Leadership) {
         let led = self.leadership.leads;
+        let is_same_role = (led, self.leadership.term) == (now.leads, now.term);
         self.leadership = now;
         self.followers.retain(|follower| follower.send(now).is_ok());
         self.expiry.abandon_advance();
@@ -455,6 +502,9 @@ impl KvServer {
             for caller in self.waits.take_all().collect::<Vec<_>>() {
                 self.redirect(caller);
             }
+        }
+        if !is_same_role {
+            self.restart_transactions();
         }
         self.redirect_waiting();
     }
@@ -522,6 +572,7 @@ impl Actor for KvServer {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.listen_to_leader(ctx);
+        self.listen_to_participants(ctx);
     }
 }
 
@@ -530,7 +581,7 @@ impl KvServer {
     fn schedule_check(&mut self, ctx: &mut Context<Self>) {
         let now = self.replica.clock.now();
         let waits = !(self.pending.is_empty() && self.waits.is_empty() && self.redirects.is_empty());
-        let pause = if waits || self.reading > 0 {
+        let pause = if waits || self.reading > 0 || self.has_transactions() {
             EXPIRY_TICK
         } else if self.leadership.leads
             && let Some(left) = self.expiry.time_left(self.log_clock.read(now))
@@ -550,7 +601,9 @@ impl KvServer {
             server.expire_waits();
             server.expire_following();
             server.expire_redirects();
+            server.tick_transactions();
             server.advance();
+            server.propose_renewals();
             server.propose_some();
             server.request_barrier_for_all();
             server.schedule_check(ctx);
@@ -567,6 +620,7 @@ impl Handler<Incoming> for KvServer {
         while let Some(ask) = incoming.take() {
             self.handle_request(ask);
         }
+        self.review_parked();
         self.flush_later(ctx);
         self.schedule_check(ctx);
     }
@@ -581,7 +635,13 @@ impl Handler<ServerMessage> for KvServer {
             ServerMessage::Role(now) => self.change_role(now),
             ServerMessage::Limits(limits) => self.set_limits(limits),
             ServerMessage::Applied(applied) => self.note_applied(applied, ctx),
-            ServerMessage::Answers { id, outcomes } => self.answer_reads(id, outcomes),
+            ServerMessage::Answers { id, outcomes } => {
+                self.answer_reads(id, outcomes);
+                if !self.parked.is_empty() {
+                    self.review_parked();
+                    self.flush_later(ctx);
+                }
+            }
         }
         self.limit_history(ctx);
         self.schedule_check(ctx);

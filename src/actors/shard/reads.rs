@@ -26,4 +26,6 @@ pub(crate) struct Scan {
     pub(crate) caller: Caller,
     /// The log time from which times to live are counted, unless that of the store is later.
     pub(crate) time_ms: u64,
+    /// Whether it may return old data, and so need not wait for reserved keys.
+    pub(crate) is_stale: bool,
 }

@@ -179,6 +179,7 @@ impl Clerk {
     fn on_retryable_error(&mut self, serial: u64, from: EndpointId, error: ServerError, out: &mut Output) {
         let Some(pending) = self.pending.get_mut(&serial) else { return };
         let shard = self.shards.entry(pending.shard).or_default();
+        pending.was_busy = matches!(error, ServerError::Busy { .. });
         match error {
             ServerError::NotLeader { leader } => {
                 pending.not_hosting = 0;
@@ -259,6 +260,7 @@ impl Clerk {
         pending.unknown = pending.owner != Owner::Open;
         pending.not_hosting = 0;
         pending.last_error = last_error;
+        pending.was_busy = false;
         if pending.stamp.is_some() || rules::is_retryable(&pending.action) {
             if mutant!(NewNumberPerRetry) {
                 pending.stamp = None;

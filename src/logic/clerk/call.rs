@@ -169,10 +169,16 @@ impl Action {
         matches!(self, Action::Read { op, .. } if scans::is_long(op))
     }
 
+    /// Whether the call only takes a moment. It then needs no session, which a user that may only read cannot open.
+    pub(super) fn is_moment(&self) -> bool {
+        matches!(self, Action::Write(Command::Txn(txn))
+            if matches!((&txn.then[..], &txn.or_else[..]), ([Op::Moment { .. }], [])))
+    }
+
     /// Whether the call may change anything.
     pub fn has_effect(&self) -> bool {
         match self {
-            Action::Write(_) => true,
+            Action::Write(_) => !self.is_moment(),
             Action::Read { .. } => false,
             Action::MapReduce(request) => request.has_effect(),
             Action::Admin { request, .. } => !matches!(

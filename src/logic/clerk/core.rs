@@ -367,7 +367,9 @@ impl Clerk {
             return self.endpoints.unreachable_reason();
         }
         match (pending.state, pending.action.destination()) {
-            (State::Sent { to, .. }, _) => format!("{} has not answered yet", self.endpoints.name(to)),
+            (State::Sent { to, .. }, _) if !pending.was_busy => {
+                format!("{} has not answered yet", self.endpoints.name(to))
+            }
             (_, Destination::Node(node)) if self.endpoints.of_node(node).is_none() => {
                 format!("{node} cannot be reached")
             }

@@ -73,6 +73,8 @@ pub(super) struct Pending {
     pub(super) not_hosting: usize,
     /// The last failure, which explains a timeout. Empty if there was none.
     pub(super) last_error: String,
+    /// Whether that failure is a limit of the server, which probably delays the present attempt, too.
+    pub(super) was_busy: bool,
 }
 
 impl Pending {
@@ -81,7 +83,7 @@ impl Pending {
         // renewals can be repeated, and must not wait for the window.
         let needs_session = match &action {
             Action::Write(Command::Load { .. } | Command::RenewMany { .. }) => false,
-            action => matches!(action, Action::Write(_)) && owner != Owner::Open,
+            action => matches!(action, Action::Write(_)) && owner != Owner::Open && !action.is_moment(),
         };
         Pending {
             needs_session,
@@ -101,6 +103,7 @@ impl Pending {
             pauses: 0,
             not_hosting: 0,
             last_error: String::new(),
+            was_busy: false,
         }
     }
 

@@ -230,17 +230,21 @@ impl Shard {
 
     fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> Child<Applier> {
         let watches = self.watches.port();
+        let server = self.server.port();
         let resident = self.shared.resident.clone();
         let timeout = settings::applier_timeout(&self.shared.config);
         Child::prepared("applier", move |_| {
             let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
             let resident = StoreSize::new(resident.clone());
+            let server = server.clone();
             async move {
                 let state = disk.read().await?;
                 let restored = restore_newest(&replica, &state).await?;
                 disk.state_bytes.store(restored.machine.stats().bytes, Ordering::Relaxed);
                 disk.put(state);
-                Ok::<_, String>(Applier::new(replica, restored).with_watches(watches, resident))
+                Ok::<_, String>(
+                    Applier::new(replica, restored).with_watches(watches, resident).with_transactions(server),
+                )
             }
         })
         .start_timeout(timeout)
@@ -294,10 +298,12 @@ impl Shard {
         let closed = config.restore.start_closed;
         let scans = self.applier.port();
         let commits = self.peer.port();
+        let status = self.shared.host_state.transactions(self.config.shard);
         Child::new("kv", move |_| {
             KvServer::new(replica.clone(), spec.clone())
                 .with_watches(watches.clone())
                 .with_reads(scans.clone(), commits.clone())
+                .with_transactions(status.clone())
                 .starting_closed(closed)
         })
         .slot(&self.server)

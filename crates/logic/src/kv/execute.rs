@@ -31,6 +31,13 @@ enum Within {
     Txn,
 }
 
+/// Checks a transaction against the caps for its size.
+pub(super) fn check_size(txn: &Txn) -> Result<(), KvError> {
+    check_depth(txn)?;
+    at_most(Limit::TxnOps, "number of transaction operations", caps::TXN_OPS, txn.len() as u64)?;
+    at_most(Limit::TxnBytes, "transaction size", caps::TXN_BYTES, txn.payload() as u64)
+}
+
 impl Machine {
     /// Executes an operation on its own.
     pub(super) fn execute_alone(&mut self, op: &Op) -> Result<OpResult, KvError> {
@@ -45,9 +52,7 @@ impl Machine {
     /// Executes a transaction atomically. An undo log is cheaper than working on a clone of the map, which would copy
     /// every node that the transaction touches.
     pub(super) fn txn(&mut self, txn: &Txn) -> Result<OpResult, KvError> {
-        check_depth(txn)?;
-        at_most(Limit::TxnOps, "number of transaction operations", caps::TXN_OPS, txn.len() as u64)?;
-        at_most(Limit::TxnBytes, "transaction size", caps::TXN_BYTES, txn.payload() as u64)?;
+        check_size(txn)?;
         let plan = self.plan(txn)?;
         let before = self.rows.bytes();
         let result = self.carry_out(plan).and_then(|result| self.check_growth(before).map(|()| result));
@@ -63,22 +68,40 @@ impl Machine {
         result
     }
 
+    /// Returns what the operations of a branch would return, and changes nothing.
+    pub(super) fn try_ops(&mut self, ops: &[Op]) -> Result<Vec<OpResult>, KvError> {
+        self.unlimited_effort += std::mem::take(&mut self.effort);
+        let before = self.rows.bytes();
+        let plan = self.plan_branch(true, ops);
+        let results =
+            self.carry_out_ops(plan).and_then(|results| self.check_growth(before).map(|()| results));
+        self.undo();
+        results
+    }
+
     fn plan<'a>(&mut self, txn: &'a Txn) -> Result<Plan<'a>, KvError> {
         let mut succeeded = true;
         for compare in &txn.compare {
             succeeded = succeeded && self.holds(compare)?;
         }
-        let ops = if succeeded { &txn.then } else { &txn.or_else };
+        Ok(self.plan_branch(succeeded, if succeeded { &txn.then } else { &txn.or_else }))
+    }
+
+    fn plan_branch<'a>(&mut self, succeeded: bool, ops: &'a [Op]) -> Plan<'a> {
         let decided = ops.iter().filter_map(|op| match op {
             Op::Txn(nested) => Some(self.plan(nested).map(Decided::Txn)),
             // The history does not have the changes of this transaction yet, so it cannot lead back past them.
             Op::Select(select) if select.at != 0 => Some(self.select(select).map(Decided::Read)),
             _ => None,
         });
-        Ok(Plan { succeeded, ops, decided: decided.collect() })
+        Plan { succeeded, ops, decided: decided.collect() }
     }
 
-    fn carry_out(&mut self, Plan { succeeded, ops, decided }: Plan<'_>) -> Result<OpResult, KvError> {
+    fn carry_out(&mut self, plan: Plan<'_>) -> Result<OpResult, KvError> {
+        Ok(OpResult::Txn { succeeded: plan.succeeded, results: self.carry_out_ops(plan)? })
+    }
+
+    fn carry_out_ops(&mut self, Plan { ops, decided, .. }: Plan<'_>) -> Result<Vec<OpResult>, KvError> {
         let mut decided = decided.into_iter();
         let mut results = Vec::with_capacity(ops.len());
         for (position, op) in ops.iter().enumerate() {
@@ -91,7 +114,7 @@ impl Machine {
             };
             results.push(result.map_err(|error| at_position(position, error))?);
         }
-        Ok(OpResult::Txn { succeeded, results })
+        Ok(results)
     }
 
     /// Restores the records that the current transaction has replaced.
@@ -151,7 +174,7 @@ impl Machine {
     }
 
     /// Whether a condition holds.
-    fn holds(&mut self, compare: &Compare) -> Result<bool, KvError> {
+    pub(super) fn holds(&mut self, compare: &Compare) -> Result<bool, KvError> {
         if mutant!(ConditionsAlwaysHold) {
             return Ok(true);
         }
@@ -231,6 +254,7 @@ impl Machine {
                 self.unlimited_effort += count * RECORD_OVERHEAD;
                 Ok(OpResult::DeletedRange(count))
             }
+            Op::Moment { .. } => Ok(OpResult::Moment(vec![(self.shard, self.revision)])),
             Op::Txn(_) => unreachable!("transactions are planned"),
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                 Err(KvError::Malformed("changes and leases can be read only by a read request".to_owned()))

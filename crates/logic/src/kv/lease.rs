@@ -148,6 +148,13 @@ impl Leases {
         }
     }
 
+    /// Like [`remember`](Self::remember), unless the outcome says that the command must be tried again.
+    pub(super) fn remember_final(&mut self, id: LeaseId, seq: u64, outcome: &Outcome) {
+        if !matches!(outcome, Err(KvError::Reserved { .. } | KvError::Deferred(_))) {
+            self.remember(id, seq, outcome.clone());
+        }
+    }
+
     /// Removes a lease. Returns whether it existed.
     pub(super) fn remove(&mut self, id: LeaseId) -> bool {
         let Some(lease) = self.table.remove(&id) else { return false };

@@ -41,6 +41,17 @@ pub mod caps {
     /// append in a transaction copies the whole value, and the old value is kept until the transaction has succeeded.
     /// So without this limit, a small request could block every replica for seconds and take gigabytes of memory.
     pub const TXN_EFFORT: u64 = 32 << 20;
+    /// Maximum size of the results of a transaction over several shards, and of each branch in each shard, as a frame
+    /// has them. A vote with two branches must fit into a frame.
+    pub(crate) const TXN_REPLY_BYTES: u64 = 7 << 20;
+    /// Maximum number of undecided transactions over several shards at their home, and of those and the decided ones
+    /// that a participant has not finished. Further ones get `Busy`.
+    pub(crate) const OPEN_TXNS: usize = 4096;
+    pub(crate) const UNFINISHED_TXNS: usize = 65_536;
+    /// Maximum size of the undecided transactions of a home, and of the prepared parts of a shard, unless there is one.
+    pub(crate) const OPEN_TXN_BYTES: u64 = 32 << 20;
+    /// Maximum number of reserved ranges in a shard, unless they belong to one part.
+    pub(crate) const RESERVED_RANGES: usize = 4096;
     /// Maximum window of a session; larger ones are reduced.
     pub const SESSION_WINDOW: u32 = 4096;
     /// Maximum size of the stored replies of a session, in bytes. A session above it accepts no further commands.
@@ -191,6 +202,8 @@ impl Limits {
             Command::Restricted { .. } => {
                 return Err(KvError::Malformed("only the leader may restrict a command".to_owned()));
             }
+            // The server checks the transaction and its parts before it makes steps of them.
+            Command::Step(_) => 0,
             Command::Advance | Command::RaiseRevision { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
         };

@@ -163,6 +163,7 @@ impl Command {
             Command::Grant { .. } | Command::GrantWithId { .. } | Command::Compact { .. } => false,
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
             Command::RenewMany { .. } => false,
+            Command::Step(step) => step.is_ending(),
             Command::Restricted { command, .. } => command.passes_load(),
         }
     }

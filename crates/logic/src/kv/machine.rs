@@ -18,11 +18,16 @@ use super::op::{
 use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
 use super::state_hash::StateHash;
+use super::two_phase::{News, Transactions};
 use crate::features;
 use crate::ids::{Index, ShardId};
 
 /// The number of keys or changes that an entry can remove without blocking its thread for more than a few milliseconds.
 const QUICK_REMOVALS: usize = 16_384;
+
+/// The pause in milliseconds after an `Advance` that had to keep reserved keys, and the number of them that adds 1 ms.
+const EXPIRY_PAUSE_MS: u64 = 100;
+const KEPT_PER_MS: u64 = 100;
 
 /// The replicated store of one shard. It is deterministic: the same commands at the same indices give the same state
 /// and the same outcomes.
@@ -42,12 +47,17 @@ pub struct Machine {
     /// The highest number that the shard has chosen for a lease, once it has a history.
     pub(super) last_lease: u64,
     pub(super) last_load: LastLoad,
+    pub(super) transactions: Transactions,
+    /// What the last entry has done to these transactions.
+    pub(super) news: Vec<News>,
+    /// The log time before which another `Advance` would find only what is reserved. It is advice for the leader.
+    pub(super) expiry_paused_until: u64,
     /// The changes of the revision that is being made. They are also the undo log of a transaction.
     pub(super) changes: Vec<Change>,
     /// The maximum size of a value after an append, as stored in the current entry.
     pub(super) max_value_bytes: u64,
     /// The user of the current entry.
-    user: Option<String>,
+    pub(super) user: Option<String>,
     /// The restrictions of the current entry.
     pub(super) restrictions: Restrictions,
     /// The keys that the last entry deleted; see [`deleted`](Self::deleted).
@@ -63,8 +73,8 @@ pub struct Machine {
 pub struct Stats {
     /// The number of keys, including expired ones that have not been removed yet, but not the reserved ones.
     pub keys: u64,
-    /// The memory for records and stored replies of sessions, in bytes: keys, values, and a constant overhead for
-    /// each.
+    /// The memory for records, stored replies of sessions and open transactions, in bytes: keys, values, and a constant
+    /// overhead for each.
     pub bytes: u64,
     /// The number of leases, including sessions.
     pub leases: u64,
@@ -117,6 +127,9 @@ impl Machine {
             level: 0,
             last_lease: 0,
             last_load: LastLoad::default(),
+            transactions: Transactions::default(),
+            news: Vec::new(),
+            expiry_paused_until: 0,
             changes: Vec::new(),
             max_value_bytes: caps::VALUE_BYTES,
             user: None,
@@ -148,7 +161,7 @@ impl Machine {
         let (command, restrictions) = command.command.without_restrictions();
         self.restrictions = restrictions;
         match stamp {
-            None => self.execute(command),
+            None => self.execute(command, None),
             Some(stamp) => self.execute_once(stamp, command),
         }
     }
@@ -165,6 +178,7 @@ impl Machine {
             self.revision += 1;
             self.forget_history();
         }
+        self.news.clear();
         self.deleted.clear();
         self.deleted.shrink_to(QUICK_REMOVALS);
         (self.effort, self.unlimited_effort) = (0, 0);
@@ -189,12 +203,16 @@ impl Machine {
         fn is_many(mut removed: impl Iterator) -> bool {
             removed.nth(QUICK_REMOVALS).is_some()
         }
+        let deletes_many = |ops: &mut dyn Iterator<Item = &Op>| {
+            let ranges = ops.filter(|op| !op.is_read()).filter_map(Op::bounds);
+            is_many(ranges.flat_map(|(start, end)| self.rows.map().between(start, end)))
+        };
         let command = if let Command::Restricted { command, .. } = command { command } else { command };
         match command {
             Command::Do(Op::DeleteRange { .. } | Op::Txn(_)) | Command::Txn(_) => {
-                let ranges = command.ops().filter(|op| !op.is_read()).filter_map(Op::bounds);
-                is_many(ranges.flat_map(|(start, end)| self.rows.map().between(start, end)))
+                deletes_many(&mut command.ops())
             }
+            Command::Step(step) => self.txn_of_step(step).is_some_and(|txn| deletes_many(&mut txn.ops())),
             Command::Revoke { lease } => is_many(self.rows.keys_of_lease(*lease)),
             Command::Advance => {
                 let due = self.leases.due(self.time_ms.max(*time_ms)).take(caps::EXPIRIES);
@@ -226,7 +244,7 @@ impl Machine {
     pub fn stats(&self) -> Stats {
         Stats {
             keys: self.rows.keys(),
-            bytes: self.rows.bytes() + self.leases.bytes(),
+            bytes: self.rows.bytes() + self.leases.bytes() + self.transactions.bytes(),
             leases: self.leases.table().len() as u64,
             time_ms: self.time_ms,
             revision: self.revision,
@@ -253,9 +271,10 @@ impl Machine {
     /// Returns the log time at which the next key or lease expires, if any does. If it is not after
     /// [`Stats::time_ms`], something has expired and will be removed by an [`Advance`](Command::Advance).
     pub fn next_deadline(&self) -> Option<u64> {
-        let key = self.rows.next_deadline().map(|(deadline_ms, _)| deadline_ms);
+        let key = self.rows.next_deadline();
         let lease = self.leases.next_deadline().map(|(deadline_ms, _)| deadline_ms);
-        key.into_iter().chain(lease).min().filter(|_| !self.last_load.is_closed())
+        let first = key.into_iter().chain(lease).min().filter(|_| !self.last_load.is_closed());
+        first.map(|deadline_ms| deadline_ms.max(self.expiry_paused_until))
     }
 
     /// Returns a hash of the replicated state, which is equal on all replicas with the same log. The time it takes
@@ -294,20 +313,28 @@ impl Machine {
     }
 
     /// Removes expired leases with all their keys, and expired keys, in a fixed order, until [`caps::EXPIRIES`] is
-    /// reached.
+    /// reached. Those that are reserved stay.
     fn remove_expired(&mut self) {
-        let (mut removed, now_ms) = (0, self.time_ms);
-        while removed < caps::EXPIRIES {
-            if let Some((_, id)) = self.leases.next_deadline().filter(|(at, _)| *at <= now_ms) {
-                removed += 1 + self.end_lease(id);
-            } else if let Some((_, key)) = self.rows.next_deadline().filter(|(at, _)| *at <= now_ms) {
-                self.delete(key.clone());
-                self.commit();
-                removed += 1;
-            } else {
-                break;
+        let (mut removed, mut kept, now_ms) = (0, 0, self.time_ms);
+        let mut is_free = |is_kept: bool| {
+            kept += u64::from(is_kept);
+            !is_kept
+        };
+        let leases = self.leases.due(now_ms).filter(|lease| is_free(self.keeps_lease(*lease)));
+        for lease in leases.take(caps::EXPIRIES).collect::<Vec<_>>() {
+            if removed < caps::EXPIRIES {
+                removed += 1 + self.end_lease(lease);
             }
         }
+        let keys = self.rows.due(now_ms).filter(|key| is_free(self.keeps_key(key)));
+        for key in keys.take(caps::EXPIRIES.saturating_sub(removed)).cloned().collect::<Vec<_>>() {
+            self.delete(key);
+            self.commit();
+            removed += 1;
+        }
+        let pauses = kept > 0 && removed < caps::EXPIRIES;
+        self.expiry_paused_until =
+            if pauses { now_ms.saturating_add(EXPIRY_PAUSE_MS + kept / KEPT_PER_MS) } else { 0 };
         self.effort += removed as u64 * RECORD_OVERHEAD;
     }
 
@@ -325,7 +352,7 @@ impl Machine {
     }
 
     /// Checks that the user of the current entry may use a lease, if it exists.
-    fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
+    pub(super) fn check_owner(&self, lease: LeaseId) -> Result<(), KvError> {
         let Some(user) = self.user.as_ref().filter(|user| !user.is_empty()) else { return Ok(()) };
         let owner = self.leases.table().get(&lease).map(|found| {
             let is_shared = self.restrictions.shares_leases && found.window == 0;
@@ -366,17 +393,21 @@ impl Machine {
         // Renewing or revoking the session itself is idempotent, so it needs no sequence number and does not count for
         // the window: a client with a full window can still acknowledge replies.
         if matches!(command, Command::Renew { lease } | Command::Revoke { lease } if lease == stamp.session) {
-            return self.execute(command);
+            return self.execute(command, None);
         }
-        if let Some(outcome) = session.outcome(stamp.seq) {
+        let known = session.outcome(stamp.seq);
+        if matches!(command, Command::Step(_)) {
+            self.check_not_begun(stamp)?;
+        }
+        if let Some(outcome) = known {
             return outcome;
         }
-        let outcome = self.execute(command);
-        self.leases.remember(stamp.session, stamp.seq, outcome.clone());
+        let outcome = self.execute(command, Some(stamp));
+        self.leases.remember_final(stamp.session, stamp.seq, &outcome);
         outcome
     }
 
-    fn execute(&mut self, command: Command) -> Outcome {
+    fn execute(&mut self, command: Command, stamp: Option<Stamp>) -> Outcome {
         if let Command::Renew { lease } | Command::Revoke { lease } = command {
             self.check_owner(lease)?;
         }
@@ -385,7 +416,11 @@ impl Machine {
                 self.check_owner(lease)?;
             }
         }
+        if self.transactions.has_parts() {
+            self.check_unreserved(&command)?;
+        }
         let result = match command {
+            Command::Step(step) => self.step(*step, stamp)?,
             Command::Do(Op::Txn(txn)) => self.txn(&txn)?,
             Command::Do(op) => self.execute_alone(&op)?,
             Command::Txn(txn) => self.txn(&txn)?,
@@ -416,6 +451,10 @@ impl Machine {
                 let to = to.min(caps::RAISED_REVISION);
                 if self.has_history {
                     self.last_lease = self.last_lease.max(to);
+                }
+                // Participants may know attempts that this home has lost.
+                if self.level >= features::TRANSACTIONS {
+                    self.transactions.observe(to);
                 }
                 // The revisions in between may have had other changes in the cluster that was lost.
                 if to > self.revision {

@@ -19,14 +19,15 @@
 //!   `by_revision` reads such a copy in the order of its changes.
 //! * `seed`: builds a store from data that comes from elsewhere. `load`: fills a running one, through its log.
 //! * [`state_hash`]: a hash that detects diverging replicas.
-//! * [`slot`]: maps keys to shards.
+//! * [`slot`]: maps keys to shards. `two_phase`: transactions over several shards.
 //! * [`limits`]: limits of the server and of the machine. Read it before you add a limit.
 //!
 //! # Rules
 //!
 //! * The *replicated state* consists of the records, the leases with their stored replies, the history, the log time,
-//!   the applied index, the revision, the feature level and the last load. All of it is in snapshots and in the state
-//!   hash. Everything else, such as indices and sums, is derived from it and recomputed by a restore.
+//!   the applied index, the revision, the feature level, the last load, and the transactions over several shards. All
+//!   of it is in snapshots and in the state hash. Everything else, such as indices and sums, is derived from it and
+//!   recomputed by a restore.
 //! * A new rule for an existing command applies only after the [`UseLevel`](op::Command::UseLevel) of its feature
 //!   level. So old and new replicas agree during an upgrade, and old logs keep their results.
 //! * The history starts with the first entry of feature level [`HISTORY`](super::features::HISTORY), and only entries
@@ -73,6 +74,8 @@ pub mod snapshot;
 mod sorting;
 pub mod state_hash;
 mod tree;
+#[doc(hidden)]
+pub mod two_phase;
 mod walk;
 
 #[doc(hidden)]
@@ -95,6 +98,8 @@ pub use sorting::Sortings;
 pub use state_hash::StateHash;
 #[doc(hidden)]
 pub use tree::PREFETCH_KEYS;
+#[doc(inline)]
+pub use two_phase::{StuckTxn, TxnStatus};
 
 #[cfg(test)]
 mod tests;

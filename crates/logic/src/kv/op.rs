@@ -18,6 +18,7 @@ pub use super::query::{Changes, Order, Revisions, Select};
 pub use super::reply::{Event, KvError, LeaseStatus, OpResult, Outcome, Record, Renewal, Reply};
 #[doc(hidden)]
 pub use super::restrictions::Restrictions;
+use super::two_phase::Step;
 use crate::features::{self, Level};
 use crate::ids::ShardId;
 use crate::is_default;
@@ -209,6 +210,16 @@ pub enum Op {
     },
     /// Reads the state of the last load of a shard. It cannot be part of a command.
     LoadStatus,
+    /// Returns the revision before the transaction of each shard that may have keys of a range. At these revisions, the
+    /// range is as it was at one moment. It must be part of a transaction.
+    Moment {
+        /// The first key.
+        #[serde(with = "blob")]
+        start: Bytes,
+        /// The exclusive end; empty for no end.
+        #[serde(with = "blob")]
+        end: Bytes,
+    },
 }
 
 /// A range of keys in byte order, up to the size limits of a reply.
@@ -279,6 +290,7 @@ impl Op {
             Op::Range(_) | Op::Select(_) | Op::DeleteRange { .. } | Op::Changes(_) | Op::Lease { .. } => {
                 self.bounds().map_or(&NO_KEY, |(start, _)| start)
             }
+            Op::Moment { start, .. } => start,
             Op::Txn(txn) => {
                 let compared = txn.conditions().next().map(|compare| &compare.key);
                 compared.or_else(|| txn.ops().next().map(Op::key)).unwrap_or(&NO_KEY)
@@ -292,7 +304,7 @@ impl Op {
         match self {
             Op::Range(range) => Some((&range.start, &range.end)),
             Op::Select(select) => Some((&select.range.start, &select.range.end)),
-            Op::DeleteRange { start, end } => Some((start, end)),
+            Op::DeleteRange { start, end } | Op::Moment { start, end } => Some((start, end)),
             Op::Changes(changes) => Some((&changes.start, &changes.end)),
             Op::Lease { keys, .. } => keys.as_ref().map(|range| (&range.start, &range.end)),
             Op::Get { .. } | Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
@@ -306,7 +318,7 @@ impl Op {
         match self {
             Op::Put { value, .. } | Op::Append { value, .. } | Op::SetValue { value, .. } => Some(value),
             Op::Get { .. } | Op::Range(_) | Op::Delete { .. } | Op::Incr { .. } | Op::Select(_) => None,
-            Op::DeleteRange { .. } | Op::SetLifetime { .. } | Op::Txn(_) => None,
+            Op::DeleteRange { .. } | Op::SetLifetime { .. } | Op::Txn(_) | Op::Moment { .. } => None,
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => None,
         }
     }
@@ -317,6 +329,7 @@ impl Op {
             Op::Put { lifetime, .. } | Op::SetLifetime { lifetime, .. } => Some(*lifetime),
             Op::Get { .. } | Op::Range(_) | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
             Op::Select(_) | Op::DeleteRange { .. } | Op::SetValue { .. } | Op::Txn(_) => None,
+            Op::Moment { .. } => None,
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => None,
         }
     }
@@ -329,7 +342,7 @@ impl Op {
     /// Whether the operation is read-only. A transaction never counts as such.
     pub fn is_read(&self) -> bool {
         match self {
-            Op::Get { .. } | Op::Range(_) | Op::Select(_) => true,
+            Op::Get { .. } | Op::Range(_) | Op::Select(_) | Op::Moment { .. } => true,
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => true,
             Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => false,
             Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } | Op::Txn(_) => false,
@@ -351,9 +364,9 @@ impl Op {
             Op::Select(_) | Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } => {
                 features::HISTORY
             }
-            Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
-                features::HISTORY
-            }
+            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => features::HISTORY,
+            Op::Txn(txn) => txn.ops().map(Op::level).fold(features::HISTORY, Level::max),
+            Op::Moment { .. } => features::TRANSACTIONS,
         }
     }
 
@@ -620,6 +633,9 @@ pub enum Command {
     /// Executes a command under rules that only the store can check. Only the leader proposes this.
     #[doc(hidden)]
     Restricted { command: Box<Command>, restrictions: Restrictions },
+    /// Executes a step of a transaction over several shards. Only nodes send this.
+    #[doc(hidden)]
+    Step(Box<Step>),
 }
 
 impl Command {
@@ -651,6 +667,7 @@ impl Command {
             Command::UseLevel { level, .. } => features::REPLICAS.max(*level),
             Command::RenewMany { .. } => features::REPLICAS,
             Command::Restricted { command, .. } => command.level().max(features::REPLICAS),
+            Command::Step(_) => features::TRANSACTIONS,
         }
     }
 
@@ -660,6 +677,16 @@ impl Command {
         match self {
             Command::Restricted { command, .. } => command.is_renewal(),
             command => matches!(command, Command::Renew { .. } | Command::RenewMany { .. }),
+        }
+    }
+
+    /// Returns the step of a transaction over several shards that the command executes, if any.
+    #[doc(hidden)]
+    pub fn step(&self) -> Option<&Step> {
+        match self {
+            Command::Step(step) => Some(step),
+            Command::Restricted { command, .. } => command.step(),
+            _ => None,
         }
     }
 
@@ -686,7 +713,7 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => (&[], &[]),
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::Load { .. } => (&[], &[]),
             Command::UseLevel { .. } => (&[], &[]),
-            Command::RenewMany { .. } => (&[], &[]),
+            Command::RenewMany { .. } | Command::Step(_) => (&[], &[]),
             Command::Restricted { command, .. } => return command.nested(),
         };
         Nested::new(first, second)
@@ -700,6 +727,7 @@ impl Command {
     /// Whether the command contains an append, so that a value can exceed the size of the values in the command.
     pub fn appends(&self) -> bool {
         self.ops().any(Op::appends)
+            || self.step().and_then(Step::txn).is_some_and(|txn| txn.ops().any(Op::appends))
     }
 
     /// Returns the size of the keys and values in bytes.
@@ -711,6 +739,7 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
             Command::Load { step, .. } => step.payload(),
+            Command::Step(step) => step.payload(),
             Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,
             Command::Restricted { command, restrictions } => {
                 let prefixes: usize = restrictions.writable.iter().flatten().map(String::len).sum();

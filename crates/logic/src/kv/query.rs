@@ -32,6 +32,16 @@ pub struct Select {
     pub modified: Revisions,
 }
 
+impl Select {
+    /// Compares two records in the order of the selection.
+    #[doc(hidden)]
+    pub fn compare(&self, one: &Record, other: &Record) -> std::cmp::Ordering {
+        let order = self.order.compare(one, other);
+        let order = if self.reverse { order.reverse() } else { order };
+        order.then_with(|| one.key.cmp(&other.key))
+    }
+}
+
 impl From<Range> for Select {
     fn from(range: Range) -> Select {
         Select { range, ..Select::default() }

@@ -65,6 +65,7 @@ impl Machine {
             Op::Lease { lease, keys } => Ok(self.read_lease(*lease, keys.as_deref())),
             Op::Leases { after } => Ok(list_leases(self.leases.table(), self.time_ms, *after)),
             Op::LoadStatus => Ok(OpResult::LoadStatus(Box::new(self.load_status()))),
+            Op::Moment { .. } => Err(KvError::Malformed("a moment must be part of a transaction".to_owned())),
             _ => Err(KvError::Malformed("the operation is not a read".to_owned())),
         };
         Some(result.map(|result| Reply { revision: self.revision, result }))

@@ -7,6 +7,8 @@ use thiserror::Error;
 use super::blob;
 use super::key::quoted;
 use super::op::{LeaseId, Lifetime, LoadStatus, NUMBER_BYTES, Revision, Version};
+use super::two_phase::Vote;
+use crate::ids::ShardId;
 use crate::is_default;
 
 /// A key with its value and metadata.
@@ -99,7 +101,8 @@ impl Renewal {
 /// The reply to a successful command or read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The revision of the shard after the command, or when a read was executed.
+    /// The revision of the shard after the command, or when a read was executed. For a transaction over several
+    /// shards, it is that of the shard that has received it.
     #[serde(default)]
     pub revision: Revision,
     /// The result.
@@ -185,6 +188,11 @@ pub enum OpResult {
     LoadStatus(Box<LoadStatus>),
     /// For renewing several leases: their results, in the order of the command.
     Renewed(Vec<Renewal>),
+    /// For a moment: the revision of each shard, in the order of the shards.
+    Moment(Vec<(ShardId, Revision)>),
+    /// For preparing the part of a transaction. Only nodes receive this.
+    #[doc(hidden)]
+    Vote(Box<Vote>),
 }
 
 impl OpResult {
@@ -207,6 +215,8 @@ impl OpResult {
             OpResult::LoadStatus(status) => status.first_key.len(),
             OpResult::Renewed(renewals) => renewals.iter().map(Renewal::size).sum(),
             OpResult::DeletedRange(_) | OpResult::Compacted(_) => 0,
+            OpResult::Moment(revisions) => revisions.len() * size_of::<(ShardId, Revision)>(),
+            OpResult::Vote(vote) => vote.size(),
         }
     }
 
@@ -221,6 +231,7 @@ impl OpResult {
             OpResult::Txn { results, .. } => results.iter().all(OpResult::is_of_reads),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => false,
             OpResult::Selected { .. } | OpResult::Changes { .. } => true,
+            OpResult::Moment(_) | OpResult::Vote(_) => true,
             OpResult::LeaseStatus { .. } | OpResult::Leases { .. } | OpResult::LoadStatus(_) => true,
             OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Renewed(_) => false,
         }
@@ -306,10 +317,11 @@ pub enum KvError {
     /// The lease does not exist: it expired or was revoked.
     #[error("the lease has expired")]
     LeaseExpired,
-    /// The keys of a transaction have different slots.
+    /// Keys that must be in one shard are not: those of a nested transaction, or of any transaction below feature level
+    /// [`TRANSACTIONS`](crate::features::TRANSACTIONS).
     #[error(
-        "the keys {} and {} have different slots; give all keys of a transaction, and the lock that \
-         guards them, a common part in braces, such as {{user7}}",
+        "the keys {} and {} are in different shards, which a transaction allows only if it is not nested and the \
+         cluster uses feature level 8; give them a common part in braces, such as {{user7}}",
         quoted(.first),
         quoted(.second)
     )]
@@ -317,7 +329,7 @@ pub enum KvError {
         /// The first key.
         #[serde(with = "blob")]
         first: Bytes,
-        /// A key with another slot.
+        /// A key of another shard.
         #[serde(with = "blob")]
         second: Bytes,
     },
@@ -404,6 +416,19 @@ pub enum KvError {
         /// The lease.
         lease: LeaseId,
     },
+    /// A transaction over several shards has reserved the key, or a range that begins with it. The request waits at the
+    /// leader, and clients receive this as `Busy`.
+    #[doc(hidden)]
+    #[error("requests for the key {}, which a transaction of shard {} has reserved", quoted(.key), .home.0)]
+    Reserved {
+        #[serde(with = "blob")]
+        key: Bytes,
+        home: ShardId,
+    },
+    /// The command cannot be executed now, because of this limit. Clients receive this as `Busy`.
+    #[doc(hidden)]
+    #[error("{0}")]
+    Deferred(String),
 }
 
 impl KvError {
@@ -420,7 +445,8 @@ impl KvError {
             KvError::CrossSlot { first, second } => first.len() + second.len(),
             KvError::ForeignLease { key } | KvError::NotANumber { key } => key.len(),
             KvError::Malformed(text) | KvError::NotOwner { user: text, .. } => text.len(),
-            KvError::NotWriter { user, .. } => user.len(),
+            KvError::NotWriter { user: text, .. } | KvError::Deferred(text) => text.len(),
+            KvError::Reserved { key, .. } => key.len(),
             KvError::SessionExpired | KvError::Duplicate | KvError::LeaseExpired => 0,
             KvError::KeyNotFound { key } | KvError::NotEmpty { key } => key.len(),
             KvError::Loading | KvError::LoadReplaced => 0,

@@ -108,12 +108,18 @@ impl Rows {
         }
     }
 
-    /// Returns the earliest deadline and its record.
-    pub(super) fn next_deadline(&self) -> Option<(u64, &Key)> {
+    /// Returns the earliest deadline of a record.
+    pub(super) fn next_deadline(&self) -> Option<u64> {
         match self.by_expiry.first()? {
-            (Expiry::At(deadline_ms), key) => Some((*deadline_ms, key)),
+            (Expiry::At(deadline_ms), _) => Some(*deadline_ms),
             _ => None,
         }
+    }
+
+    /// Returns the records that have expired at this time, the earliest first.
+    pub(super) fn due(&self, now_ms: u64) -> impl Iterator<Item = &Key> {
+        let is_due = move |expiry: &Expiry| matches!(expiry, Expiry::At(at) if *at <= now_ms);
+        self.by_expiry.iter().take_while(move |(expiry, _)| is_due(expiry)).map(|(_, key)| key)
     }
 
     /// Returns the records with this lease or a later one, sorted by lease.

@@ -2,12 +2,13 @@
 //!
 //! Every key has one of 16384 slots, computed as in Redis Cluster: the CRC-16 of its tag, which is the part between
 //! the first `{` and the next `}`, or of the whole key if there is no tag. Each shard owns a contiguous range of
-//! slots. All keys of a command must have the same slot, so that a command does not depend on the number of shards.
+//! slots.
 
 use bytes::Bytes;
 
 use super::key::quoted;
-use super::op::{Command, Compare, KvError, LeaseId, Lifetime, LoadStep, Op};
+use super::op::{Command, Compare, KvError, LeaseId, Lifetime, LoadStep, Op, Txn};
+use super::two_phase::Split;
 use crate::ids::ShardId;
 
 /// The number of slots.
@@ -42,6 +43,10 @@ impl Sharding {
         self.shards == 1
     }
 
+    pub(super) fn count(self) -> u32 {
+        self.shards
+    }
+
     /// Returns all data shards.
     pub fn all(self) -> impl Iterator<Item = ShardId> + Clone {
         (1..=self.shards).map(ShardId)
@@ -49,14 +54,27 @@ impl Sharding {
 
     /// Returns the shard of a key.
     pub fn shard_of(self, key: &[u8]) -> ShardId {
-        if self.is_single() { ShardId(1) } else { ShardId(1 + u32::from(slot_of(key)) * self.shards / SLOTS) }
+        self.shard_of_slot(|| Some(slot_of(key))).expect("a key has one slot")
     }
 
-    /// Returns the shard of a command, or `None` if the command contains neither keys nor leases.
+    /// Returns the shard of a command, or `None` if the command contains neither keys nor leases. For a transaction
+    /// over several shards, it is the shard of the first key.
     ///
     /// # Errors
-    /// If its keys or ranges are not all in one slot, or its lease belongs to another shard.
+    /// If a nested transaction concerns several shards, or a lease belongs to another shard than its key.
     pub fn shard_of_command(self, command: &Command) -> Result<Option<ShardId>, KvError> {
+        match (self.only_shard_of(command), command.txn()) {
+            (Err(KvError::CrossSlot { .. } | KvError::Malformed(_)), Some(txn)) => {
+                let home = self.first_shard_of(txn).expect("a transaction over several shards has keys");
+                Split { txn, sharding: self, home }.check().map(|()| Some(home))
+            }
+            (shard, _) => shard,
+        }
+    }
+
+    /// Like [`shard_of_command`](Self::shard_of_command), but fails for a transaction over several shards.
+    #[doc(hidden)]
+    pub fn only_shard_of(self, command: &Command) -> Result<Option<ShardId>, KvError> {
         match command {
             Command::Renew { lease } | Command::Revoke { lease } => return Ok(Some(lease.shard)),
             Command::RenewMany { leases } if leases.windows(2).any(|pair| pair[0].shard != pair[1].shard) => {
@@ -64,9 +82,10 @@ impl Sharding {
                 return Err(KvError::Malformed(text.to_owned()));
             }
             Command::RenewMany { leases } => return Ok(leases.first().map(|lease| lease.shard)),
-            Command::Restricted { command, .. } => return self.shard_of_command(command),
+            Command::Restricted { command, .. } => return self.only_shard_of(command),
             Command::GrantWithId { lease, .. } => return Ok(Some(lease.shard)),
             Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
+            Command::Step(_) => return Ok(None),
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => {
                 return Ok(None);
             }
@@ -76,32 +95,61 @@ impl Sharding {
             Command::Do(op @ Op::DeleteRange { .. }) => return Ok(self.shard_of_read(op)),
             Command::Do(_) | Command::Txn(_) => {}
         }
-        let compared = command.conditions().map(|compare| (&compare.key, compare.slot()));
-        let mut named = compared.chain(command.ops().map(|op| (op.key(), op.slot())));
-        let Some((first, slot)) = named.next() else { return Ok(None) };
-        let shard = self.shard_of(first);
-        if self.is_single() {
-            return Ok(Some(shard));
+        let mut leased = command.ops().filter(|_| !self.is_single()).filter_map(|op| match op.lifetime() {
+            Some(Lifetime::Lease(LeaseId { shard, .. })) => Some((op.key(), shard)),
+            _ => None,
+        });
+        if let Some((key, _)) = leased.find(|(key, shard)| self.shard_of(key) != *shard) {
+            return Err(KvError::ForeignLease { key: key.clone() });
         }
-        for (key, other) in [(first, slot)].into_iter().chain(named) {
+        self.only_shard_among(command.conditions(), command.ops())
+    }
+
+    /// Like [`only_shard_of`](Self::only_shard_of), without a check of leases.
+    pub(super) fn only_shard_of_txn(self, txn: &Txn) -> Result<Option<ShardId>, KvError> {
+        self.only_shard_among(txn.conditions(), txn.ops())
+    }
+
+    fn only_shard_among<'a>(
+        self,
+        conditions: impl Iterator<Item = &'a Compare>,
+        ops: impl Iterator<Item = &'a Op>,
+    ) -> Result<Option<ShardId>, KvError> {
+        let compared = conditions.map(|compare| (&compare.key, self.shard_of_compare(compare)));
+        let mut named = compared.chain(ops.map(|op| (op.key(), self.shard_of_slot(|| op.slot()))));
+        let Some((first, shard)) = named.next() else { return Ok(None) };
+        if self.is_single() {
+            return Ok(shard);
+        }
+        for (key, other) in [(first, shard)].into_iter().chain(named) {
             if other.is_none() {
                 return Err(KvError::Malformed(format!(
-                    "the range from {} spans several slots; in a transaction, use a prefix that includes a part in \
-                     braces, such as {{user7}}/",
+                    "the range from {} spans several slots, which needs a transaction that is not nested, and feature \
+                     level 8; use a prefix that includes a part in braces, such as {{user7}}/",
                     quoted(key)
                 )));
             }
-            if other != slot {
+            if other != shard {
                 return Err(KvError::CrossSlot { first: first.clone(), second: key.clone() });
             }
         }
-        for op in command.ops() {
-            if matches!(op.lifetime(), Some(Lifetime::Lease(LeaseId { shard: granted, .. })) if granted != shard)
-            {
-                return Err(KvError::ForeignLease { key: op.key().clone() });
-            }
-        }
-        Ok(Some(shard))
+        Ok(shard)
+    }
+
+    /// Returns the shard of the first condition, or else of the first operation.
+    pub(super) fn first_shard_of(self, txn: &Txn) -> Option<ShardId> {
+        let compared = txn.conditions().map(|compare| &compare.key);
+        compared.chain(txn.ops().map(Op::key)).next().map(|key| self.shard_of(key))
+    }
+
+    /// Returns the shard of a condition, or `None` if it concerns all shards.
+    pub(super) fn shard_of_compare(self, compare: &Compare) -> Option<ShardId> {
+        self.shard_of_slot(|| compare.slot())
+    }
+
+    fn shard_of_slot(self, slot: impl FnOnce() -> Option<u16>) -> Option<ShardId> {
+        let slot = if self.is_single() { 0 } else { slot()? };
+        Some(ShardId(1 + u32::from(slot) * self.shards / SLOTS))
     }
 
     fn shard_of_load(self, step: &LoadStep) -> Result<Option<ShardId>, KvError> {
@@ -119,7 +167,7 @@ impl Sharding {
         match op {
             Op::Lease { lease, .. } => Some(lease.shard),
             Op::Leases { .. } | Op::LoadStatus => self.is_single().then_some(ShardId(1)),
-            _ => (self.is_single() || op.slot().is_some()).then(|| self.shard_of(op.key())),
+            _ => self.shard_of_slot(|| op.slot()),
         }
     }
 }
@@ -179,7 +227,7 @@ const CRC_TABLE: [u16; 256] = {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::op::{Range, Txn};
+    use crate::kv::op::Range;
 
     /// Examples from the Redis specification, and slots that its clients compute.
     #[test]
@@ -210,37 +258,53 @@ mod tests {
         }
     }
 
+    fn batch(then: Vec<Op>) -> Txn {
+        Txn { then, ..Txn::default() }
+    }
+
     #[test]
-    fn all_keys_of_a_command_must_share_a_slot() {
+    fn a_transaction_goes_to_the_shard_of_its_first_key() {
         let sharding = Sharding::new(16);
-        let shard = |then: Vec<Op>| sharding.shard_of_command(&Command::Txn(Txn { then, ..Txn::default() }));
-        assert_eq!(shard(vec![Op::put("{a}1", ""), Op::put("{a}2", "")]), Ok(Some(sharding.shard_of(b"a"))));
-        let error = shard(vec![Op::put("{a}1", ""), Op::put("b", "")]).expect_err("the slots are different");
-        assert_eq!(
-            error.to_string(),
-            "the keys \"{a}1\" and \"b\" have different slots; give all keys of a transaction, and the lock that \
-             guards them, a common part in braces, such as {user7}"
-        );
-        let put_under = |shard| {
+        let (home, other) = (sharding.shard_of(b"a"), sharding.shard_of(b"b"));
+        assert_ne!(home, other);
+        let spanning = batch(vec![Op::put("{a}1", ""), Op::put("b", "")]);
+        let guarded = Txn { compare: vec![Compare::version("b", 1)], ..spanning.clone() };
+        assert_eq!(sharding.shard_of_command(&Command::Txn(spanning.clone())), Ok(Some(home)));
+        assert_eq!(sharding.shard_of_command(&Command::Txn(guarded)), Ok(Some(other)));
+        let error = Err(KvError::CrossSlot { first: "{a}1".into(), second: "b".into() });
+        assert_eq!(sharding.only_shard_of(&Command::Txn(spanning.clone())), error);
+        assert_eq!(sharding.shard_of_command(&Command::Txn(batch(vec![Op::Txn(Box::new(spanning))]))), error);
+    }
+
+    #[test]
+    fn keys_of_one_shard_need_no_common_slot() {
+        let sharding = Sharding::new(2);
+        let keys =
+            ["a", "b", "c", "d", "e"].into_iter().filter(|key| sharding.shard_of(key.as_bytes()).0 == 1);
+        let puts: Vec<Op> = keys.map(|key| Op::put(key, "")).collect();
+        assert!(puts.len() > 1);
+        assert_eq!(sharding.only_shard_of(&Command::Txn(batch(puts))), Ok(Some(ShardId(1))));
+    }
+
+    #[test]
+    fn a_key_needs_a_lease_of_its_own_shard() {
+        let sharding = Sharding::new(16);
+        let shard = |shard| {
             let lifetime = Lifetime::Lease(LeaseId { shard, revision: 7 });
-            Op::Put { key: "k".into(), value: "".into(), lifetime }
+            let put = Op::Put { key: "b".into(), value: "".into(), lifetime };
+            sharding.shard_of_command(&Command::Txn(batch(vec![Op::put("a", ""), put])))
         };
-        let home = sharding.shard_of(b"k");
-        assert_eq!(shard(vec![put_under(home)]), Ok(Some(home)));
-        let foreign = shard(vec![put_under(ShardId(home.0 % 16 + 1))]);
-        assert_eq!(foreign, Err(KvError::ForeignLease { key: Bytes::from_static(b"k") }));
-        let compare = vec![Compare::version("a", 1), Compare::version("b", 1)];
-        let guard = Command::Txn(Txn { compare, ..Txn::default() });
-        assert!(sharding.shard_of_command(&guard).is_err());
-        assert_eq!(Sharding::new(1).shard_of_command(&guard), Ok(Some(ShardId(1))));
+        let home = sharding.shard_of(b"a");
+        assert_eq!(shard(sharding.shard_of(b"b")), Ok(Some(home)));
+        assert_eq!(shard(home), Err(KvError::ForeignLease { key: "b".into() }));
     }
 
     /// A single shard would answer from its own keys alone.
     #[test]
-    fn a_transaction_cannot_read_or_compare_a_range_of_several_slots() {
-        let read = |prefix| Txn { then: vec![Op::Range(Range::prefix(prefix))], ..Txn::default() };
+    fn a_range_without_a_tag_concerns_several_shards() {
+        let read = |prefix| batch(vec![Op::Range(Range::prefix(prefix))]);
         let compare = |prefix| Txn { compare: vec![Compare::version(prefix, 0).every()], ..Txn::default() };
-        let shard = |shards, txn| Sharding::new(shards).shard_of_command(&Command::Txn(txn));
+        let shard = |shards, txn| Sharding::new(shards).only_shard_of(&Command::Txn(txn));
         for txn in [read("a"), read(""), compare("a"), compare("")] {
             assert_eq!(shard(1, txn.clone()), Ok(Some(ShardId(1))));
             let error = shard(16, txn).expect_err("the range has no tag");

@@ -101,6 +101,7 @@ impl Model {
                 let keys: Vec<Bytes> = keys.cloned().collect();
                 return Ok(OpResult::DeletedRange(keys.iter().filter(|key| self.delete(key)).count() as u64));
             }
+            Op::Moment { .. } => return Ok(OpResult::Done),
             Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                 return Err(KvError::Malformed(
                     "changes and leases can be read only by a read request".to_owned(),

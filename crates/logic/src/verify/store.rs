@@ -399,7 +399,7 @@ impl StoreModel {
                 OpResult::Done
             }
             // The model does not know sizes.
-            Command::LimitHistory { .. } => OpResult::Done,
+            Command::LimitHistory { .. } | Command::Step(_) => OpResult::Done,
         };
         Ok(Reply { revision: self.model.revision, result })
     }

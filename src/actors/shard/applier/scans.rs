@@ -115,6 +115,7 @@ impl Applier {
             while bytes < ANSWER_SLICE
                 && let Some(scan) = queue.pop()
             {
+                let Some(scan) = self.reporter.unless_blocked(scan, machine) else { continue };
                 let Some(outcome) = machine.read_quickly(&scan.op) else {
                     slow.push(scan);
                     break;
@@ -136,7 +137,11 @@ impl Applier {
         if self.scans.is_thread_busy {
             return;
         }
-        let Some(scan) = self.scans.slow.pop() else { return };
+        let mut scans = std::iter::from_fn(|| self.scans.slow.pop());
+        let Some(scan) = scans.find_map(|scan| self.reporter.unless_blocked(scan, &self.state.machine))
+        else {
+            return;
+        };
         let Op::Select(select) = scan.op.clone() else { unreachable!("only selections take long") };
         let frozen = self.state.machine.freeze();
         let time_ms = self.state.machine.stats().time_ms;

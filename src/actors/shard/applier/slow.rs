@@ -1,6 +1,7 @@
 //! Entries that take long. They run on another thread, so that the heartbeats of the node go on.
 
 use actix::prelude::*;
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{Applier, Report};
@@ -14,6 +15,7 @@ impl Applier {
         &mut self,
         position: LogPosition,
         command: LogCommand,
+        encoded: Bytes,
         ctx: &mut Context<Self>,
     ) {
         let mut machine = std::mem::replace(&mut self.state.machine, Machine::new(self.replica.shard));
@@ -27,6 +29,7 @@ impl Applier {
         ctx.wait(applied.into_actor(self).map(move |applied, applier, ctx| {
             let (machine, outcome, deleted) = applied.expect("applying an entry does not panic");
             applier.state.machine = machine;
+            applier.collect_news(position, &encoded);
             let mut report = Report { deleted, ..Report::default() };
             applier.note_applied(position, outcome, &mut report);
             applier.report(report);

@@ -37,7 +37,7 @@ pub(super) struct Following {
     asking: BTreeMap<u64, (Duration, ReadBatch)>,
     /// Batches that wait until their read index is applied, in the order of their timeouts.
     behind: VecDeque<(Duration, Index, ReadBatch)>,
-    applied: Index,
+    pub(super) applied: Index,
     /// A read index that was not applied in time. Until it is, reads are redirected at once.
     missed: Index,
     current_until: Duration,
@@ -104,7 +104,7 @@ impl KvServer {
 
     fn execute_as_follower(&mut self, batch: ReadBatch) {
         self.following.current_until = self.replica.clock.now() + CURRENT_FOR;
-        self.send_to_applier(batch, 0);
+        self.send_to_applier(batch, self.following.applied);
     }
 
     /// Executes the reads whose index is now applied.

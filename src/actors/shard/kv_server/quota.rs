@@ -77,10 +77,14 @@ impl KvServer {
 
     /// Answers a command that the store has refused, because it would have grown. The store does not know the limit.
     pub(super) fn reject_growth(&mut self, caller: Caller, growth: u64) {
+        caller.answer(Err(ServerError::Refused(self.error_of_growth(growth))));
+    }
+
+    pub(super) fn error_of_growth(&mut self, growth: u64) -> KvError {
         self.warn_of_full_store();
         let limits = &self.spec.limits;
         let asked = self.stats.bytes.saturating_add(growth).max(limits.max_store_bytes.saturating_add(1));
-        caller.answer(Err(ServerError::Refused(limits.store_is_full(asked))));
+        limits.store_is_full(asked)
     }
 
     fn warn_of_full_store(&mut self) {

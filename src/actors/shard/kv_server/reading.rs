@@ -27,7 +27,7 @@ impl ReadBatch {
         self.callers.len() + self.followers.len()
     }
 
-    fn push(&mut self, caller: Caller, op: Op) {
+    pub(super) fn push(&mut self, caller: Caller, op: Op) {
         self.callers.push(caller);
         self.ops.push(op);
     }
@@ -93,7 +93,7 @@ impl KvServer {
     }
 
     /// Counts a new read, or refuses it if there are too many.
-    fn count_read(&mut self, caller: Caller) -> Option<Caller> {
+    pub(super) fn count_read(&mut self, caller: Caller) -> Option<Caller> {
         if self.reading >= self.spec.max_pending_requests {
             caller.answer(Err(ServerError::Busy { limit: "pending requests".into() }));
             return None;
@@ -178,7 +178,7 @@ impl KvServer {
             if caller.has_gone() {
                 caller.answer(Err(ServerError::Cancelled));
             } else if is_scan(&op) && self.scans.is_some() {
-                scans.push(Scan { op, caller, time_ms });
+                scans.push(Scan { op, caller, time_ms, is_stale: index == 0 });
             } else if caller.kind() == Kind::Read {
                 rest.push(caller, op);
             } else if let Some((caller, op)) = self.pass_on_poll(caller, op, Consistency::Replica) {

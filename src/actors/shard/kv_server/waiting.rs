@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{KvServer, to_result};
 use crate::actors::common::caller::{Caller, Kind};
 use crate::actors::shard::watching::{WatchMessage, Watcher};
-use crate::logic::kv::op::{Op, OpResult, Outcome, Reply, Revision};
+use crate::logic::kv::op::{KvError, Op, OpResult, Outcome, Reply, Revision};
 use crate::messages::client::Consistency;
 use crate::messages::shard::ProposalError;
 
@@ -60,6 +60,7 @@ impl KvServer {
             (Kind::Wait(wait_ms), Ok(Reply { result: OpResult::Record(Some(record)), .. })) => {
                 self.add_wait(caller, record.key, wait_ms);
             }
+            (_, Err(KvError::Reserved { key, .. })) => self.park_read(caller, Op::Get { key }),
             (_, outcome) => caller.answer(to_result(outcome)),
         }
     }

@@ -20,10 +20,12 @@ pub enum Limit {
     Leases,
     LeaseKeys,
     LeaseTtl,
+    TxnParts,
+    TxnReplyBytes,
 }
 
 /// Each limit with its key and its cap, in the order of the variants.
-const LIMITS: [(Limit, &str, u64); 13] = [
+const LIMITS: [(Limit, &str, u64); 15] = [
     (Limit::KeyBytes, "max_key_bytes", caps::KEY_BYTES),
     (Limit::ValueBytes, "max_value_bytes", caps::VALUE_BYTES),
     (Limit::KeyTtl, "max_key_ttl_ms", u64::MAX),
@@ -37,6 +39,8 @@ const LIMITS: [(Limit, &str, u64); 13] = [
     (Limit::Leases, "max_leases", caps::LEASES),
     (Limit::LeaseKeys, "max_lease_keys", caps::LEASE_KEYS),
     (Limit::LeaseTtl, "max_lease_ttl_ms", u64::MAX),
+    (Limit::TxnParts, "max_txn_parts", caps::TXN_OPS),
+    (Limit::TxnReplyBytes, "max_txn_reply_bytes", caps::TXN_REPLY_BYTES),
 ];
 
 impl Limit {

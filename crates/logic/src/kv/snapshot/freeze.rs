@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::{
     ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, LEVEL, MAGIC, PREFIX,
-    RECORD, REPLY, WHOLE,
+    RECORD, REPLY, TXN, WHOLE,
 };
 use crate::features::Level;
 use crate::ids::{Index, ShardId};
@@ -24,6 +24,7 @@ use crate::kv::select::{Source, Stop};
 use crate::kv::sorting::Sortings;
 use crate::kv::state_hash::StateHash;
 use crate::kv::tree::Tree;
+use crate::kv::two_phase::Transactions;
 
 /// A copy of the replicated state at one applied index. It shares memory with the machine until the machine changes
 /// it. Dropping the last copy of a large state takes a while, so drop it on the thread that writes it.
@@ -41,6 +42,7 @@ pub struct Frozen {
     level: Level,
     last_lease: u64,
     last_load: LastLoad,
+    transactions: Transactions,
 }
 
 impl Machine {
@@ -60,6 +62,7 @@ impl Machine {
             level: self.level,
             last_lease: self.last_lease,
             last_load: self.last_load,
+            transactions: self.transactions.clone(),
         }
     }
 }
@@ -128,6 +131,7 @@ impl Frozen {
             item.extend_from_slice(&self.level.to_le_bytes());
         }
         hasher.update(&item);
+        self.transactions.items().for_each(|item| hasher.update(&item));
         hasher.update(&(self.rows.len() as u64).to_le_bytes());
         hasher.update(&self.rows_digest.to_le_bytes());
         for (id, lease) in self.leases() {
@@ -155,6 +159,7 @@ impl Frozen {
         iter::once(Item::Header(self))
             .chain(self.has_history.then_some(Item::History(self)))
             .chain((self.level > 0).then_some(Item::Level(self.level)))
+            .chain(self.transactions.items().map(Item::Txn))
             .chain(leases)
             .chain(self.rows.values().map(Item::Record))
             .chain(self.history.journal().changes.iter().map(Item::Change))
@@ -193,6 +198,7 @@ enum Item<'a> {
     Header(&'a Frozen),
     History(&'a Frozen),
     Level(Level),
+    Txn(Vec<u8>),
     Lease(LeaseId, &'a Lease),
     /// A stored reply of the preceding lease, and its sequence number.
     Reply(u64, &'a Outcome),
@@ -229,6 +235,10 @@ impl Item<'_> {
             Item::Level(level) => {
                 out.extend_from_slice(&level.to_le_bytes());
                 LEVEL
+            }
+            Item::Txn(item) => {
+                out.extend_from_slice(item);
+                TXN
             }
             Item::Change(change) => {
                 put_change(out, change);

@@ -10,6 +10,7 @@
 //! 6 HISTORY := last lease(u64) floor(u64) oldest(u64)                      once, if the shard keeps a history
 //!             [attempt(u64) backup(u64) next write(u64)]                                    if a load has begun
 //! 8 LEVEL  := feature level(u32)                                    once, if the store follows level 7 or above
+//! 9 TXN    := kind(u8) contents(MessagePack): see `two_phase/state.rs`           transactions over several shards
 //! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)
 //!             [owner(MessagePack)]                                                             in order of IDs
 //! 3 REPLY  := seq(u64) outcome(MessagePack)                          of the preceding lease, in order of seq
@@ -44,6 +45,7 @@ const END: u8 = 5;
 const HISTORY: u8 = 6;
 const CHANGE: u8 = 7;
 const LEVEL: u8 = 8;
+const TXN: u8 = 9;
 
 /// The kinds of the state before a change.
 const ABSENT: u8 = 0;

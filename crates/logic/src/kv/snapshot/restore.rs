@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, LEVEL, MAGIC, PREFIX, RECORD, REPLY,
-    WHOLE,
+    TXN, WHOLE,
 };
 use crate::features::{NEWEST, REPLICAS};
 use crate::ids::ShardId;
@@ -172,6 +172,10 @@ impl Restorer {
                 if !(REPLICAS..=NEWEST).contains(&machine.level) {
                     return Err(format!("it has the unsupported feature level {}", machine.level));
                 }
+                Previous::History
+            }
+            (TXN, Previous::History) => {
+                machine.transactions.restore(std::mem::take(&mut body.0)).ok_or("an invalid transaction")?;
                 Previous::History
             }
             (CHANGE, _) if machine.has_history => {

@@ -1,0 +1,144 @@
+//! The keys and ranges that a request needs, and an index of those that transactions have reserved.
+
+use bytes::Bytes;
+use imbl::OrdSet;
+
+use super::step::{Attempt, TxnId};
+use crate::ids::ShardId;
+use crate::kv::op::{Command, Compare, KvError, Op, Txn};
+
+/// A key or a range that is needed for reading, which others can share, or for writing.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Claim {
+    pub(super) start: Bytes,
+    /// `None` for a single key; empty for a range without an end.
+    end: Option<Bytes>,
+    writes: bool,
+}
+
+impl Claim {
+    pub(super) fn of_key(key: Bytes, writes: bool) -> Claim {
+        Claim { start: key, end: None, writes }
+    }
+
+    fn of_range(start: &Bytes, end: &Bytes, writes: bool) -> Option<Claim> {
+        let is_key = end.strip_suffix(b"\0") == Some(&start[..]);
+        let claim = Claim { start: start.clone(), end: (!is_key).then(|| end.clone()), writes };
+        (end.is_empty() || start < end).then_some(claim)
+    }
+
+    /// Returns what an operation needs, unless it is a transaction. The past needs nothing, because it cannot change.
+    pub fn of_op(op: &Op) -> Option<Claim> {
+        match op {
+            Op::Select(select) if select.at != 0 => None,
+            Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => None,
+            _ => match op.bounds() {
+                Some((start, end)) => Claim::of_range(start, end, !op.is_read()),
+                None => Some(Claim::of_key(op.key().clone(), !op.is_read())),
+            },
+        }
+    }
+
+    fn of_compare(Compare { key, range_end, .. }: &Compare) -> Option<Claim> {
+        match range_end.is_empty() {
+            true => Some(Claim::of_key(key.clone(), false)),
+            false => Claim::of_range(key, range_end, false),
+        }
+    }
+
+    /// Returns what the conditions and both branches of a transaction need.
+    pub fn of_txn(txn: &Txn) -> Vec<Claim> {
+        let compared = txn.conditions().filter_map(Claim::of_compare);
+        let mut claims: Vec<Claim> = compared.chain(txn.ops().filter_map(Claim::of_op)).collect();
+        claims.sort_unstable_by(|one, other| other.cmp(one));
+        // Writing includes reading, and comes first in this order.
+        claims.dedup_by(|one, kept| (&one.start, &one.end) == (&kept.start, &kept.end));
+        claims
+    }
+
+    /// Returns what the operations of a command need.
+    pub fn of_command(command: &Command) -> Vec<Claim> {
+        match command.txn() {
+            Some(txn) => Claim::of_txn(txn),
+            None => command.ops().filter_map(Claim::of_op).collect(),
+        }
+    }
+
+    /// Returns a claim to write the same keys.
+    pub fn for_writing(self) -> Claim {
+        Claim { writes: true, ..self }
+    }
+
+    pub(super) fn is_range(&self) -> bool {
+        self.end.is_some()
+    }
+
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        match &self.end {
+            None => *key == *self.start,
+            Some(end) => *key >= *self.start && (end.is_empty() || *key < **end),
+        }
+    }
+
+    fn conflicts_with(&self, other: &Claim) -> bool {
+        (self.writes || other.writes) && (self.covers(&other.start) || other.covers(&self.start))
+    }
+}
+
+/// A claim that stands in the way of a request, and its attempt.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Blocker {
+    pub claim: Claim,
+    pub attempt: Attempt,
+}
+
+impl From<Blocker> for KvError {
+    fn from(Blocker { claim, attempt }: Blocker) -> KvError {
+        KvError::Reserved { key: claim.start, home: attempt.id.home }
+    }
+}
+
+/// Claims by key. A clone is cheap.
+#[derive(Clone, Default)]
+pub(super) struct Claims {
+    keys: OrdSet<Blocker>,
+    /// Every search looks at all of these, so their number is limited.
+    ranges: OrdSet<Blocker>,
+}
+
+impl Claims {
+    fn set_of(&mut self, claim: &Claim) -> &mut OrdSet<Blocker> {
+        if claim.is_range() { &mut self.ranges } else { &mut self.keys }
+    }
+
+    pub(super) fn add(&mut self, attempt: Attempt, claims: &[Claim]) {
+        for claim in claims {
+            self.set_of(claim).insert(Blocker { claim: claim.clone(), attempt });
+        }
+    }
+
+    pub(super) fn remove(&mut self, attempt: Attempt, claims: Vec<Claim>) {
+        for claim in claims {
+            self.set_of(&claim).remove(&Blocker { claim, attempt });
+        }
+    }
+
+    pub(super) fn ranges(&self) -> usize {
+        self.ranges.len()
+    }
+
+    pub(super) fn first(&self) -> Option<&Blocker> {
+        self.keys.get_min().or(self.ranges.get_min())
+    }
+
+    /// Returns the claims that conflict with any of these.
+    pub(super) fn conflicts<'a>(&'a self, claims: &'a [Claim]) -> impl Iterator<Item = &'a Blocker> {
+        claims.iter().flat_map(move |claim| {
+            let oldest = Attempt { age: 0, id: TxnId { home: ShardId(0), number: 0 } };
+            // A reader of a key passes over the other readers.
+            let first = Blocker { claim: Claim::of_key(claim.start.clone(), !claim.writes), attempt: oldest };
+            let keys = self.keys.range(first..).take_while(move |other| claim.covers(&other.claim.start));
+            keys.chain(&self.ranges).filter(move |other| claim.conflicts_with(&other.claim))
+        })
+    }
+}

@@ -1,0 +1,370 @@
+//! The coordinator at the leader of a home: chooses the next steps of its open attempts.
+//!
+//! It has no state that must survive. Every step that it chooses stays valid, however late it arrives, so the
+//! coordinator of a deposed leader does no harm.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::STUCK_MS;
+use super::link::{Delivery, Link, Network, Ticket, Topic};
+use super::state::{Open, Request, Transactions};
+use super::step::{Attempt, Decision, Step, Trial, TxnId, Vote};
+use crate::ids::ShardId;
+use crate::kv::limits::{Limit, at_most};
+use crate::kv::op::KvError;
+
+/// An attempt is given up if no participant has voted or reported that it waits for this long.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time between two reminders of a home whose attempts are stuck here.
+const REMIND_EVERY: Duration = Duration::from_millis(500);
+
+/// The size of the votes that are kept for all undecided attempts.
+const MAX_VOTE_BYTES: u64 = 64 << 20;
+
+/// The number of attempts that one step forgets.
+const FORGET_AT_ONCE: usize = 8192;
+
+/// Coordinates the attempts of a home, and reminds other homes of theirs.
+pub struct Coordinator {
+    home: ShardId,
+    voting: BTreeMap<u64, Voting>,
+    /// The decisions that are not applied yet, with the clock for them.
+    deciding: BTreeMap<u64, (u64, Decision)>,
+    /// For each decided attempt, its branch, and the number of participants that have not finished it.
+    finishing: BTreeMap<u64, (Option<bool>, usize)>,
+    /// The attempts that all participants have finished.
+    finished: BTreeSet<u64>,
+    /// For each participant, the open attempts that it has not finished.
+    unfinished: BTreeSet<(ShardId, u64)>,
+    /// The stuck attempt of each other home.
+    stuck: BTreeMap<ShardId, u64>,
+    next_reminder: Duration,
+    vote_bytes: u64,
+    links: BTreeMap<ShardId, Link>,
+    /// The shards whose links may have steps to send.
+    ready: BTreeSet<ShardId>,
+    is_idle: bool,
+}
+
+/// An attempt that collects its votes.
+struct Voting {
+    open: Arc<Open>,
+    /// The participants that have been asked and have not voted.
+    asked: BTreeSet<ShardId>,
+    trials: BTreeMap<ShardId, Trial>,
+    bytes: u64,
+    clock: u64,
+    /// The time of the last sign of progress.
+    heard: Duration,
+    /// The last limit that a participant has reported.
+    limit: Option<(ShardId, String)>,
+}
+
+impl Voting {
+    fn request(&self) -> &Request {
+        self.open.request.as_ref().expect("an attempt that votes is undecided")
+    }
+}
+
+fn without_leader(shard: ShardId) -> String {
+    format!("transactions with shard {}, which has no reachable leader and may lack a majority", shard.0)
+}
+
+impl Coordinator {
+    /// Creates a coordinator that continues all open attempts.
+    pub fn new(home: ShardId, state: &Transactions, now: Duration) -> Coordinator {
+        let mut coordinator = Coordinator {
+            home,
+            voting: BTreeMap::new(),
+            deciding: BTreeMap::new(),
+            finishing: BTreeMap::new(),
+            finished: BTreeSet::new(),
+            unfinished: BTreeSet::new(),
+            stuck: BTreeMap::new(),
+            next_reminder: Duration::ZERO,
+            vote_bytes: 0,
+            links: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            is_idle: true,
+        };
+        state.open.keys().for_each(|number| coordinator.follow(*number, state, now));
+        coordinator
+    }
+
+    /// Whether no step was on its way at the last tick, and none was added since.
+    pub fn is_idle(&self) -> bool {
+        self.is_idle
+    }
+
+    fn push(&mut self, shard: ShardId, topic: Topic) {
+        self.is_idle = false;
+        self.links.entry(shard).or_default().push(topic);
+        self.ready.insert(shard);
+    }
+
+    fn cancel(&mut self, shard: ShardId, topic: Topic) {
+        self.links.entry(shard).or_default().remove(topic);
+    }
+
+    /// Follows a change of an attempt of this home. All changes of a state must be followed before the next
+    /// [`flush`](Self::flush).
+    pub fn follow(&mut self, number: u64, state: &Transactions, now: Duration) {
+        let is_undecided = self.voting.contains_key(&number) || self.deciding.contains_key(&number);
+        let is_decided = self.finishing.contains_key(&number) || self.finished.contains(&number);
+        let open = state.open.get(&number);
+        if is_undecided && open.is_none_or(|open| open.request.is_none()) {
+            self.stop_voting(number);
+            self.deciding.remove(&number);
+            self.cancel(self.home, Topic::Decide(number));
+        }
+        let Some(open) = open else { return self.drop_attempt(number) };
+        if open.request.is_some() && !is_undecided {
+            self.unfinished.extend(open.others.iter().map(|shard| (*shard, number)));
+            self.start_voting(number, open.clone(), now);
+        } else if open.request.is_none() && !is_decided {
+            self.finishing.insert(number, (open.branch, open.others.len()));
+            for shard in &open.others {
+                self.unfinished.insert((*shard, number));
+                self.push(*shard, Topic::Finish(number));
+            }
+            self.note_if_finished(number);
+        }
+    }
+
+    /// Removes an attempt that is forgotten, perhaps by an entry of an earlier leader.
+    fn drop_attempt(&mut self, number: u64) {
+        self.finishing.remove(&number);
+        if !self.finished.remove(&number) {
+            for (shard, _) in self.unfinished.extract_if(.., |(_, of)| *of == number) {
+                self.links.entry(shard).or_default().remove(Topic::Finish(number));
+            }
+        }
+    }
+
+    fn start_voting(&mut self, number: u64, open: Arc<Open>, now: Duration) {
+        let (asked, trials) = (BTreeSet::new(), BTreeMap::new());
+        let voting = Voting { open, asked, trials, bytes: 0, clock: 0, heard: now, limit: None };
+        self.voting.insert(number, voting);
+        self.ask(number);
+    }
+
+    /// Asks the participant that comes first, or after its vote all others.
+    fn ask(&mut self, number: u64) {
+        let voting = self.voting.get_mut(&number).expect("the attempt votes");
+        let first = voting.request().first.filter(|first| !voting.trials.contains_key(first));
+        let all = voting.open.others.iter().copied().chain([self.home]);
+        voting.asked = match first {
+            Some(first) => BTreeSet::from([first]),
+            None => all.filter(|shard| !voting.trials.contains_key(shard)).collect(),
+        };
+        for shard in voting.asked.clone() {
+            self.push(shard, Topic::Prepare(number));
+        }
+    }
+
+    fn stop_voting(&mut self, number: u64) -> Option<Voting> {
+        let voting = self.voting.remove(&number)?;
+        voting.asked.iter().for_each(|shard| self.cancel(*shard, Topic::Prepare(number)));
+        self.vote_bytes -= voting.bytes;
+        Some(voting)
+    }
+
+    /// Ends the voting. Without a decision, the votes of all participants determine it.
+    fn decide(&mut self, number: u64, decision: Option<Decision>) {
+        let Some(mut voting) = self.stop_voting(number) else { return };
+        let trials = std::mem::take(&mut voting.trials);
+        let merged = || voting.request().split(self.home).merge(trials);
+        let decision = decision.unwrap_or_else(|| merged().map_or_else(Decision::Fail, Decision::Commit));
+        self.deciding.insert(number, (voting.clock, decision));
+        self.push(self.home, Topic::Decide(number));
+    }
+
+    /// Counts the vote of a participant.
+    pub fn vote(&mut self, number: u64, shard: ShardId, vote: Vote, now: Duration) {
+        let Some(voting) = self.voting.get_mut(&number).filter(|it| it.asked.contains(&shard)) else {
+            return;
+        };
+        voting.heard = now;
+        let bytes = vote.size() as u64;
+        let decision = match vote {
+            Vote::Waiting => return,
+            Vote::Prepared { clock, trial } => {
+                voting.clock = voting.clock.max(clock);
+                voting.trials.insert(shard, trial);
+                voting.asked.remove(&shard);
+                voting.bytes += bytes;
+                self.vote_bytes += bytes;
+                self.cancel(shard, Topic::Prepare(number));
+                return self.count_votes(number);
+            }
+            Vote::Conflict { clock } => {
+                voting.clock = voting.clock.max(clock);
+                Decision::Repeat { first: shard }
+            }
+            Vote::Refused(error) => Decision::Fail(error),
+            Vote::Stuck(reason) => Decision::GiveUp(reason),
+            // A recovery has lost the decision. The participant may have applied its part, so do not repeat it.
+            Vote::Over => Decision::Fail(KvError::Duplicate),
+        };
+        self.decide(number, Some(decision));
+    }
+
+    fn count_votes(&mut self, number: u64) {
+        let voting = &self.voting[&number];
+        let what = "size of the results of all shards for both branches of a transaction";
+        if let Err(error) = at_most(Limit::TxnReplyBytes, what, MAX_VOTE_BYTES, voting.bytes) {
+            self.decide(number, Some(Decision::Fail(error)));
+        } else if voting.trials.len() > voting.open.others.len() {
+            self.decide(number, None);
+        } else if self.vote_bytes > MAX_VOTE_BYTES {
+            self.decide(number, Some(Decision::GiveUp("memory for the results of transactions".to_owned())));
+        } else if voting.asked.is_empty() {
+            self.ask(number);
+        }
+    }
+
+    /// Handles the answer to a step.
+    pub fn deliver(&mut self, ticket: Ticket, delivery: Delivery, now: Duration) {
+        let Ticket { shard, topic, .. } = ticket;
+        self.links.entry(shard).or_default().note(ticket, &delivery, now);
+        self.ready.insert(shard);
+        match (topic, delivery) {
+            (Topic::Prepare(number), Delivery::Voted(vote)) => self.vote(number, shard, vote, now),
+            (Topic::Prepare(number), Delivery::Busy(limit)) => {
+                if let Some(voting) = self.voting.get_mut(&number) {
+                    voting.limit = Some((shard, limit));
+                }
+            }
+            (Topic::Finish(number), Delivery::Done) => {
+                self.cancel(shard, topic);
+                if self.unfinished.remove(&(shard, number))
+                    && let Some((_, left)) = self.finishing.get_mut(&number)
+                {
+                    *left -= 1;
+                    self.note_if_finished(number);
+                }
+            }
+            (Topic::Decide(_) | Topic::Forget | Topic::Remind, Delivery::Done) => self.cancel(shard, topic),
+            _ => {}
+        }
+    }
+
+    fn note_if_finished(&mut self, number: u64) {
+        if self.finishing.get(&number).is_some_and(|(_, left)| *left == 0) {
+            self.finishing.remove(&number);
+            self.finished.insert(number);
+        }
+    }
+
+    /// Lets time pass. Call it many times a second while it or the state is not idle. `time_ms` is the log time.
+    pub fn tick(&mut self, state: &Transactions, time_ms: u64, now: Duration, network: &dyn Network) {
+        self.links.values_mut().for_each(|link| link.tick(now, network));
+        self.ready.extend(self.links.iter().filter(|(_, link)| !link.is_idle()).map(|(shard, _)| *shard));
+        self.is_idle = self.ready.is_empty();
+        let late =
+            self.voting.iter().filter_map(|(number, voting)| Some((*number, self.why_late(voting, now)?)));
+        for (number, reason) in late.collect::<Vec<_>>() {
+            self.decide(number, Some(Decision::GiveUp(reason)));
+        }
+        if !self.finished.is_empty() {
+            self.push(self.home, Topic::Forget);
+        }
+        if now >= self.next_reminder {
+            self.next_reminder = now + REMIND_EVERY;
+            self.remind(state, time_ms);
+        }
+    }
+
+    fn why_late(&self, voting: &Voting, now: Duration) -> Option<String> {
+        self.obstacle(&voting.asked, now).or_else(|| {
+            let shard = voting.asked.first().filter(|_| now >= voting.heard + PREPARE_TIMEOUT)?;
+            Some(match &voting.limit {
+                Some((shard, limit)) => format!("{limit} (in shard {})", shard.0),
+                None => format!(
+                    "transactions with shard {}, which does not answer and may lack a majority",
+                    shard.0
+                ),
+            })
+        })
+    }
+
+    /// Reminds each home of its last stuck attempt. If the home has lost it, its `Finish` ends the earlier ones, too.
+    fn remind(&mut self, state: &Transactions, time_ms: u64) {
+        let held = state
+            .held
+            .iter()
+            .filter(|(id, held)| id.home != self.home && time_ms.saturating_sub(held.since_ms) >= STUCK_MS);
+        let stuck: BTreeMap<ShardId, u64> = held.map(|(id, _)| (id.home, id.number)).collect();
+        for home in std::mem::take(&mut self.stuck).into_keys().filter(|home| !stuck.contains_key(home)) {
+            self.cancel(home, Topic::Remind);
+        }
+        stuck.keys().for_each(|home| self.push(*home, Topic::Remind));
+        self.stuck = stuck;
+    }
+
+    /// Returns why a transaction with these participants cannot succeed now, if that is known.
+    pub fn obstacle(&self, participants: &BTreeSet<ShardId>, now: Duration) -> Option<String> {
+        let is_unreachable =
+            |shard: &&ShardId| self.links.get(shard).is_some_and(|it| it.is_unreachable(now));
+        participants
+            .iter()
+            .filter(|shard| **shard != self.home)
+            .find(is_unreachable)
+            .copied()
+            .map(without_leader)
+    }
+
+    /// Returns the other shards for whose leaders steps have long been waiting.
+    pub fn unreachable(&self, now: Duration) -> Vec<ShardId> {
+        let links =
+            self.links.iter().filter(|(shard, link)| **shard != self.home && link.is_unreachable(now));
+        links.map(|(shard, _)| *shard).collect()
+    }
+
+    /// Returns the steps to send now.
+    pub fn flush(&mut self, now: Duration, network: &dyn Network) -> Vec<(Ticket, Step)> {
+        let mut steps = Vec::new();
+        while let Some(shard) = self.ready.pop_first() {
+            for ticket in self.links.entry(shard).or_default().take(shard, now, network) {
+                steps.push((ticket, self.step(shard, ticket.topic)));
+            }
+        }
+        steps
+    }
+
+    fn step(&self, shard: ShardId, topic: Topic) -> Step {
+        let home = self.home;
+        match topic {
+            Topic::Prepare(number) => {
+                let voting = &self.voting[&number];
+                let (request, age) = (voting.request(), voting.open.age);
+                Step::Prepare {
+                    attempt: Attempt { age, id: TxnId { home, number } },
+                    part: request.split(home).part(shard),
+                    user: request.user.clone(),
+                    is_first: request.first == Some(shard),
+                }
+            }
+            Topic::Decide(number) => {
+                let (clock, decision) = self.deciding[&number].clone();
+                Step::Decide { number, clock, decision }
+            }
+            Topic::Finish(number) => {
+                let (_, lowest) =
+                    self.unfinished.range((shard, 0)..).next().expect("this attempt is unfinished");
+                Step::Finish {
+                    id: TxnId { home, number },
+                    branch: self.finishing[&number].0,
+                    over_below: *lowest,
+                }
+            }
+            Topic::Forget => {
+                Step::Forget { numbers: self.finished.iter().copied().take(FORGET_AT_ONCE).collect() }
+            }
+            Topic::Remind => Step::Remind { number: self.stuck[&shard], participant: home },
+        }
+    }
+}

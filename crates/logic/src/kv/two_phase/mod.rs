@@ -1,0 +1,53 @@
+//! Transactions over several shards, by two-phase commit. `docs/transactions.md` describes the protocol.
+//!
+//! A transaction names its keys in advance, so it needs no timestamps. The shard that receives it is its *home*, and
+//! coordinates it. Each shard with some of its keys is a *participant*, and has a *part*. Every step is a log entry,
+//! and follows from replicated state alone, so a new leader continues where the last one has stopped.
+//!
+//! In reading order:
+//!
+//! | file | content | runs at |
+//! |---|---|---|
+//! | `step` | the log entries, and the votes | |
+//! | `split` | from a transaction to its parts, and from their votes to its result | |
+//! | `claims` | the keys and ranges that a request needs, and who has reserved them | |
+//! | `state` | the replicated state, and its items in snapshots | every replica |
+//! | `apply`, `reserved` | applying the steps; what reservations mean for other commands | every replica |
+//! | `coordinator`, `link` | choosing the next steps; delivering them to the leaders of shards | the home's leader |
+//! | `queue` | the requests that wait for reserved keys | a participant's leader |
+//! | `status` | what operators see | |
+//!
+//! # Rules
+//!
+//! * A transaction commits at the entry that decides it. At that moment all its parts are reserved, and until a part
+//!   is finished, nothing writes its keys or reads those that it may write. So transactions are strictly serializable.
+//! * A part that has voted can carry out either branch, whatever else its shard applies in the meantime.
+//! * Each attempt has a number of its own. A participant never reserves for an attempt that it has finished.
+//! * A transaction that has reserved keys waits only for younger ones (*wait-die*), so there is no deadlock. It keeps
+//!   its age when it is repeated, and numbers are a Lamport clock, so it becomes the oldest and does not starve.
+
+mod apply;
+mod claims;
+mod coordinator;
+mod link;
+mod queue;
+mod reserved;
+mod split;
+mod state;
+mod status;
+mod step;
+#[cfg(test)]
+mod tests;
+
+pub use apply::News;
+pub use claims::{Blocker, Claim};
+pub use coordinator::Coordinator;
+pub use link::{Delivery, Network, Ticket};
+pub use queue::{Queue, Verdict, Want};
+pub use split::Split;
+pub use state::Transactions;
+pub use status::{StuckTxn, TxnStatus};
+pub use step::{Attempt, Decision, Step, Trial, TxnId, Vote};
+
+/// A reservation of this age in milliseconds belongs to a transaction that is stuck. Requests do not wait for it.
+pub const STUCK_MS: u64 = 2000;

@@ -1,0 +1,97 @@
+//! What reservations mean for other commands, for reads, and for expiry.
+
+use bytes::Bytes;
+
+use super::apply::News;
+use super::claims::{Blocker, Claim};
+use super::state::leases_of;
+use crate::kv::key::Key;
+use crate::kv::machine::Machine;
+use crate::kv::op::{Command, KvError, LeaseId, LoadStep, Op, Txn};
+
+/// A key or lease that has been expired for this many milliseconds cannot be reserved again. Otherwise transactions
+/// that overlap could keep it forever.
+const OVERDUE_MS: u64 = 500;
+
+/// The number of such keys, and of such leases, that a part is compared with. The others get their turn after them.
+const OVERDUE_CHECKS: usize = 64;
+
+impl Machine {
+    /// Fails if there is a blocker, and tells the leader to propose the entry again.
+    pub(super) fn check_free(&mut self, blocker: Option<Blocker>) -> Result<(), KvError> {
+        let Some(blocker) = blocker else { return Ok(()) };
+        self.news.push(News::Blocked(blocker.clone()));
+        Err(blocker.into())
+    }
+
+    /// Checks that a command does not conflict with a prepared part.
+    pub(in crate::kv) fn check_unreserved(&mut self, command: &Command) -> Result<(), KvError> {
+        let blocker = match command {
+            Command::Revoke { lease } => self.blocker_of_lease(*lease, true),
+            // The store is not empty if a part may still write to it.
+            Command::Load { step, .. } if matches!(**step, LoadStep::Begin { .. }) => {
+                self.transactions.claims.first().cloned()
+            }
+            command => self.transactions.blocker(&Claim::of_command(command)),
+        };
+        self.check_free(blocker)
+    }
+
+    /// Returns the reservation that a linearizable read must wait for: its transaction may have been acknowledged.
+    #[doc(hidden)]
+    #[inline]
+    pub fn blocker_of_read(&self, op: &Op) -> Option<Blocker> {
+        if !self.transactions.has_parts() || mutant!(ReadsPassReservations) {
+            return None;
+        }
+        match op {
+            Op::Lease { lease, keys: Some(_) } => self.blocker_of_lease(*lease, false),
+            op => self.transactions.blocker(Claim::of_op(op).as_slice()),
+        }
+    }
+
+    fn blocker_of_key(&self, key: &Key, writes: bool) -> Option<Blocker> {
+        self.transactions.blocker(&[Claim::of_key(Bytes::copy_from_slice(key.as_slice()), writes)])
+    }
+
+    fn blocker_of_lease(&self, lease: LeaseId, writes: bool) -> Option<Blocker> {
+        let of_keys = || self.rows.keys_of_lease(lease).find_map(|key| self.blocker_of_key(key, writes));
+        self.transactions.pin_of(lease).or_else(of_keys)
+    }
+
+    /// Whether an expired key must stay, because it is reserved.
+    pub(in crate::kv) fn keeps_key(&self, key: &Key) -> bool {
+        self.transactions.has_parts()
+            && !mutant!(ReservedKeysExpire)
+            && self.blocker_of_key(key, true).is_some()
+    }
+
+    /// Whether an expired lease must stay. All its keys stay with it, because they end in one revision.
+    pub(in crate::kv) fn keeps_lease(&self, lease: LeaseId) -> bool {
+        self.transactions.has_parts()
+            && !mutant!(ReservedKeysExpire)
+            && self.blocker_of_lease(lease, true).is_some()
+    }
+
+    /// Checks that a part would not keep a key or lease that should have expired.
+    pub(super) fn check_not_overdue(&self, part: &Txn, claims: &[Claim]) -> Result<(), KvError> {
+        let Some(then_ms) = self.time_ms.checked_sub(OVERDUE_MS) else { return Ok(()) };
+        let keeps_key = |key: &Key| claims.iter().any(|claim| claim.covers(key.as_slice()));
+        let has_key = |lease, claim: &Claim| {
+            let first = self.rows.leased_from_key(lease, &claim.start).next();
+            first.is_some_and(|(of, key)| of == lease && claim.covers(key.as_slice()))
+        };
+        let keeps_lease = |lease| {
+            leases_of(part).any(|(used, _)| used == lease) || claims.iter().any(|claim| has_key(lease, claim))
+        };
+        if self.rows.due(then_ms).take(OVERDUE_CHECKS).any(keeps_key)
+            || self.leases.due(then_ms).take(OVERDUE_CHECKS).any(keeps_lease)
+        {
+            return Err(KvError::Deferred(format!(
+                "expired keys that shard {} has not removed yet",
+                self.shard.0
+            )));
+        }
+        Ok(())
+    }
+}

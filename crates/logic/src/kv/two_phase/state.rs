@@ -1,0 +1,254 @@
+//! What a shard knows of the transactions over several shards: as their home, and as a participant.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use super::claims::{Blocker, Claim, Claims};
+use super::split::Split;
+use super::step::{Attempt, TxnId};
+use crate::ids::ShardId;
+use crate::kv::Sharding;
+use crate::kv::op::{LeaseId, Lifetime, Txn};
+use crate::kv::row::RECORD_OVERHEAD;
+use crate::messagepack;
+
+/// The replicated state of the transactions of a shard. A clone is cheap.
+#[derive(Clone, Default)]
+pub struct Transactions {
+    /// The highest number of an attempt that the shard has seen.
+    pub(super) clock: u64,
+    /// The number of attempts of this home that were repeated.
+    pub(super) conflicts: u64,
+    /// The attempts of this home that some participant may not have finished, by number.
+    pub(super) open: OrdMap<u64, Arc<Open>>,
+    /// The parts that are prepared here.
+    pub(super) held: OrdMap<TxnId, Arc<Held>>,
+    /// For each other home, the number below which all its attempts are over here, and the finished ones from there on.
+    pub(super) over_below: OrdMap<ShardId, u64>,
+    finished: OrdSet<TxnId>,
+
+    // The rest is derived.
+    pub(super) claims: Claims,
+    /// The leases under which the parts may put keys, each with one of these keys.
+    pins: OrdMap<(LeaseId, Attempt), Bytes>,
+    /// The age of each undecided transaction, by its session and sequence number.
+    by_stamp: OrdMap<(LeaseId, u64), u64>,
+    pub(super) undecided: usize,
+    pub(super) open_bytes: u64,
+    pub(super) held_bytes: u64,
+}
+
+/// An attempt at its home.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Open {
+    pub(super) age: u64,
+    /// The log time at which the transaction has begun.
+    pub(super) since_ms: u64,
+    /// The participants without the home.
+    pub(super) others: Vec<ShardId>,
+    /// What the client has asked for; `None` once the attempt is decided.
+    pub(super) request: Option<Request>,
+    /// The branch that is committed, if any.
+    pub(super) branch: Option<bool>,
+}
+
+/// A transaction as its client has sent it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) txn: Txn,
+    pub(super) shards: u32,
+    pub(super) stamp: Option<(LeaseId, u64)>,
+    pub(super) user: String,
+    /// The participant that must be prepared before the others are asked.
+    pub(super) first: Option<ShardId>,
+}
+
+impl Request {
+    pub(super) fn split(&self, home: ShardId) -> Split<'_> {
+        Split { txn: &self.txn, sharding: Sharding::new(self.shards), home }
+    }
+}
+
+/// A prepared part.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Held {
+    pub(super) attempt: Attempt,
+    /// The log time at which it was prepared.
+    pub(super) since_ms: u64,
+    pub(super) part: Txn,
+}
+
+/// Returns the memory of a transaction. It is at least what either branch adds to the records.
+pub(super) fn footprint(txn: &Txn) -> u64 {
+    txn.payload() as u64 + 2 * RECORD_OVERHEAD * txn.len() as u64
+}
+
+/// Returns the leases under which a transaction may put keys, with these keys.
+pub(super) fn leases_of(txn: &Txn) -> impl Iterator<Item = (LeaseId, &Bytes)> {
+    txn.ops().filter_map(|op| match op.lifetime() {
+        Some(Lifetime::Lease(lease)) => Some((lease, op.key())),
+        _ => None,
+    })
+}
+
+impl Transactions {
+    /// Whether the shard has no open transaction and nothing reserved.
+    pub fn is_idle(&self) -> bool {
+        self.open.is_empty() && self.held.is_empty()
+    }
+
+    /// Whether any part is prepared.
+    pub(in crate::kv) fn has_parts(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Returns the memory of the transactions and parts. Counting it for the store reserves the space for the parts.
+    pub(in crate::kv) fn bytes(&self) -> u64 {
+        self.open_bytes + self.held_bytes
+    }
+
+    /// Returns the age of an open attempt of this home.
+    pub fn age_of(&self, number: u64) -> Option<u64> {
+        self.open.get(&number).map(|open| open.age)
+    }
+
+    pub(super) fn age_of_stamp(&self, session: LeaseId, seq: u64) -> Option<u64> {
+        self.by_stamp.get(&(session, seq)).copied()
+    }
+
+    /// Makes later attempts of this home younger than the one with this number.
+    pub(in crate::kv) fn observe(&mut self, number: u64) {
+        // This leaves enough numbers for all later attempts.
+        self.clock = self.clock.max(number.min(u64::MAX / 2));
+    }
+
+    /// Returns a reservation that conflicts with these claims.
+    pub fn blocker(&self, claims: &[Claim]) -> Option<Blocker> {
+        self.claims.conflicts(claims).next().cloned()
+    }
+
+    /// Returns a reservation of a key that may be put under this lease.
+    pub(super) fn pin_of(&self, lease: LeaseId) -> Option<Blocker> {
+        let oldest = Attempt { age: 0, id: TxnId { home: ShardId(0), number: 0 } };
+        let ((found, attempt), key) = self.pins.range((lease, oldest)..).next()?;
+        (*found == lease).then(|| Blocker { claim: Claim::of_key(key.clone(), true), attempt: *attempt })
+    }
+
+    /// Whether an attempt must not be prepared at the shard `here` any more.
+    pub(super) fn is_over(&self, id: TxnId, here: ShardId) -> bool {
+        if id.home == here {
+            return self.open.get(&id.number).is_none_or(|open| open.request.is_none());
+        }
+        self.finished.contains(&id) || self.over_below.get(&id.home).is_some_and(|below| id.number < *below)
+    }
+
+    /// Notes that an attempt is finished, and that all of its home below a number are over. Returns those of them that
+    /// are still prepared.
+    pub(super) fn note_finished(&mut self, id: TxnId, over_below: u64) -> Vec<TxnId> {
+        self.finished.insert(id);
+        let below = self.over_below.entry(id.home).or_default();
+        *below = over_below.max(*below);
+        let over = TxnId { number: 0, ..id }..TxnId { number: *below, ..id };
+        for id in self.finished.range(over.clone()).copied().collect::<Vec<_>>() {
+            self.finished.remove(&id);
+        }
+        self.held.range(over).map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn add_open(&mut self, number: u64, open: Open) {
+        self.remove_open(number);
+        if let Some(request) = &open.request {
+            self.undecided += 1;
+            self.open_bytes += footprint(&request.txn);
+            self.by_stamp.extend(request.stamp.map(|stamp| (stamp, open.age)));
+        }
+        self.open.insert(number, Arc::new(open));
+    }
+
+    pub(super) fn remove_open(&mut self, number: u64) -> Option<Arc<Open>> {
+        let open = self.open.remove(&number)?;
+        if let Some(request) = &open.request {
+            self.undecided -= 1;
+            self.open_bytes -= footprint(&request.txn);
+            if let Some(stamp) = &request.stamp {
+                self.by_stamp.remove(stamp);
+            }
+        }
+        Some(open)
+    }
+
+    /// Reserves the claims of a part.
+    pub(super) fn hold(&mut self, held: Held, claims: &[Claim]) {
+        self.release(held.attempt.id);
+        self.claims.add(held.attempt, claims);
+        self.pins.extend(leases_of(&held.part).map(|(lease, key)| ((lease, held.attempt), key.clone())));
+        self.held_bytes += footprint(&held.part);
+        self.held.insert(held.attempt.id, Arc::new(held));
+    }
+
+    pub(super) fn release(&mut self, id: TxnId) -> Option<Arc<Held>> {
+        let held = self.held.remove(&id)?;
+        self.claims.remove(held.attempt, Claim::of_txn(&held.part));
+        for (lease, _) in leases_of(&held.part) {
+            self.pins.remove(&(lease, held.attempt));
+        }
+        self.held_bytes -= footprint(&held.part);
+        Some(held)
+    }
+}
+
+/// The kinds of items in a snapshot.
+const COUNTERS: u8 = 0;
+const OPEN: u8 = 1;
+const HELD: u8 = 2;
+const OVER_BELOW: u8 = 3;
+const FINISHED: u8 = 4;
+
+fn item(kind: u8, contents: &impl Serialize) -> Vec<u8> {
+    let mut item = vec![kind];
+    rmp_serde::encode::write(&mut item, contents).expect("plain data can be encoded");
+    item
+}
+
+/// Snapshots and the hash of the state.
+impl Transactions {
+    /// Returns the state as items: a kind, and MessagePack. A shard that has never had a transaction has none.
+    pub(in crate::kv) fn items(&self) -> impl Iterator<Item = Vec<u8>> {
+        let counters = Some((self.clock, self.conflicts)).filter(|counters| *counters != (0, 0));
+        (counters.into_iter().map(|counters| item(COUNTERS, &counters)))
+            .chain(self.open.iter().map(|(number, open)| item(OPEN, &(*number, &**open))))
+            .chain(self.held.values().map(|held| item(HELD, &**held)))
+            .chain(self.over_below.iter().map(|(home, below)| item(OVER_BELOW, &(u64::from(home.0), *below))))
+            .chain(self.finished.iter().map(|id| item(FINISHED, id)))
+    }
+
+    /// Adds one of these items. Returns `None` if it is invalid.
+    pub(in crate::kv) fn restore(&mut self, item: &[u8]) -> Option<()> {
+        let (kind, contents) = item.split_first()?;
+        match *kind {
+            COUNTERS => {
+                let (clock, conflicts) = messagepack::from_slice::<(u64, u64)>(contents).ok()?;
+                (self.clock, self.conflicts) = (clock, conflicts);
+            }
+            OPEN => {
+                let (number, open) = messagepack::from_slice(contents).ok()?;
+                self.add_open(number, open);
+            }
+            HELD => {
+                let held: Held = messagepack::from_slice(contents).ok()?;
+                let claims = Claim::of_txn(&held.part);
+                self.hold(held, &claims);
+            }
+            OVER_BELOW => {
+                let (home, below) = messagepack::from_slice::<(u64, u64)>(contents).ok()?;
+                self.over_below.insert(ShardId(home.try_into().ok()?), below);
+            }
+            FINISHED => drop(self.finished.insert(messagepack::from_slice(contents).ok()?)),
+            _ => return None,
+        }
+        Some(())
+    }
+}

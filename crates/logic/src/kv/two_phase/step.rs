@@ -1,0 +1,164 @@
+//! The log entries of a transaction over several shards, and the votes of its participants.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::ShardId;
+use crate::kv::op::{KvError, OpResult, Txn};
+
+/// Identifies an attempt of a transaction in the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TxnId {
+    pub home: ShardId,
+    pub number: u64,
+}
+
+/// An attempt with the age of its transaction. The oldest sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Attempt {
+    /// The number of the first attempt.
+    pub age: u64,
+    pub id: TxnId,
+}
+
+impl Attempt {
+    /// Whether this is an attempt of an older transaction than the other.
+    pub(super) fn is_older_than(self, other: Attempt) -> bool {
+        (self.age, self.id.home) < (other.age, other.id.home)
+    }
+}
+
+/// A step of two-phase commit. Only nodes propose and send steps, and each of them can be repeated or delayed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Step {
+    /// At the home, with the stamp of the client: opens a transaction.
+    Begin {
+        txn: Txn,
+        /// The number of shards of the cluster.
+        shards: u32,
+        /// Whether to prepare the home's part at once. The leader knows whether other requests wait for its keys.
+        reserve: bool,
+    },
+    /// Instead of `Begin`, if the transaction cannot succeed now: only a retry gets a result, all else this reason.
+    Recall { reason: String },
+    /// At a participant: reserves the keys of its part, and votes.
+    Prepare {
+        attempt: Attempt,
+        part: Txn,
+        /// The user of the transaction; empty for an administrator.
+        user: String,
+        /// Whether the attempt has reserved nothing else, so that it may wait for older transactions, too.
+        is_first: bool,
+    },
+    /// At the home: ends an attempt, and finishes the home's part.
+    Decide {
+        number: u64,
+        /// The highest clock in the votes.
+        clock: u64,
+        decision: Decision,
+    },
+    /// At the other participants: applies or drops the part, and releases its keys.
+    Finish {
+        id: TxnId,
+        /// Whether the conditions have held; `None` if the attempt was aborted.
+        branch: Option<bool>,
+        /// The participant has finished all committed attempts of this home with lower numbers; the others are aborted.
+        over_below: u64,
+    },
+    /// At the home: all participants have finished these attempts.
+    Forget { numbers: Vec<u64> },
+    /// At the home, from a participant that has long been prepared. Aborts the attempt if the home does not know it,
+    /// which happens after the recovery of a cluster.
+    Remind { number: u64, participant: ShardId },
+}
+
+impl Step {
+    /// Returns the transaction or the part that the step tries.
+    pub fn txn(&self) -> Option<&Txn> {
+        match self {
+            Step::Begin { txn, .. } | Step::Prepare { part: txn, .. } => Some(txn),
+            _ => None,
+        }
+    }
+
+    /// Whether the step ends work instead of adding some. Limits and loads do not delay it.
+    pub fn is_ending(&self) -> bool {
+        !matches!(self, Step::Begin { .. } | Step::Recall { .. } | Step::Prepare { .. })
+    }
+
+    /// Returns the size of the keys and values in bytes.
+    pub(in crate::kv) fn payload(&self) -> usize {
+        match self {
+            Step::Decide { decision: Decision::Commit(result), .. } => result.payload(),
+            step => step.txn().map_or(0, Txn::payload),
+        }
+    }
+}
+
+/// How an attempt ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Decision {
+    /// The transaction takes effect, and has this result.
+    Commit(OpResult),
+    /// The transaction fails with this error.
+    Fail(KvError),
+    /// The attempt has met an older transaction. The next one waits at that shard before it asks the others.
+    Repeat { first: ShardId },
+    /// The transaction cannot go on for this reason. Its client may try again with the same stamp.
+    GiveUp(String),
+}
+
+/// The answer to [`Step::Prepare`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Vote {
+    /// The part is reserved. `clock` is the highest number of an attempt that the participant has seen.
+    Prepared { clock: u64, trial: Trial },
+    /// The part is not allowed, whichever branch is taken.
+    Refused(KvError),
+    /// An older transaction has some of the keys, or waits for them.
+    Conflict { clock: u64 },
+    /// The part still waits for its keys. Ask again.
+    Waiting,
+    /// The part would wait for a transaction that is stuck, as this text explains.
+    Stuck(String),
+    /// The participant has finished this attempt.
+    Over,
+}
+
+/// What a part does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    /// For each condition, whether it holds for the keys of the participant.
+    pub truths: Vec<bool>,
+    pub then: Result<Vec<OpResult>, KvError>,
+    pub or_else: Result<Vec<OpResult>, KvError>,
+}
+
+/// The most that a record or a result takes in a frame, without its key and value.
+const PART_BYTES: usize = 120;
+
+/// Returns an upper bound for the size of results in a frame.
+pub(super) fn size_of_results(results: &[OpResult]) -> u64 {
+    results.iter().map(|result| PART_BYTES * result.parts() + result.payload()).sum::<usize>() as u64
+}
+
+impl Vote {
+    /// Returns an upper bound for the size of the vote in a frame.
+    pub(in crate::kv) fn size(&self) -> usize {
+        // An error has a position for each nested transaction.
+        let of_error = |error: &KvError| 8 * PART_BYTES + error.payload();
+        let of_branch = |branch: &Result<Vec<OpResult>, KvError>| {
+            branch.as_ref().map_or_else(of_error, |results| size_of_results(results) as usize)
+        };
+        match self {
+            Vote::Prepared { trial: Trial { truths, then, or_else }, .. } => {
+                PART_BYTES + truths.len() + of_branch(then) + of_branch(or_else)
+            }
+            Vote::Refused(error) => of_error(error),
+            Vote::Stuck(text) => text.len(),
+            Vote::Conflict { .. } | Vote::Waiting | Vote::Over => 0,
+        }
+    }
+}

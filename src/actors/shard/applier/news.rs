@@ -1,0 +1,82 @@
+//! Reports transactions over several shards to the KV server, which coordinates them and keeps the requests that wait
+//! for them.
+
+use actix_supervision::Port;
+use bytes::Bytes;
+
+use super::Applier;
+use crate::actors::shard::reads::Scan;
+use crate::actors::shard::transactions::{TxnMessage, TxnReport};
+use crate::logic::ids::LogPosition;
+use crate::logic::kv::Machine;
+use crate::logic::kv::op::{KvError, Op};
+use crate::logic::kv::two_phase::{Blocker, News};
+use crate::messages::client::ServerError;
+
+/// The connection to the KV server.
+#[derive(Default)]
+pub(super) struct Reporter {
+    server: Option<Port<TxnMessage>>,
+    news: Vec<(LogPosition, Bytes, News)>,
+    serial: u64,
+    /// Whether the KV server has a state that is idle, and can keep it until there is news.
+    is_settled: bool,
+}
+
+impl Reporter {
+    /// Notes that the state comes from a snapshot.
+    pub(super) fn start_over(&mut self) {
+        self.serial += 1;
+        self.is_settled = false;
+    }
+
+    /// Returns a scan, or passes it to the KV server if it must wait.
+    pub(super) fn unless_blocked(&self, scan: Scan, machine: &Machine) -> Option<Scan> {
+        let Some(blocker) = machine.blocker_of_read(&scan.op).filter(|_| !scan.is_stale) else {
+            return Some(scan);
+        };
+        match &self.server {
+            // If this fails, the caller is answered when it is dropped.
+            Some(server) => drop(server.tell(TxnMessage::Blocked(scan))),
+            None => scan.caller.answer(Err(ServerError::of_store(blocker.into()))),
+        }
+        None
+    }
+}
+
+/// Returns the outcome of a read that must wait. The KV server repeats a get by its key, and clients repeat the rest.
+pub(super) fn error_of_read(op: Op, blocker: Blocker) -> KvError {
+    match op {
+        Op::Get { key } => KvError::Reserved { key, home: blocker.attempt.id.home },
+        _ => KvError::Deferred(KvError::from(blocker).to_string()),
+    }
+}
+
+impl Applier {
+    /// Sets the port of the KV server for transactions over several shards.
+    pub(crate) fn with_transactions(mut self, server: Port<TxnMessage>) -> Self {
+        self.reporter.server = Some(server);
+        self
+    }
+
+    /// Keeps the news of the entry that was just applied.
+    pub(super) fn collect_news(&mut self, position: LogPosition, encoded: &Bytes) {
+        self.reporter
+            .news
+            .extend(self.state.machine.take_news().map(|news| (position, encoded.clone(), news)));
+    }
+
+    pub(super) fn send_news(&mut self) {
+        let (reporter, state) = (&mut self.reporter, self.state.machine.transactions());
+        if reporter.is_settled && reporter.news.is_empty() {
+            return;
+        }
+        reporter.serial += 1;
+        let news = std::mem::take(&mut reporter.news);
+        let report = Box::new(TxnReport { serial: reporter.serial, news, state: state.clone() });
+        // The KV server starts after the applier, and misses the first reports.
+        let is_sent =
+            reporter.server.as_ref().is_none_or(|server| server.tell(TxnMessage::Applied(report)).is_ok());
+        reporter.is_settled = is_sent && state.is_idle();
+    }
+}

@@ -1,0 +1,332 @@
+//! Transactions over several shards at their home: begins them, sends the steps that the coordinator chooses, and
+//! answers their clients.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use parking_lot::Mutex;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+use super::{Caller, KvServer, quota};
+use crate::actors::shard::transactions::{TxnMessage, TxnReport};
+use crate::logic::admission::Refusal;
+use crate::logic::features::TRANSACTIONS;
+use crate::logic::ids::{LogPosition, NodeId, ShardId};
+use crate::logic::kv::TxnStatus;
+use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp};
+use crate::logic::kv::two_phase::{
+    Claim, Coordinator, Decision, Delivery, Network, News, Split, Step, Ticket,
+};
+use crate::logic::requests::pending::Fate;
+use crate::messages::client::{Answer, RequestBody, Response, ServerError};
+use crate::net::router::Router;
+
+/// The time after which the answer to a step is no longer expected.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The number of a client's attempts that wait for one transaction. It listens to the newest.
+const MAX_CALLERS: usize = 4;
+
+/// The part of the KV server that coordinates.
+#[derive(Default)]
+pub(super) struct Coordinating {
+    /// Where the node finds the status; `None` if the applier does not report transactions.
+    status: Option<Arc<Mutex<TxnStatus>>>,
+    /// The number of the last report.
+    serial: u64,
+    /// Only a leader has one.
+    coordinator: Option<Coordinator>,
+    /// The callers of each transaction, by its age.
+    callers: BTreeMap<u64, Vec<Caller>>,
+    /// The steps without an answer, by the ID of their request.
+    sent: BTreeMap<u64, Ticket>,
+    /// Receives the answers, once the actor has started.
+    answers: Option<UnboundedSender<Response>>,
+}
+
+/// The answers to steps that have arrived together.
+struct StepAnswers(Vec<Response>);
+
+/// The nodes, as the leader of a home sees them.
+struct Nodes<'a> {
+    router: &'a Router,
+    home: ShardId,
+}
+
+impl Network for Nodes<'_> {
+    fn replicas(&self, shard: ShardId) -> Vec<NodeId> {
+        match self.router.map() {
+            Some(map) if shard != self.home => {
+                map.replicas(shard).chain(map.replicas_before(shard)).collect()
+            }
+            _ => vec![self.router.me().node],
+        }
+    }
+
+    fn reaches(&self, node: NodeId) -> bool {
+        node == self.router.me().node || self.router.outbound(node).is_some_and(|link| link.is_connected())
+    }
+}
+
+fn delivery(result: Result<Answer, ServerError>) -> Delivery {
+    match result {
+        Ok(Answer::Kv(Reply { result: OpResult::Vote(vote), .. })) => Delivery::Voted(*vote),
+        Ok(_) => Delivery::Done,
+        Err(ServerError::NotLeader { leader }) => Delivery::Elsewhere(leader),
+        Err(ServerError::Unknown | ServerError::NoSuchShard) => Delivery::Elsewhere(None),
+        Err(ServerError::Busy { limit }) => Delivery::Busy(limit),
+        // The node may not have learned the feature level yet.
+        Err(error) => Delivery::Busy(format!("steps that were refused: {error}")),
+    }
+}
+
+impl KvServer {
+    /// Accepts transactions over several shards, which the applier must report.
+    pub(crate) fn with_transactions(mut self, status: Arc<Mutex<TxnStatus>>) -> Self {
+        *status.lock() = TxnStatus::default();
+        self.coordinating.status = Some(status);
+        self
+    }
+
+    pub(super) fn listen_to_participants(&mut self, ctx: &mut Context<Self>) {
+        let (sender, mut answers) = unbounded_channel();
+        self.coordinating.answers = Some(sender);
+        ctx.add_stream(futures_util::stream::poll_fn(move |cx| {
+            let mut batch = Vec::new();
+            let count = answers.poll_recv_many(cx, &mut batch, 1024);
+            count.map(|count| (count > 0).then_some(StepAnswers(batch)))
+        }));
+    }
+
+    /// Begins a transaction over several shards. Any other command gets the error that says why it does not belong
+    /// to this shard.
+    pub(super) fn handle_spanning(
+        &mut self,
+        caller: Caller,
+        stamp: Option<Stamp>,
+        command: Command,
+        error: ServerError,
+    ) {
+        let is_enabled = self.coordinating.status.is_some() && self.replica.router.level() >= TRANSACTIONS;
+        let is_txn = matches!(command, Command::Txn(_) | Command::Do(Op::Txn(_)));
+        if !(is_enabled && is_txn && matches!(error, ServerError::Refused(_))) {
+            return caller.answer(Err(error));
+        }
+        match self.first_step(command, caller.user()) {
+            Ok((step, restrictions)) => {
+                let user = Some(caller.user().unwrap_or_default().to_owned());
+                self.propose(caller, user, stamp, Command::Step(Box::new(step)).restricted(restrictions));
+            }
+            Err(ServerError::Refused(error)) => self.reject(caller, error),
+            Err(error) => caller.answer(Err(error)),
+        }
+    }
+
+    fn first_step(
+        &self,
+        mut command: Command,
+        user: Option<&str>,
+    ) -> Result<(Step, Restrictions), ServerError> {
+        let (sharding, here) = (self.spec.sharding, self.replica.shard);
+        let home = sharding.shard_of_command(&command).map_err(ServerError::Refused)?.unwrap_or(here);
+        self.check_started(|| false)?;
+        match self.spec.limits.check(&mut command, &self.stats) {
+            // Each participant needs space only for its part.
+            Err(error) if !quota::is_full(&error) => return Err(ServerError::Refused(error)),
+            _ => {}
+        }
+        let txn = match command {
+            Command::Txn(txn) => txn,
+            Command::Do(Op::Txn(txn)) => *txn,
+            _ => unreachable!("the command is a transaction"),
+        };
+        let participants = Split { txn: &txn, sharding, home }.participants();
+        if !participants.contains(&here) {
+            return Err(Refusal::WrongShard { home, here }.into());
+        }
+        // Each attempt would keep the keys of the other participants from their users.
+        let coordinator = self.coordinating.coordinator.as_ref();
+        if let Some(reason) = coordinator.and_then(|it| it.obstacle(&participants, self.replica.clock.now()))
+        {
+            return Ok((Step::Recall { reason }, Restrictions::default()));
+        }
+        let mut part = Command::Txn(Split { txn: &txn, sharding, home: here }.part(here));
+        let restrictions = self.check_limits(&mut part, user, true).map_err(ServerError::Refused)?;
+        let reserve = self.parked.is_free(&Claim::of_command(&part), &self.transactions);
+        Ok((Step::Begin { txn, shards: sharding.all().count() as u32, reserve }, restrictions))
+    }
+
+    /// Starts or stops coordinating, after the role or the term has changed.
+    pub(super) fn restart_transactions(&mut self) {
+        // They are told that the outcome is unknown.
+        self.coordinating.callers.clear();
+        for parked in self.parked.take_all() {
+            self.redirect(parked.into_caller());
+        }
+        self.replace_coordinator();
+        self.send_steps();
+    }
+
+    fn replace_coordinator(&mut self) {
+        std::mem::take(&mut self.coordinating.sent).into_keys().for_each(|id| self.replica.router.forget(id));
+        let start = || Coordinator::new(self.replica.shard, &self.transactions, self.replica.clock.now());
+        self.coordinating.coordinator = self.leadership.leads.then(start);
+    }
+
+    fn note_report(&mut self, TxnReport { serial, news, state }: TxnReport) {
+        self.transactions = state;
+        if std::mem::replace(&mut self.coordinating.serial, serial) + 1 != serial {
+            self.replace_coordinator();
+        }
+        let (home, now) = (self.replica.shard, self.replica.clock.now());
+        for (position, encoded, news) in news {
+            match news {
+                News::Blocked(blocker) => {
+                    if let Some(caller) = self.take_caller(position) {
+                        self.park_write(caller, encoded, blocker);
+                    }
+                }
+                News::Joined { age } => {
+                    if let Some(caller) = self.take_caller(position).filter(|_| self.leadership.leads) {
+                        let callers = self.coordinating.callers.entry(age).or_default();
+                        callers.insert(0, caller);
+                        callers.truncate(MAX_CALLERS);
+                    }
+                }
+                News::Changed(id) => {
+                    self.parked.note_applied(id);
+                    if let Some(coordinator) =
+                        self.coordinating.coordinator.as_mut().filter(|_| id.home == home)
+                    {
+                        coordinator.follow(id.number, &self.transactions, now);
+                    }
+                }
+                News::Voted { number, mut vote } if self.leadership.leads => {
+                    self.complete_vote(&mut vote);
+                    if let Some(coordinator) = &mut self.coordinating.coordinator {
+                        coordinator.vote(number, home, vote, now);
+                    }
+                }
+                News::Voted { .. } => {}
+                News::Ended { age, outcome } => self.answer_callers(age, outcome),
+            }
+        }
+        if self.transactions.is_idle() {
+            self.publish_status();
+        }
+        self.send_steps();
+    }
+
+    /// Returns the caller of an applied entry, so that its outcome does not answer it.
+    fn take_caller(&mut self, position: LogPosition) -> Option<Caller> {
+        match self.pending.apply(position)? {
+            Fate::Applied(caller) => return Some(caller),
+            Fate::Overwritten(caller) => self.redirect(caller),
+        }
+        None
+    }
+
+    fn answer_callers(&mut self, age: u64, outcome: Outcome) {
+        for caller in self.coordinating.callers.remove(&age).unwrap_or_default() {
+            match outcome.clone() {
+                // The participant has described its limit.
+                Err(error) if quota::is_full(&error) => caller.answer(Err(ServerError::Refused(error))),
+                outcome => self.answer_write(caller, outcome),
+            }
+        }
+    }
+
+    fn send_steps(&mut self) {
+        let Some(coordinator) = &mut self.coordinating.coordinator else { return };
+        let (now, router) = (self.replica.clock.now(), self.replica.router.clone());
+        for (ticket, step) in coordinator.flush(now, &Nodes { router: &router, home: self.replica.shard }) {
+            if mutant!(AnswersBeforeDecision)
+                && let Step::Decide { number, decision: Decision::Commit(result), .. } = &step
+                && let Some(age) = self.transactions.age_of(*number)
+            {
+                self.answer_callers(age, Ok(Reply { revision: 0, result: result.clone() }));
+            }
+            let Coordinating { coordinator: Some(coordinator), answers: Some(answers), sent, .. } =
+                &mut self.coordinating
+            else {
+                unreachable!("a leader has started");
+            };
+            let body = RequestBody::Write { stamp: None, command: Command::Step(Box::new(step)) };
+            match router.ask(ticket.node, ticket.shard, body, answers) {
+                Some(id) => drop(sent.insert(id, ticket)),
+                None => {
+                    coordinator.deliver(ticket, Delivery::Busy(format!("requests to {}", ticket.node)), now)
+                }
+            }
+        }
+    }
+
+    /// Whether [`tick_transactions`](Self::tick_transactions) has work.
+    pub(super) fn has_transactions(&self) -> bool {
+        let Coordinating { coordinator, sent, .. } = &self.coordinating;
+        let is_coordinating = !sent.is_empty() || coordinator.as_ref().is_some_and(|it| !it.is_idle());
+        is_coordinating || !self.transactions.is_idle() || !self.parked.is_empty()
+    }
+
+    pub(super) fn tick_transactions(&mut self) {
+        if !self.has_transactions() {
+            return;
+        }
+        let (now, time_ms, router) = (self.replica.clock.now(), self.time_of_reads(), &self.replica.router);
+        let Coordinating { coordinator, sent, .. } = &mut self.coordinating;
+        while let Some(first) = sent.first_entry().filter(|first| now >= first.get().at + ANSWER_TIMEOUT) {
+            router.forget(first.remove_entry().0);
+        }
+        if let Some(coordinator) = coordinator {
+            coordinator.tick(&self.transactions, time_ms, now, &Nodes { router, home: self.replica.shard });
+        }
+        self.send_steps();
+        self.review_parked();
+        self.publish_status();
+    }
+
+    /// Returns the shards without a leader that this one has steps for.
+    pub(super) fn unreachable_shards(&self) -> Vec<ShardId> {
+        let coordinator = self.coordinating.coordinator.as_ref().filter(|_| !self.transactions.is_idle());
+        coordinator.map(|it| it.unreachable(self.replica.clock.now())).unwrap_or_default()
+    }
+
+    fn publish_status(&self) {
+        if let Some(status) = &self.coordinating.status {
+            *status.lock() = self.transactions.status(self.time_of_reads(), self.unreachable_shards());
+        }
+    }
+}
+
+impl Handler<TxnMessage> for KvServer {
+    type Result = ();
+
+    fn handle(&mut self, message: TxnMessage, ctx: &mut Self::Context) {
+        match message {
+            TxnMessage::Applied(report) => self.note_report(*report),
+            TxnMessage::Blocked(scan) => self.park_read(scan.caller, scan.op),
+        }
+        if !self.parked.is_empty() {
+            self.review_parked();
+            self.flush_later(ctx);
+        }
+        self.schedule_check(ctx);
+    }
+}
+
+impl StreamHandler<StepAnswers> for KvServer {
+    fn handle(&mut self, StepAnswers(answers): StepAnswers, _: &mut Self::Context) {
+        let now = self.replica.clock.now();
+        let Coordinating { coordinator: Some(coordinator), sent, .. } = &mut self.coordinating else {
+            return;
+        };
+        for Response { id, result } in answers {
+            if let Some(ticket) = sent.remove(&id) {
+                coordinator.deliver(ticket, delivery(result), now);
+            }
+        }
+        self.send_steps();
+    }
+}
