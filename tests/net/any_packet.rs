@@ -9,6 +9,7 @@ use quorate::logic::capacity::{Bound, StoreLimit};
 use quorate::logic::cluster::{ClusterMap, Member, Owner, ReplicaGroup};
 use quorate::logic::ids::{GroupId, LogPosition, NodeId, ShardId};
 use quorate::logic::kv::op::*;
+use quorate::logic::kv::two_phase::{self, Decision, Step, Trial, TxnId, Vote};
 use quorate::logic::raft::entry::{Entry, Payload, SnapshotMeta};
 use quorate::logic::raft::membership::Membership;
 use quorate::logic::raft::message::{AppendOutcome, Births, Chunk, Envelope, Message};
@@ -141,6 +142,7 @@ fn op(rng: &mut Rng) -> Op {
         10 => Op::Changes(Box::new(Changes { skip: number(rng), ..Changes::of(&range(rng), number(rng)) })),
         11 => Op::Lease { lease: lease(rng), keys: some(rng, range).map(Box::new) },
         12 if rng.bool() => Op::LoadStatus,
+        12 if rng.bool() => Op::Moment { start: blob(rng), end: blob(rng) },
         12 => Op::Leases { after: some(rng, lease) },
         _ => Op::Put { key: blob(rng), value: blob(rng), lifetime: lifetime(rng) },
     }
@@ -170,11 +172,40 @@ fn load_step(rng: &mut Rng) -> LoadStep {
     }
 }
 
-pub fn command(rng: &mut Rng) -> Command {
-    match rng.u8(0..14) {
-        0 | 1 => {
-            Command::Txn(Txn { compare: list(rng, compare), then: list(rng, op), or_else: list(rng, op) })
+fn txn(rng: &mut Rng) -> Txn {
+    Txn { compare: list(rng, compare), then: list(rng, op), or_else: list(rng, op) }
+}
+
+fn step(rng: &mut Rng) -> Step {
+    let id = TxnId { home: ShardId(rng.u32(0..3)), number: number(rng) };
+    let decisions = [Decision::Commit(op_result(rng)), Decision::Repeat { first: id.home }];
+    match rng.u8(0..6) {
+        0 => Step::Begin { txn: txn(rng), shards: number(rng) as u32, reserve: rng.bool() },
+        1 => {
+            let attempt = two_phase::Attempt { age: number(rng), id };
+            Step::Prepare { attempt, part: txn(rng), user: text(rng), is_first: rng.bool() }
         }
+        2 => Step::Decide {
+            number: id.number,
+            clock: number(rng),
+            decision: rng.choice(decisions).expect("two"),
+        },
+        3 => Step::Finish { id, branch: some(rng, Rng::bool), over_below: number(rng) },
+        4 => Step::Forget { numbers: list(rng, number) },
+        _ => Step::Remind { number: id.number, participant: id.home },
+    }
+}
+
+fn vote(rng: &mut Rng) -> Vote {
+    let trial =
+        Trial { truths: list(rng, Rng::bool), then: Ok(vec![op_result(rng)]), or_else: Err(kv_error(rng)) };
+    if rng.bool() { Vote::Prepared { clock: number(rng), trial } } else { Vote::Stuck(text(rng)) }
+}
+
+pub fn command(rng: &mut Rng) -> Command {
+    match rng.u8(0..15) {
+        0 | 1 => Command::Txn(txn(rng)),
+        14 => Command::Step(Box::new(step(rng))),
         2 => Command::Grant { ttl_ms: number(rng), window: number(rng) as u32 },
         3 => Command::Renew { lease: lease(rng) },
         4 => Command::Revoke { lease: lease(rng) },
@@ -220,7 +251,9 @@ fn record(rng: &mut Rng) -> Record {
 }
 
 fn op_result(rng: &mut Rng) -> OpResult {
-    match rng.u8(0..11) {
+    match rng.u8(0..13) {
+        11 => OpResult::Moment(list(rng, |rng| (ShardId(number(rng) as u32), number(rng)))),
+        12 => OpResult::Vote(Box::new(vote(rng))),
         0 => OpResult::Record(some(rng, record)),
         1 => OpResult::Records { records: list(rng, record), next: blob(rng) },
         2 => OpResult::Version(number(rng)),
