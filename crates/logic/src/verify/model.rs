@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::cluster::RESERVED_KEYS;
+use crate::ids::ShardId;
 use crate::kv::op::{
     Command, Compare, KvError, LeaseId, Lifetime, Op, OpResult, Order, Outcome, Range, Record, Reply,
     Revision, Select, Target, Txn,
@@ -29,6 +30,8 @@ pub struct Model {
     pub past: BTreeMap<Revision, BTreeMap<Bytes, Record>>,
     /// The keys that the last command has written or deleted, in this order.
     pub written: Vec<Bytes>,
+    /// The shard that a moment names, with the newest revision of `past`.
+    pub shard: ShardId,
 }
 
 impl Model {
@@ -101,7 +104,10 @@ impl Model {
                 let keys: Vec<Bytes> = keys.cloned().collect();
                 return Ok(OpResult::DeletedRange(keys.iter().filter(|key| self.delete(key)).count() as u64));
             }
-            Op::Moment { .. } => return Ok(OpResult::Done),
+            Op::Moment { .. } => {
+                let revision = self.past.keys().next_back().copied().unwrap_or(0);
+                return Ok(OpResult::Moment(vec![(self.shard, revision)]));
+            }
             Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                 return Err(KvError::Malformed(
                     "changes and leases can be read only by a read request".to_owned(),

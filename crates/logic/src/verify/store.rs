@@ -1,13 +1,16 @@
 //! The model with leases, sessions and past revisions, which histories do not contain. It checks the state machine of
-//! the store, and the watchers of the simulation.
+//! the store, and the watchers of the simulation. `steps` has the transactions over several shards.
+
+mod steps;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+pub use self::steps::{Decided, Milestone};
 use super::model::{is_between, is_reserved};
 use crate::access::begins_with_any;
-use crate::features::{HISTORY, Level};
+use crate::features::{HISTORY, Level, TRANSACTIONS};
 use crate::ids::ShardId;
 use crate::kv::CLOSED_AT_START;
 use crate::kv::op::{
@@ -35,6 +38,7 @@ pub struct StoreModel {
     attempt: u64,
     /// The number of its writes so far; `None` if the store is open.
     loaded: Option<u64>,
+    transactions: steps::Transactions,
 }
 
 /// A lease, or a session.
@@ -50,7 +54,7 @@ struct Lease {
 impl StoreModel {
     /// Creates an empty store.
     pub fn new(shard: ShardId) -> StoreModel {
-        let (model, leases) = (Model::default(), BTreeMap::new());
+        let (model, leases) = (Model { shard, ..Model::default() }, BTreeMap::new());
         StoreModel {
             shard,
             model,
@@ -62,6 +66,7 @@ impl StoreModel {
             events: Vec::new(),
             attempt: 0,
             loaded: None,
+            transactions: steps::Transactions::default(),
         }
     }
 
@@ -130,16 +135,15 @@ impl StoreModel {
     fn remove_expired(&mut self) {
         let now = self.model.now_ms;
         let mut leases: Vec<_> = self.leases.iter().map(|(id, lease)| (lease.deadline_ms, *id)).collect();
+        leases.retain(|(deadline, lease)| *deadline <= now && !self.keeps_lease(*lease));
         leases.sort();
-        leases
-            .into_iter()
-            .filter(|(deadline, _)| *deadline <= now)
-            .for_each(|(_, lease)| self.end_lease(lease));
+        leases.into_iter().for_each(|(_, lease)| self.end_lease(lease));
         let expired = |record: &Record| match record.lifetime {
             Lifetime::Ttl(deadline) if deadline <= now => Some((deadline, record.key.clone())),
             _ => None,
         };
         let mut keys: Vec<_> = self.model.records.values().filter_map(expired).collect();
+        keys.retain(|(_, key)| !self.keeps_key(key));
         keys.sort();
         for (_, key) in keys {
             self.model.records.remove(&key);
@@ -305,13 +309,17 @@ impl StoreModel {
         {
             return self.execute(command);
         }
+        if matches!(command, Command::Step(_)) {
+            self.check_not_begun(stamp)?;
+        }
+        let session = &self.leases[&stamp.session];
         if stamp.seq < session.acked_below {
             return Err(KvError::Duplicate);
         }
         if let Some(reply) = session.replies.get(&stamp.seq) {
             return reply.clone();
         }
-        if session.replies.len() == session.window as usize {
+        if session.replies.len() >= session.window as usize {
             return Err(KvError::Limit {
                 limit: "session_window".into(),
                 what: "number of unacknowledged commands of the session".into(),
@@ -319,14 +327,31 @@ impl StoreModel {
                 asked: u64::from(session.window) + 1,
             });
         }
-        let outcome = self.execute(command);
+        let outcome = self.execute_in(Some(stamp), command);
         let session = self.leases.get_mut(&stamp.session).expect("only its own commands end a session");
-        session.replies.insert(stamp.seq, outcome.clone());
+        if !matches!(outcome, Err(KvError::Deferred(_))) {
+            session.replies.insert(stamp.seq, outcome.clone());
+        }
+        outcome
+    }
+
+    /// Executes an operation or a transaction, in a new revision if it changes keys.
+    fn write(&mut self, command: &Command) -> Outcome {
+        let next = u64::from(self.last_lease.is_some());
+        self.model.revision += next;
+        let outcome = self.model.execute(command);
+        self.model.revision -= next;
+        let written = std::mem::take(&mut self.model.written);
+        self.commit(written);
         outcome
     }
 
     /// Executes a command at the current revision.
     pub fn execute(&mut self, command: &Command) -> Outcome {
+        self.execute_in(None, command)
+    }
+
+    fn execute_in(&mut self, stamp: Option<&Stamp>, command: &Command) -> Outcome {
         self.check_open(command)?;
         match command {
             Command::Renew { lease } | Command::Revoke { lease } => self.check_owner(*lease)?,
@@ -335,18 +360,14 @@ impl StoreModel {
                 _ => Ok(()),
             })?,
         }
+        self.check_unreserved(command)?;
         let result = match command {
+            Command::Step(step) => self.step(step, stamp)?,
             Command::Do(_) | Command::Txn(_) => {
                 if self.restrictions.no_growth {
                     self.check_growth(command)?;
                 }
-                let next = u64::from(self.last_lease.is_some());
-                self.model.revision += next;
-                let outcome = self.model.execute(command);
-                self.model.revision -= next;
-                let written = std::mem::take(&mut self.model.written);
-                self.commit(written);
-                outcome?.result
+                self.write(command)?.result
             }
             Command::Grant { ttl_ms, window } => {
                 let lease = self.next_lease();
@@ -383,6 +404,9 @@ impl StoreModel {
             }
             Command::RaiseRevision { to } => {
                 self.last_lease = self.last_lease.map(|last| last.max(*to));
+                if self.level >= TRANSACTIONS {
+                    self.transactions.clock = self.transactions.clock.max(*to);
+                }
                 if *to > self.model.revision && self.last_lease.is_some() {
                     self.model.past = BTreeMap::from([(*to, self.model.records.clone())]);
                 }
@@ -399,7 +423,7 @@ impl StoreModel {
                 OpResult::Done
             }
             // The model does not know sizes.
-            Command::LimitHistory { .. } | Command::Step(_) => OpResult::Done,
+            Command::LimitHistory { .. } => OpResult::Done,
         };
         Ok(Reply { revision: self.model.revision, result })
     }
