@@ -37,6 +37,7 @@ const STEP: u64 = 10_000;
 Examples:
   quorate verify history.jsonl
   quorate verify history.jsonl --json
+  quorate verify history.jsonl --shards 16
   quorate verify - < history.jsonl"
 )]
 pub(super) struct Args {
@@ -50,6 +51,9 @@ pub(super) struct Args {
         value_parser = clap::value_parser!(u64).range(1..)
     )]
     budget: u64,
+    /// Number of shards of the cluster, so that the revisions of all keys of a shard are compared [default: unknown]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16384))]
+    shards: Option<u32>,
     /// Print results and errors as JSON
     #[arg(long)]
     pub(super) json: bool,
@@ -66,7 +70,7 @@ impl Args {
     fn read(&self) -> Result<History, Failure> {
         let (name, input) = input::open(Some(&self.file))?;
         let _waiting = Progress::waiting(format!("reading {name}"));
-        let mut history = History::default();
+        let mut history = self.shards.map_or_else(History::default, History::with_shards);
         let mut problems = Vec::new();
         let describe = |error| match error {
             TextError::Io(error) => input::unreadable(&name, &error).message,

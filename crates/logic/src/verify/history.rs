@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::model::is_between;
 use super::operation::{Answer, Operation};
 use super::report::Report;
-use super::search::Search;
+use super::search::{Found, Search};
+use crate::kv::Sharding;
 use crate::kv::op::Op;
+use crate::kv::slot::slot_of;
 
 /// A history of operations.
 #[derive(Default)]
@@ -16,23 +19,33 @@ pub struct History {
     /// A disjoint-set forest: for each key its parent, another key of the same part. Each root represents a part.
     parent: Vec<usize>,
     operations: Vec<Numbered>,
+    sharding: Option<Sharding>,
 }
 
 /// An operation and its number.
 pub(super) struct Numbered {
     pub(super) number: u64,
     pub(super) operation: Operation,
-    /// One of the keys; all keys of an operation belong to the same part.
-    key: usize,
+    /// The first key: its number in a history, and its position in a part. All keys of an operation belong to the same
+    /// part.
+    pub(super) key: usize,
+    /// Whether it was a read of the past, before it was moved to its revision.
+    pub(super) reads_past: bool,
 }
 
 impl History {
+    /// Creates the history of a cluster with this many data shards. Its revisions are then compared between all keys
+    /// of a shard, instead of only between those of a slot.
+    pub fn with_shards(shards: u32) -> History {
+        History { sharding: Some(Sharding::new(shards)), ..History::default() }
+    }
+
     /// Adds an operation, in any order. `number` identifies it in reports, for example by its line in a file.
     ///
     /// # Errors
     /// An explanation, if the operation is invalid or not supported.
     pub fn add(&mut self, number: u64, mut operation: Operation) -> Result<(), String> {
-        operation.move_to_its_revision();
+        let reads_past = operation.move_to_its_revision();
         let keys: Vec<Bytes> = operation.keys()?.into_iter().cloned().collect();
         let mut first = None;
         for key in keys {
@@ -44,7 +57,7 @@ impl History {
         }
         // An empty transaction has no effect on the result.
         let Some(key) = first else { return Ok(()) };
-        self.operations.push(Numbered { number, operation, key });
+        self.operations.push(Numbered { number, operation, key, reads_past });
         Ok(())
     }
 
@@ -83,14 +96,26 @@ impl History {
     /// Splits the history into parts that can be checked independently.
     pub fn into_parts(mut self) -> Vec<Part> {
         let keys = std::mem::take(&mut self.keys);
+        let operations = std::mem::take(&mut self.operations);
+        for numbered in &operations {
+            for (start, end) in numbered.operation.ranges() {
+                let covered =
+                    keys.range::<Bytes, _>(start..).take_while(|(key, _)| is_between(key, start, end));
+                covered.for_each(|(_, key)| self.join(numbered.key, *key));
+            }
+        }
         let roots: Vec<usize> = (0..self.parent.len()).map(|key| self.root(key)).collect();
+        let mut positions = vec![0; roots.len()];
         let mut parts: BTreeMap<usize, Part> = BTreeMap::new();
         for (key, number) in keys {
-            parts.entry(roots[number]).or_default().keys.push(key);
+            let part = parts.entry(roots[number]).or_default();
+            part.sharding = self.sharding;
+            positions[number] = part.keys.len();
+            part.keys.push(key);
         }
-        for numbered in self.operations {
+        for numbered in operations {
             let part = parts.get_mut(&roots[numbered.key]).expect("every key has its part");
-            part.operations.push(numbered);
+            part.operations.push(Numbered { key: positions[numbered.key], ..numbered });
         }
         parts.into_values().collect()
     }
@@ -102,6 +127,7 @@ pub struct Part {
     /// In byte order.
     pub(super) keys: Vec<Bytes>,
     pub(super) operations: Vec<Numbered>,
+    sharding: Option<Sharding>,
 }
 
 impl Part {
@@ -116,14 +142,42 @@ impl Part {
     }
 
     /// Checks the part, and adds the result to the report. The search takes at most `budget` steps in addition to two
-    /// for each operation.
+    /// for each operation. If the number of shards is not known, there may be two searches.
     pub fn check(mut self, budget: u64, report: &mut Report) {
         let operations = self.operations.len();
         report.operations += operations;
         report.keys += self.keys.len();
         self.operations.retain(|numbered| is_relevant(&numbered.operation));
         self.operations.sort_by_key(|numbered| (numbered.operation.call, numbered.number));
-        Search::new(&self, budget.saturating_add(2 * operations as u64)).run(report);
+        match self.search(budget.saturating_add(2 * operations as u64)) {
+            Found::Order => {}
+            Found::Violation(violation, _) => report.violations.push(violation),
+            Found::Nothing => report.undecided.push(self.keys),
+        }
+    }
+
+    fn search(&self, budget: u64) -> Found {
+        // One shard is the first guess, because its revisions leave the least to search.
+        let sharding = self.sharding.unwrap_or(Sharding::new(1));
+        let shards = self.keys.iter().map(|key| sharding.shard_of(key).0).collect();
+        let found = Search::new(self, shards, budget).run();
+        if self.sharding.is_some() || matches!(found, Found::Order) {
+            return found;
+        }
+        let slots: Vec<u32> = self.keys.iter().map(|key| slot_of(key).into()).collect();
+        if slots.iter().all(|slot| *slot == slots[0]) {
+            return found;
+        }
+        let has_revisions = self.operations.iter().any(|numbered| numbered.operation.revision().is_some());
+        if !has_revisions && matches!(found, Found::Violation(..)) {
+            return found;
+        }
+        match (found, Search::new(self, slots, budget).run()) {
+            (Found::Violation(first, left), Found::Violation(_, other)) if left <= other => {
+                Found::Violation(first, left)
+            }
+            (_, found) => found,
+        }
     }
 
     /// Describes an operation in a report.

@@ -10,7 +10,8 @@
 //! * [`model`]: the specification of the store.
 //! * `store`: the same with leases, sessions and past revisions, for checking the state machine and watches.
 //! * [`history`]: collects operations, and splits them into independent parts.
-//! * `search`: searches for an order that explains all answers.
+//! * `access`, `order`: what an answer shows about its keys, and what follows for the order of the operations.
+//! * `search`: searches for an order that explains all answers. `guess`: conditions on revisions that no answer shows.
 //! * [`report`]: the result of a check.
 //!
 //! Properties:
@@ -22,12 +23,18 @@
 //! 4. An operation precedes another one only if it returned *before* the other was called; operations with equal
 //!    times are concurrent.
 //!
-//! Not supported: leases, keys that expire, and reads of several keys at once. All times of a history must come from
-//! the same clock.
+//! Transactions are operations like any other, also over several shards. For them, "linearizable" is also called
+//! "strictly serializable".
+//!
+//! Not supported: leases, keys that expire, and ranges outside transactions. All times of a history must come from the
+//! same clock.
 
+mod access;
+mod guess;
 pub mod history;
 pub mod model;
 pub mod operation;
+mod order;
 pub mod report;
 mod search;
 #[doc(hidden)]
@@ -64,7 +71,26 @@ pub const DEFAULT_BUDGET: u64 = 1_000_000;
 /// assert_eq!(report.violations.len(), 1, "no operation has put the value");
 /// ```
 pub fn check(operations: impl IntoIterator<Item = Operation>, budget: u64) -> Result<Report, String> {
-    let mut history = History::default();
+    check_in(History::default(), operations, budget)
+}
+
+/// Like [`check`], for a cluster with this many data shards; see [`History::with_shards`].
+///
+/// # Errors
+/// An explanation, if an operation is invalid or not supported.
+pub fn check_with_shards(
+    operations: impl IntoIterator<Item = Operation>,
+    shards: u32,
+    budget: u64,
+) -> Result<Report, String> {
+    check_in(History::with_shards(shards), operations, budget)
+}
+
+fn check_in(
+    mut history: History,
+    operations: impl IntoIterator<Item = Operation>,
+    budget: u64,
+) -> Result<Report, String> {
     for (number, operation) in (1..).zip(operations) {
         history.add(number, operation).map_err(|problem| format!("operation {number}: {problem}"))?;
     }

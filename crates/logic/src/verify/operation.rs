@@ -7,7 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clerk_error::ClerkError;
-use crate::kv::op::{Command, Lifetime, Op, OpResult, Record, Reply, Txn};
+use crate::kv::op::{
+    Command, Lifetime, Op, OpResult, Order, Record, Reply, Revision, Revisions, Select, Txn,
+};
 
 /// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +67,8 @@ impl Answer {
 }
 
 impl Operation {
-    /// Returns the keys that the operation reads or changes, possibly with duplicates.
+    /// Returns the keys that the operation reads or changes, possibly with duplicates. A range is represented by its
+    /// start. The first key is the one that determines the shard.
     ///
     /// # Errors
     /// An explanation, if the operation is invalid or not supported.
@@ -76,15 +79,9 @@ impl Operation {
         if !matches!(self.command, Command::Do(_) | Command::Txn(_)) {
             return Err("leases and `advance` are not supported".into());
         }
-        let several_keys = || "conditions and reads that span several keys are not supported".to_owned();
-        let mut keys = Vec::new();
-        for compare in self.command.conditions() {
-            if !compare.range_end.is_empty() {
-                return Err(several_keys());
-            }
-            keys.push(&compare.key);
-        }
+        let mut keys: Vec<&Bytes> = self.command.conditions().map(|compare| &compare.key).collect();
         for op in self.command.ops() {
+            let spans_keys = op.bounds().is_some_and(|(start, end)| end.strip_suffix(b"\0") != Some(start));
             match op {
                 Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                     return Err("reads of changes and of leases are not supported".into());
@@ -95,8 +92,12 @@ impl Operation {
                 _ if op.lifetime().is_some_and(|lifetime| lifetime != Lifetime::Forever) => {
                     return Err("keys that expire are not supported".into());
                 }
-                _ if op.bounds().is_some_and(|(start, end)| end.strip_suffix(b"\0") != Some(start)) => {
-                    return Err(several_keys());
+                // It concerns the keys of one shard, which the history does not name.
+                _ if spans_keys && self.command.txn().is_none() => {
+                    return Err("operations that span several keys are supported only in transactions".into());
+                }
+                Op::Select(select) if spans_keys && uses_revisions(select) => {
+                    return Err("selections of several keys by their revisions are not supported".into());
                 }
                 op => keys.push(op.key()),
             }
@@ -104,14 +105,29 @@ impl Operation {
         Ok(keys)
     }
 
+    /// Returns the start and the end of each range in the conditions and operations.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+        let compared = self.command.conditions().map(|compare| (&compare.key, &compare.range_end));
+        compared.filter(|(_, end)| !end.is_empty()).chain(self.command.ops().filter_map(Op::bounds))
+    }
+
+    /// Returns the revision in the answer, if known.
+    pub(super) fn revision(&self) -> Option<Revision> {
+        match &self.answer {
+            Answer::Ok(Reply { revision, .. }) if *revision > 0 => Some(*revision),
+            _ => None,
+        }
+    }
+
     /// Turns a read of the past into a read that may have happened at any time before its answer, and that saw the
-    /// revision that it asked for.
-    pub(super) fn move_to_its_revision(&mut self) {
-        let Command::Do(Op::Select(select)) = &mut self.command else { return };
+    /// revision that it asked for. Returns whether it is such a read.
+    pub(super) fn move_to_its_revision(&mut self) -> bool {
+        let Command::Do(Op::Select(select)) = &mut self.command else { return false };
         let at = std::mem::take(&mut select.at);
         if let (1.., Answer::Ok(reply)) = (at, &mut self.answer) {
             (self.call, reply.revision) = (0, at);
         }
+        at > 0
     }
 
     /// Whether the answer shows that the operation changed nothing.
@@ -123,6 +139,10 @@ impl Operation {
             _ => false,
         }
     }
+}
+
+fn uses_revisions(Select { order, created, modified, .. }: &Select) -> bool {
+    matches!(order, Order::Created | Order::Modified) || [*created, *modified] != [Revisions::default(); 2]
 }
 
 fn changed_nothing(op: &Op, result: &OpResult) -> bool {
@@ -150,6 +170,12 @@ pub(super) fn is_consistent(actual: &OpResult, expected_result: &OpResult) -> bo
             && equal_if_known(actual.created, expected.created)
             && equal_if_known(actual.modified, expected.modified)
     };
+    let begins = |actual: &[Record], expected: &[Record]| {
+        let has_key =
+            |actual: &Record, expected: &Record| actual.key.is_empty() || actual.key == expected.key;
+        actual.len() <= expected.len()
+            && actual.iter().zip(expected).all(|(one, other)| has_key(one, other) && record(one, other))
+    };
     let all = |actual: &[OpResult], expected: &[OpResult]| {
         actual.len() == expected.len()
             && actual.iter().zip(expected).all(|(actual, expected)| is_consistent(actual, expected))
@@ -167,11 +193,20 @@ pub(super) fn is_consistent(actual: &OpResult, expected_result: &OpResult) -> bo
         {
             false
         }
-        (OpResult::Records { records: actual, .. }, OpResult::Records { records: expected, .. })
-        | (OpResult::Selected { records: actual, .. }, OpResult::Selected { records: expected, .. }) => {
-            actual.len() == expected.len()
-                && actual.iter().zip(expected).all(|(actual, expected)| record(actual, expected))
+        // A range may end early, if it says so.
+        (
+            OpResult::Records { records: actual, next },
+            OpResult::Records { records: expected, next: last },
+        ) => {
+            let omitted = expected.get(actual.len()).map_or(last, |record| &record.key);
+            begins(actual, expected) && (omitted.is_empty() || (!next.is_empty() && next <= omitted))
         }
+        (
+            OpResult::Selected { records: actual, more, .. },
+            OpResult::Selected { records: expected, more: is_cut, .. },
+        ) => begins(actual, expected) && (*more || (actual.len() == expected.len() && !is_cut)),
+        // The model has no shards.
+        (OpResult::Moment(_), OpResult::Moment(_)) => true,
         (
             OpResult::Txn { succeeded: actual, results },
             OpResult::Txn { succeeded: expected, results: expected_results },

@@ -4,26 +4,40 @@
 //! (Testing for linearizability, 2017): a depth-first search over all orders that the times allow. It never visits a
 //! configuration twice, that is, the same set of executed operations with the same state.
 //!
-//! Three optimizations keep the search short. If the answers contain revisions, as those of Quorate do, these
-//! determine the order, and only the positions of changes without an answer must be searched. Operations that changed
-//! nothing are executed as soon as their answers fit, because executing them later is never better. And operations
-//! without an answer are tried last, because most of them are not needed.
+//! Four optimizations keep the search short. If the answers contain revisions, as those of Quorate do, these
+//! determine the [order](super::order) within a shard, and only the positions of changes without an answer must be
+//! searched. Between shards, operations are postponed while they commute with the one that returns next. Operations
+//! that changed nothing are executed as soon as their answers fit, because executing them later is never better. And
+//! operations without an answer are tried last, because most of them are not needed.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128_with_seed};
 
+use super::guess::variants;
 use super::history::Part;
 use super::model::Model;
 use super::operation::{Answer, Operation, is_consistent, json};
-use super::report::{Report, Violation};
-use crate::kv::op::{Outcome, Reply, Revision};
+use super::order::Order;
+use super::report::Violation;
+use crate::kv::op::{Outcome, Record, Version};
+
+/// The result of a search.
+pub(super) enum Found {
+    Order,
+    /// No order explains all answers. The best one leaves this many.
+    Violation(Violation, usize),
+    /// The budget has ended.
+    Nothing,
+}
+
+/// Records, or their absence, by the position of their key in the part.
+type Changes = Vec<(usize, Option<Record>)>;
 
 /// An executed operation, and how to undo it.
 struct Executed {
     at: usize,
-    before: Option<Model>,
+    replaced: Changes,
     bound: usize,
     /// Where to continue with the next alternative; `None` if there was no choice.
     resume: Option<Place>,
@@ -33,22 +47,18 @@ struct Executed {
 /// times, calls come first, so that the operations are concurrent.
 type Event = (u64, bool, usize);
 
-/// A position among the events, in the pass over answered or over unanswered operations.
-#[derive(Clone, Copy)]
-struct Place {
-    open: bool,
-    after: Option<Event>,
-}
+/// A position among the operations that can be next, and among the possible effects of that operation.
+type Place = (usize, usize);
 
 /// The search in one part, whose operations are sorted by the time of the call.
 pub(super) struct Search<'a> {
     part: &'a Part,
     /// The calls and returns of the remaining operations. Only those called before the first return can be next.
     events: BTreeSet<Event>,
-    /// The operations with a known revision, in this order, and how many of them were executed.
-    ordered: Vec<usize>,
-    ordered_executed: usize,
-    model: Model,
+    order: Order,
+    /// The record of each key, and a hash of them all.
+    records: Vec<Option<Record>>,
+    digest: u128,
     executed: Vec<Executed>,
     /// No operation from this one on was executed.
     bound: usize,
@@ -62,9 +72,10 @@ pub(super) struct Search<'a> {
 /// The configuration in which most answers were explained.
 struct Deepest {
     left: usize,
-    model: Model,
     /// The answered operation that had to be next, and did not fit.
     stuck: usize,
+    /// The answer of the model to that operation.
+    expected: Outcome,
     /// The operation with the earliest return among those not executed.
     returned: usize,
 }
@@ -76,30 +87,22 @@ fn events(part: &Part, at: usize) -> impl Iterator<Item = Event> + use<> {
     std::iter::once((*call, false, at)).chain(returned)
 }
 
-/// Returns the revision in the answer, if known.
-fn revision(operation: &Operation) -> Option<Revision> {
-    match &operation.answer {
-        Answer::Ok(Reply { revision, .. }) if *revision > 0 => Some(*revision),
-        _ => None,
-    }
+fn hash(key: usize, record: Option<&Record>) -> u128 {
+    let Some(Record { value, version, created, modified, .. }) = record else { return 0 };
+    let numbers = [key as u64, *version, *created, *modified].map(u64::to_le_bytes);
+    xxh3_128_with_seed(value, xxh3_64(numbers.as_flattened()))
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(part: &'a Part, budget: u64) -> Self {
+    /// Creates a search. `groups` has the [group](super::order) of each key.
+    pub(super) fn new(part: &'a Part, groups: Vec<u32>, budget: u64) -> Self {
         let answered = |at: &usize| part.operations[*at].operation.answer != Answer::Unknown;
-        let place = |at: &usize| {
-            let operation = &part.operations[*at].operation;
-            // A read has the revision of the newest change that it saw, so it comes after it.
-            (revision(operation), operation.is_observation())
-        };
-        let mut ordered: Vec<usize> = (0..part.len()).filter(|at| place(at).0.is_some()).collect();
-        ordered.sort_by_key(place);
         Search {
             part,
             events: (0..part.len()).flat_map(|at| events(part, at)).collect(),
-            ordered,
-            ordered_executed: 0,
-            model: Model::default(),
+            order: Order::new(part, groups),
+            records: vec![None; part.keys.len()],
+            digest: 0,
             executed: Vec::new(),
             bound: 0,
             left: (0..part.len()).filter(answered).count(),
@@ -109,24 +112,23 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds the result to the report.
-    pub(super) fn run(mut self, report: &mut Report) {
-        let mut from = None;
+    pub(super) fn run(mut self) -> Found {
+        let mut from = Place::default();
         loop {
             if self.left == 0 {
-                return;
+                return Found::Order;
             }
             if self.budget == 0 {
-                return report.undecided.push(self.part.keys.clone());
+                return Found::Nothing;
             }
             if self.execute_observations() || self.execute_next(from) {
-                from = None;
+                from = Place::default();
                 continue;
             }
             self.remember_deepest();
             match self.backtrack() {
-                Some(resume) => from = Some(resume),
-                None => return report.violations.push(self.explain()),
+                Some(resume) => from = resume,
+                None => return self.explain(),
             }
         }
     }
@@ -139,107 +141,172 @@ impl<'a> Search<'a> {
         self.operation(at).answer == Answer::Unknown
     }
 
-    /// Returns the first call after this event, unless there is a return before it.
-    fn next_call(&self, after: Option<Event>) -> Option<Event> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self.events.range((from, Bound::Unbounded)).next();
-        next.copied().filter(|(_, is_return, _)| !is_return)
+    fn version(&self, key: usize) -> Version {
+        self.records[key].as_ref().map_or(0, |record| record.version)
     }
 
-    /// Whether the operation can be next according to the revisions.
+    /// Returns the remaining operations that were called before the first return.
+    fn called(&self) -> impl Iterator<Item = usize> {
+        self.events.iter().take_while(|(_, is_return, _)| !is_return).map(|(.., at)| *at)
+    }
+
+    /// Returns the remaining operation that returns first.
+    fn returns_first(&self) -> usize {
+        self.events.iter().find(|(_, is_return, _)| *is_return).expect("an answered call is left").2
+    }
+
+    /// Returns remaining operations that must precede this one.
+    fn before(&self, at: usize) -> impl Iterator<Item = usize> {
+        self.order.before(at, move |key| self.version(key))
+    }
+
+    /// Whether the operation can be next according to the revisions and versions.
     fn is_in_order(&self, at: usize) -> bool {
-        revision(self.operation(at)).is_none() || self.ordered.get(self.ordered_executed) == Some(&at)
+        let mut accesses = self.order.accesses(at).iter();
+        accesses.all(|(key, access)| access.sees.is_none_or(|version| version == self.version(*key)))
+            && self.before(at).next().is_none()
     }
 
     /// Executes all operations that changed nothing and whose answers fit now. Returns whether there was one.
     fn execute_observations(&mut self) -> bool {
         let executed = self.executed.len();
-        let mut after = None;
-        while let Some(call) = self.next_call(after) {
-            let (.., at) = call;
-            if self.operation(at).is_observation() && self.is_in_order(at) {
-                let before = self.model.clone();
-                if self.fits(at) {
-                    self.push(at, None, None);
-                }
-                self.model = before;
+        let mut from = Event::default();
+        while let Some(&(time, false, at)) = self.events.range(from..).next() {
+            if self.operation(at).is_observation() && self.is_in_order(at) && !self.effects(at).is_empty() {
+                self.push(at, Vec::new(), None);
             }
-            after = Some(call);
+            from = (time, false, at + 1);
         }
         self.executed.len() > executed
     }
 
-    /// Executes the next alternative that leads to an unvisited configuration. Returns whether there was one.
-    fn execute_next(&mut self, from: Option<Place>) -> bool {
-        let mut place = from.unwrap_or(Place { open: false, after: None });
-        loop {
-            let Some(call) = self.next_call(place.after) else {
-                if place.open {
-                    return false;
-                }
-                place = Place { open: true, after: None };
+    /// Returns the operation that returns first, and those that may have to precede it. All others commute with these,
+    /// so they can follow (a stubborn set; Valmari, 1989).
+    fn urgent(&self) -> BTreeSet<usize> {
+        let called: Vec<usize> = self.called().collect();
+        let mut urgent = BTreeSet::new();
+        let mut found = vec![self.returns_first()];
+        while let Some(at) = found.pop() {
+            if called.binary_search(&at).is_err() || !urgent.insert(at) {
                 continue;
+            }
+            if let Some(earlier) = self.before(at).next() {
+                found.push(earlier);
+                continue;
+            }
+            let may_precede = |other: &&usize| {
+                self.order.conflict(at, **other) && !self.before(**other).any(|earlier| earlier == at)
             };
-            place.after = Some(call);
-            let (.., at) = call;
-            let is_choice = self.is_open(at) == place.open && !self.operation(at).is_observation();
-            if is_choice && self.is_in_order(at) && self.enter(at, place) {
-                return true;
+            found.extend(called.iter().filter(may_precede));
+        }
+        urgent
+    }
+
+    /// Executes the next alternative that leads to an unvisited configuration. Returns whether there was one.
+    fn execute_next(&mut self, from: Place) -> bool {
+        let mut choices: Vec<usize> =
+            if self.order.is_partial { self.urgent().into_iter().collect() } else { self.called().collect() };
+        choices.sort_by_key(|at| self.is_open(*at));
+        for (choice, at) in choices.into_iter().enumerate().skip(from.0) {
+            if self.operation(at).is_observation() || !self.is_in_order(at) {
+                continue;
+            }
+            let effects = self.effects(at);
+            let count = effects.len();
+            for (effect, changes) in effects.into_iter().enumerate() {
+                if (choice, effect) < from || (self.is_open(at) && changes.is_empty()) {
+                    continue;
+                }
+                let resume = if effect + 1 < count { (choice, effect + 1) } else { (choice + 1, 0) };
+                self.push(at, changes, Some(resume));
+                if self.visited.insert(self.configuration()) {
+                    return true;
+                }
+                self.pop();
             }
         }
-    }
-
-    /// Executes the operation in the model. Returns whether the result is consistent with the recorded answer.
-    fn fits(&mut self, at: usize) -> bool {
-        self.budget = self.budget.saturating_sub(1);
-        match (&self.operation(at).answer, self.expected_answer(at)) {
-            (Answer::Ok(actual), Ok(expected)) => is_consistent(&actual.result, &expected.result),
-            (Answer::Ok(_), Err(_)) => false,
-            (Answer::OkOrFailed | Answer::Unknown | Answer::Failed, _) => true,
-        }
-    }
-
-    /// Returns the answer of the model.
-    fn expected_answer(&mut self, at: usize) -> Outcome {
-        let operation = self.operation(at);
-        self.model.revision = revision(operation).unwrap_or(0);
-        self.model.execute(&operation.command)
-    }
-
-    fn enter(&mut self, at: usize, resume: Place) -> bool {
-        let before = self.model.clone();
-        if !self.fits(at) || (self.is_open(at) && self.model.records == before.records) {
-            self.model = before;
-            return false;
-        }
-        self.push(at, Some(before), Some(resume));
-        if self.visited.insert(self.configuration()) {
-            return true;
-        }
-        self.pop();
         false
     }
 
-    fn push(&mut self, at: usize, before: Option<Model>, resume: Option<Place>) {
+    /// Returns a model with the keys of an operation, at its revision.
+    fn model(&self, at: usize) -> Model {
+        let records = self.order.accesses(at).iter().filter_map(|(key, _)| self.records[*key].clone());
+        Model {
+            revision: self.operation(at).revision().unwrap_or(0),
+            records: records.map(|record| (record.key.clone(), record)).collect(),
+            ..Model::default()
+        }
+    }
+
+    /// Returns the changes of each execution of the operation that is consistent with its answer. There is at most
+    /// one, unless conditions must be [guessed](super::guess).
+    fn effects(&mut self, at: usize) -> Vec<Changes> {
+        self.budget = self.budget.saturating_sub(1);
+        let Operation { command, answer, .. } = self.operation(at);
+        let mut effects = Vec::new();
+        let before = self.model(at);
+        for command in variants(command, &before) {
+            let mut model = before.clone();
+            let fits = match (answer, model.execute(&command)) {
+                (Answer::Ok(actual), Ok(expected)) => is_consistent(&actual.result, &expected.result),
+                (Answer::Ok(_), Err(_)) => false,
+                (Answer::OkOrFailed | Answer::Unknown | Answer::Failed, _) => true,
+            };
+            if fits {
+                effects.push(self.changes(at, model));
+            }
+        }
+        effects
+    }
+
+    /// Returns the records that an operation has changed in its model.
+    fn changes(&self, at: usize, mut model: Model) -> Changes {
+        let mut changes = Changes::new();
+        for (key, _) in self.order.accesses(at) {
+            let name = &self.part.keys[*key];
+            let mut record = model.records.remove(name);
+            if let Some(record) = &mut record
+                && !self.order.is_at_home(at, *key)
+                && model.written.contains(name)
+            {
+                record.modified = 0;
+                record.created = if record.created == model.revision { 0 } else { record.created };
+            }
+            if record != self.records[*key] {
+                changes.push((*key, record));
+            }
+        }
+        changes
+    }
+
+    /// Exchanges records with those of the state.
+    fn exchange(&mut self, changes: &mut Changes) {
+        for (key, record) in changes {
+            self.digest ^= hash(*key, record.as_ref()) ^ hash(*key, self.records[*key].as_ref());
+            std::mem::swap(record, &mut self.records[*key]);
+        }
+    }
+
+    fn push(&mut self, at: usize, mut changes: Changes, resume: Option<Place>) {
         for event in events(self.part, at) {
             self.events.remove(&event);
         }
-        self.executed.push(Executed { at, before, bound: self.bound, resume });
+        self.exchange(&mut changes);
+        changes.shrink_to_fit();
+        self.executed.push(Executed { at, replaced: changes, bound: self.bound, resume });
         self.bound = self.bound.max(at + 1);
         self.left -= usize::from(!self.is_open(at));
-        self.ordered_executed += usize::from(revision(self.operation(at)).is_some());
+        self.order.set_remaining(at, false);
     }
 
     /// Undoes the last operation. Returns where to continue, if it was a choice.
     fn pop(&mut self) -> Option<Option<Place>> {
-        let Executed { at, before, bound, resume } = self.executed.pop()?;
+        let Executed { at, mut replaced, bound, resume } = self.executed.pop()?;
         self.events.extend(events(self.part, at));
-        if let Some(before) = before {
-            self.model = before;
-        }
+        self.exchange(&mut replaced);
         self.bound = bound;
         self.left += usize::from(!self.is_open(at));
-        self.ordered_executed -= usize::from(revision(self.operation(at)).is_some());
+        self.order.set_remaining(at, true);
         Some(resume)
     }
 
@@ -258,13 +325,7 @@ impl<'a> Search<'a> {
         hasher.update(&self.bound.to_le_bytes());
         let left = self.events.iter().filter(|(_, is_return, _)| !is_return).map(|(.., at)| *at);
         left.take_while(|at| *at < self.bound).for_each(|at| hasher.update(&at.to_le_bytes()));
-        for (key, record) in &self.model.records {
-            for bytes in [key, &record.value] {
-                hasher.update(&bytes.len().to_le_bytes());
-                hasher.update(bytes);
-            }
-            hasher.update(&record.version.to_le_bytes());
-        }
+        hasher.update(&self.digest.to_le_bytes());
         hasher.digest128()
     }
 
@@ -272,25 +333,29 @@ impl<'a> Search<'a> {
         if self.deepest.as_ref().is_some_and(|deepest| deepest.left <= self.left) {
             return;
         }
-        let first_return = self.events.iter().find(|(_, is_return, _)| *is_return);
-        let (.., returned) = *first_return.expect("an answered call is left");
-        let stuck = self.ordered.get(self.ordered_executed).copied().unwrap_or(returned);
-        self.deepest = Some(Deepest { left: self.left, model: self.model.clone(), stuck, returned });
+        let returned = self.returns_first();
+        let mut stuck = self.order.first().filter(|_| !self.order.is_partial).unwrap_or(returned);
+        // Answers that contradict each other can make operations wait for each other.
+        let mut waiting = BTreeSet::new();
+        while waiting.insert(stuck) && self.operation(stuck).call <= self.operation(returned).returned {
+            stuck = self.before(stuck).next().unwrap_or(stuck);
+        }
+        let expected = self.model(stuck).execute(&self.operation(stuck).command);
+        self.deepest = Some(Deepest { left: self.left, stuck, expected, returned });
     }
 
-    fn explain(mut self) -> Violation {
-        let Deepest { left, model, stuck, returned } =
+    fn explain(mut self) -> Found {
+        let Deepest { left, stuck, expected, returned } =
             self.deepest.take().expect("the search has reached a dead end");
         let answered = (0..self.part.len()).filter(|at| !self.is_open(*at)).count();
         let (name, earlier) = (self.part.name(stuck), self.operation(returned));
         let (operations, why) = if self.operation(stuck).call > earlier.returned {
             let other = self.part.name(returned);
-            let why =
-                format!("{name} comes before {other} by revision, but was called after that had returned");
+            let by = if self.order.is_partial { "revision or version" } else { "revision" };
+            let why = format!("{name} comes before {other} by {by}, but was called after that had returned");
             (vec![stuck, returned], why)
         } else {
-            self.model = model;
-            let expected = match self.expected_answer(stuck) {
+            let expected = match expected {
                 Ok(reply) => json(&reply.result),
                 Err(error) => error.to_string(),
             };
@@ -302,6 +367,6 @@ impl<'a> Search<'a> {
             (vec![stuck], why)
         };
         let operations = operations.into_iter().map(|at| self.part.operations[at].number).collect();
-        Violation { keys: self.part.keys.clone(), operations, why }
+        Found::Violation(Violation { keys: self.part.keys.clone(), operations, why }, left)
     }
 }

@@ -1,7 +1,7 @@
 //! Histories that are known to be linearizable or not.
 
 use super::*;
-use crate::kv::op::{LeaseId, Lifetime, Range};
+use crate::kv::op::{LeaseId, Lifetime, Order, Range, Select};
 
 #[track_caller]
 fn good(operations: &[Operation]) {
@@ -161,17 +161,13 @@ fn a_part_that_needs_too_many_steps_is_undecided() {
 fn invalid_and_unsupported_operations_are_rejected() {
     let lease = Lifetime::Lease(LeaseId { shard: crate::ids::ShardId(1), revision: 1 });
     let leased = Op::Put { key: "k".into(), value: "v".into(), lifetime: lease };
+    let newest = Select { order: Order::Modified, ..Range::prefix("k").into() };
     for operation in [
         at(5, 4, get(), absent()),
         at(5, 6, Command::Advance, done()),
         at(5, 6, Command::Do(leased), version(1)),
         at(5, 6, Command::Do(Op::Range(Range::prefix("k"))), done()),
-        at(
-            5,
-            6,
-            Command::Txn(Txn { compare: vec![Compare::version("k", 0).every()], ..Txn::default() }),
-            done(),
-        ),
+        at(5, 6, Command::Txn(Txn { then: vec![Op::Select(Box::new(newest))], ..Txn::default() }), done()),
     ] {
         assert!(check([operation.clone()], 1).is_err(), "{operation}");
     }

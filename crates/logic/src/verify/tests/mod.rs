@@ -2,6 +2,7 @@
 
 mod known;
 mod random;
+mod shards;
 
 use super::*;
 use crate::kv::op::{Command, Compare, Op, OpResult, Record, Reply, Revision, Txn, Version};

@@ -203,7 +203,14 @@ proptest! {
             let operations: Vec<_> = part.operations.into_iter().map(|numbered| numbered.operation).collect();
             brute_force(&operations, &mut vec![false; operations.len()], &Model::default(), 0)
         });
-        prop_assert_eq!(is_linearizable(&operations), expected, "{:#?}", operations);
+        // Without revisions, the number of shards changes only how the checker searches.
+        for shards in [1, if mix.revisions { 1 } else { 1024 }] {
+            let report = check_with_shards(operations.clone(), shards, DEFAULT_BUDGET).expect("it is supported");
+            prop_assert_eq!(report.is_linearizable(), expected, "{} shards: {:#?}", shards, operations);
+        }
+        if mix.keys == 1 || !mix.revisions || expected {
+            prop_assert_eq!(is_linearizable(&operations), expected, "{:#?}", operations);
+        }
     }
 }
 
