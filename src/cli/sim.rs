@@ -50,7 +50,7 @@ pub(super) struct Args {
     /// Number of shards; several belong to two replica groups [default: 1 to 4, chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     shards: Option<u32>,
-    /// Number of clients
+    /// Number of clients; with several shards, three further ones make transactions over them
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=100))]
     clients: u32,
     /// Faults to inject: all, none, or a comma-separated list
@@ -93,6 +93,7 @@ struct Totals {
     steps: u64,
     calls: u64,
     acknowledged: u64,
+    transactions: u64,
     faults: u64,
     kinds: BTreeMap<String, u64>,
     /// The failure of each seed that failed.
@@ -106,6 +107,7 @@ impl Totals {
         self.steps += outcome.steps;
         self.calls += outcome.calls;
         self.acknowledged += outcome.acknowledged;
+        self.transactions += outcome.transactions;
         self.faults += outcome.faults;
         for kind in &outcome.kinds {
             *self.kinds.entry(kind.name()).or_default() += 1;
@@ -169,11 +171,11 @@ impl Args {
             let plan = self.plan(*seed, true);
             write_page(file, &plan, &run(&plan))?;
         }
-        let Totals { runs, faults, acknowledged, calls, steps, kinds, failed, .. } = &totals;
+        let Totals { runs, faults, acknowledged, calls, transactions, steps, kinds, failed, .. } = &totals;
         let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
         let summary = format!(
             "{runs} runs, {} failed\n{faults} faults, {acknowledged} of {calls} calls succeeded, {steps} steps \
-             checked\nruns with each kind of fault: {}",
+             checked\n{transactions} transactions over several shards committed\nruns with each kind of fault: {}",
             failed.len(),
             kinds.join(", ")
         );
@@ -241,6 +243,7 @@ impl Args {
             "faults": totals.faults,
             "calls": totals.calls,
             "acknowledged": totals.acknowledged,
+            "transactions": totals.transactions,
             "steps": totals.steps,
             "virtual_s": totals.time.as_secs_f64(),
             "wall_s": wall_s,

@@ -34,7 +34,7 @@
 //! * [`faults`]: the kinds of faults. `nemesis`: injects them. [`workload`]: the clients. [`panics`]: collects
 //!   unexpected panics.
 //! * `watchers`, `past`: clients that watch keys and read the past. `etcd`: clients of etcd's API. `oracle`: what they
-//!   must see.
+//!   must see. `transactors`: clients of transactions over several shards. `ledger`: the rules of these.
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
 //!
@@ -51,6 +51,7 @@ pub mod disk;
 mod etcd;
 pub mod faults;
 pub mod invariants;
+mod ledger;
 mod liveness;
 pub mod machine;
 mod nemesis;
@@ -62,6 +63,7 @@ mod run;
 pub mod shard_view;
 pub mod timeline;
 pub mod trace;
+mod transactors;
 pub mod watch;
 mod watchers;
 pub mod workload;

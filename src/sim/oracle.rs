@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use super::ledger::{self, Ledger};
+use super::watchers;
 use crate::actors::shard::observer::Observation;
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::op::{
@@ -13,7 +15,10 @@ use crate::logic::verify::store::StoreModel;
 
 /// The models of all data shards.
 #[derive(Default)]
-pub(super) struct Oracle(BTreeMap<ShardId, Shard>);
+pub(super) struct Oracle {
+    shards: BTreeMap<ShardId, Shard>,
+    pub(super) ledger: Ledger,
+}
 
 struct Shard {
     model: StoreModel,
@@ -28,28 +33,42 @@ impl Oracle {
     /// Follows a replica.
     ///
     /// # Errors
-    /// A message, if the replica counts its revisions differently.
+    /// A rule and a message, if the replica differs from the model, or the logs of the shards contradict each other.
     pub(super) fn observe(
         &mut self,
         shard: ShardId,
         node: NodeId,
         seen: &Observation<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), (&'static str, String)> {
         if shard == ShardId::SYSTEM {
             return Ok(());
         }
         let new =
             || Shard { model: StoreModel::new(shard), applied: 0, forgotten: 0, loads: BTreeMap::new() };
-        let known = self.0.entry(shard).or_insert_with(new);
+        let known = self.shards.entry(shard).or_insert_with(new);
         match seen {
             Observation::Output { output, .. } => {
-                output.committed.iter().for_each(|entry| known.apply(entry))
+                // The model must get all entries, also after a violation.
+                let mut result = Ok(());
+                for entry in &output.committed {
+                    result = result.and(self.apply(shard, entry));
+                }
+                return result.map_err(|what| (ledger::RULE, what));
             }
             Observation::Applied { position, machine } => {
                 known.forgotten = known.forgotten.max(machine.journal().floor());
                 let (found, expected) = (machine.stats().revision, known.model.model.revision);
                 if position.index == known.applied && found != expected {
-                    return Err(format!("{shard} has revision {found} at {position}, expected {expected}"));
+                    let what = format!("{shard} has revision {found} at {position}, expected {expected}");
+                    return Err((watchers::RULE, what));
+                }
+                let status = machine.transactions().status(0, Vec::new());
+                let (found, expected) = ([status.open, status.reserving], known.model.transactions());
+                if position.index == known.applied && found != expected {
+                    let what = format!(
+                        "{shard} has {found:?} open and prepared at {position}, expected {expected:?}"
+                    );
+                    return Err((ledger::RULE, what));
                 }
             }
             Observation::Loaded { .. } => *known.loads.entry(node).or_default() += 1,
@@ -58,24 +77,33 @@ impl Oracle {
         Ok(())
     }
 
+    /// Applies a committed entry of a known shard, unless another replica has committed it before.
+    fn apply(&mut self, shard: ShardId, entry: &Entry) -> Result<(), String> {
+        let known = self.shards.get_mut(&shard).expect("the shard is known");
+        known.apply(entry);
+        let milestones = known.model.take_milestones();
+        let model = |shard| self.shards.get(&shard).map(|known| &known.model);
+        milestones.into_iter().try_for_each(|milestone| self.ledger.note(shard, milestone, model))
+    }
+
     /// Returns the newest committed revision.
     pub(super) fn revision(&self, shard: ShardId) -> Revision {
-        self.0.get(&shard).map_or(0, |known| known.model.model.revision)
+        self.shards.get(&shard).map_or(0, |known| known.model.model.revision)
     }
 
     /// Returns how often the replica of a node has started or installed a snapshot.
     pub(super) fn loads(&self, shard: ShardId, node: NodeId) -> u64 {
-        self.0.get(&shard).and_then(|known| known.loads.get(&node).copied()).unwrap_or(0)
+        self.shards.get(&shard).and_then(|known| known.loads.get(&node).copied()).unwrap_or(0)
     }
 
     /// Whether a lease exists in the newest committed state.
     pub(super) fn has_lease(&self, lease: LeaseId) -> bool {
-        self.0.get(&lease.shard).is_some_and(|known| known.model.model.leases.contains(&lease))
+        self.shards.get(&lease.shard).is_some_and(|known| known.model.model.leases.contains(&lease))
     }
 
     /// Returns the records of a range with an end; `None` if the revision is not committed.
     pub(super) fn records(&self, shard: ShardId, range: &Range, at: Revision) -> Option<Vec<Record>> {
-        let records = self.0.get(&shard)?.model.model.past.get(&at)?;
+        let records = self.shards.get(&shard)?.model.model.past.get(&at)?;
         Some(
             records.range(range.start.clone()..range.end.clone()).map(|(_, record)| record.clone()).collect(),
         )
@@ -83,12 +111,14 @@ impl Oracle {
 
     /// Returns the committed events of a request up to a revision, [without their TTLs](without_ttls).
     pub(super) fn changes(&self, shard: ShardId, request: &Changes, upto: Revision) -> Vec<Event> {
-        without_ttls(self.0.get(&shard).map_or_else(Vec::new, |known| known.model.changes(request, upto)))
+        without_ttls(
+            self.shards.get(&shard).map_or_else(Vec::new, |known| known.model.changes(request, upto)),
+        )
     }
 
     /// Returns the highest revision at which a replica may have compacted its history.
     pub(super) fn compacted(&self, shard: ShardId) -> Revision {
-        self.0.get(&shard).map_or(0, |known| known.forgotten + 1)
+        self.shards.get(&shard).map_or(0, |known| known.forgotten + 1)
     }
 
     /// Checks the result of a selection at a revision.
@@ -98,7 +128,7 @@ impl Oracle {
         select: &Select,
         mut found: OpResult,
     ) -> Result<(), String> {
-        let mut expected = self.0[&shard].model.select(select).map_err(|error| error.to_string())?;
+        let mut expected = self.shards[&shard].model.select(select).map_err(|error| error.to_string())?;
         found.age_by(u64::MAX);
         expected.age_by(u64::MAX);
         if found == expected {
@@ -115,7 +145,7 @@ impl Oracle {
         asked: Revision,
         oldest: Revision,
     ) -> Result<(), String> {
-        let forgotten = self.0[&shard].forgotten;
+        let forgotten = self.shards[&shard].forgotten;
         if asked < oldest && oldest <= forgotten + 1 {
             return Ok(());
         }

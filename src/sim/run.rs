@@ -13,17 +13,21 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::cluster::{Cluster, ClusterOptions};
 use super::etcd::{self, EtcdClients};
 use super::faults::{Fault, Faults};
+use super::ledger;
 use super::liveness::{check_service, check_under_commands};
 use super::nemesis::{LONGEST_HANG, Nemesis};
 use super::panics::PanicCollector;
 use super::past::PastClient;
+use super::shard_view::Replica;
 use super::simulate;
 use super::trace::Line;
-use super::watch::Violation;
+use super::transactors::{Transactor, check_fence};
+use super::watch::{Violation, Watch};
 use super::watchers::{self, Watcher};
-use super::workload::{WorkloadClient, WorkloadOptions, check_history, read_all};
+use super::workload::{WorkloadClient, WorkloadOptions, check_history_of, read_all};
 use crate::client::Client;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
+use crate::logic::kv::Sharding;
 
 /// How long a cluster may take after the last fault until it serves requests and all replicas are equal.
 const RECOVERY: Duration = Duration::from_secs(60);
@@ -33,6 +37,9 @@ const MOVE_ELECTION_TIMEOUTS: u32 = 60;
 
 /// The number of watchers in a run.
 const WATCHERS: u32 = 2;
+
+/// The number of further clients in a run with several shards, which make transactions over them.
+const TRANSACTORS: u32 = 3;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -47,7 +54,8 @@ pub struct RunPlan {
     pub faults: Faults,
     /// How long faults are injected, in virtual time.
     pub duration: Duration,
-    /// The number of clients. If the seed is odd, half of them use etcd's API.
+    /// The number of clients. If the seed is odd, half of them use etcd's API. With several shards, three further ones
+    /// make transactions.
     pub clients: u32,
     /// Whether to record the timeline.
     pub timeline: bool,
@@ -101,6 +109,8 @@ pub struct Outcome {
     pub calls: u64,
     /// The number of successful client calls.
     pub acknowledged: u64,
+    /// The number of transactions over several shards that have committed.
+    pub transactions: u64,
     /// The number of injected faults.
     pub faults: u64,
     /// The kinds of faults that this seed selected.
@@ -146,6 +156,7 @@ fn simulate_run(plan: &RunPlan) -> Outcome {
             steps: watch.steps(),
             calls: calls.len() as u64 + etcd_calls,
             acknowledged: calls.iter().filter(|call| call.reply.is_ok()).count() as u64 + etcd_acknowledged,
+            transactions: watch.oracle(|oracle| oracle.ledger.committed()),
             faults: nemesis.injected(),
             kinds,
             timeline: watch.take_timeline(),
@@ -213,6 +224,13 @@ async fn execute(
     for number in native + 1..=plan.clients {
         clients.push(spawn_local(etcd.run(number, workload.think)));
     }
+    let shards = cluster.shards().filter(|shard| *shard != ShardId::SYSTEM).count() as u32;
+    for number in (1..=TRANSACTORS).filter(|_| shards > 1).map(|number| plan.clients + number) {
+        match Transactor::new(cluster, number, Sharding::new(shards), workload).await {
+            Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
+            Err(error) => watch.violation("clients", format!("client {number} cannot start: {error}")),
+        }
+    }
     match PastClient::new(cluster).await {
         Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
         Err(error) => watch.violation("clients", format!("the reader of the past cannot start: {error}")),
@@ -261,9 +279,21 @@ async fn execute(
         return;
     }
     watch.end();
-    if let Err(what) = check_history(&watch.calls()) {
-        watch.violation("linearizability", what);
+    if let Err((rule, what)) = check_calls(watch, shards) {
+        watch.violation(rule, what);
     }
+}
+
+/// Checks the calls of a run that has ended. The error has the name of the rule.
+fn check_calls(watch: &Watch, shards: u32) -> Result<(), (&'static str, String)> {
+    check_fence(watch, Sharding::new(shards)).map_err(|what| ("fencing", what))?;
+    let calls = watch.calls();
+    let calls = watch.oracle(|oracle| oracle.ledger.settle(calls)).map_err(|what| (ledger::RULE, what))?;
+    check_history_of(&calls, Some(shards)).map_err(|what| ("linearizability", what))?;
+    if shards > 1 {
+        check_history_of(&calls, None).map_err(|what| ("the checker needs no number of shards", what))?;
+    }
+    Ok(())
 }
 
 /// Checks that a cluster that has recovered serves clients in time, also while an operator changes it.
@@ -298,10 +328,16 @@ async fn is_placed(cluster: &Cluster, client: &Client, lost: &BTreeSet<NodeId>) 
     true
 }
 
-/// Describes why the replicas of a shard are not yet equal and in place; `None` if they are.
+/// Describes why the replicas of a shard are not yet equal, in place and without transactions; `None` if they are.
 fn unsettled(cluster: &Cluster, shard: ShardId, lost: &BTreeSet<NodeId>) -> Option<String> {
     let wanted = cluster.replicas(shard);
     let there: Vec<NodeId> = wanted.iter().copied().filter(|node| !lost.contains(node)).collect();
+    for node in &there {
+        let open = |replica: &Replica| (!replica.is_idle()).then(|| replica.transactions.clone());
+        if let Some(open) = cluster.watch().replica_of(shard, *node, open).flatten() {
+            return Some(format!("{shard} has transactions on {node}: {open:?}"));
+        }
+    }
     let state =
         |node: &NodeId| cluster.watch().replica_of(shard, *node, |replica| (replica.applied, replica.commit));
     let states: Vec<_> = there.iter().map(state).collect();
@@ -330,7 +366,7 @@ async fn recover(cluster: &Cluster, nemesis: &Nemesis, limit: Duration) -> Resul
         if Instant::now() >= deadline {
             let what = unsettled.unwrap_or_else(|| "a node has a replica that belongs elsewhere".to_owned());
             return Err(format!(
-                "replicas are not equal or not in place {limit:?} after the last fault: {what}"
+                "replicas are not equal, idle and in place {limit:?} after the last fault: {what}"
             ));
         }
         sleep(Duration::from_millis(50)).await;

@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::actors::shard::observer::Observation;
 use crate::logic::ids::{Index, LogPosition, NodeId, Term};
+use crate::logic::kv::TxnStatus;
 use crate::logic::raft::entry::{Entry, HardState, Payload};
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::{Output, Persist, Restored, Role};
@@ -113,6 +114,8 @@ pub struct Replica {
     pub commit: Index,
     /// The index of the last entry that it applied.
     pub applied: Index,
+    /// Its transactions over several shards after that entry.
+    pub transactions: TxnStatus,
 }
 
 impl Replica {
@@ -135,6 +138,7 @@ impl Replica {
             term: restored.hard_state.term,
             log,
             applied: previous.applied,
+            transactions: previous.transactions,
             ..Replica::default()
         };
     }
@@ -142,6 +146,11 @@ impl Replica {
     /// The membership in effect.
     pub fn membership(&self) -> Membership {
         self.memberships.last_key_value().map(|(_, membership)| membership.clone()).unwrap_or_default()
+    }
+
+    /// Whether it has neither an open transaction over several shards nor a reserved key.
+    pub fn is_idle(&self) -> bool {
+        self.transactions.open + self.transactions.reserving == 0
     }
 
     /// The index of the last membership that it knows to be committed.
@@ -217,8 +226,10 @@ impl ShardView {
             Observation::PeerStarts { birth, restored, .. } => replica.start(*birth, restored),
             Observation::Output { commit, output } => replica.step(*commit, output),
             Observation::Durable { ticket } => replica.persisted(*ticket),
-            Observation::Loaded { last, .. } => replica.applied = last.index,
-            Observation::Applied { position, .. } => replica.applied = position.index,
+            Observation::Loaded { last: position, machine } | Observation::Applied { position, machine } => {
+                replica.applied = position.index;
+                replica.transactions = machine.transactions().status(machine.stats().time_ms, Vec::new());
+            }
         }
     }
 

@@ -29,8 +29,13 @@ pub fn text(plan: &RunPlan, outcome: &Outcome) -> String {
 /// Summarizes a run: its statistics, or the first violations.
 pub fn summary(outcome: &Outcome) -> String {
     if outcome.violations.is_empty() {
+        let transactions = match outcome.transactions {
+            0 => String::new(),
+            count => format!(" {count} transactions over several shards committed,"),
+        };
         return format!(
-            "No violations in {:.1} s: {} faults, {} of {} calls succeeded, {} steps checked, trace {:016x}.",
+            "No violations in {:.1} s: {} faults, {} of {} calls succeeded,{transactions} {} steps checked, trace \
+             {:016x}.",
             outcome.time.as_secs_f64(),
             outcome.faults,
             outcome.acknowledged,

@@ -12,7 +12,6 @@ use super::invariants::{self, Invariant, Rule, Step};
 use super::oracle::Oracle;
 use super::shard_view::{Replica, ShardView};
 use super::trace::{Kind, Line, Who, describe, mix};
-use super::watchers;
 use super::workload::Call;
 use crate::actors::shard::observer::{Observation, ObserverHandle};
 use crate::logic::ids::{NodeId, ShardId};
@@ -225,8 +224,9 @@ impl State {
             shard_view.note_committed(&output.committed);
         }
         self.report(broken.into_iter().map(|(rule, what)| (rule, format!("{shard}: {what}"))).collect());
-        if let Some(Err(what)) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, node, seen)) {
-            self.report(vec![(watchers::RULE.to_owned(), what)]);
+        if let Some(Err((rule, what))) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, node, seen))
+        {
+            self.report(vec![(rule.to_owned(), what)]);
         }
         if self.timeline.is_some()
             && let Some((kind, text)) = describe(seen)

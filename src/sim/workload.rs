@@ -18,10 +18,13 @@ use crate::logic::verify::{self, Answer, Operation};
 use crate::messages::client::Consistency;
 
 /// The client's deadline for a call.
-const DEADLINE: Duration = Duration::from_secs(20);
+pub(super) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The key that clients lock with leases.
 const LOCK: Bytes = Bytes::from_static(b"lock");
+
+/// The prefix of the other keys that expire.
+pub(super) const EXPIRING: &str = "lease/";
 
 /// A completed call.
 #[derive(Clone, Debug)]
@@ -52,7 +55,7 @@ impl Call {
     /// involve leases, which are not checked.
     fn operation(&self) -> Option<Operation> {
         if !matches!(self.command, Command::Do(_) | Command::Txn(_))
-            || self.command.ops().any(|op| *op.key() == LOCK)
+            || self.command.ops().any(|op| *op.key() == LOCK || op.key().starts_with(EXPIRING.as_bytes()))
         {
             return None;
         }
@@ -100,8 +103,16 @@ pub async fn call(
 /// # Errors
 /// A message, if the history is not linearizable or could not be checked completely.
 pub fn check_history(calls: &[Call]) -> Result<(), String> {
+    check_history_of(calls, None)
+}
+
+/// Like [`check_history`], with the number of shards if the checker is to know it.
+pub(super) fn check_history_of(calls: &[Call], shards: Option<u32>) -> Result<(), String> {
     let operations: Vec<_> = calls.iter().filter_map(Call::operation).collect();
-    let report = verify::check(operations.clone(), verify::DEFAULT_BUDGET)?;
+    let report = match shards {
+        Some(shards) => verify::check_with_shards(operations.clone(), shards, verify::DEFAULT_BUDGET)?,
+        None => verify::check(operations.clone(), verify::DEFAULT_BUDGET)?,
+    };
     if let Some(violation) = report.violations.first() {
         let concerned = violation.operations.iter().take(4).filter_map(|number| {
             let place = usize::try_from(*number).ok()?.checked_sub(1)?;

@@ -158,6 +158,19 @@ fn mixed_faults_violate_no_invariant() {
     assert!(acknowledged > 50 * seeds() && faults > seeds(), "{acknowledged} calls, {faults} faults");
 }
 
+/// The rules hold in every run with several shards. These runs are short, and have few other calls.
+#[test]
+fn transactions_over_several_shards_are_strictly_serializable() {
+    let plan = |seed| RunPlan {
+        shards: Some(3),
+        clients: 1,
+        duration: Duration::from_secs(4),
+        ..RunPlan::new(seed)
+    };
+    let committed: u64 = (0..seeds() / 2).map(|seed| run_checked(&plan(seed)).transactions).sum();
+    assert!(committed > 10 * seeds(), "{committed} transactions");
+}
+
 /// With three nodes and one of them dead, each mistake of the cluster costs its majority.
 #[test]
 fn any_command_of_an_operator_is_safe_while_nodes_are_dead() {

@@ -1,0 +1,121 @@
+//! The rules of transactions over several shards, which relate the committed logs of all shards to each other:
+//!
+//! * When a transaction commits, all its participants have reserved their parts, and its result is what it returns on
+//!   the keys of all shards at that moment. So its conditions hold then, also a fence in another shard.
+//! * Each participant applies the committed branch once, and nothing of an attempt that has not committed.
+//! * A client gets only a result that is committed, and its transaction takes effect at most once.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::workload::Call;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Command, Compare, Op, OpResult, Relation, Reply, Target, Txn};
+use crate::logic::kv::two_phase::TxnId;
+use crate::logic::verify::store::{Milestone, StoreModel};
+
+/// The name of the rule in violations.
+pub(super) const RULE: &str = "transactions over several shards";
+
+/// The transactions that have committed.
+#[derive(Default)]
+pub(super) struct Ledger {
+    committed: u64,
+    /// The branch of each committed part that is not applied yet.
+    owed: BTreeMap<(TxnId, ShardId), bool>,
+    /// The results of each numbered transaction. Without a session, a client repeats what is harmless.
+    results: BTreeMap<u64, Vec<OpResult>>,
+}
+
+/// Returns a condition that always holds. As the first of a transaction, it gives that a number.
+pub(super) fn label(key: Bytes, number: u64) -> Compare {
+    Compare { result: Relation::NotEqual, ..Compare::version(key, number) }
+}
+
+/// Returns the number of a transaction with a [`label`].
+pub(super) fn number_of(command: &Command) -> Option<u64> {
+    number_of_txn(command.txn()?)
+}
+
+fn number_of_txn(txn: &Txn) -> Option<u64> {
+    match txn.compare.first()? {
+        Compare { target: Target::Version(number), result: Relation::NotEqual, .. } => Some(*number),
+        _ => None,
+    }
+}
+
+/// Whether a transaction has taken a branch that writes.
+fn has_effect(txn: &Txn, result: &OpResult) -> bool {
+    let succeeded = matches!(result, OpResult::Txn { succeeded: true, .. });
+    !if succeeded { &txn.then } else { &txn.or_else }.iter().all(Op::is_read)
+}
+
+impl Ledger {
+    /// Returns the number of transactions that have committed.
+    pub(super) fn committed(&self) -> u64 {
+        self.committed
+    }
+
+    /// Checks what the newest committed entry of a shard has done.
+    pub(super) fn note<'a>(
+        &mut self,
+        shard: ShardId,
+        milestone: Milestone,
+        model: impl Fn(ShardId) -> Option<&'a StoreModel>,
+    ) -> Result<(), String> {
+        let decided = match milestone {
+            Milestone::Decided(decided) => decided,
+            Milestone::Released { id, branch } => {
+                let owed = self.owed.remove(&(id, shard));
+                return (owed == branch)
+                    .then_some(())
+                    .ok_or_else(|| format!("{shard} applies branch {branch:?} of {id:?}, not {owed:?}"));
+            }
+        };
+        decided.check(model).map_err(|what| format!("{:?} of {:?} {what}", decided.id, decided.txn))?;
+        let Ok(result @ OpResult::Txn { succeeded, .. }) = &decided.outcome else { return Ok(()) };
+        self.committed += 1;
+        self.owed.extend(decided.participants.iter().map(|shard| ((decided.id, *shard), *succeeded)));
+        let Some(number) = number_of_txn(&decided.txn) else { return Ok(()) };
+        let results = self.results.entry(number).or_default();
+        results.push(result.clone());
+        match results.iter().filter(|result| has_effect(&decided.txn, result)).count() {
+            0 | 1 => Ok(()),
+            _ => Err(format!("{:?} takes effect twice: {results:?}", decided.txn)),
+        }
+    }
+
+    /// Checks a result that a client has just received.
+    pub(super) fn check_answer(&self, command: &Command, result: &OpResult) -> Result<(), String> {
+        let Some(number) = number_of(command) else { return Ok(()) };
+        match self.results.get(&number) {
+            Some(committed) if committed.contains(result) => Ok(()),
+            committed => Err(format!("{command:?} returns {result:?}, but the log has {committed:?}")),
+        }
+    }
+
+    /// Checks at the end of a run that all committed parts are applied. Gives each transaction that had no answer its
+    /// result, which may have come at any time, and removes those without an effect.
+    pub(super) fn settle(&self, calls: Vec<Call>) -> Result<Vec<Call>, String> {
+        if let Some((id, shard)) = self.owed.keys().next() {
+            return Err(format!("{shard} has not applied its part of {id:?}"));
+        }
+        let mut settled = Vec::new();
+        for call in calls {
+            let (Some(number), Some(txn), Err(error)) =
+                (number_of(&call.command), call.command.txn(), &call.reply)
+            else {
+                settled.push(call);
+                continue;
+            };
+            let mut results = self.results.get(&number).into_iter().flatten();
+            let Some(result) = results.find(|result| has_effect(txn, result)).cloned() else { continue };
+            if !error.is_maybe() {
+                return Err(format!("{txn:?} has committed, but its client was told: {error}"));
+            }
+            settled.push(Call { after: u64::MAX, reply: Ok(Reply { revision: 0, result }), ..call });
+        }
+        Ok(settled)
+    }
+}
