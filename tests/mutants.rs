@@ -48,6 +48,8 @@ const PAGES: Suite = suite("pages", "quorate", "client::pages");
 const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
 const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
 const ETCD: Suite = suite("simulated clients of etcd", "store", "simulation::clients_of_etcd");
+const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
+const RESERVATIONS: Suite = suite("failures in transactions", "store", "transactions::");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
 const FOLLOWERS: Suite = suite("reads at followers", "store", "reads::a_follower");
 const FAILOVER: Suite = suite("fail-over", "store", "failover::");
@@ -73,6 +75,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::FollowerReadsWithoutWaiting, &[FOLLOWERS]),
     (Mutant::HandsOverToDeadNode, &[FAILOVER]),
     (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
+    (Mutant::LatePrepareReserves, &[TRANSACTIONS, RESERVATIONS]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
     (Mutant::LeavesQueueForOthers, &[ETCD]),

@@ -16,4 +16,5 @@ mod reads;
 mod scale;
 mod simulation;
 mod support;
+mod transactions;
 mod watches;
