@@ -44,6 +44,7 @@ async fn lead(client: &Client, election: &Election, name: &str) -> Result<(), Er
         // The store rejects the changes of this client once another candidate leads.
         let fenced = client.fenced(leadership.fence());
         while leadership.is_held() {
+            // Any key would do. The tag keeps this one in the shard of the election, which is faster.
             if let Err(error) = fenced.put("{scheduler}/worker", name).await {
                 eprintln!("{name} stops working: {error}");
                 break;

@@ -38,6 +38,8 @@ struct Step {
     txn: Txn,
     /// Whether the line was printed by `quorate range --json`.
     is_exported: bool,
+    /// Whether the line is a `del --prefix` with `--atomic`.
+    is_atomic: bool,
 }
 
 /// Apply several operations atomically: all of them or none.
@@ -45,8 +47,8 @@ struct Step {
 /// Reads one operation per line from a file or standard input, and prints the results. All versions are checked before
 /// anything changes. Apart from that, each operation sees the effects of those before it.
 ///
-/// A batch has at most 1,024 operations by default, and with several shards its keys need a common hash tag. To import
-/// more or other keys, use --no-atomic. Its exit code is 4 if it fails after it has made changes.
+/// A batch has at most 1,024 operations by default, on keys of any shards. To import more keys, use --no-atomic. Its
+/// exit code is 4 if it fails after it has made changes.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "A line is a command that reads a key or changes keys, without `quorate`, and quoted as in a shell:
@@ -252,8 +254,10 @@ impl Step {
         let writes = !op.is_read();
         let lifetime = if let Op::Put { lifetime, .. } = op { Some(*lifetime) } else { None };
         let results = match op {
-            // As a transaction, it would be limited to one shard.
-            Op::DeleteRange { .. } => execute(client, op.clone()).await.map(|result| vec![result]),
+            // As a transaction, it would need all shards at once.
+            Op::DeleteRange { .. } if !self.is_atomic => {
+                execute(client, op.clone()).await.map(|result| vec![result])
+            }
             _ => apply(client, self.txn).await,
         };
         let results = results.map_err(without_position);
@@ -335,7 +339,7 @@ fn parse_all(input: &[u8]) -> Result<(Batch, Option<String>), Vec<String>> {
 
 /// Parses a line that has a problem today in the syntax of earlier releases.
 fn earlier_form(line: &str, problem: String) -> Result<Step, String> {
-    translate([line]).map(|batch| Step { txn: batch.txn, is_exported: false }).ok_or(problem)
+    translate([line]).map(|batch| Step { txn: batch.txn, ..Step::default() }).ok_or(problem)
 }
 
 /// Parses a command or a JSON object.
@@ -344,7 +348,7 @@ fn parse_line(command: &mut clap::Command, line: &str) -> Result<Step, String> {
         return parse_json(line);
     }
     let mut step = Step::default();
-    parse_command(command, line.trim_end(), &mut step.txn)?;
+    parse_command(command, line.trim_end(), &mut step)?;
     Ok(step)
 }
 
@@ -352,7 +356,8 @@ fn parse_line(command: &mut clap::Command, line: &str) -> Result<Step, String> {
 fn parse_json(line: &str) -> Result<Step, String> {
     const FIELDS: [&str; 7] = ["key", "value", "lifetime", "ttl_ms", "version", "created", "modified"];
     let problem = |error: serde_json::Error| error.to_string();
-    let step = |then, is_exported| Step { txn: Txn { then, ..Txn::default() }, is_exported };
+    let step =
+        |then, is_exported| Step { txn: Txn { then, ..Txn::default() }, is_exported, is_atomic: false };
     let mut object: Map<String, Value> = serde_json::from_str(line).map_err(problem)?;
     if !object.contains_key("key") {
         return Ok(step(vec![serde_json::from_value(object.into()).map_err(problem)?], false));
@@ -376,8 +381,8 @@ fn parse_json(line: &str) -> Result<Step, String> {
     Ok(step(vec![Op::Put { key, value, lifetime }], is_exported))
 }
 
-/// Parses a command and adds it to the transaction.
-fn parse_command(command: &mut clap::Command, line: &str, txn: &mut Txn) -> Result<(), String> {
+/// Parses a command and adds it to the step.
+fn parse_command(command: &mut clap::Command, line: &str, step: &mut Step) -> Result<(), String> {
     let words = shlex::split(line).ok_or("a quote is not closed")?;
     // The rest of clap's message is about the usage of the whole command line.
     let first_paragraph = |error: clap::Error| {
@@ -391,7 +396,8 @@ fn parse_command(command: &mut clap::Command, line: &str, txn: &mut Txn) -> Resu
         return Err("--stdin cannot be used in a batch; give a value or --file PATH".to_owned());
     }
     let line = Line::from_arg_matches(&matches).map_err(first_paragraph)?;
-    line.add_to(txn).map_err(|failure| failure.message)
+    step.is_atomic = matches!(&line, Line::Change(command) if command.is_atomic());
+    line.add_to(&mut step.txn).map_err(|failure| failure.message)
 }
 
 impl Line {

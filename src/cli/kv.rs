@@ -85,7 +85,8 @@ pub(super) enum ChangeCommand<T: clap::Args> {
     /// Deleting a key that does not exist succeeds, unless --version is given.
     ///
     /// With --prefix, deletes all keys that start with it, except those of the cluster itself, and prints their number.
-    /// Each shard deletes its keys atomically, but independently of the other shards.
+    /// Each shard deletes its keys atomically, but independently of the other shards. With --atomic or --fence,
+    /// the deletion is one transaction over all shards.
     #[command(after_help = "Examples:
   quorate del greeting
   quorate del greeting --version 2    only if it has version 2
@@ -102,6 +103,9 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         /// Allow an empty prefix, which deletes all keys
         #[arg(long, requires = "prefix", conflicts_with = "key")]
         all: bool,
+        /// Delete the keys of all shards together, or none of them
+        #[arg(long, requires = "prefix", conflicts_with = "key")]
+        atomic: bool,
         /// Read the key or prefix as hexadecimal
         #[arg(long)]
         hex: bool,
@@ -339,6 +343,11 @@ fn lifetime_of(ttl: Option<Duration>, lease: Option<LeaseId>) -> Lifetime {
 }
 
 impl<T: clap::Args> ChangeCommand<T> {
+    /// Whether the command deletes a prefix in all shards together.
+    pub(super) fn is_atomic(&self) -> bool {
+        matches!(self, Self::Del { atomic: true, .. })
+    }
+
     /// Returns the operation, the version that its key must have, if any, and the common arguments.
     pub(super) fn read(self) -> Result<(Op, Option<Version>, T), Failure> {
         Ok(match self {
@@ -375,10 +384,12 @@ impl<T: clap::Args> ChangeCommand<T> {
 impl ChangeCommand<OnCluster> {
     /// Makes the change and prints its result.
     pub(super) fn run(self) -> Result<u8, Failure> {
+        let is_atomic = self.is_atomic();
         let (op, version, args) = self.read()?;
         let result = args.run(async |client| {
             Ok(match version {
                 Some(version) => client.execute_if(version, op).await?,
+                None if is_atomic => execute(&client.atomic(), op).await?,
                 None => execute(client, op).await?,
             })
         })?;

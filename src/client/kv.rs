@@ -104,7 +104,8 @@ impl Client {
     }
 
     /// Executes a transaction: the operations in `then` if all conditions hold, else those in `or_else`. Returns
-    /// whether the conditions held, and the results of the operations.
+    /// whether the conditions held, and the results of the operations. The keys may be in any shards, but a
+    /// transaction within one shard is faster.
     ///
     /// # Errors
     /// See [`ClerkError`]; [`Operation`](ClerkError::Operation) names the operation that failed. Nothing was changed
@@ -220,8 +221,8 @@ impl Client {
         lease(self.write(Command::Grant { ttl_ms, window: 0 }).await?)
     }
 
-    /// Grants a lease for this key and others with the same slot. In a cluster with several shards, a lease belongs
-    /// to one shard.
+    /// Grants a lease for this key and others of its shard, such as those with the same hash tag. In a cluster with
+    /// several shards, a lease belongs to one shard.
     ///
     /// # Errors
     /// As for [`grant_lease`](Self::grant_lease).
@@ -288,7 +289,7 @@ fn outcome(reply: Reply) -> Result<(bool, Vec<OpResult>), ClerkError> {
 }
 
 /// Returns the result or the error of the only operation of a batch.
-fn only(results: Result<Vec<OpResult>, ClerkError>) -> Result<OpResult, ClerkError> {
+pub(super) fn only(results: Result<Vec<OpResult>, ClerkError>) -> Result<OpResult, ClerkError> {
     match results {
         Ok(results) => results.into_iter().next().ok_or_else(unexpected_response),
         Err(ClerkError::Operation { error, .. }) => Err(*error),

@@ -113,8 +113,8 @@ pub struct Lock {
 }
 
 impl Client {
-    /// Returns the lock with this name. In a cluster with several shards, it can protect keys with the same slot as
-    /// its name. The name must not end with `/` or contain `//`.
+    /// Returns the lock with this name. It can protect keys of any shards. The name must not end with `/` or
+    /// contain `//`.
     pub fn lock(&self, name: impl Into<Vec<u8>>) -> Lock {
         let client = Client { fence: None, ..self.with_consistency(Consistency::Linearizable) };
         Lock {
@@ -196,7 +196,7 @@ impl Lock {
         Ok(fence.map(|fence| LockGuard { fence, state, release, clock: self.clock }))
     }
 
-    /// Returns the common prefix of all keys in the queue. With several shards, these keys must share a slot: if the
+    /// Returns the common prefix of all keys in the queue. With several shards, these keys must be in one: if the
     /// name has no part in braces, the whole name is put in braces.
     async fn prefix(&self) -> Result<Bytes, ClerkError> {
         if self.name.is_empty() {

@@ -3,8 +3,8 @@
 //!
 //! # A transaction
 //!
-//! Moves 10 from one account to another, unless another client has changed one of them in between. In a cluster with
-//! several shards, the keys of a transaction must be in one shard, which the common part in braces ensures.
+//! Moves 10 from one account to another, unless another client has changed one of them in between. The keys may be in
+//! any shards. [`Client::transact`] builds such a transaction from a closure, and repeats it after a conflict.
 //!
 //! ```no_run
 //! use quorate::client::{Client, ClientOptions, Compare, Error, Op, Txn};
@@ -12,11 +12,11 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Error> {
 //! let client = Client::connect(ClientOptions::new(["127.0.0.1:7101"])).await?;
-//! let ann = client.put("{bank}/ann", "100").await?;
-//! let bob = client.put("{bank}/bob", "0").await?;
+//! let ann = client.put("bank/ann", "100").await?;
+//! let bob = client.put("bank/bob", "0").await?;
 //! let transfer = Txn {
-//!     compare: vec![Compare::version("{bank}/ann", ann), Compare::version("{bank}/bob", bob)],
-//!     then: vec![Op::put("{bank}/ann", "90"), Op::put("{bank}/bob", "10")],
+//!     compare: vec![Compare::version("bank/ann", ann), Compare::version("bank/bob", bob)],
+//!     then: vec![Op::put("bank/ann", "90"), Op::put("bank/bob", "10")],
 //!     or_else: vec![],
 //! };
 //! let (is_done, _results) = client.txn(transfer).await?;
@@ -55,8 +55,8 @@
 //! use quorate::client::{Client, Error};
 //!
 //! # async fn report(client: Client) -> Result<(), Error> {
-//! let guard = client.lock("{report}").acquire().await?;
-//! client.fenced(guard.fence()).put("{report}/newest", "2026-03").await?;
+//! let guard = client.lock("report").acquire().await?;
+//! client.fenced(guard.fence()).put("report/newest", "2026-03").await?;
 //! guard.release().await
 //! # }
 //! ```
@@ -85,6 +85,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `kv` | operations on keys and leases |
+//! | `transaction` | closures that run as one transaction |
+//! | `moment` | reads of several shards at one moment |
 //! | `lifetimes` | the lifetimes of keys, and the state of leases |
 //! | `lock` | locks, fencing and elections |
 //! | `pages` | ranges of keys, page by page |
@@ -104,6 +106,7 @@ mod lifetimes;
 mod load;
 mod lock;
 mod mapreduce;
+mod moment;
 mod pages;
 mod prefix;
 mod removal;
@@ -111,6 +114,7 @@ mod runtime;
 mod select;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod watch;
 
 use std::sync::Arc;
@@ -130,6 +134,7 @@ pub use self::pages::{Page, Pages};
 use self::runtime::ClerkRuntime;
 pub use self::select::Selection;
 pub(crate) use self::select::key_at;
+pub use self::transaction::Transaction;
 pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, WatchOptions};
 use crate::actors::clerk::{ClerkSettings, Invoke};
 use crate::logic::clerk::{Action, ClerkError, ClerkOptions};
@@ -229,6 +234,8 @@ pub struct Client {
     fail_fast: bool,
     consistency: Consistency,
     fence: Option<Arc<Fence>>,
+    /// Whether calls on a range are atomic across shards.
+    is_atomic: bool,
     key_prefix: Option<prefix::KeyPrefix>,
     /// The node that answers stale reads. `None`: any node.
     node: Option<NodeId>,
@@ -272,6 +279,7 @@ impl Client {
             fail_fast: false,
             consistency,
             fence: None,
+            is_atomic: false,
             key_prefix: None,
             node: None,
             transport,

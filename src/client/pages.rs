@@ -1,10 +1,9 @@
 //! Ranges of keys. The size of a response is limited, so a range is returned in pages.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::moment::Moment;
 use super::select::Selected;
 use super::{Client, RequestError, unexpected_response};
 use crate::logic::clerk::ClerkError;
@@ -32,14 +31,15 @@ struct Current {
 
 impl Client {
     /// Returns an iterator over the pages of a range. They show each shard as it was when the first page was read; see
-    /// [`Pages::is_consistent`] for the exceptions. Different shards are read at different moments.
+    /// [`Pages::is_consistent`] for the exceptions. Different shards are read at different moments, unless the
+    /// client is [atomic](Self::atomic).
     pub fn pages(&self, range: Range) -> Pages {
         Pages {
             client: self.clone(),
             range,
             done: false,
             hides_reserved: false,
-            revisions: BTreeMap::new(),
+            revisions: Moment::new(),
             is_consistent: true,
             was_compacted: false,
         }
@@ -50,16 +50,13 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn range(&self, range: Range) -> Result<Page, ClerkError> {
-        Ok(self.range_at(range, &BTreeMap::new()).await?.0)
+        let moment = self.moment_of(&range).await?;
+        Ok(self.range_at(range, &moment).await?.0)
     }
 
     /// Like [`range`](Self::range), but reads shards at these revisions if possible. Also returns the shards whose
     /// current keys were read.
-    async fn range_at(
-        &self,
-        range: Range,
-        revisions: &BTreeMap<ShardId, Revision>,
-    ) -> Result<(Page, Vec<Current>), ClerkError> {
+    async fn range_at(&self, range: Range, revisions: &Moment) -> Result<(Page, Vec<Current>), ClerkError> {
         let read = |shard: ShardId, range: Range| async move {
             let client = self.with_shard(shard);
             let mut was_compacted = false;
@@ -67,8 +64,14 @@ impl Client {
                 match client.past_page(range.clone(), *at).await {
                     Ok(page) => return Ok((page, None)),
                     // The cluster does not use the feature level of the history.
-                    Err(RequestError::Other(ClerkError::Invalid(_))) => {}
+                    Err(RequestError::Other(ClerkError::Invalid(_))) if !self.is_atomic => {}
                     Err(RequestError::Other(error)) => return Err(error),
+                    Err(_) if self.is_atomic => {
+                        return Err(ClerkError::Invalid(format!(
+                            "the history of {shard} has lost revision {at}, so the listing cannot show one moment; \
+                             list the keys again, or raise history.max_bytes"
+                        )));
+                    }
                     Err(_) => was_compacted = true,
                 }
             }
@@ -152,7 +155,7 @@ pub struct Pages {
     done: bool,
     hides_reserved: bool,
     /// The revision at which each shard is read; empty before the first page.
-    revisions: BTreeMap<ShardId, Revision>,
+    revisions: Moment,
     is_consistent: bool,
     was_compacted: bool,
 }
@@ -171,7 +174,7 @@ impl Pages {
     /// Whether the pages so far show each shard at one revision. A listing does not fail if it cannot read the past,
     /// but continues with the current keys, each of them still once and in order. That happens if the history no longer
     /// has the revision, for stale reads, and below feature level 6. The keys of the cluster itself have no
-    /// history and are always current.
+    /// history and are always current. The listing of an [atomic](Client::atomic) client fails instead.
     pub fn is_consistent(&self) -> bool {
         self.is_consistent
     }
@@ -195,15 +198,21 @@ impl Pages {
         if self.done {
             return Ok(None);
         }
+        if self.revisions.is_empty() {
+            self.revisions = self.client.moment_of(&self.range).await?;
+        }
         let (is_first, is_reserved) =
             (self.revisions.is_empty(), self.range.start.starts_with(&reserved.start));
-        // A read of the past omits the reserved keys, so they get pages of their own.
+        // A read of the past omits the reserved keys, so they get pages of their own. With several shards, the first
+        // read must cover the whole range: it waits only for the transactions on its own keys. These shards have no
+        // reserved keys to hide.
+        let may_cut = !is_first || (self.hides_reserved && self.client.sharding().await?.is_single());
         let boundary = Some(if is_reserved { reserved.end } else { reserved.start })
-            .filter(|key| (self.hides_reserved || !is_first) && *key > self.range.start && self.reaches(key));
+            .filter(|key| may_cut && *key > self.range.start && self.reaches(key));
         let range = Range { end: boundary.as_ref().unwrap_or(&self.range.end).clone(), ..self.range.clone() };
         // The next stale read may go to a replica that has not reached the revision.
         let reads_past = !is_reserved && self.client.consistency != Consistency::Stale;
-        let none = BTreeMap::new();
+        let none = Moment::new();
         let (page, current) =
             self.client.range_at(range, if reads_past { &self.revisions } else { &none }).await?;
         if is_first || !is_reserved {

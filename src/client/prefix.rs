@@ -61,7 +61,7 @@ impl KeyPrefix {
         txn.then.iter_mut().chain(&mut txn.or_else).for_each(|op| self.add_to_op(op));
     }
 
-    fn add_to_op(&self, op: &mut Op) {
+    pub(super) fn add_to_op(&self, op: &mut Op) {
         match op {
             Op::Get { key } | Op::Put { key, .. } | Op::Append { key, .. } => self.add(key),
             Op::Delete { key } | Op::Incr { key, .. } => self.add(key),

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 
+use super::kv::only;
 use super::{Client, RequestError, unexpected_response};
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Revision};
@@ -21,25 +22,29 @@ impl Client {
     }
 
     /// Deletes all keys from `range.start` to before `range.end`, except those of the cluster itself, whatever the
-    /// limits of the range. Returns their number. Each shard deletes its keys atomically, independently of the others.
+    /// limits of the range. Returns their number. Each shard deletes its keys atomically, independently of the others,
+    /// unless the client is [atomic](Self::atomic) or [fenced](Self::fenced): then the deletion is one transaction.
     ///
     /// # Errors
     /// See [`ClerkError`]. [`is_maybe`](ClerkError::is_maybe) also holds if only some shards have deleted their keys.
-    /// For a [fenced](Self::fenced) client, all keys of the range must have the slot of the lock.
     pub async fn delete_range(&self, range: Range) -> Result<u64, ClerkError> {
         let op = &Op::DeleteRange { start: range.start, end: range.end };
-        let clients: Vec<Client> = match self.fence {
-            // Only the shard of the lock can check the fence.
-            Some(_) => vec![self.clone()],
-            None => self.shards_of_range(op).await?.into_iter().map(|shard| self.with_shard(shard)).collect(),
+        let count = |result| match result {
+            OpResult::DeletedRange(count) => Ok(count),
+            _ => Err(unexpected_response()),
         };
-        let delete = |client: Client| async move {
-            match client.execute(op.clone()).await? {
-                OpResult::DeletedRange(count) => Ok(count),
-                _ => Err(unexpected_response()),
+        let shards = self.shards_of_range(op).await?;
+        if self.fence.is_some() || (self.is_atomic && shards.len() > 1) {
+            let client = Client { shard: None, ..self.clone() };
+            // A transaction would delete the keys of the other shards, too.
+            if client.shards_of_range(op).await? != shards {
+                let text = "a deletion with a fence cannot be limited to one shard; leave out `--shard`";
+                return Err(ClerkError::Invalid(text.to_owned()));
             }
-        };
-        total(join_all(clients.into_iter().map(delete)).await)
+            return count(only(client.batch(vec![op.clone()]).await)?);
+        }
+        let delete = |shard| async move { count(self.with_shard(shard).execute(op.clone()).await?) };
+        total(join_all(shards.into_iter().map(delete)).await)
     }
 
     /// Forgets the history below a revision, so that reads and watches can no longer begin there. Returns `false` if

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::moment::Moment;
 use super::pages::{MERGED_BYTES, key_after, share_of};
 use super::{Client, RequestError, unexpected_response};
 use crate::logic::clerk::ClerkError;
@@ -29,17 +30,19 @@ impl Client {
     }
 
     /// Returns the number of keys in a range at a revision; 0 means now. Keys of the cluster itself are not counted.
-    /// Each shard counts its keys at a moment of its own.
+    /// Each shard counts its keys at a moment of its own, unless the client is [atomic](Self::atomic).
     ///
     /// # Errors
     /// As for [`Selection::next`].
     pub async fn count(&self, range: Range, at: Revision) -> Result<u64, RequestError> {
         let select = &Select { range, at, count_only: true, ..Select::default() };
+        let shards = self.shards_of_select(select).await?;
+        let moment = &self.moment_of(&select.range).await?;
         let count = |shard| async move {
-            let count = self.with_shard(shard).select_once(select.clone()).await?.count;
+            let count = self.with_shard(shard).select_once(at_moment(select, moment, shard)).await?.count;
             count.ok_or_else(|| RequestError::from(unexpected_response()))
         };
-        join_all(self.shards_of_select(select).await?.into_iter().map(count)).await.into_iter().sum()
+        join_all(shards.into_iter().map(count)).await.into_iter().sum()
     }
 
     /// Returns an iterator over the pages of a selection, merged from all shards that may have its keys. The limits of
@@ -65,7 +68,11 @@ impl Client {
             return Ok(vec![shard]);
         }
         let sharding = self.sharding().await?;
-        Ok(sharding.shard_of_read(op).map_or_else(|| sharding.all().collect(), |shard| vec![shard]))
+        let mut op = op.clone();
+        if let Some(prefix) = &self.key_prefix {
+            prefix.add_to_op(&mut op);
+        }
+        Ok(sharding.shard_of_read(&op).map_or_else(|| sharding.all().collect(), |shard| vec![shard]))
     }
 
     /// Like [`shards_of_range`](Self::shards_of_range). Rejects a selection whose result would be misleading.
@@ -105,6 +112,11 @@ pub(crate) fn key_at(key: Bytes, at: Revision) -> Select {
     Select { range: Range { end: key_after(&key), start: key, ..Range::default() }, at, ..Select::default() }
 }
 
+/// Returns the selection for one shard, at its revision if the moment has one.
+fn at_moment(select: &Select, moment: &Moment, shard: ShardId) -> Select {
+    Select { at: moment.get(&shard).copied().unwrap_or(select.at), ..select.clone() }
+}
+
 /// The reply of a shard to a selection.
 pub(super) struct Selected {
     pub(super) records: Vec<Record>,
@@ -113,7 +125,8 @@ pub(super) struct Selected {
     revision: Revision,
 }
 
-/// The pages of a selection. They show each shard at one revision: the given one, or that of the first page.
+/// The pages of a selection. They show each shard at one revision: the given one, or that of the first page. For an
+/// [atomic](Client::atomic) client, these revisions are those of one moment.
 #[derive(Debug)]
 pub struct Selection {
     client: Client,
@@ -178,6 +191,7 @@ impl Selection {
 
     async fn start(&mut self) -> Result<(), ClerkError> {
         let shards = self.client.shards_of_select(&self.select).await?;
+        let moment = self.client.moment_of(&self.select.range).await?;
         let mut first = self.select.clone();
         if shards.len() == 1 {
             self.select.offset = 0;
@@ -188,7 +202,8 @@ impl Selection {
             *keys_only &= first.order != Order::Value;
             first.offset = 0;
         }
-        let cursor = |shard| Cursor { shard, rest: Some(first.clone()), records: VecDeque::new() };
+        let cursor =
+            |shard| Cursor { shard, rest: Some(at_moment(&first, &moment, shard)), records: VecDeque::new() };
         self.cursors = Some(shards.into_iter().map(cursor).collect());
         Ok(())
     }

@@ -30,6 +30,16 @@ fn the_embedded_client_counts_its_runs() {
     }
 }
 
+#[test]
+fn the_transfers_of_the_example_keep_the_total() {
+    let program = example("transfers");
+    let cluster = Cluster::launch(4, &[1], "", |_| {});
+    for _ in 0..2 {
+        let (code, stdout, stderr) = run(Command::new(&program).args(&cluster.addresses));
+        assert_eq!((code, stdout.lines().last(), &*stderr), (Some(0), Some("total: 500"), ""));
+    }
+}
+
 pub(super) fn has_msgpack() -> bool {
     let import = Command::new("python3").args(["-c", "import msgpack"]).output();
     import.is_ok_and(|output| output.status.success())
@@ -74,6 +84,29 @@ fn the_python_client_works_with_a_cluster() {
     for address in &cluster.addresses {
         says(&["--nodes", &format!("{closed},{address}"), "get", "user/1"], "carol (version 2)\n");
     }
+}
+
+#[test]
+fn the_python_client_commits_a_transaction_across_shards() {
+    const SCRIPT: &str = "
+import sys
+from client import Client, if_version, put
+client = Client(sys.argv[1:], deadline=60)
+assert client.shard_of(b'foo') != client.shard_of(b'bar')
+for value in b'1', b'2':
+    _, outcome = client.write(client.shard_of(b'foo'), if_version(b'foo', 0, put(b'bar', value)))
+    print(outcome['succeeded'], client.get(b'bar'))
+    client.write(client.shard_of(b'bar'), {'txn': {'then': [put(b'bar', b'x'), put(b'foo', b'y')]}})
+print(client.get(b'foo'))
+";
+    if python_client().is_none() {
+        return;
+    }
+    let cluster = Cluster::launch(2, &[1], "", |_| {});
+    let mut python = Command::new("python3");
+    python.args(["-B", "-c", SCRIPT]).args(&cluster.addresses).current_dir(project_file("examples"));
+    let expected = "True (b'1', 1)\nFalse (b'x', 2)\n(b'y', 2)\n";
+    assert_eq!(run(&mut python), (Some(0), expected.to_owned(), String::new()));
 }
 
 /// The number of the client's frame with the put, after the hello and the opening of the session.

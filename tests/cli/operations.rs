@@ -191,8 +191,8 @@ async fn commands_cover_all_shards_or_ask_for_one() {
     let leases = client.leases().await.expect("the leases are listed");
     assert_eq!(leases.iter().map(|status| status.lease.shard).collect::<Vec<_>>(), [ShardId(2), ShardId(4)]);
 
-    let (code, _, stderr) = execute(c, "batch", "del --prefix k/");
-    assert!(code == Some(1) && stderr.contains("spans several slots"), "{stderr}");
+    put_all(&client, &numbered("tmp/", 20)).await;
+    assert_eq!(output(c, "batch", "del --prefix tmp/"), "deleted 20 keys\n");
     // A range is deleted after the lines before it, and before those after it.
     let lines = |prefix| numbered(prefix, 50).iter().map(|key| format!("put {key} v\n")).collect::<String>();
     let printed =

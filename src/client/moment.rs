@@ -1,0 +1,62 @@
+//! One moment of several shards: a revision for each, such that every transaction is in all of them or in none.
+
+use std::collections::BTreeMap;
+
+use super::{Client, unexpected_response};
+use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::ClusterMap;
+use crate::logic::features::TRANSACTIONS;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Command, Op, OpResult, Range, Revision, Txn};
+
+/// The revision at which to read each shard.
+pub(crate) type Moment = BTreeMap<ShardId, Revision>;
+
+impl Client {
+    /// Returns a clone of this client whose calls on a range are atomic across shards, at the cost of one transaction
+    /// over all shards of the range. [`pages`](Self::pages), [`range`](Self::range), [`select`](Self::select) and
+    /// [`count`](Self::count) show one moment, and [`delete_range`](Self::delete_range) deletes all keys or none.
+    ///
+    /// A call that cannot keep this promise fails: if the history loses the moment before the last page, with stale
+    /// reads, and for several shards below feature level 8.
+    pub fn atomic(&self) -> Client {
+        Client { is_atomic: true, ..self.clone() }
+    }
+
+    /// Returns the revisions at which this client must read a range. There are none unless it is atomic and the range
+    /// is in several shards.
+    pub(super) async fn moment_of(&self, range: &Range) -> Result<Moment, ClerkError> {
+        if self.is_atomic && self.reads_stale() {
+            let text = "stale reads cannot show one moment; choose another consistency";
+            return Err(ClerkError::Invalid(text.to_owned()));
+        }
+        if !self.is_atomic || self.shards_of_range(&Op::Range(range.clone())).await?.len() == 1 {
+            return Ok(Moment::new());
+        }
+        self.take_moment(range).await
+    }
+
+    /// Returns the revisions of all shards at one moment.
+    pub(crate) async fn moment_of_cluster(&self) -> Result<Moment, ClerkError> {
+        Client { shard: None, key_prefix: None, ..self.clone() }.take_moment(&Range::default()).await
+    }
+
+    async fn take_moment(&self, range: &Range) -> Result<Moment, ClerkError> {
+        let then = vec![Op::Moment { start: range.start.clone(), end: range.end.clone() }];
+        let reply = self.write(Command::Txn(Txn { then, ..Txn::default() })).await;
+        // The refusal of the server is meant for transactions that users write.
+        if matches!(reply, Err(ClerkError::Invalid(_)))
+            && let Ok(ClusterMap { level: level @ ..TRANSACTIONS, .. }) = self.cluster().await
+        {
+            return Err(ClerkError::Invalid(format!(
+                "one moment of several shards needs feature level {TRANSACTIONS}, and the cluster uses {level}; \
+                 `quorate status` names the nodes with an older version"
+            )));
+        }
+        let OpResult::Txn { mut results, .. } = reply?.result else { return Err(unexpected_response()) };
+        match results.pop() {
+            Some(OpResult::Moment(revisions)) => Ok(revisions.into_iter().collect()),
+            _ => Err(unexpected_response()),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Runs a closure of reads and writes as one transaction, with optimistic concurrency control.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Client;
+use crate::logic::backoff;
+use crate::logic::clerk::ClerkError;
+use crate::logic::kv::op::{Compare, Lifetime, Op, Record, Target, Txn};
+
+/// The longest pause after the first conflict. It doubles with each further one, up to `MAX_PAUSE`.
+const FIRST_PAUSE: Duration = Duration::from_millis(4);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+impl Client {
+    /// Runs a closure that reads and writes keys of any shards as one transaction, and returns its result.
+    ///
+    /// The writes take effect together when the closure has returned `Ok`, and only if no key that it has read has
+    /// changed since. Otherwise the closure runs again, after a random pause, so it should have no other effects. A
+    /// run that will be repeated may see some keys before another transaction and some after it. An error that it
+    /// returns for such values is dropped like its writes, but a panic is not caught.
+    ///
+    /// ```no_run
+    /// # async fn demo(client: quorate::Client) -> Result<(), quorate::Error> {
+    /// let was_renamed = client
+    ///     .transact(async |txn| {
+    ///         let Some(value) = txn.get("old name").await? else { return Ok::<_, quorate::Error>(false) };
+    ///         txn.delete("old name");
+    ///         txn.put("new name", value);
+    ///         Ok(true)
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The error of the closure, in which case nothing is written. [`Timeout`](ClerkError::Timeout) if there is still
+    /// a conflict after the deadline of this client. Otherwise as for [`txn`](Self::txn).
+    // With `AsyncFnMut`, the compiler cannot prove that the future is `Send`.
+    pub async fn transact<T, E, F>(&self, mut work: impl FnMut(Transaction) -> F) -> Result<T, E>
+    where
+        E: From<ClerkError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let (began, mut conflicts) = (Instant::now(), 0);
+        loop {
+            let run = Arc::<Mutex<Run>>::default();
+            let outcome = work(Transaction { client: self.clone(), run: run.clone() }).await;
+            let mut run = std::mem::take(&mut *run.lock());
+            if outcome.is_err() {
+                run.writes.clear();
+            }
+            if self.commit(run).await? {
+                return outcome;
+            }
+            let pause = backoff::pause(FIRST_PAUSE, MAX_PAUSE, conflicts, &mut fastrand::Rng::new());
+            conflicts += 1;
+            if self.deadline.is_some_and(|deadline| began.elapsed() + pause >= deadline) {
+                let cause = format!(
+                    "other clients have changed the keys of the transaction in each of {conflicts} attempts; read \
+                     fewer keys, or take a lock"
+                );
+                return Err(ClerkError::Timeout { maybe: false, cause }.into());
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Makes the writes of a run, unless a key that it has read has changed. Returns whether it has made them.
+    async fn commit(&self, Run { reads, writes }: Run) -> Result<bool, ClerkError> {
+        let only_reads = writes.is_empty();
+        // Unlike a version, the revision does not come back when a key is deleted and created again.
+        let is_unchanged = |(key, found): (Bytes, Option<Record>)| {
+            Compare::new(key, Target::Modified(found.map_or(0, |record| record.modified)))
+        };
+        let compare = reads.into_iter().map(is_unchanged).collect();
+        let txn = Txn { compare, then: writes.into_values().collect(), or_else: Vec::new() };
+        if txn.is_empty() {
+            return Ok(true);
+        }
+        match self.txn(txn).await {
+            Ok((succeeded, _)) => Ok(succeeded),
+            Err(ClerkError::Timeout { cause, .. }) if only_reads => {
+                Err(ClerkError::Timeout { maybe: false, cause })
+            }
+            Err(ClerkError::Maybe) if only_reads => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// What one run of a closure has read and written.
+#[derive(Debug, Default)]
+struct Run {
+    reads: BTreeMap<Bytes, Option<Record>>,
+    /// The last put or deletion of each key.
+    writes: BTreeMap<Bytes, Op>,
+}
+
+/// Reads and writes keys for a closure of [`Client::transact`]. Writes after the closure has returned have no effect.
+#[derive(Debug)]
+pub struct Transaction {
+    client: Client,
+    run: Arc<Mutex<Run>>,
+}
+
+impl Transaction {
+    /// Returns the value of a key, or `None` if it does not exist. It reflects the writes of this transaction, and is
+    /// otherwise the same each time. Several keys can be read concurrently.
+    ///
+    /// # Errors
+    /// As for [`Client::get`].
+    pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<Bytes>, ClerkError> {
+        let key = Bytes::from(key.into());
+        let is_known = self.run.lock().value(&key).is_some();
+        if !is_known {
+            let found = self.client.get(key.clone()).await?;
+            self.run.lock().reads.entry(key.clone()).or_insert(found);
+        }
+        Ok(self.run.lock().value(&key).flatten())
+    }
+
+    /// Puts a value when the transaction commits.
+    pub fn put(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
+        self.put_for(key, value, Lifetime::Forever);
+    }
+
+    /// Like [`put`](Self::put), with a time to live or under a lease.
+    pub fn put_for(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, lifetime: Lifetime) {
+        self.write(Op::Put { key: key.into().into(), value: value.into().into(), lifetime });
+    }
+
+    /// Deletes a key when the transaction commits.
+    pub fn delete(&self, key: impl Into<Vec<u8>>) {
+        self.write(Op::Delete { key: key.into().into() });
+    }
+
+    fn write(&self, op: Op) {
+        self.run.lock().writes.insert(op.key().clone(), op);
+    }
+}
+
+impl Run {
+    /// Returns the value that the transaction sees, or `None` if it has neither read nor written the key.
+    fn value(&self, key: &Bytes) -> Option<Option<Bytes>> {
+        let read = || self.reads.get(key).map(|found| found.as_ref().map(|record| record.value.clone()));
+        self.writes.get(key).map(|op| op.value().cloned()).or_else(read)
+    }
+}
