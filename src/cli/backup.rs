@@ -24,9 +24,9 @@ use crate::node::maintenance::import::{self, Snapshot, Stage};
 pub(super) enum Command {
     /// Save all keys, users and permissions to a file.
     ///
-    /// The cluster keeps working meanwhile. Each shard is saved as a consistent snapshot, with everything that was
-    /// acknowledged before the backup started. Keys keep their versions, revisions and leases. The file appears when it
-    /// is complete, and only its owner can read it.
+    /// The cluster keeps working meanwhile. The backup shows one moment of all shards, with everything that was
+    /// acknowledged before it started. Keys keep their versions, revisions and leases. The file appears when it is
+    /// complete, and only its owner can read it.
     #[command(after_help = "Examples:
   quorate backup monday.backup
   quorate backup - | zstd > monday.backup.zst")]

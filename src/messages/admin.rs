@@ -82,6 +82,15 @@ pub enum AdminRequest {
         /// The number of the map.
         number: u64,
     },
+    /// Makes the node keep copies of exactly these shards under one number, for another minute. `Backup` then reads
+    /// each as of its revision. Needs feature level [`TRANSACTIONS`](crate::logic::features::TRANSACTIONS).
+    #[doc(hidden)]
+    HoldCopies {
+        /// A random number that is not 0.
+        copy: u64,
+        /// The shards, with their revisions.
+        shards: Vec<(ShardId, Revision)>,
+    },
 }
 
 /// A fault that can be injected into a running node.
@@ -158,6 +167,9 @@ pub enum AdminReply {
     /// To `Roster`.
     #[doc(hidden)]
     Roster(Box<Roster>),
+    /// To `HoldCopies`: the shards of which the node has a copy with the revision.
+    #[doc(hidden)]
+    Held(Vec<ShardId>),
 }
 
 /// The numbers of requests that a node has answered since it started, by their duration. Element `i` counts those that

@@ -26,6 +26,9 @@ pub(crate) const ANY_FORMAT: &[u8] = b"quorate backup ";
 /// Bytes of keys and values per part.
 pub(crate) const PART_BYTES: u32 = 1 << 20;
 
+/// The time to live of a lease that has ended between the moment of a backup and the copy of its shard.
+const ENDED_LEASE_TTL_MS: u64 = 500;
+
 /// A part of a backup.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Part {
@@ -39,7 +42,7 @@ pub(crate) enum Part {
     Users(Users),
     /// In format 3, begins a shard: the number of shards of the cluster, and the revision of this one.
     Shard { shards: u32, revision: Revision },
-    /// Leases of that shard. They precede its keys.
+    /// Leases of that shard. They precede their keys.
     Leases(Vec<LoadedLease>),
     /// Keys of that shard.
     Keys(Vec<Record>),
@@ -86,11 +89,13 @@ impl Part {
     }
 }
 
-/// Turns a copy of a shard into parts. All its requests must go to the same node.
+/// Turns a copy of a shard into parts. All its requests must go to the same node, unless it reads a held copy.
 pub(crate) struct ShardSaver {
     /// The number of shards; `None` for formats 1 and 2.
     shards: Option<u32>,
     copy: u64,
+    /// Whether the keys are those of an earlier revision than the leases.
+    is_of_past: bool,
     has_begun: bool,
     revision: Revision,
     /// The keys that are left.
@@ -108,6 +113,7 @@ impl ShardSaver {
         ShardSaver {
             shards,
             copy: 0,
+            is_of_past: false,
             has_begun: false,
             revision,
             range,
@@ -115,6 +121,11 @@ impl ShardSaver {
             leases: BTreeSet::new(),
             keys: 0,
         }
+    }
+
+    /// Saves all keys of a copy that [`AdminRequest::HoldCopies`] has taken.
+    pub(crate) fn of_held_copy(shards: u32, copy: u64) -> ShardSaver {
+        ShardSaver { copy, is_of_past: true, ..ShardSaver::new(Some(shards), Range::default(), 0) }
     }
 
     /// Returns a saver that reads the same copy again.
@@ -153,6 +164,9 @@ impl ShardSaver {
             OpResult::Records { mut records, next } => {
                 self.range =
                     self.range.take().filter(|_| !next.is_empty()).map(|it| Range { start: next, ..it });
+                if self.is_of_past {
+                    parts.extend(self.ended_leases(&records));
+                }
                 // Sessions are not saved, and so neither are their keys.
                 records.retain(|record| match record.lifetime {
                     _ if record.key.starts_with(RESERVED_KEYS.as_bytes()) => false,
@@ -169,5 +183,18 @@ impl ShardSaver {
             _ => return Err(unexpected()),
         }
         Ok(parts)
+    }
+
+    /// Returns stand-ins for the missing leases of these records. Leases have no history, so one may have ended since
+    /// the revision of its key. After a restore, the stand-in ends almost at once, too.
+    fn ended_leases(&mut self, records: &[Record]) -> Option<Part> {
+        let ended = records.iter().filter_map(|record| match record.lifetime {
+            Lifetime::Lease(lease) if self.leases.insert(lease) => {
+                Some(LoadedLease::new(lease, ENDED_LEASE_TTL_MS, Some(String::new())))
+            }
+            _ => None,
+        });
+        let ended: Vec<_> = ended.collect();
+        (!ended.is_empty()).then_some(Part::Leases(ended))
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use actix_supervision::Port;
 
-use copies::Copies;
+use copies::{Copies, Store};
 pub use disk_use::DiskUse;
 
 use super::host_state::{HostState, Presence};
@@ -21,7 +21,6 @@ use crate::actors::common::timings::Timings;
 use crate::compat;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::Frozen;
 use crate::logic::kv::op::{Outcome, Revision};
 use crate::messages::admin::{
     ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus, ReplicaRole, ShardStatus,
@@ -136,12 +135,20 @@ impl Admin {
                 ctx.spawn(async move { caller.answer(transfer.await) }.into_actor(self));
             }
             AdminRequest::Backup { copy, revision, range } => {
-                let read = self.read_copy(shard, copy, revision, move |store| Ok(store.range(&range)));
+                let read = self.read_copy(shard, copy, revision, move |store| store.range(range));
                 ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
             }
             AdminRequest::BackupLeases { copy, revision, after } => {
                 let read = self.read_copy(shard, copy, revision, move |store| store.leases_after(after));
                 ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
+            }
+            AdminRequest::HoldCopies { copy, shards } => {
+                let revisions: BTreeMap<_, _> = shards.into_iter().collect();
+                let wanted = self.spec.shards.iter().filter_map(|ports| {
+                    Some((ports.shard, (ports.freeze.clone(), *revisions.get(&ports.shard)?)))
+                });
+                let hold = self.copies.clone().hold(copy, wanted.collect());
+                ctx.spawn(async move { caller.answer(hold.await) }.into_actor(self));
             }
             AdminRequest::Chaos(chaos) => caller.answer(self.chaos(chaos)),
             AdminRequest::Cluster
@@ -155,7 +162,7 @@ impl Admin {
         }
     }
 
-    fn read_copy<F: FnOnce(&Frozen) -> Outcome + Send + 'static>(
+    fn read_copy<F: FnOnce(&Store) -> Outcome + Send + 'static>(
         &self,
         shard: ShardId,
         copy: u64,

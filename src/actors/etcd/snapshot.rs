@@ -13,7 +13,7 @@ use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{Empty, SnapshotResponse};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{Op, Revision};
+use crate::logic::kv::op::{Op, Range, Revision};
 use crate::messages::backup::{Part, ShardSaver, head};
 use crate::messages::client::Answer;
 use crate::net::etcd::{Requests, Responses};
@@ -112,7 +112,9 @@ impl Client<'_> {
 
     /// Returns the revision that a snapshot must have at least.
     async fn revision_to_save(self) -> Result<Revision, Status> {
-        let Some(reply) = self.gateway.own().read_while_led(Op::LoadStatus).await else {
+        // A read waits only for the transactions across shards that have keys in its range.
+        let any = Op::Range(Range { max_keys: 1, keys_only: true, ..self.keys.all() });
+        let Some(reply) = self.gateway.own().read_while_led(any).await else {
             tracing::warn!("saving a snapshot without a leader; it may lack the latest writes");
             return Ok(0);
         };

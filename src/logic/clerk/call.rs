@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::ClerkError;
-use crate::logic::features::{FIRST, HISTORY, Level, REPLICAS};
+use crate::logic::features::{FIRST, HISTORY, Level, REPLICAS, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
@@ -144,6 +144,7 @@ impl Action {
                 request: AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. },
                 ..
             } => REPLICAS,
+            Action::Admin { request: AdminRequest::HoldCopies { .. }, .. } => TRANSACTIONS,
             Action::Admin { .. } | Action::MapReduce(_) => FIRST,
         }
     }
@@ -191,6 +192,7 @@ impl Action {
                     | AdminRequest::Roster { .. }
                     | AdminRequest::Backup { .. }
                     | AdminRequest::BackupLeases { .. }
+                    | AdminRequest::HoldCopies { .. }
             ),
         }
     }

@@ -1,12 +1,13 @@
 //! Backup and restore of all keys and users of a cluster.
 //!
-//! Each shard is saved as it was at one moment, from a follower if possible. In a restored cluster, revisions, and with
-//! them fencing tokens, continue above all those of the old cluster.
+//! Each shard is saved as it was at one moment, from a follower if possible. `moment` makes that the same moment for
+//! all shards. In a restored cluster, revisions, and with them fencing tokens, continue above all those of the old one.
 //!
 //! `messages::backup` has the formats. `loading` restores format 3. A cluster below feature level
 //! [`HISTORY`] writes format 1 or 2, which have only keys, values and users, and are restored with ordinary puts.
 
 mod loading;
+mod moment;
 pub(super) mod users;
 
 use std::collections::BTreeSet;
@@ -25,7 +26,7 @@ use crate::client::Client;
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
-use crate::logic::features::{HISTORY, REPLICAS};
+use crate::logic::features::{HISTORY, REPLICAS, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Lifetime, Op, Range, Revision};
 use crate::logic::kv::{Sharding, quoted};
@@ -43,11 +44,13 @@ pub(crate) const ETCD_FORMAT: &[u8; FORMAT_1.len()] = b"\0\0\0\0\0\0\0\0\x04\0\0
 const MAX_PART: u32 = 64 << 20;
 /// Maximum number of puts in flight during a restore.
 const MAX_PUTS_IN_FLIGHT: usize = 512;
-/// Maximum number of attempts to save a shard, each from another replica if possible.
+/// Maximum number of attempts to save a shard, each from another replica if possible, or all shards at one moment.
 const MAX_ATTEMPTS: usize = 5;
 /// A key that exists in the new cluster during a restore of format 1 or 2. Its value is the id of the backup.
 const MARKER: &str = "quorate-restore";
 const MAY_BE_OLD: &str = "the backup may be old: the reachable replicas may lack acknowledged writes";
+const SEVERAL_MOMENTS: &str = "each shard was saved at a moment of its own; one moment of all shards needs feature \
+                               level 8, and a backup without --stale";
 const HALF_RESTORED: &str =
     "the backup was taken before a restore had finished, so it may lack keys and users";
 
@@ -172,14 +175,20 @@ pub(crate) async fn save_with_summary(
         (None, _) => [FORMAT_2, &begin.encode(), &Part::Users(roster.users).encode()].concat(),
     };
     out.writer().write_all(&head).map_err(unwritable)?;
-    let (mut keys, mut down) = (0, BTreeSet::new());
-    for shard in (1..=map.shards).map(ShardId) {
-        keys += save_shard(&client.with_shard(shard), shard, shards, &mut down, out, &|now, all| {
-            // Shards have about the same number of keys.
-            progress(keys + now, keys + all * u64::from(map.shards - shard.0 + 1));
-        })
-        .await?;
-    }
+    let keys = if map.shards > 1 && map.level >= TRANSACTIONS && !client.reads_stale() {
+        moment::save(client, out, progress).await?
+    } else {
+        warnings.extend((map.shards > 1).then(|| SEVERAL_MOMENTS.to_owned()));
+        let (mut keys, mut down) = (0, BTreeSet::new());
+        for shard in (1..=map.shards).map(ShardId) {
+            keys += save_shard(&client.with_shard(shard), shard, shards, &mut down, out, &|now, all| {
+                // Shards have about the same number of keys.
+                progress(keys + now, keys + all * u64::from(map.shards - shard.0 + 1));
+            })
+            .await?;
+        }
+        keys
+    };
     out.part(&Part::End { keys })?;
     out.writer().flush().map_err(unwritable)?;
     if let Target::File(file) = out {

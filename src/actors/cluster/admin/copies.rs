@@ -1,10 +1,12 @@
 //! Point-in-time copies of stores, from which backups are read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_supervision::Port;
+use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -12,26 +14,51 @@ use tokio::time::Instant;
 use super::TIMEOUT;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Frozen;
-use crate::logic::kv::op::{OpResult, Outcome, Revision};
+use crate::logic::kv::op::{LeaseId, OpResult, Outcome, Range, Reply, Revision, Select};
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, ServerError};
 use crate::messages::shard::Freeze;
 
 /// How long to keep a copy that is not read. Also the interval between checks.
 pub(super) const KEEP_FOR: Duration = Duration::from_secs(60);
-/// Maximum number of copies. Each keeps the data in memory that was replaced since it was taken.
+/// Maximum number of copies; those with the same number count as one. Each keeps the data in memory that was replaced
+/// since it was taken.
 const MAX_COPIES: usize = 16;
 
-/// Copies by number. Clones share the same copies.
+/// Copies by number and shard. Clones share the same copies.
 #[derive(Clone, Default)]
-pub(super) struct Copies(Arc<Mutex<BTreeMap<u64, Copy>>>);
+pub(super) struct Copies(Arc<Mutex<BTreeMap<(u64, ShardId), Copy>>>);
 
 struct Copy {
-    shard: ShardId,
-    store: Arc<Frozen>,
+    store: Arc<Store>,
     read_at: Instant,
     /// Whether the latest read was of the last page. The client may repeat it, or start over.
     is_complete: bool,
+}
+
+/// The contents of a copy.
+pub(super) struct Store {
+    frozen: Frozen,
+    /// The revision that it shows, if that is not simply its newest.
+    at: Option<Revision>,
+}
+
+impl Store {
+    pub(super) fn range(&self, range: Range) -> Outcome {
+        let Some(at) = self.at else { return Ok(self.frozen.range(&range)) };
+        let OpResult::Selected { records, more, .. } =
+            self.frozen.select(&Select { at, ..range.into() })?.result
+        else {
+            unreachable!("that is the result of a selection")
+        };
+        let next = records.last().filter(|_| more).map(|last| [&last.key[..], b"\0"].concat().into());
+        Ok(Reply { revision: at, result: OpResult::Records { records, next: next.unwrap_or_default() } })
+    }
+
+    pub(super) fn leases_after(&self, after: Option<LeaseId>) -> Outcome {
+        let reply = self.frozen.leases_after(after)?;
+        Ok(Reply { revision: self.at.unwrap_or(reply.revision), ..reply })
+    }
 }
 
 impl Copies {
@@ -42,7 +69,7 @@ impl Copies {
         shard: ShardId,
         copy: u64,
         revision: Revision,
-        read: impl FnOnce(&Frozen) -> Outcome + Send + 'static,
+        read: impl FnOnce(&Store) -> Outcome + Send + 'static,
     ) -> Result<Answer, ServerError> {
         let (copy, store) = match copy {
             0 => self.take(freeze, shard, revision).await?,
@@ -53,10 +80,35 @@ impl Copies {
         let reply =
             read.map_err(|error| ServerError::Invalid(format!("the copy cannot be read: {error}")))?;
         let reply = reply.map_err(ServerError::of_store)?;
-        if let Some(read) = self.0.lock().get_mut(&copy) {
+        if let Some(read) = self.0.lock().get_mut(&(copy, shard)) {
             read.is_complete = matches!(&reply.result, OpResult::Records { next, .. } if next.is_empty());
         }
         Ok(Answer::Admin(Box::new(AdminReply::Backup { copy, reply })))
+    }
+
+    /// Keeps copies of exactly these shards under a number, each for reading at its revision. Answers with the shards
+    /// whose replicas had that revision.
+    pub(super) async fn hold(
+        self,
+        number: u64,
+        wanted: BTreeMap<ShardId, (Port<Freeze>, Revision)>,
+    ) -> Result<Answer, ServerError> {
+        self.drop_if(|(of, shard), _| *of == number && !wanted.contains_key(shard));
+        if !wanted.is_empty() {
+            self.make_room(number)?;
+        }
+        let copies = &self;
+        let hold = |(shard, (freeze, at)): (ShardId, (Port<Freeze>, Revision))| async move {
+            if copies.find(shard, number).is_err() {
+                let store = Store { frozen: freeze.ask(Freeze, TIMEOUT).await.ok()?, at: Some(at) };
+                // Any read fails if the history does not have the revision.
+                store.range(Range::version_of(&Bytes::new())).ok()?;
+                copies.insert(number, shard, store);
+            }
+            Some(shard)
+        };
+        let held = join_all(wanted.into_iter().map(hold)).await.into_iter().flatten().collect();
+        Ok(Answer::Admin(Box::new(AdminReply::Held(held))))
     }
 
     async fn take(
@@ -64,43 +116,54 @@ impl Copies {
         freeze: Port<Freeze>,
         shard: ShardId,
         revision: Revision,
-    ) -> Result<(u64, Arc<Frozen>), ServerError> {
-        // A backup of many shards takes one copy after the other.
-        self.drop_unused();
-        let busy = |limit: &str| ServerError::Busy { limit: limit.to_owned() };
-        if self.0.lock().len() >= MAX_COPIES {
-            return Err(busy("concurrent backups"));
-        }
+    ) -> Result<(u64, Arc<Store>), ServerError> {
+        let number = fastrand::u64(1..);
+        self.make_room(number)?;
         let frozen =
             freeze.ask(Freeze, TIMEOUT).await.map_err(|_| busy("backups while the replica restarts"))?;
         if frozen.revision() < revision {
             return Err(busy("backups while the replica lags behind"));
         }
-        let (number, store) = (fastrand::u64(1..), Arc::new(frozen));
-        let copy = Copy { shard, store: store.clone(), read_at: Instant::now(), is_complete: false };
-        self.0.lock().insert(number, copy);
-        Ok((number, store))
+        Ok((number, self.insert(number, shard, Store { frozen, at: None })))
     }
 
-    fn find(&self, shard: ShardId, number: u64) -> Result<Arc<Frozen>, ServerError> {
+    /// Checks that there may be copies with this number.
+    fn make_room(&self, number: u64) -> Result<(), ServerError> {
+        // A backup of many shards may take one copy after the other.
+        self.drop_unused();
+        let others: BTreeSet<u64> =
+            self.0.lock().keys().map(|(of, _)| *of).filter(|of| *of != number).collect();
+        if others.len() >= MAX_COPIES { Err(busy("concurrent backups")) } else { Ok(()) }
+    }
+
+    fn insert(&self, number: u64, shard: ShardId, store: Store) -> Arc<Store> {
+        let store = Arc::new(store);
+        let copy = Copy { store: store.clone(), read_at: Instant::now(), is_complete: false };
+        self.0.lock().insert((number, shard), copy);
+        store
+    }
+
+    fn find(&self, shard: ShardId, number: u64) -> Result<Arc<Store>, ServerError> {
         let mut copies = self.0.lock();
-        let known = copies.get_mut(&number).filter(|copy| copy.shard == shard);
         let gone = "the copy no longer exists: the node was restarted, or the backup paused for a minute";
-        let copy = known.ok_or_else(|| ServerError::Invalid(gone.to_owned()))?;
+        let copy = copies.get_mut(&(number, shard)).ok_or_else(|| ServerError::Invalid(gone.to_owned()))?;
         copy.read_at = Instant::now();
         Ok(copy.store.clone())
     }
 
     pub(super) fn drop_unused(&self) {
-        let old: Vec<Copy> = self
-            .0
-            .lock()
-            .extract_if(.., |_, copy| copy.is_complete || copy.read_at.elapsed() >= KEEP_FOR)
-            .map(|(_, copy)| copy)
-            .collect();
+        self.drop_if(|_, copy| copy.is_complete || copy.read_at.elapsed() >= KEEP_FOR);
+    }
+
+    fn drop_if(&self, is_unwanted: impl FnMut(&(u64, ShardId), &mut Copy) -> bool) {
+        let old: Vec<_> = self.0.lock().extract_if(.., is_unwanted).collect();
         if !old.is_empty() {
             // Dropping a large copy takes a while.
             drop(spawn_blocking(move || drop(old)));
         }
     }
+}
+
+fn busy(limit: &str) -> ServerError {
+    ServerError::Busy { limit: limit.to_owned() }
 }

@@ -1,0 +1,199 @@
+//! Saves several shards as they were at one moment.
+//!
+//! Under heavy writes, the history of a shard may be shorter than a backup takes. So right after the moment, one
+//! replica of each shard takes a copy, which keeps its history. If that replica fails, another one continues at the
+//! same key, provided that it still has the revision.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::{BackupError, MAX_ATTEMPTS, Target, suggest_stale};
+use crate::client::{Client, unexpected_response};
+use crate::logic::clerk::ClerkError;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::op::Revision;
+use crate::messages::admin::{AdminReply, AdminRequest, ReplicaRole};
+use crate::messages::backup::ShardSaver;
+use crate::node::monitoring::cluster_status::{ask_all, shards};
+
+/// How often the nodes are told to keep the copies. They drop a copy after a minute without that.
+const HOLD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Saves all shards, and returns the number of keys. If the moment is lost, starts again with a new one, unless parts
+/// were written to a stream.
+pub(super) async fn save(
+    client: &Client,
+    out: &mut Target,
+    progress: &dyn Fn(u64, u64),
+) -> Result<u64, BackupError> {
+    let begin = out.position()?;
+    for attempt in 1.. {
+        let mut copies = Copies::choose(client).await?;
+        let mut written = false;
+        let saved = copies.save(out, &mut written, progress).await;
+        copies.release().await;
+        match (saved, begin) {
+            (Err(BackupError::Cluster(_)), _) if !written && attempt < MAX_ATTEMPTS => {}
+            (Err(BackupError::Cluster(_)), Some(begin)) if attempt < MAX_ATTEMPTS => out.truncate(begin)?,
+            (saved, _) => return saved,
+        }
+    }
+    unreachable!("the last attempt returns")
+}
+
+/// The copies of one moment.
+struct Copies {
+    client: Client,
+    /// The number by which the nodes know them.
+    number: u64,
+    unsaved: BTreeMap<ShardId, Source>,
+    /// The nodes that had copies when they were last asked, and the time of that.
+    holders: BTreeSet<NodeId>,
+    held_at: Instant,
+    /// An estimate of the number of keys.
+    keys: u64,
+}
+
+/// Where to read a shard.
+struct Source {
+    revision: Revision,
+    /// The replicas that have not failed. The last one is in use.
+    nodes: Vec<NodeId>,
+    /// Why the last of the others failed.
+    error: Option<ClerkError>,
+}
+
+impl Copies {
+    /// Chooses the replicas and then the moment, so that no slow node delays the copies.
+    async fn choose(client: &Client) -> Result<Copies, ClerkError> {
+        // Waiting for a node that is down would let the other replicas forget the revision.
+        let client = client.failing_fast();
+        let map = client.cluster().await?;
+        let nodes: Vec<_> = map.members().map(|(node, member)| (node, member.address.clone())).collect();
+        let asked = ask_all(&client, &nodes, |client, node| async move { client.status(node).await }).await;
+        let mut replicas = shards(&asked);
+        // Copies take memory, so they are spread over the followers.
+        fastrand::shuffle(&mut replicas);
+        replicas.sort_by_key(|(_, status)| status.known_role() == Some(ReplicaRole::Follower));
+        let moment = client.moment_of_cluster().await.map_err(suggest_stale)?;
+        let source = |(shard, revision)| (shard, Source { revision, nodes: Vec::new(), error: None });
+        let mut unsaved: BTreeMap<ShardId, Source> = moment.into_iter().map(source).collect();
+        let mut keys = 0;
+        for (node, status) in replicas {
+            if let Some(source) = unsaved.get_mut(&status.shard) {
+                source.nodes.push(node);
+                keys += if status.is_leader() { status.keys } else { 0 };
+            }
+        }
+        let (number, holders) = (fastrand::u64(1..), BTreeSet::new());
+        Ok(Copies { client, number, unsaved, holders, held_at: Instant::now(), keys })
+    }
+
+    async fn save(
+        &mut self,
+        out: &mut Target,
+        written: &mut bool,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<u64, BackupError> {
+        self.hold().await?;
+        let (shards, mut keys) = (self.unsaved.len() as u32, 0);
+        while let Some(&shard) = self.unsaved.keys().next() {
+            let mut saver = ShardSaver::of_held_copy(shards, self.number);
+            while let Some(request) = saver.request() {
+                let parts = saver.parts(self.read(shard, request).await?)?;
+                *written = true;
+                parts.iter().try_for_each(|part| out.part(part))?;
+                progress(keys + saver.keys, self.keys.max(keys + saver.keys));
+            }
+            keys += saver.keys;
+            self.unsaved.remove(&shard);
+        }
+        Ok(keys)
+    }
+
+    /// Reads from the copy of a shard, at another replica if that fails.
+    async fn read(&mut self, shard: ShardId, request: AdminRequest) -> Result<AdminReply, ClerkError> {
+        if self.held_at.elapsed() >= HOLD_INTERVAL {
+            self.hold().await?;
+        }
+        loop {
+            let source = self.unsaved.get_mut(&shard).expect("the shard is being saved");
+            match self.client.with_shard(shard).admin(Some(source.node(shard)?), request.clone()).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => source.fail(Some(error)),
+            }
+            self.hold().await?;
+        }
+    }
+
+    /// Makes sure that a node has a copy of each shard that is not saved yet.
+    async fn hold(&mut self) -> Result<(), ClerkError> {
+        loop {
+            let mut wanted: BTreeMap<NodeId, Vec<_>> =
+                self.holders.iter().map(|node| (*node, Vec::new())).collect();
+            for (shard, source) in &self.unsaved {
+                wanted.entry(source.node(*shard)?).or_default().push((*shard, source.revision));
+            }
+            self.held_at = Instant::now();
+            let asked = wanted.into_iter().map(|(node, shards)| self.hold_at(node, shards));
+            let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
+            let has_copies = |node: &NodeId| answers[node].as_ref().is_ok_and(|held| !held.is_empty());
+            self.holders = answers.keys().copied().filter(has_copies).collect();
+            let mut is_complete = true;
+            for (shard, source) in &mut self.unsaved {
+                let answer = &answers[&source.node(*shard)?];
+                if !answer.as_ref().is_ok_and(|held| held.contains(shard)) {
+                    source.fail(answer.as_ref().err().cloned());
+                    is_complete = false;
+                }
+            }
+            if is_complete {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Tells a node to have copies of exactly these shards. Returns the node with the shards that it has.
+    async fn hold_at(
+        &self,
+        node: NodeId,
+        shards: Vec<(ShardId, Revision)>,
+    ) -> (NodeId, Result<Vec<ShardId>, ClerkError>) {
+        let reply =
+            self.client.admin(Some(node), AdminRequest::HoldCopies { copy: self.number, shards }).await;
+        let held = reply.and_then(|reply| match reply {
+            AdminReply::Held(shards) => Ok(shards),
+            _ => Err(unexpected_response()),
+        });
+        (node, held)
+    }
+
+    /// Frees the memory of the copies. A node that misses this drops them later.
+    async fn release(self) {
+        join_all(self.holders.iter().map(|node| self.hold_at(*node, Vec::new()))).await;
+    }
+}
+
+impl Source {
+    /// Returns the node that has or should take the copy.
+    fn node(&self, shard: ShardId) -> Result<NodeId, ClerkError> {
+        self.nodes.last().copied().ok_or_else(|| match &self.error {
+            Some(error @ ClerkError::PermissionDenied(_)) => error.clone(),
+            error => {
+                let cause = error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
+                ClerkError::Unavailable(format!(
+                    "no reachable replica of {shard} has the moment of the backup any more{cause}; repeat the backup"
+                ))
+            }
+        })
+    }
+
+    /// Gives up the node in use.
+    fn fail(&mut self, error: Option<ClerkError>) {
+        self.nodes.pop();
+        self.error = error.or(self.error.take());
+    }
+}
