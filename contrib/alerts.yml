@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: Node {{ $labels.peer }} lags behind in shard {{ $labels.shard }}
           description: It cannot help to commit writes until it catches up. It may be overloaded, or its network slow.
+      - alert: QuorateTransactionWaits
+        expr: quorate_transaction_oldest_wait_seconds * quorate_shard_leader > 10
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A transaction has been waiting in shard {{ $labels.shard }} for {{ $value | humanizeDuration }}
+          description: "Requests for the keys that it has reserved wait, too. `quorate status` names the cause."
       - alert: QuorateActorsRestart
         expr: increase(quorate_restarts_total[10m]) > 10
         labels: {severity: warning}

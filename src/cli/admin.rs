@@ -7,7 +7,7 @@ use serde_json::json;
 use super::cluster::{ClusterArgs, addresses, parse_node};
 use super::group::POLL_INTERVAL;
 use super::output::{self, Output};
-use super::text::{age_text, aligned, size_text};
+use super::text::{age_text, aligned, counted, size_text};
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
@@ -15,12 +15,14 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::node::exit::{self, Failure};
 use crate::node::monitoring::cluster_status::{
-    NodeResponse, ask_all, leaders, missing, notes, shards, status_json, step,
+    NodeResponse, TransactionTotals, ask_all, leaders, missing, notes, shards, status_json, step,
+    transaction_totals,
 };
 
 /// Show the nodes and shards of the cluster.
 ///
-/// With several shards, prints a summary, and lists only those that have a problem or are moving.
+/// With several shards, prints a summary, and lists only those that have a problem or are moving. It also
+/// shows the transactions across shards, if any are open or have had conflicts, and names keys that stay reserved.
 ///
 /// The exit code is 0 if all nodes answer and every shard has a leader that its replicas follow, 1 if there is a
 /// problem, and 3 if no node answers.
@@ -156,6 +158,14 @@ fn status_text(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>, rep
     match summary {
         Some(map) => lines.extend(summary_lines(asked, map)),
         None => lines.push(replica_table(asked)),
+    }
+    let totals = transaction_totals(asked);
+    if totals != TransactionTotals::default() {
+        let (open, conflicts) = (totals.open, counted(totals.conflicts, "conflict"));
+        let wait = totals.oldest_wait_ms;
+        lines.push(format!(
+            "transactions across shards: {open} open, {conflicts} so far, oldest wait {wait} ms"
+        ));
     }
     for mut sentences in [missing(asked, map), notes(asked, map)] {
         if !sentences.is_empty() {

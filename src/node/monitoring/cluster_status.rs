@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::client::Client;
@@ -107,6 +108,7 @@ pub fn notes(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Ve
     let of_nodes =
         of_nodes.flat_map(|(node, status)| status.notes.iter().map(move |note| format!("{node} {note}")));
     let of_shards = nearly_full(asked).into_iter().chain(slowed_down(asked)).chain(closed(asked));
+    let of_shards = of_shards.chain(waiting_transactions(asked));
     of_nodes.chain(of_shards).chain(leaving_notes(asked, map)).chain(upgrade_note(asked, map)).collect()
 }
 
@@ -194,6 +196,59 @@ fn closed(asked: &[NodeResponse<NodeStatus>]) -> impl Iterator<Item = String> {
     })
 }
 
+/// The transactions across shards of a whole cluster.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct TransactionTotals {
+    pub(crate) open: u64,
+    pub(crate) conflicts: u64,
+    pub(crate) oldest_wait_ms: u64,
+}
+
+/// Adds up the transactions of all shards.
+pub(crate) fn transaction_totals(asked: &[NodeResponse<NodeStatus>]) -> TransactionTotals {
+    let mut totals = TransactionTotals::default();
+    for ShardStatus { transactions, .. } in newest_replicas(asked).into_values() {
+        totals.open += transactions.open;
+        totals.conflicts += transactions.conflicts;
+        totals.oldest_wait_ms = totals.oldest_wait_ms.max(transactions.oldest_wait_ms);
+    }
+    totals
+}
+
+/// Returns the leader of each shard, or else the replica that has applied the most.
+fn newest_replicas(asked: &[NodeResponse<NodeStatus>]) -> BTreeMap<ShardId, &ShardStatus> {
+    let mut replicas = shards(asked);
+    replicas.sort_by_key(|(_, status)| (status.is_leader(), status.applied));
+    let mut newest = BTreeMap::new();
+    newest.extend(replicas.into_iter().map(|(_, status)| (status.shard, status)));
+    newest
+}
+
+/// Returns a note for each shard whose transactions wait for another, and for keys that stay reserved, with the cause.
+fn waiting_transactions(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
+    let newest = newest_replicas(asked);
+    let awaited = |home: &ShardStatus| {
+        let shards: Vec<String> = home.transactions.unreachable.iter().map(ToString::to_string).collect();
+        (!shards.is_empty()).then(|| format!("cannot reach a leader of {}", shards.join(", ")))
+    };
+    let mut notes = Vec::new();
+    for (shard, status) in &newest {
+        notes
+            .extend(awaited(status).map(|cause| format!("transactions of {shard} wait, because it {cause}")));
+        for stuck in &status.transactions.stuck {
+            let cause = match newest.get(&stuck.home).filter(|home| home.is_leader()) {
+                None => "has no leader; start a majority of its replicas".to_owned(),
+                Some(home) => awaited(home).unwrap_or_else(|| "has not finished it yet".to_owned()),
+            };
+            let (keys, seconds, home) = (stuck.keys.join(", "), stuck.wait_ms / 1000, stuck.home);
+            notes.push(format!(
+                "a transaction has reserved {keys} in {shard} for {seconds} s: its home {home} {cause}"
+            ));
+        }
+    }
+    notes
+}
+
 /// Returns the responses, problems and notes as JSON.
 pub fn status_json(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Value {
     let nodes: Vec<Value> = asked
@@ -209,7 +264,7 @@ pub fn status_json(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>)
         .collect();
     json!({
         "nodes": nodes, "shards_without_leader": leaderless(asked, map), "missing": missing(asked, map),
-        "notes": notes(asked, map),
+        "notes": notes(asked, map), "transactions": transaction_totals(asked),
     })
 }
 
@@ -290,6 +345,33 @@ pub(crate) mod tests {
             notes(&asked, None),
             ["writes to s1 are slowed down: its log has 3.0 KiB of at most 4.0 KiB"]
         );
+    }
+
+    #[test]
+    fn reserved_keys_are_reported_with_the_cause() {
+        let mut asked = [status(1, "leader"), status(2, "follower"), status(3, "candidate")];
+        let reserved = json!({"reserving": 1, "oldest_wait_ms": 7500, "stuck": [
+            {"home": 2, "keys": ["\"a\"", "\"b\""], "wait_ms": 7500},
+        ]});
+        let open = json!({"open": 1, "conflicts": 4, "oldest_wait_ms": 10, "unreachable": []});
+        for (asked, (shard, transactions)) in
+            asked.iter_mut().zip([(1, &reserved), (1, &reserved), (2, &open)])
+        {
+            let status = &mut asked.answer.as_mut().expect("it responded").shards[0];
+            status.shard = ShardId(shard);
+            status.transactions = serde_json::from_value(transactions.clone()).expect("a status");
+        }
+        assert_eq!(
+            transaction_totals(&asked),
+            TransactionTotals { open: 1, conflicts: 4, oldest_wait_ms: 7500 }
+        );
+        let note =
+            |cause| format!("a transaction has reserved \"a\", \"b\" in s1 for 7 s: its home s2 {cause}");
+        assert_eq!(notes(&asked, None), [note("has no leader; start a majority of its replicas")]);
+        let home = &mut asked[2].answer.as_mut().expect("it responded").shards[0];
+        (home.role, home.transactions.unreachable) = ("leader".to_owned(), vec![ShardId(3)]);
+        let waits = "transactions of s2 wait, because it cannot reach a leader of s3".to_owned();
+        assert_eq!(notes(&asked, None), [note("cannot reach a leader of s3"), waits]);
     }
 
     #[test]

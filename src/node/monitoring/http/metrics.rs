@@ -123,6 +123,18 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     gauge("quorate_watchers", "Watchers that wait for a change at this node.", &|shard| {
         shard.watchers as f64
     });
+    let help = "Transactions across shards of which this shard is the home.";
+    gauge("quorate_transactions_open", help, &|shard| shard.transactions.open as f64);
+    let help = "Transactions across shards that have reserved keys of this shard.";
+    gauge("quorate_transactions_reserving", help, &|shard| shard.transactions.reserving as f64);
+    let help = "Age of the oldest open transaction or reservation.";
+    gauge("quorate_transaction_oldest_wait_seconds", help, &|shard| {
+        shard.transactions.oldest_wait_ms as f64 / 1000.0
+    });
+    let conflicts =
+        shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.transactions.conflicts));
+    let help = "Attempts of transactions that this home has repeated after a conflict.";
+    metrics.counter("quorate_transaction_conflicts_total", help, &["shard"], conflicts);
     let events = shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.watch_events));
     metrics.counter("quorate_watch_events_total", "Events sent to watchers.", &["shard"], events);
     let limits =

@@ -14,7 +14,9 @@ use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
-use crate::node::monitoring::cluster_status::{NodeResponse, ask_all, missing, notes, shards, step};
+use crate::node::monitoring::cluster_status::{
+    NodeResponse, ask_all, missing, notes, shards, step, transaction_totals,
+};
 
 /// All open pages share one result for this time, so that their number does not add load to the nodes.
 const CACHE_TIME: Duration = Duration::from_millis(400);
@@ -93,6 +95,7 @@ fn overview(
         "shards": map.all_shards().map(|shard| shard_value(shard, leader_of(shard), &replicas)).collect::<Value>(),
         "missing": missing(asked, Some(map)),
         "notes": notes(asked, Some(map)),
+        "transactions": (map.shards > 1).then(|| transaction_totals(asked)),
         "moves": moves.collect::<Value>(),
         "restarted": restarted(trees),
         "locks": locks.collect::<Value>(),
