@@ -117,7 +117,7 @@ on_a_cluster!(
     unreachable
 );
 
-/// Commands for a single key, or for keys with a common tag, work as in a cluster with a single shard.
+/// The commands work as in a cluster with a single shard.
 #[test]
 fn the_commands_of_a_sharded_cluster() {
     let config = format!("{CONFIG}[mapreduce]\nenabled = true\n");
@@ -127,22 +127,20 @@ fn the_commands_of_a_sharded_cluster() {
     bytes_of_any_kind(&shell);
     listings(&shell);
     json_shapes(&shell);
-    common_slots(&shell);
+    across_shards(&shell);
     export_and_import(&shell);
     benchmark(&shell);
     job(&shell);
 }
 
-fn common_slots(shell: &Shell<'_>) {
-    let apart = |one, other| {
-        format!(
-            "quorate: the keys {one:?} and {other:?} have different slots; give all keys of a transaction, and the \
-             lock that guards them, a common part in braces, such as {{user7}}\n"
-        )
-    };
-    let run = shell.with_input(&["batch"], b"put t/ann 70\nput t/bob 30\n");
-    assert_eq!((run.code, run.stderr), (Some(1), apart("t/ann", "t/bob")));
-    shell.fails(&["get", "t/ann"], 1, "quorate: no such key: \"t/ann\"\n");
+fn across_shards(shell: &Shell<'_>) {
+    let sharding = quorate::client::Sharding::new(4);
+    let run = shell.with_input(&["batch"], b"put foo 70\nput bar 30\n");
+    assert_ne!(sharding.shard_of(b"foo"), sharding.shard_of(b"bar"));
+    assert_eq!((run.code, &*run.stdout), (Some(0), &b"version 1\nversion 1\n"[..]));
+    let run = shell.with_input(&["batch"], b"put foo 60\ncas bar 2 40\n");
+    assert_eq!(run.stderr, "quorate: \"bar\" has version 1, not 2; read the key and retry\n");
+    shell.prints(&["get", "foo"], "70");
     let run = shell.with_input(&["batch"], b"put {t}ann 70\nput {t}bob 30\n");
     assert_eq!((run.code, &*run.stdout), (Some(0), &b"version 1\nversion 1\n"[..]));
     let put = |key| format!("quorate put {key} x --fence \"$QUORATE_FENCE\"");
@@ -152,11 +150,7 @@ fn common_slots(shell: &Shell<'_>) {
         let script = format!("PATH='{path}'; {}", put(key));
         shell.run(&["lock", lock, "--", "sh", "-c", &script])
     };
-    let refused = locked("t/lock", "t/key").stderr;
-    assert!(
-        refused.contains("\"{t/lock}/") && refused.contains("\"t/key\" have different slots"),
-        "{refused}"
-    );
+    assert_eq!(locked("foo", "bar").stdout, b"version 2\n");
     assert_eq!(locked("{t}lock", "{t}key").stdout, b"version 1\n");
     shell.prints(&["lock", "{t}lock", "--status"], "free\n");
 }
@@ -195,7 +189,11 @@ fn export_and_import(shell: &Shell<'_>) {
 }
 
 fn benchmark(shell: &Shell<'_>) {
-    for args in [&["bench", "mixed"][..], &["bench", "put", "--direct"]] {
+    for args in [
+        &["bench", "mixed"][..],
+        &["bench", "put", "--direct"],
+        &["bench", "txn", "--txn-shards", "2", "--txn-keys", "2", "--clients", "4"],
+    ] {
         let found = shell.json(&[args, &["--seconds", "1", "--keys", "100"]].concat(), 0);
         assert!(found.iter().any(|line| line["errors"] == 0), "{found:?}");
     }

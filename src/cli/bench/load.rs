@@ -1,6 +1,7 @@
 //! Generates the load with the client library.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,7 @@ use crate::cli::cluster::{Target, close};
 use crate::cli::progress::Progress;
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
+use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Op;
 use crate::node::exit::Failure;
 
@@ -38,9 +40,47 @@ pub(super) struct Load {
     pub(super) conns: u64,
     pub(super) read_percent: u8,
     pub(super) keys: Vec<Bytes>,
+    /// If present, the writes are transactions.
+    pub(super) spread: Option<Spread>,
     pub(super) value: Bytes,
     pub(super) warmup: Duration,
     pub(super) measured: Duration,
+}
+
+/// How the keys of a transaction are chosen.
+pub(super) struct Spread {
+    /// The number of keys in a transaction, and of their shards.
+    keys: usize,
+    shards: usize,
+    /// The keys of each shard that has any.
+    by_shard: Vec<Vec<Bytes>>,
+}
+
+impl Spread {
+    pub(super) fn new(
+        keys: usize,
+        shards: usize,
+        all: &[Bytes],
+        sharding: Sharding,
+    ) -> Result<Self, Failure> {
+        let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        all.iter().for_each(|key| by_shard.entry(sharding.shard_of(key)).or_default().push(key.clone()));
+        let most = by_shard.len().min(keys);
+        if shards > most {
+            return Err(Failure::usage(format!(
+                "--txn-shards can be at most {most}: it is limited by --txn-keys, and by the shards that have keys"
+            )));
+        }
+        Ok(Spread { keys, shards, by_shard: by_shard.into_values().collect() })
+    }
+
+    /// Returns puts of random keys in random shards.
+    fn puts(&self, value: &Bytes, random: &mut fastrand::Rng) -> Vec<Op> {
+        let mut shards: Vec<_> = self.by_shard.iter().collect();
+        random.shuffle(&mut shards);
+        let put = |keys: &&Vec<Bytes>| Op::put(keys[random.usize(..keys.len())].clone(), value.clone());
+        shards[..self.shards].iter().cycle().take(self.keys).map(put).collect()
+    }
 }
 
 /// A period without a successful answer, relative to the start of the measurement.
@@ -176,8 +216,8 @@ pub(super) fn value(size: u32) -> Bytes {
 
 /// Writes every key.
 pub(super) async fn fill(client: &Client, load: &Load, progress: impl Fn(u64)) -> Result<(), Failure> {
-    // A batch stays below half of the default limits.max_txn_bytes. Its keys must be in one slot, which only a cluster
-    // with a single shard guarantees.
+    // A batch stays below half of the default limits.max_txn_bytes. With several shards it would span them all, and
+    // single puts are faster.
     let is_single = client.sharding().await?.is_single();
     let most = if is_single { FILL_BATCH } else { 1 };
     let batch = ((1 << 20) / (load.value.len() + load.keys[0].len() + 64)).clamp(1, most);
@@ -243,6 +283,8 @@ impl LoadClient {
                 // Every key was written before, so a missing key is an error.
                 let found = self.client.get(key.clone()).await;
                 found.and_then(|found| found.map(drop).ok_or(ClerkError::NotFound { key }))
+            } else if let Some(spread) = &self.load.spread {
+                self.client.batch(spread.puts(&self.load.value, &mut random)).await.map(drop)
             } else {
                 self.client.put(key, self.load.value.clone()).await.map(drop)
             };

@@ -19,7 +19,7 @@ use super::output;
 use super::progress::Progress;
 use super::text::parse_size;
 use crate::node::exit::Failure;
-use load::Load;
+use load::{Load, Spread};
 use report::Report;
 
 /// Measure the throughput and latency of the cluster.
@@ -32,6 +32,7 @@ use report::Report;
   quorate bench put --clients 256 --value-size 1024 --seconds 30
   quorate bench get --keys 1000000
   quorate bench mixed --read-percent 90 --json
+  quorate bench txn --txn-shards 2              transactions over two shards
   quorate bench put --direct                    bypass the client library
   quorate bench put --clients 1                 measure the latency of a single client")]
 pub(super) struct Args {
@@ -59,6 +60,12 @@ pub(super) struct Args {
     /// Percentage of reads in `mixed`
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(0..=100))]
     read_percent: u8,
+    /// Number of keys in a transaction of `txn`
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
+    txn_keys: u16,
+    /// Number of shards that these keys are in
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    txn_shards: u16,
     /// Do not write the keys first
     #[arg(long)]
     no_fill: bool,
@@ -80,6 +87,8 @@ enum Workload {
     Get,
     /// Both reads and writes
     Mixed,
+    /// Overwrite several random keys in each transaction
+    Txn,
 }
 
 fn parse_value_size(text: &str) -> Result<u32, String> {
@@ -93,14 +102,16 @@ fn at_least_one() -> RangedU64ValueParser {
 
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
-        let target = self.cluster.target()?;
-        let load = Rc::new(self.load(target));
+        if self.direct && self.workload == Workload::Txn {
+            return Err(Failure::usage("--direct cannot measure transactions"));
+        }
+        let mut load = self.load(self.cluster.target()?);
         // All clients run on this thread, which saves switches between threads.
-        let measured = actix::System::new().block_on(async {
-            self.prepare(&load).await?;
-            load::measure(&load).await
+        let report = actix::System::new().block_on(async {
+            self.prepare(&mut load).await?;
+            let load = Rc::new(load);
+            load::measure(&load).await.map(|measured| Report { load, measured })
         })?;
-        let report = Report { load, measured };
         output::print(self.cluster.json, report.text(), &report.json())?;
         report.exit_code()
     }
@@ -108,7 +119,7 @@ impl Args {
     fn load(&self, target: Target) -> Load {
         let conns = self.conns.unwrap_or(self.clients.min(64)).min(self.clients);
         let read_percent = match self.workload {
-            Workload::Put => 0,
+            Workload::Put | Workload::Txn => 0,
             Workload::Get => 100,
             Workload::Mixed => self.read_percent,
         };
@@ -121,17 +132,23 @@ impl Args {
             conns,
             read_percent,
             keys: load::keys(&self.key_prefix, self.keys),
+            spread: None,
             value: load::value(self.value_size),
             warmup: Duration::from_secs(self.warmup),
             measured: Duration::from_secs(self.seconds),
         }
     }
 
-    /// Checks that every shard serves, and writes the keys if they will be read.
-    async fn prepare(&self, load: &Load) -> Result<(), Failure> {
+    /// Checks that every shard serves, and prepares the keys.
+    async fn prepare(&self, load: &mut Load) -> Result<(), Failure> {
         let client = load.target.client(load.timeout, load.stateless).await?;
-        for shard in client.sharding().await?.all() {
+        let sharding = client.sharding().await?;
+        for shard in sharding.all() {
             probe(&client, shard).await?;
+        }
+        if self.workload == Workload::Txn {
+            load.spread =
+                Some(Spread::new(self.txn_keys.into(), self.txn_shards.into(), &load.keys, sharding)?);
         }
         if load.read_percent > 0 && !self.no_fill {
             let progress = Progress::bar("writing the keys", load.keys.len() as u64);

@@ -19,7 +19,8 @@ pub(super) struct Report {
 impl Report {
     /// Returns each kind of operation that was measured.
     fn kinds(&self) -> impl Iterator<Item = (&'static str, &Successes)> {
-        let kinds = [("put", &self.measured.writes), ("get", &self.measured.reads)];
+        let write = if self.load.spread.is_some() { "txn" } else { "put" };
+        let kinds = [(write, &self.measured.writes), ("get", &self.measured.reads)];
         kinds.into_iter().filter(|(_, successes)| !successes.latencies.is_empty())
     }
 
