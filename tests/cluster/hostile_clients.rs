@@ -18,6 +18,7 @@ use quorate::Client;
 use quorate::logic::features::NEWEST;
 use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::op::*;
+use quorate::logic::kv::two_phase::{Attempt, Step, TxnId};
 use quorate::logic::raft::message::Message;
 use quorate::messages::admin::{AdminRequest, Chaos};
 use quorate::messages::client::*;
@@ -825,4 +826,34 @@ async fn pipelined_requests(target: &mut AttackedCluster) -> String {
         );
     }
     format!("{REQUESTS} answered, {refused} of them after a repetition")
+}
+
+/// A forged step could reserve keys forever, or apply one half of a transaction.
+#[tokio::test]
+async fn a_client_cannot_send_the_steps_of_a_transaction() {
+    let cluster = Cluster::start_sharded(2, &[1], "").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(60));
+    // The key is in the first shard.
+    client.put("bar", "old").await.expect("the put succeeds");
+    let (id, txn) =
+        (TxnId { home: ShardId(2), number: 1 }, Txn { then: vec![Op::put("bar", "")], ..Txn::default() });
+    let steps = [
+        Step::Begin { txn: txn.clone(), shards: 2, reserve: true },
+        Step::Prepare { attempt: Attempt { age: 1, id }, part: txn, user: String::new(), is_first: true },
+        Step::Finish { id, branch: Some(true), over_below: u64::MAX },
+        Step::Forget { numbers: vec![1] },
+    ];
+    let mut raw = RawConnection::client(&cluster.addresses[0]).await;
+    for step in steps.map(|step| Command::Step(Box::new(step))) {
+        let wrapped =
+            Command::Restricted { command: Box::new(step.clone()), restrictions: Restrictions::default() };
+        for command in [step, wrapped] {
+            let result = raw.call(request(1, write(command))).await;
+            assert!(
+                matches!(result, Err(ServerError::Invalid(_) | ServerError::PermissionDenied(_))),
+                "{result:?}"
+            );
+        }
+    }
+    assert_eq!(client.append("bar", "er").await, Ok(2));
 }

@@ -21,5 +21,6 @@ mod reads;
 mod security;
 mod snapshots;
 mod threads;
+mod transactions;
 mod upgrade;
 mod watches;

@@ -1,5 +1,9 @@
 //! Several ports on one node, their leaders and their metrics.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate::client::Op;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -52,6 +56,21 @@ async fn each_port_has_its_own_keys_revisions_leases_and_leader() {
     }
     let refused = main.try_call("maintenance/transfer-leadership", json!({"targetID": 4})).await;
     assert_eq!(refused, Err("etcdserver: bad leader transferee".to_owned()));
+}
+
+/// The home answers before the shard of the port has applied its part.
+#[tokio::test]
+async fn a_port_shows_a_transaction_across_shards_as_soon_as_it_is_acknowledged() {
+    let ports = [Port::reserve(), Port::reserve()];
+    let cluster = Cluster::start_sharded(4, &[1, 1, 1], &two_ports(&ports[0], &ports[1])).await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(60));
+    let nodes = join_all((1..=3).map(async |node| Etcd::connect(&ports[1].of(node)).await)).await;
+    for (round, events) in nodes.iter().cycle().take(60).enumerate() {
+        let puts = ["{main}k", "{events}k"].map(|key| Op::put(key, round.to_string()));
+        client.batch(puts.into()).await.expect("it commits");
+        let found = events.call("kv/range", range("k", ["", "l"][round % 2])).await;
+        assert_eq!(text(&found["kvs"][0]["value"]), round.to_string());
+    }
 }
 
 /// Returns the response to a request in HTTP/1, which the server sends before it closes the connection.
