@@ -255,7 +255,7 @@ impl Applier {
                     Some(blocker) => Err(news::error_of_read(op.clone(), blocker)),
                 };
                 // These may have looked at far more than they return.
-                if matches!(op, Op::Select(_) | Op::Changes(_)) {
+                if matches!(op, Op::Select(_) | Op::Changes(_) | Op::Lease { keys: Some(_), .. }) {
                     bytes += SEARCH_OVERHEAD;
                 }
                 bytes += outcome.as_ref().map_or(ANSWER_OVERHEAD, |reply| {

@@ -308,6 +308,7 @@ impl KvServer {
         if caller.is_none() {
             self.expiry.abandon_advance();
         }
+        self.parked.note_refusal();
         match refusal {
             ProposalError::NotLeader => self.redirect(caller),
             ProposalError::Busy(limit) => caller.answer(Err(ServerError::Busy { limit: limit.into() })),
@@ -442,6 +443,8 @@ impl KvServer {
             self.complete_vote(vote);
         }
         match &outcome {
+            // A closed store has no news of the parts that it refuses.
+            Err(KvError::Loading) => self.parked.note_refusal(),
             Err(error @ (KvError::NotOwner { .. } | KvError::NotWriter { .. })) => {
                 let text = error.to_string();
                 self.log_denial(&caller, &text);
@@ -620,7 +623,7 @@ impl Handler<Incoming> for KvServer {
         while let Some(ask) = incoming.take() {
             self.handle_request(ask);
         }
-        self.review_parked();
+        self.review_if_due(ctx);
         self.flush_later(ctx);
         self.schedule_check(ctx);
     }
@@ -637,10 +640,7 @@ impl Handler<ServerMessage> for KvServer {
             ServerMessage::Applied(applied) => self.note_applied(applied, ctx),
             ServerMessage::Answers { id, outcomes } => {
                 self.answer_reads(id, outcomes);
-                if !self.parked.is_empty() {
-                    self.review_parked();
-                    self.flush_later(ctx);
-                }
+                self.review_if_due(ctx);
             }
         }
         self.limit_history(ctx);

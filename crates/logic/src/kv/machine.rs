@@ -452,9 +452,8 @@ impl Machine {
                 if self.has_history {
                     self.last_lease = self.last_lease.max(to);
                 }
-                // Participants may know attempts that this home has lost.
                 if self.level >= features::TRANSACTIONS {
-                    self.transactions.observe(to);
+                    self.transactions.recover(to);
                 }
                 // The revisions in between may have had other changes in the cluster that was lost.
                 if to > self.revision {

@@ -34,6 +34,7 @@ const MAX_CALLERS: usize = 4;
 pub(super) struct Coordinating {
     /// Where the node finds the status; `None` if the applier does not report transactions.
     status: Option<Arc<Mutex<TxnStatus>>>,
+    max_reply_bytes: u64,
     /// The number of the last report.
     serial: u64,
     /// Only a leader has one.
@@ -83,10 +84,12 @@ fn delivery(result: Result<Answer, ServerError>) -> Delivery {
 }
 
 impl KvServer {
-    /// Accepts transactions over several shards, which the applier must report.
-    pub(crate) fn with_transactions(mut self, status: Arc<Mutex<TxnStatus>>) -> Self {
+    /// Accepts transactions over several shards, which the applier must report. `max_reply_bytes` limits their results,
+    /// which are part of a log entry.
+    pub(crate) fn with_transactions(mut self, status: Arc<Mutex<TxnStatus>>, max_reply_bytes: u64) -> Self {
         *status.lock() = TxnStatus::default();
         self.coordinating.status = Some(status);
+        self.coordinating.max_reply_bytes = max_reply_bytes;
         self
     }
 
@@ -171,7 +174,8 @@ impl KvServer {
 
     fn replace_coordinator(&mut self) {
         std::mem::take(&mut self.coordinating.sent).into_keys().for_each(|id| self.replica.router.forget(id));
-        let start = || Coordinator::new(self.replica.shard, &self.transactions, self.replica.clock.now());
+        let (home, now) = (self.replica.shard, self.replica.clock.now());
+        let start = || Coordinator::new(home, self.coordinating.max_reply_bytes, &self.transactions, now);
         self.coordinating.coordinator = self.leadership.leads.then(start);
     }
 
@@ -183,9 +187,9 @@ impl KvServer {
         let (home, now) = (self.replica.shard, self.replica.clock.now());
         for (position, encoded, news) in news {
             match news {
-                News::Blocked(blocker) => {
+                News::Blocked { by, claims } => {
                     if let Some(caller) = self.take_caller(position) {
-                        self.park_write(caller, encoded, blocker);
+                        self.park_write(caller, encoded, by, claims);
                     }
                 }
                 News::Joined { age } => {
@@ -308,10 +312,7 @@ impl Handler<TxnMessage> for KvServer {
             TxnMessage::Applied(report) => self.note_report(*report),
             TxnMessage::Blocked(scan) => self.park_read(scan.caller, scan.op),
         }
-        if !self.parked.is_empty() {
-            self.review_parked();
-            self.flush_later(ctx);
-        }
+        self.review_if_due(ctx);
         self.schedule_check(ctx);
     }
 }

@@ -1,13 +1,16 @@
 //! Transactions over several shards at a participant: accepts their steps, and keeps the requests that wait for the
 //! keys that they have reserved.
 
+use std::time::Duration;
+
+use actix::Context;
 use bytes::Bytes;
 
 use super::reading::ReadBatch;
 use super::{Caller, KvServer, quota};
 use crate::logic::admission::Refusal;
 use crate::logic::kv::op::{Command, KvError, LogCommand, Op, OpResult, Reply};
-use crate::logic::kv::two_phase::{Blocker, Claim, Step, Verdict, Vote, Want};
+use crate::logic::kv::two_phase::{Attempt, Blocker, Claim, MAX_WAIT, Step, Verdict, Vote, Want};
 use crate::messages::client::{Answer, ServerError};
 
 /// A request that waits for reserved keys.
@@ -50,7 +53,7 @@ impl KvServer {
         let Command::Txn(part) = part else { unreachable!("a check keeps the kind of a command") };
         let step = Step::Prepare { attempt, part, user: String::new(), is_first };
         let encoded = self.encode(Some(user), None, Command::Step(Box::new(step)).restricted(restrictions));
-        match self.parked.is_free(&claims, &self.transactions) {
+        match self.parked.admits(attempt.id, &claims, &self.transactions, self.replica.clock.now()) {
             true => self.propose_encoded(caller, encoded, false),
             false => self.park(Parked::Part(caller, encoded), Want::Reserve { attempt, is_first }, claims),
         }
@@ -72,18 +75,19 @@ impl KvServer {
     }
 
     /// Keeps a command whose entry has met a reservation.
-    pub(super) fn park_write(&mut self, caller: Caller, encoded: Bytes, blocker: Blocker) {
-        let command = LogCommand::decode(&encoded).expect("the entry was applied").command;
-        if let Some(Step::Prepare { attempt, part, is_first, .. }) = command.step() {
+    pub(super) fn park_write(&mut self, caller: Caller, encoded: Bytes, by: Attempt, claims: Vec<Claim>) {
+        let LogCommand { command, time_ms, .. } =
+            LogCommand::decode(&encoded).expect("the entry was applied");
+        if let Some(Step::Prepare { attempt, is_first, .. }) = command.step() {
             let want = Want::Reserve { attempt: *attempt, is_first: *is_first };
-            return self.park(Parked::Part(caller, encoded), want, Claim::of_txn(part));
+            return self.park(Parked::Part(caller, encoded), want, claims);
         }
-        let mut claims = Claim::of_command(&command);
-        // A revocation or a load does not name its keys.
-        if claims.is_empty() {
-            claims.push(blocker.claim.for_writing());
+        // It may have waited before, and its client has sent it again by now.
+        if Duration::from_millis(self.time_of_reads().saturating_sub(time_ms)) > 4 * MAX_WAIT {
+            let limit = format!("requests for keys that transactions of shard {} reserve", by.id.home.0);
+            return caller.answer(Err(ServerError::Busy { limit }));
         }
-        self.park(Parked::Write(caller, encoded), Want::Use(blocker.attempt), claims);
+        self.park(Parked::Write(caller, encoded), Want::Use(by), claims);
     }
 
     /// Keeps a read that has met a reservation. Only the leader can hold back the next one.
@@ -109,6 +113,13 @@ impl KvServer {
         }
     }
 
+    pub(super) fn review_if_due(&mut self, ctx: &mut Context<Self>) {
+        if self.parked.is_review_due() {
+            self.review_parked();
+            self.flush_later(ctx);
+        }
+    }
+
     /// Continues the requests whose keys are free, and answers those that cannot wait any longer.
     pub(super) fn review_parked(&mut self) {
         if self.parked.is_empty() {
@@ -127,7 +138,9 @@ impl KvServer {
                 (request, Verdict::Conflict) => {
                     answer_vote(request.into_caller(), Vote::Conflict { clock: self.parked.clock() });
                 }
-                (Parked::Part(caller, _), Verdict::Late(_)) => answer_vote(caller, Vote::Waiting),
+                (request @ Parked::Part(..), Verdict::Late(_)) | (request, Verdict::Copy) => {
+                    answer_vote(request.into_caller(), Vote::Waiting);
+                }
                 (Parked::Part(caller, _), Verdict::Stuck(blocker)) => {
                     answer_vote(caller, Vote::Stuck(self.describe(blocker)));
                 }

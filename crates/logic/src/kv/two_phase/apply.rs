@@ -1,6 +1,6 @@
 //! Applies the steps of transactions over several shards.
 
-use super::claims::{Blocker, Claim};
+use super::claims::Claim;
 use super::split::check_reply;
 use super::state::{Held, Open, Request, Transactions, footprint, leases_of};
 use super::step::{Attempt, Decision, Step, Trial, TxnId, Vote};
@@ -14,8 +14,8 @@ use crate::kv::reply::Outcome;
 /// What the leader must learn about an entry, beside its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
-    /// The entry has had no effect, because of this reservation. Propose it again after that has ended.
-    Blocked(Blocker),
+    /// The entry has had no effect, because an attempt has some of these keys. Propose it again when they are free.
+    Blocked { by: Attempt, claims: Vec<Claim> },
     /// The caller of the entry waits for the end of the transaction with this age.
     Joined { age: u64 },
     /// The entry has concerned this attempt.
@@ -66,7 +66,7 @@ impl Machine {
             Step::Begin { txn, shards, reserve } => {
                 let stamp = stamp.map(|stamp| (stamp.session, stamp.seq));
                 let user = self.user.clone().unwrap_or_default();
-                self.begin(Request { txn, shards, stamp, user, first: None }, reserve)?;
+                self.begin(Request { txn, shards, stamp, user, first: None, is_in_doubt: false }, reserve)?;
                 return Err(in_progress());
             }
             Step::Recall { reason } => return Err(KvError::Deferred(reason)),
@@ -74,7 +74,7 @@ impl Machine {
                 self.news.push(News::Changed(attempt.id));
                 let claims = Claim::of_txn(&part);
                 if self.needs_keys(attempt.id) {
-                    self.check_free(self.transactions.blocker(&claims))?;
+                    self.check_free(self.transactions.blocker(&claims), |_| claims.clone())?;
                 }
                 return Ok(OpResult::Vote(Box::new(self.prepare(attempt, part, &claims)?)));
             }
@@ -178,7 +178,7 @@ impl Machine {
         let mut try_branch = |ops: &[Op]| {
             let mut results = self.try_ops(ops)?;
             results.iter_mut().for_each(|result| hide_revision(result, self.revision + 1));
-            check_reply(&results).map(|()| results)
+            check_reply(&results, u64::MAX).map(|()| results)
         };
         Ok(Trial { truths, then: try_branch(&part.then), or_else: try_branch(&part.or_else) })
     }
@@ -187,7 +187,14 @@ impl Machine {
         let Some(open) = self.transactions.open.get(&number).cloned() else { return };
         let Open { age, since_ms, others, request: Some(request), .. } = &*open else { return };
         let (age, since_ms) = (*age, *since_ms);
-        let decision = self.check_wanted(request).map_or_else(Decision::Fail, |()| decision);
+        let wanted = self.check_wanted(request);
+        let stamp = request.stamp.filter(|_| wanted.is_ok());
+        let decision = match (wanted, decision) {
+            (Ok(()), commit @ Decision::Commit(_)) => commit,
+            _ if request.is_in_doubt => Decision::Fail(KvError::Duplicate),
+            (Ok(()), decision) => decision,
+            (Err(error), _) => Decision::Fail(error),
+        };
         let branch = match &decision {
             Decision::Commit(OpResult::Txn { succeeded, .. }) => Some(*succeeded),
             _ => None,
@@ -205,20 +212,19 @@ impl Machine {
                 return self.set_open(next, Open { age, since_ms, others: others.clone(), request, branch });
             }
         };
-        if let Some((session, seq)) = request.stamp.filter(|_| self.check_wanted(request).is_ok()) {
+        if let Some((session, seq)) = stamp {
             self.leases.remember_final(session, seq, &outcome);
         }
         self.news.push(News::Ended { age, outcome });
     }
 
-    /// Checks that the client has not given up. Its later commands must not be overtaken by this one.
+    /// Checks that the session has space for the reply, and that the client has not given up: its later commands must
+    /// not be overtaken by this one.
     fn check_wanted(&self, request: &Request) -> Result<(), KvError> {
         let Some((session, seq)) = request.stamp else { return Ok(()) };
-        match self.leases.table().get(&session).filter(|lease| lease.window > 0) {
-            None => Err(KvError::SessionExpired),
-            Some(session) if seq < session.acked_below => Err(KvError::Duplicate),
-            Some(_) => Ok(()),
-        }
+        let session = self.leases.table().get(&session).filter(|lease| lease.window > 0);
+        let known = session.ok_or(KvError::SessionExpired)?.outcome(seq);
+        known.map_or(Ok(()), |outcome| outcome.and(Err(KvError::Duplicate)))
     }
 
     /// Releases the part of an attempt, if it is prepared, and executes one of its branches or none.

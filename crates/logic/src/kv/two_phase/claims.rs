@@ -12,8 +12,8 @@ use crate::kv::op::{Command, Compare, KvError, Op, Txn};
 pub struct Claim {
     pub(super) start: Bytes,
     /// `None` for a single key; empty for a range without an end.
-    end: Option<Bytes>,
-    writes: bool,
+    pub(super) end: Option<Bytes>,
+    pub(super) writes: bool,
 }
 
 impl Claim {
@@ -21,7 +21,7 @@ impl Claim {
         Claim { start: key, end: None, writes }
     }
 
-    fn of_range(start: &Bytes, end: &Bytes, writes: bool) -> Option<Claim> {
+    pub(super) fn of_range(start: &Bytes, end: &Bytes, writes: bool) -> Option<Claim> {
         let is_key = end.strip_suffix(b"\0") == Some(&start[..]);
         let claim = Claim { start: start.clone(), end: (!is_key).then(|| end.clone()), writes };
         (end.is_empty() || start < end).then_some(claim)
@@ -62,11 +62,6 @@ impl Claim {
             Some(txn) => Claim::of_txn(txn),
             None => command.ops().filter_map(Claim::of_op).collect(),
         }
-    }
-
-    /// Returns a claim to write the same keys.
-    pub fn for_writing(self) -> Claim {
-        Claim { writes: true, ..self }
     }
 
     pub(super) fn is_range(&self) -> bool {
@@ -127,8 +122,8 @@ impl Claims {
         self.ranges.len()
     }
 
-    pub(super) fn first(&self) -> Option<&Blocker> {
-        self.keys.get_min().or(self.ranges.get_min())
+    pub(super) fn all(&self) -> impl Iterator<Item = &Blocker> {
+        self.keys.iter().chain(&self.ranges)
     }
 
     /// Returns the claims that conflict with any of these.

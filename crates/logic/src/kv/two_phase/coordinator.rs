@@ -21,7 +21,7 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two reminders of a home whose attempts are stuck here.
 const REMIND_EVERY: Duration = Duration::from_millis(500);
 
-/// The size of the votes that are kept for all undecided attempts.
+/// The size of the votes and results that are kept for all undecided attempts.
 const MAX_VOTE_BYTES: u64 = 64 << 20;
 
 /// The number of attempts that one step forgets.
@@ -30,9 +30,10 @@ const FORGET_AT_ONCE: usize = 8192;
 /// Coordinates the attempts of a home, and reminds other homes of theirs.
 pub struct Coordinator {
     home: ShardId,
+    max_reply_bytes: u64,
     voting: BTreeMap<u64, Voting>,
-    /// The decisions that are not applied yet, with the clock for them.
-    deciding: BTreeMap<u64, (u64, Decision)>,
+    /// The decisions that are not applied yet, each with the size of the votes that it has replaced.
+    deciding: BTreeMap<u64, (Step, u64)>,
     /// For each decided attempt, its branch, and the number of participants that have not finished it.
     finishing: BTreeMap<u64, (Option<bool>, usize)>,
     /// The attempts that all participants have finished.
@@ -74,10 +75,12 @@ fn without_leader(shard: ShardId) -> String {
 }
 
 impl Coordinator {
-    /// Creates a coordinator that continues all open attempts.
-    pub fn new(home: ShardId, state: &Transactions, now: Duration) -> Coordinator {
+    /// Creates a coordinator that continues all open attempts. A decision is a log entry, so the results in it are
+    /// limited to what the node can replicate, `max_reply_bytes`.
+    pub fn new(home: ShardId, max_reply_bytes: u64, state: &Transactions, now: Duration) -> Coordinator {
         let mut coordinator = Coordinator {
             home,
+            max_reply_bytes,
             voting: BTreeMap::new(),
             deciding: BTreeMap::new(),
             finishing: BTreeMap::new(),
@@ -117,7 +120,7 @@ impl Coordinator {
         let open = state.open.get(&number);
         if is_undecided && open.is_none_or(|open| open.request.is_none()) {
             self.stop_voting(number);
-            self.deciding.remove(&number);
+            self.vote_bytes -= self.deciding.remove(&number).map_or(0, |(_, bytes)| bytes);
             self.cancel(self.home, Topic::Decide(number));
         }
         let Some(open) = open else { return self.drop_attempt(number) };
@@ -176,9 +179,11 @@ impl Coordinator {
     fn decide(&mut self, number: u64, decision: Option<Decision>) {
         let Some(mut voting) = self.stop_voting(number) else { return };
         let trials = std::mem::take(&mut voting.trials);
-        let merged = || voting.request().split(self.home).merge(trials);
+        let merged = || voting.request().split(self.home).merge(trials, self.max_reply_bytes);
         let decision = decision.unwrap_or_else(|| merged().map_or_else(Decision::Fail, Decision::Commit));
-        self.deciding.insert(number, (voting.clock, decision));
+        let bytes = if matches!(decision, Decision::Commit(_)) { voting.bytes } else { 0 };
+        self.vote_bytes += bytes;
+        self.deciding.insert(number, (Step::Decide { number, clock: voting.clock, decision }, bytes));
         self.push(self.home, Topic::Decide(number));
     }
 
@@ -217,10 +222,10 @@ impl Coordinator {
         let what = "size of the results of all shards for both branches of a transaction";
         if let Err(error) = at_most(Limit::TxnReplyBytes, what, MAX_VOTE_BYTES, voting.bytes) {
             self.decide(number, Some(Decision::Fail(error)));
-        } else if voting.trials.len() > voting.open.others.len() {
-            self.decide(number, None);
         } else if self.vote_bytes > MAX_VOTE_BYTES {
             self.decide(number, Some(Decision::GiveUp("memory for the results of transactions".to_owned())));
+        } else if voting.trials.len() > voting.open.others.len() {
+            self.decide(number, None);
         } else if voting.asked.is_empty() {
             self.ask(number);
         }
@@ -348,10 +353,7 @@ impl Coordinator {
                     is_first: request.first == Some(shard),
                 }
             }
-            Topic::Decide(number) => {
-                let (clock, decision) = self.deciding[&number].clone();
-                Step::Decide { number, clock, decision }
-            }
+            Topic::Decide(number) => self.deciding[&number].0.clone(),
             Topic::Finish(number) => {
                 let (_, lowest) =
                     self.unfinished.range((shard, 0)..).next().expect("this attempt is unfinished");

@@ -43,7 +43,7 @@ pub use apply::News;
 pub use claims::{Blocker, Claim};
 pub use coordinator::Coordinator;
 pub use link::{Delivery, Network, Ticket};
-pub use queue::{Queue, Verdict, Want};
+pub use queue::{MAX_WAIT, Queue, Verdict, Want};
 pub use split::Split;
 pub use state::Transactions;
 pub use status::{StuckTxn, TxnStatus};

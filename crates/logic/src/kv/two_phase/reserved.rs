@@ -16,25 +16,39 @@ const OVERDUE_MS: u64 = 500;
 /// The number of such keys, and of such leases, that a part is compared with. The others get their turn after them.
 const OVERDUE_CHECKS: usize = 64;
 
+/// For a lease with more keys, it is quicker to look at the reservations than at the keys.
+const FEW_KEYS: usize = 256;
+
 impl Machine {
-    /// Fails if there is a blocker, and tells the leader to propose the entry again.
-    pub(super) fn check_free(&mut self, blocker: Option<Blocker>) -> Result<(), KvError> {
+    /// Fails if there is a blocker, and tells the leader to propose the entry again when it can have these claims.
+    pub(super) fn check_free(
+        &mut self,
+        blocker: Option<Blocker>,
+        claims: impl FnOnce(&Machine) -> Vec<Claim>,
+    ) -> Result<(), KvError> {
         let Some(blocker) = blocker else { return Ok(()) };
-        self.news.push(News::Blocked(blocker.clone()));
+        self.news.push(News::Blocked { by: blocker.attempt, claims: claims(self) });
         Err(blocker.into())
     }
 
     /// Checks that a command does not conflict with a prepared part.
     pub(in crate::kv) fn check_unreserved(&mut self, command: &Command) -> Result<(), KvError> {
-        let blocker = match command {
-            Command::Revoke { lease } => self.blocker_of_lease(*lease, true),
+        let claims: Vec<Claim> = match command {
+            Command::Revoke { lease } => {
+                let blocker = self.blocker_of_lease(*lease, true);
+                let blocked = blocker.clone().map(|blocker| Claim { writes: true, ..blocker.claim });
+                return self.check_free(blocker, |machine| {
+                    let keys = machine.rows.keys_of_lease(*lease).take(FEW_KEYS);
+                    keys.map(|key| claim_of(key, true)).chain(blocked).collect()
+                });
+            }
             // The store is not empty if a part may still write to it.
             Command::Load { step, .. } if matches!(**step, LoadStep::Begin { .. }) => {
-                self.transactions.claims.first().cloned()
+                Vec::from_iter(Claim::of_range(&Bytes::new(), &Bytes::new(), true))
             }
-            command => self.transactions.blocker(&Claim::of_command(command)),
+            command => Claim::of_command(command),
         };
-        self.check_free(blocker)
+        self.check_free(self.transactions.blocker(&claims), |_| claims)
     }
 
     /// Returns the reservation that a linearizable read must wait for: its transaction may have been acknowledged.
@@ -51,12 +65,23 @@ impl Machine {
     }
 
     fn blocker_of_key(&self, key: &Key, writes: bool) -> Option<Blocker> {
-        self.transactions.blocker(&[Claim::of_key(Bytes::copy_from_slice(key.as_slice()), writes)])
+        self.transactions.blocker(&[claim_of(key, writes)])
     }
 
     fn blocker_of_lease(&self, lease: LeaseId, writes: bool) -> Option<Blocker> {
-        let of_keys = || self.rows.keys_of_lease(lease).find_map(|key| self.blocker_of_key(key, writes));
-        self.transactions.pin_of(lease).or_else(of_keys)
+        let keys = || self.rows.keys_of_lease(lease);
+        self.transactions.pin_of(lease).or_else(|| match keys().nth(FEW_KEYS) {
+            None => keys().find_map(|key| self.blocker_of_key(key, writes)),
+            Some(_) => {
+                let mut conflicting = self.transactions.claims.all().filter(|it| writes || it.claim.writes);
+                conflicting.find(|it| self.has_key_within(lease, &it.claim)).cloned()
+            }
+        })
+    }
+
+    fn has_key_within(&self, lease: LeaseId, claim: &Claim) -> bool {
+        let first = self.rows.leased_from_key(lease, &claim.start).next();
+        first.is_some_and(|(of, key)| of == lease && claim.covers(key.as_slice()))
     }
 
     /// Whether an expired key must stay, because it is reserved.
@@ -77,12 +102,9 @@ impl Machine {
     pub(super) fn check_not_overdue(&self, part: &Txn, claims: &[Claim]) -> Result<(), KvError> {
         let Some(then_ms) = self.time_ms.checked_sub(OVERDUE_MS) else { return Ok(()) };
         let keeps_key = |key: &Key| claims.iter().any(|claim| claim.covers(key.as_slice()));
-        let has_key = |lease, claim: &Claim| {
-            let first = self.rows.leased_from_key(lease, &claim.start).next();
-            first.is_some_and(|(of, key)| of == lease && claim.covers(key.as_slice()))
-        };
         let keeps_lease = |lease| {
-            leases_of(part).any(|(used, _)| used == lease) || claims.iter().any(|claim| has_key(lease, claim))
+            leases_of(part).any(|(used, _)| used == lease)
+                || claims.iter().any(|claim| self.has_key_within(lease, claim))
         };
         if self.rows.due(then_ms).take(OVERDUE_CHECKS).any(keeps_key)
             || self.leases.due(then_ms).take(OVERDUE_CHECKS).any(keeps_lease)
@@ -94,4 +116,8 @@ impl Machine {
         }
         Ok(())
     }
+}
+
+fn claim_of(key: &Key, writes: bool) -> Claim {
+    Claim::of_key(Bytes::copy_from_slice(key.as_slice()), writes)
 }

@@ -14,8 +14,9 @@ use crate::kv::op::{Compare, KvError, Op, OpResult, Order, Range, Record, Revisi
 const RANGE_BYTES: u32 = 8 << 20;
 const MIN_SHARE_BYTES: u32 = 16 << 10;
 
-/// The number of records that a range over all shards returns at most.
+/// The number of records that a range over all shards returns at most, and that all shards together return for it.
 const RANGE_RECORDS: u32 = 32_768;
+const SHARED_RECORDS: u32 = 4 * RANGE_RECORDS;
 
 /// A transaction, and how its keys are distributed.
 #[derive(Clone, Copy)]
@@ -105,15 +106,15 @@ impl Split<'_> {
             _ => return op,
         };
         range.max_bytes = within(range.max_bytes, (RANGE_BYTES / self.sharding.count()).max(MIN_SHARE_BYTES));
-        range.max_keys = within(range.max_keys, RANGE_RECORDS);
+        range.max_keys = within(range.max_keys, RANGE_RECORDS.min(SHARED_RECORDS / self.sharding.count()));
         op
     }
 
     /// Returns the result of the transaction, given the trials of all participants.
     ///
     /// # Errors
-    /// That of the first operation that fails in the chosen branch.
-    pub(super) fn merge(self, trials: BTreeMap<ShardId, Trial>) -> Result<OpResult, KvError> {
+    /// That of the first operation that fails in the chosen branch, or that the results exceed `max_bytes`.
+    pub(super) fn merge(self, trials: BTreeMap<ShardId, Trial>, max_bytes: u64) -> Result<OpResult, KvError> {
         let succeeded = self.holds(&trials);
         let ops = if succeeded { &self.txn.then } else { &self.txn.or_else };
         let (mut branches, mut errors) = (BTreeMap::new(), Vec::new());
@@ -141,7 +142,7 @@ impl Split<'_> {
             results
                 .push(merged.ok_or_else(|| KvError::Malformed("a shard has omitted a result".to_owned()))?);
         }
-        check_reply(&results)?;
+        check_reply(&results, max_bytes)?;
         Ok(OpResult::Txn { succeeded, results })
     }
 
@@ -168,10 +169,10 @@ impl Split<'_> {
     }
 }
 
-/// Checks that a vote or a decision with these results fits into a frame.
-pub(super) fn check_reply(results: &[OpResult]) -> Result<(), KvError> {
+/// Checks that a vote or a decision with these results fits into a frame, and has at most this size.
+pub(super) fn check_reply(results: &[OpResult], max_bytes: u64) -> Result<(), KvError> {
     let what = "size of the results of a transaction over several shards";
-    at_most(Limit::TxnReplyBytes, what, caps::TXN_REPLY_BYTES, size_of_results(results))
+    at_most(Limit::TxnReplyBytes, what, caps::TXN_REPLY_BYTES.min(max_bytes), size_of_results(results))
 }
 
 fn can_merge(select: &Select) -> bool {

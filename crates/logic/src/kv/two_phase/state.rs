@@ -64,6 +64,8 @@ pub(super) struct Request {
     pub(super) user: String,
     /// The participant that must be prepared before the others are asked.
     pub(super) first: Option<ShardId>,
+    /// Whether a recovery may have lost a decision, which some participants have applied. It must not be repeated.
+    pub(super) is_in_doubt: bool,
 }
 
 impl Request {
@@ -120,9 +122,18 @@ impl Transactions {
     }
 
     /// Makes later attempts of this home younger than the one with this number.
-    pub(in crate::kv) fn observe(&mut self, number: u64) {
+    pub(super) fn observe(&mut self, number: u64) {
         // This leaves enough numbers for all later attempts.
         self.clock = self.clock.max(number.min(u64::MAX / 2));
+    }
+
+    /// Notes that the last entries may have been lost, and that their attempts have numbers below this one.
+    pub(in crate::kv) fn recover(&mut self, number: u64) {
+        self.observe(number);
+        for (number, open) in self.open.clone() {
+            let request = open.request.clone().map(|request| Request { is_in_doubt: true, ..request });
+            self.add_open(number, Open { request, others: open.others.clone(), ..*open });
+        }
     }
 
     /// Returns a reservation that conflicts with these claims.

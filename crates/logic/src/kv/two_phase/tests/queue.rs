@@ -84,3 +84,22 @@ fn the_queue_is_limited() {
         |_: &u32| queue.add((), Want::Use(attempt(5)), Claim::of_txn(&writing()), 0, Duration::ZERO).is_ok();
     assert_eq!((0..100_000).filter(add).count(), 4096);
 }
+
+#[test]
+fn a_copy_of_a_part_is_not_proposed_before_the_part_is_applied() {
+    let mut at = Participant::new();
+    let admits = |at: &mut Participant| {
+        at.queue.admits(
+            attempt(6).id,
+            &Claim::of_txn(&reading()),
+            at.rig.machine.transactions(),
+            Duration::ZERO,
+        )
+    };
+    assert_eq!([admits(&mut at), admits(&mut at)], [true, false]);
+    at.add("copy", part(6, false), &reading());
+    assert_eq!(at.review(0), []);
+    assert_eq!(at.review(500), [("copy", Verdict::Copy)]);
+    at.queue.note_refusal();
+    assert!(admits(&mut at));
+}

@@ -120,7 +120,7 @@ impl Cluster {
             machine
         };
         let shard = |id| {
-            let coordinator = Coordinator::new(id, &Transactions::default(), Duration::ZERO);
+            let coordinator = Coordinator::new(id, u64::MAX, &Transactions::default(), Duration::ZERO);
             (id, Shard { machine: machine(id), coordinator, queue: Queue::new(id) })
         };
         Cluster {
@@ -168,7 +168,7 @@ impl Cluster {
                         self.check(txn, outcome);
                     }
                 }
-                News::Blocked(_) => {}
+                News::Blocked { .. } => {}
             }
         }
         outcome
@@ -226,7 +226,7 @@ impl Cluster {
                         continue;
                     }
                     Verdict::Conflict => Vote::Conflict { clock: 0 },
-                    Verdict::Late(_) => Vote::Waiting,
+                    Verdict::Late(_) | Verdict::Copy => Vote::Waiting,
                     Verdict::Stuck(_) => Vote::Stuck("stuck".to_owned()),
                 };
                 self.answer(message.0, message.1, Delivery::Voted(vote));
@@ -236,7 +236,7 @@ impl Cluster {
 
     fn change_leader(&mut self, id: ShardId) {
         let machine = restored(&self.shard(id).machine, 256);
-        let coordinator = Coordinator::new(id, machine.transactions(), self.now);
+        let coordinator = Coordinator::new(id, u64::MAX, machine.transactions(), self.now);
         *self.shard(id) = Shard { machine, coordinator, queue: Queue::new(id) };
     }
 

@@ -257,3 +257,47 @@ fn results_that_do_not_fit_into_a_frame_fail_their_branch() {
     let trial = reserve(&mut rig, 1, batch(vec![Op::Get { key: bytes("a") }; 8]));
     assert!(matches!(trial.then, Err(KvError::Limit { limit, .. }) if limit == "max_txn_reply_bytes"));
 }
+
+#[test]
+fn an_attempt_whose_decision_may_be_lost_is_not_repeated() {
+    for decision in [Decision::Repeat { first: HOME }, Decision::GiveUp("why".to_owned())] {
+        let mut rig = rig();
+        let stamp = Some(Stamp { session: rig.grant(1000, 4), seq: 1, acked_below: 1 });
+        rig.log(stamp, begin().0).expect_err("it is in progress");
+        rig.run(Command::RaiseRevision { to: 1000 }).expect("it is raised");
+        rig.run(decide(1, decision)).expect("it is decided");
+        assert_eq!(rig.log(stamp, begin().0), Err(KvError::Duplicate));
+        assert_eq!(rig.machine.transactions().undecided, 0);
+    }
+}
+
+#[test]
+fn decisions_do_not_fill_a_session_beyond_its_limit() {
+    let mut rig = rig();
+    let session = rig.grant(1000, 64);
+    for seq in 1..=40 {
+        rig.log(Some(Stamp { session, seq, acked_below: 1 }), begin().0).expect_err("it is in progress");
+    }
+    let large = OpResult::Record(Some(Record { value: vec![0; 1 << 20].into(), ..Record::default() }));
+    let result = OpResult::Txn { succeeded: true, results: vec![large] };
+    (1..=40).for_each(|number| drop(rig.run(decide(number, Decision::Commit(result.clone())))));
+    assert_eq!(rig.machine.transactions().open.values().filter(|open| open.branch.is_some()).count(), 16);
+}
+
+#[test]
+fn a_revocation_waits_for_all_keys_of_its_lease_however_many() {
+    for count in [2, 1000] {
+        let mut rig = rig();
+        let lease = rig.grant(1000, 0);
+        let puts = (0..count).map(|number| put_for(&format!("k{number:03}"), "", Lifetime::Lease(lease)));
+        rig.txn(Vec::new(), puts.collect()).expect("they are put");
+        reserve(&mut rig, 1, batch(vec![put("other", "")]));
+        reserve(&mut rig, 2, guard(&format!("k{:03}", count - 1)));
+        assert_eq!(rig.machine.blocker_of_read(&Op::Lease { lease, keys: Some(Box::default()) }), None);
+        assert!(is_reserved(rig.run(Command::Revoke { lease })));
+        let Some(News::Blocked { claims, .. }) = rig.machine.take_news().next() else { panic!("no news") };
+        assert!(claims.contains(&Claim::of_key(bytes("k000"), true)));
+        rig.run(finish(2, None, 0)).expect("it is finished");
+        assert_eq!(rig.run(Command::Revoke { lease }), Ok(OpResult::Done));
+    }
+}
