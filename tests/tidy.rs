@@ -153,8 +153,15 @@ const FOREIGN_WORDS: &[&str] = &["error: ", "Proc-Type: 4,ENCRYPTED", "requires 
 const MAX_WIDTH: usize = 120;
 
 /// Limits of the store that no configuration key changes.
-const FIXED_LIMITS: &[&str] =
-    &["max_key_ttl_ms", "max_lease_keys", "max_reply_bytes", "max_txn_depth", "max_txn_effort"];
+const FIXED_LIMITS: &[&str] = &[
+    "max_key_ttl_ms",
+    "max_lease_keys",
+    "max_reply_bytes",
+    "max_txn_depth",
+    "max_txn_effort",
+    "max_txn_parts",
+    "max_txn_reply_bytes",
+];
 
 /// The name in the certificates of nodes, which looks like a configuration key.
 const SERVER_NAME: &str = "node.quorate.internal";
