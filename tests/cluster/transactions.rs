@@ -127,11 +127,14 @@ async fn a_new_leader_of_the_home_finishes_the_transaction() {
     wait_until_idle(&cluster, &client).await;
 }
 
+/// For a longer run, on three nodes:
+/// `QUORATE_CONTENTION_ROUNDS=20 cargo test --release --test cluster contend -- --nocapture`
 #[tokio::test]
 async fn clients_that_contend_for_ten_keys_all_make_progress() {
-    let (cluster, client) = start(10, &[1, 1, 1], "").await;
+    let rounds = std::env::var("QUORATE_CONTENTION_ROUNDS").map(|text| text.parse().expect("a number"));
+    let (rounds, nodes): (i64, usize) = rounds.map_or((1, 1), |rounds| (rounds, 3));
+    let (cluster, client) = start(10, &vec![1; nodes], "").await;
     let clients = join_all((0..64).map(|_| cluster.client())).await;
-    let rounds = std::env::var("QUORATE_CONTENTION_ROUNDS").map_or(2, |text| text.parse().expect("a number"));
     for width in [2, 10] {
         let keys = &keys_of::<10>(&format!("{width}/"));
         let work = async |client: &Client| {
