@@ -30,6 +30,12 @@
 #             the known revision, and reads it otherwise.
 #   failover  The longest pause of one writing client when the leader is killed with SIGKILL. A client of etcd's API is
 #             connected to a follower, and repeats a put that takes 100 ms. Not for Redis.
+#   kubernetes
+#             The load of a Kubernetes cluster (benches/peers/src/kubernetes.rs), in a new cluster for each number of
+#             nodes: first at the rate of these nodes, then at the highest. Only through etcd's API.
+#   endurance The same load at the rate of the last number of nodes, while the leader is killed again and again. The
+#             script fails if a request fails at a living member, a watcher is cancelled or misses an event, the rate is
+#             not kept, or the memory still grows in the last third of the time. Only on request.
 #
 # Requires cargo, and etcd and redis-server or valkey-server to compare with (Debian: etcd-server, redis-server).
 # Systems that are not installed are skipped. All servers listen on loopback. All data is in one directory, which is
@@ -47,12 +53,17 @@ usage() {
 Usage: benches/compare.sh [OPTIONS]
 
   --etcd-api         only etcd's API, briefly: --only quorate-etcd,etcd --rounds 1 --seconds 2 --kills 3
-  --rows "ROW ..."   what to measure ["memory restart list watch rates failover"]
+  --endurance        ten minutes of Kubernetes' load with a kill of the leader each minute:
+                     --only quorate-etcd --rows endurance --rounds 1 --seconds 600 --kills 10 --period 30
+  --rows "ROW ..."   what to measure ["memory restart list watch rates failover kubernetes"]
   --seconds S        measure each case for S seconds [5]
   --warmup S         run each case for S seconds first, without measuring [1]
   --rounds N         repeat all measurements N times [3]
   --clients "N ..."  numbers of clients ["1 64 512"]
   --few-conns N      number of connections in the cases with few connections [4]
+  --cases "CASE ..." measure only these rates, each as OP:CLIENTS:CONNECTIONS
+  --nodes "N ..."    numbers of nodes of Kubernetes, at least 1000 ["10000 100000"]
+  --period S         Kubernetes compacts the history and lists all objects every S seconds [5]
   --keys N           number of keys [100000]
   --large            ten times as many keys
   --kills N          kill the leader N times in each round [5]
@@ -71,8 +82,9 @@ END
 
 seconds=5 warmup=1 rounds=3 clients="1 64 512" few_conns=4 keys=100000 only=quorate,quorate-etcd,etcd,redis
 dir=${TMPDIR:-/tmp} quorate='' before='' raw='' format=text
-all_rows="memory restart list watch rates failover"
-value_size=256 ops="put get txn" rows=$all_rows kills=5 scale=1
+rows_with_keys="memory restart list watch rates failover"
+all_rows="$rows_with_keys kubernetes endurance"
+value_size=256 ops="put get txn" rows="$rows_with_keys kubernetes" kills=5 scale=1 cases='' nodes="10000 100000" period=5
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "compare.sh: $*"; exit 1; }
@@ -86,6 +98,7 @@ while (($#)); do
     case $1 in
         --markdown) format=markdown; shift; continue ;;
         --etcd-api) only=quorate-etcd,etcd rounds=1 seconds=2 kills=3; shift; continue ;;
+        --endurance) only=quorate-etcd rows=endurance rounds=1 seconds=600 kills=10 period=30; shift; continue ;;
         --large) scale=10; shift; continue ;;
         --json) format=json; shift; continue ;;
         --help | -h) usage; exit 0 ;;
@@ -100,6 +113,9 @@ while (($#)); do
         --keys) number "$1" "$2"; keys=$2 ;;
         --value-size) number "$1" "$2"; value_size=$2 ;;
         --ops) ops=$2 ;;
+        --cases) cases=$2 ;;
+        --nodes) nodes=$2 ;;
+        --period) number "$1" "$2"; period=$2 ;;
         --rows) rows=$2 ;;
         --kills) number "$1" "$2"; kills=$2 ;;
         --only) only=$2 ;;
@@ -117,6 +133,12 @@ for n in "${clients[@]}"; do number --clients "$n"; done
 read -ra ops <<<"$ops"
 ((${#ops[@]})) || wrong "--ops requires put, get or txn"
 for op in "${ops[@]}"; do [[ $op =~ ^(put|get|txn)$ ]] || wrong "--ops requires put, get or txn, not '$op'"; done
+for case in $cases; do
+    [[ $case =~ ^(put|get|txn)(:[1-9][0-9]{0,3}){2}$ ]] || wrong "--cases requires OP:CLIENTS:CONNECTIONS, not '$case'"
+done
+read -ra nodes <<<"$nodes"
+((${#nodes[@]})) || wrong "--nodes requires at least one number"
+for n in "${nodes[@]}"; do number --nodes "$n"; done
 read -ra rows <<<"$rows"
 ((${#rows[@]})) || wrong "--rows requires some of: $all_rows"
 for row in "${rows[@]}"; do
@@ -270,10 +292,7 @@ load_etcd() { # op clients conns
 }
 
 fill_etcd() {
-    # With too many large values in flight, etcd loses its leader.
-    local clients=$((value_size > 4096 ? 64 : 512))
-    run_load "$fill_within" "$peers" etcd --endpoints "$etcd_endpoints" --json --op fill --clients "$clients" --keys "$keys" \
-        --value-size "$value_size"
+    run_load "$fill_within" "$peers" etcd --endpoints "$etcd_endpoints" --op fill --keys "$keys" --value-size "$value_size"
 }
 
 start_redis() {
@@ -330,10 +349,16 @@ record() { # format arguments...
     if [[ -n $raw ]]; then tail -n 1 "$work/measurements" >>"$raw"; fi
 }
 
-ops_for() { # system
-    local op
+cases_for() { # system; prints each as OP:CLIENTS:CONNECTIONS
+    local op n conns case all=$cases
     for op in "${ops[@]}"; do
-        if [[ $op != txn || $1 == *etcd ]]; then echo "$op"; fi
+        [[ -z $cases ]] || break
+        for n in "${clients[@]}"; do
+            for conns in $(conns_for "$1" "$n"); do all+=" $op:$n:$conns"; done
+        done
+    done
+    for case in $all; do
+        if [[ $case != txn:* || $1 == *etcd ]]; then echo "$case"; fi
     done
 }
 
@@ -409,17 +434,17 @@ measure_list() {
 
 measure_watch() {
     [[ $system == *etcd ]] || return 0
-    local options=(--seconds "$seconds" --value-size "$value_size")
+    # Two seconds are hundreds of puts, which is enough for a median.
+    local options=(--seconds $((seconds < 2 ? seconds : 2)) --value-size "$value_size")
     figure_of "put to the event of 1 watcher, ms" watch --watchers 1 "${options[@]}"
     figure_of "put to the events of 1000 watchers, ms" watch --watchers 1000 "${options[@]}"
 }
 
 measure_rates() {
-    local op n conns
-    for op in $(ops_for "$system"); do
-        for n in "${clients[@]}"; do
-            for conns in $(conns_for "$system" "$n"); do measure_case "$system" "$round" "$op" "$n" "$conns"; done
-        done
+    local case op n conns
+    for case in $(cases_for "$system"); do
+        IFS=: read -r op n conns <<<"$case"
+        measure_case "$system" "$round" "$op" "$n" "$conns"
     done
 }
 
@@ -427,6 +452,9 @@ measure_failover() {
     [[ $system != redis ]] || return 0
     local kill leader pid killer writer=("$peers" etcd --endpoints "$etcd_endpoints" --op put --at-follower)
     if [[ $system == quorate ]]; then writer=("$quorate" bench put --config "$work/quorate.toml" --no-fill); fi
+    # An election of etcd takes one or two seconds, and twice that after a split vote.
+    local wait_s=5
+    if [[ $system != etcd ]]; then wait_s=3; fi
     for ((kill = 0; kill < kills; kill++)); do
         leader=$(leader_of "$system")
         pid=$(pid_of "$system" "$leader")
@@ -434,8 +462,7 @@ measure_failover() {
         if [[ $system == quorate* ]]; then kill -STOP "${servers[0]}"; else disown "$pid"; fi
         { sleep 1 && kill -KILL "$pid"; } &
         killer=$!
-        # An election of etcd takes one or two seconds, and twice that after a split vote.
-        run_load 60 "${writer[@]}" --json --clients 1 --seconds 5 --warmup 0 --keys "$keys" \
+        run_load 60 "${writer[@]}" --json --clients 1 --seconds "$wait_s" --warmup 0 --keys "$keys" \
             --value-size "$value_size" || { tail_of "$work/err"; die "$system: the writer failed"; }
         wait "$killer"
         figure "pause after kill -9 of the leader, ms" \
@@ -456,17 +483,92 @@ wait_for_member() { # id
     sleep 1
 }
 
-measure_system() { # system round
-    local system=${1/before/quorate} label=$1 round=$2 quorate=$quorate row ports=() etcd_endpoints=''
-    if [[ $label == before* ]]; then quorate=$before; fi
-    say "round $round of $rounds: $label"
+# Tells `peers kubernetes` the processes of the members.
+write_pids() { # [id of a member that is about to be killed]
+    local id
+    for id in 1 2 3; do
+        if [[ $id == "${1:-}" ]]; then echo 0; else pid_of "$system" "$id"; fi
+    done >"$work/pids.new"
+    mv -- "$work/pids.new" "$work/pids"
+}
+
+kubernetes_load=()
+prepare_kubernetes() { # nodes; sets kubernetes_load
     start
-    "fill_${system#quorate-}" || { tail_of "$work/err" "$work"/*.log; die "$system: cannot write the keys"; }
-    for row in $all_rows; do
-        if wants "$row"; then "measure_$row"; fi
+    write_pids
+    kubernetes_load=("$peers" kubernetes --endpoints "$etcd_endpoints" --pids "$work/pids" --nodes "$1"
+        --period "$period" --seconds "$seconds")
+}
+
+kubernetes_figures() { # title
+    local name value
+    tail_of "$work/err"
+    while IFS=$'\t' read -r name value; do figure "$1: $name" "$value"; done <"$work/out"
+}
+
+measure_kubernetes() {
+    local n limit=$((warmup + seconds + 300))
+    for n in "${nodes[@]}"; do
+        prepare_kubernetes "$n"
+        # A system that is too slow for the load may cancel watchers. Its figures are still of interest.
+        run_load "$limit" "${kubernetes_load[@]}" --warmup "$warmup" || true
+        kubernetes_figures "$n nodes"
+        run_load "$limit" "${kubernetes_load[@]}" --warmup 1 --highest || true
+        kubernetes_figures "$n nodes, highest rate"
+        remove_cluster
     done
+}
+
+measure_endurance() {
+    local kill leader pid began=$SECONDS status=0
+    prepare_kubernetes "${nodes[-1]}"
+    "${kubernetes_load[@]}" --warmup "$warmup" --steady >"$work/out" 2>"$work/err" &
+    load=$!
+    for ((kill = 0; kill < kills; kill++)); do
+        while ((SECONDS - began < warmup + seconds * (2 * kill + 1) / (2 * kills))); do sleep 0.5; done
+        leader=$(leader_of "$system")
+        pid=$(pid_of "$system" "$leader")
+        say "  after $((SECONDS - began)) s: killing member $leader"
+        write_pids "$leader"
+        if [[ $system == etcd ]]; then disown "$pid"; fi
+        kill -KILL "$pid"
+        sleep 1
+        # The launcher of Quorate restarts its node by itself.
+        if [[ $system == etcd ]]; then start_member "$leader"; fi
+        wait_for_member "$leader"
+        write_pids
+    done
+    wait "$load" || status=$?
+    load=''
+    kubernetes_figures "${nodes[-1]} nodes, $kills kills in $seconds s"
+    ((status == 0)) || die "$label has not endured the load"
+    remove_cluster
+}
+
+remove_cluster() {
     stop_servers
     rm -rf -- "$work/data" "$work"/*.log
+}
+
+measure_with_keys() {
+    local row wanted=()
+    for row in $rows_with_keys; do
+        if wants "$row"; then wanted+=("$row"); fi
+    done
+    ((${#wanted[@]})) || return 0
+    start
+    "fill_${system#quorate-}" || { tail_of "$work/err" "$work"/*.log; die "$system: cannot write the keys"; }
+    for row in "${wanted[@]}"; do "measure_$row"; done
+    remove_cluster
+}
+
+measure_system() { # system round
+    local system=${1/before/quorate} label=$1 round=$2 quorate=$quorate ports=() etcd_endpoints=''
+    if [[ $label == before* ]]; then quorate=$before; fi
+    say "round $round of $rounds: $label"
+    measure_with_keys
+    if [[ $system == *etcd ]] && wants kubernetes; then measure_kubernetes; fi
+    if [[ $system == *etcd ]] && wants endurance; then measure_endurance; fi
 }
 
 # --- Environment ------------------------------------------------------------------------------------------------------
@@ -542,15 +644,11 @@ synced_writes() {
 
 # The minimum duration of all measurements, in seconds.
 expected() {
-    local system n conns cases=0
+    local system count=0
     for system in "${systems[@]}"; do
-        wants rates || break
-        for n in "${clients[@]}"; do
-            read -ra conns <<<"$(conns_for "$system" "$n")"
-            cases=$((cases + $(ops_for "$system" | wc -w) * ${#conns[@]}))
-        done
+        if wants rates; then count=$((count + $(cases_for "$system" | wc -w))); fi
     done
-    echo $((cases * rounds * (seconds + warmup)))
+    echo $((count * rounds * (seconds + warmup)))
 }
 
 choose_systems

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use http::Uri;
 use prost::Message;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::grpc::{Connection, uri};
@@ -25,6 +26,10 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// The range of all keys of the load generator.
 const KEYS: (&[u8], &[u8]) = (b"bench:", b"bench;");
 const LISTS: usize = 5;
+/// The limits of a transaction that fills the store, and the number of them in flight.
+const FILL_KEYS: usize = 100;
+const FILL_BYTES: usize = 256 << 10;
+const FILL_CLIENTS: usize = 4;
 
 /// Measures the cluster and prints the result.
 pub async fn run(
@@ -35,12 +40,15 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let leader = leader(&endpoints).await?;
     let endpoint = &endpoints[(leader + usize::from(at_follower)) % endpoints.len()];
+    if args.op == Op::Fill {
+        return fill(endpoint, load::keys(args.keys), &load::value(args.value_size)).await;
+    }
     let conns = conns.unwrap_or(args.clients.min(64)).min(args.clients);
     let revisions = Rc::new(RefCell::new(HashMap::new()));
     if args.op == Op::Txn {
         let mut client = Etcd::connect(endpoint).await?;
         for pair in RangeResponse::decode(client.list(0, true).await?)?.kvs {
-            revisions.borrow_mut().insert(pair.key, pair.mod_revision);
+            revisions.borrow_mut().insert(pair.key.to_vec(), pair.mod_revision);
         }
     }
     let mut connections = Vec::new();
@@ -55,6 +63,21 @@ pub async fn run(
         eprintln!("note: the leader changed during the measurement");
     }
     Ok(())
+}
+
+/// Gives all keys this value, many in each transaction.
+pub async fn fill(endpoint: &str, keys: Vec<Vec<u8>>, value: &[u8]) -> anyhow::Result<()> {
+    let client = Etcd::connect(endpoint).await?;
+    let mut in_flight = JoinSet::<anyhow::Result<()>>::new();
+    for keys in keys.chunks((FILL_BYTES / value.len().max(1)).clamp(1, FILL_KEYS)) {
+        if in_flight.len() == FILL_CLIENTS {
+            in_flight.join_next().await.expect("it is not empty")??;
+        }
+        let (mut client, request) = (client.clone(), TxnRequest::puts(keys, value));
+        in_flight
+            .spawn_local(async move { client.connection.push(&request).call(&client.txn).await.map(drop) });
+    }
+    in_flight.join_all().await.into_iter().collect()
 }
 
 /// Prints the median time in milliseconds of a request for this many keys with their values.
@@ -127,7 +150,8 @@ impl Etcd {
     }
 
     async fn list(&mut self, limit: u64, keys_only: bool) -> anyhow::Result<&[u8]> {
-        let request = RangeRequest { key: KEYS.0.to_vec(), range_end: KEYS.1.to_vec(), limit, keys_only };
+        let request =
+            RangeRequest { key: KEYS.0.to_vec(), range_end: KEYS.1.to_vec(), limit, revision: 0, keys_only };
         self.connection.push(&request).call(&self.range).await
     }
 }
@@ -158,7 +182,7 @@ impl Client for Etcd {
             let request = self.connection.push(&TxnRequest::update(key, known, value));
             let response = TxnResponse::decode(request.call(&self.txn).await?)?;
             if let Some(known) = self.revisions.borrow_mut().get_mut(key) {
-                *known = response.revision()?.max(*known);
+                *known = response.revision().max(*known);
             }
             if response.succeeded {
                 return Ok(());

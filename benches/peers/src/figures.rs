@@ -1,4 +1,4 @@
-//! The measurements that are a single number, of which less is better: times and memory.
+//! The measurements that are a single number. Less is better, except for rates, whose names end with `/s`.
 
 use std::collections::BTreeMap;
 
@@ -31,9 +31,10 @@ const RATIOS: [(&str, System, System); 4] = [
     ("before-etcd : quorate-etcd", System::BeforeEtcd, System::QuorateEtcd),
 ];
 
-/// Returns how many times the median of one system is smaller than that of another.
-fn advantage(row: &Row, of: System, over: System) -> Option<f64> {
-    Some(median(row.get(&over)?) / median(row.get(&of)?))
+/// Returns how many times the median of one system is better than that of another.
+fn advantage(name: &str, row: &Row, of: System, over: System) -> Option<f64> {
+    let ratio = median(row.get(&over)?) / median(row.get(&of)?);
+    Some(if name.ends_with("/s") { ratio.recip() } else { ratio }).filter(|ratio| ratio.is_finite())
 }
 
 impl Figures {
@@ -60,7 +61,7 @@ impl Figures {
         for (name, row) in &self.0 {
             let mut cells = vec![name.clone()];
             cells.extend(SYSTEMS.map(|system| row.get(&system).map_or("-".into(), cell)));
-            cells.extend(RATIOS.map(|(_, over, of)| ratio_cell(advantage(row, of, over))));
+            cells.extend(RATIOS.map(|(_, over, of)| ratio_cell(advantage(name, row, of, over))));
             table.row(cells);
         }
         table.without_empty_columns()

@@ -6,7 +6,8 @@ use anyhow::Context as _;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, Request, Uri};
+use http::header::{CONTENT_TYPE, TE};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
 use prost::Message;
 
 use crate::load;
@@ -29,6 +30,8 @@ pub struct Connection {
     out: BytesMut,
     /// The last response message, with its prefix.
     input: BytesMut,
+    /// Whether each call but a stream tells the server its deadline.
+    has_deadlines: bool,
 }
 
 impl Connection {
@@ -43,7 +46,11 @@ impl Connection {
             .await?;
         // Requests fail when the connection ends.
         tokio::task::spawn_local(connection);
-        Ok(Connection { send, out: BytesMut::new(), input: BytesMut::new() })
+        Ok(Connection { send, out: BytesMut::new(), input: BytesMut::new(), has_deadlines: false })
+    }
+
+    pub fn with_deadlines(self) -> Connection {
+        Connection { has_deadlines: true, ..self }
     }
 
     /// Adds a request to the next call.
@@ -62,8 +69,14 @@ impl Connection {
         is_last: bool,
     ) -> anyhow::Result<(ResponseFuture, SendStream<Bytes>)> {
         let messages = self.out.split().freeze();
-        let request =
-            Request::post(uri).header("content-type", "application/grpc").header("te", "trailers").body(())?;
+        let mut request = Request::post(uri).body(())?;
+        let headers = request.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+        if self.has_deadlines && is_last {
+            headers
+                .insert(const { HeaderName::from_static("grpc-timeout") }, HeaderValue::from_static("10S"));
+        }
         poll_fn(|cx| self.send.poll_ready(cx)).await?;
         let (response, mut body) = self.send.send_request(request, false)?;
         body.send_data(messages, is_last)?;
@@ -80,6 +93,12 @@ impl Connection {
         // A response without a body has its gRPC status in the headers.
         check(&body.trailers().await?.unwrap_or(head.headers))?;
         message(&self.input)
+    }
+
+    /// Like [`call`](Self::call), but decodes the response. Its keys and values are not copied.
+    pub async fn ask<M: Message + Default>(&mut self, uri: &Uri) -> anyhow::Result<M> {
+        self.call(uri).await?;
+        Ok(M::decode(self.input.split().freeze().slice(PREFIX..))?)
     }
 
     /// Sends the requests of a call that stays open.
@@ -104,7 +123,7 @@ impl Stream {
                 && self.input.len() >= PREFIX + length
             {
                 self.input.advance(PREFIX);
-                return Ok(M::decode(self.input.split_to(length))?);
+                return Ok(M::decode(self.input.split_to(length).freeze())?);
             }
             anyhow::ensure!(receive(&mut self.body, &mut self.input).await?, "the stream has ended");
         }

@@ -43,7 +43,7 @@ pub struct Args {
         default_value_t = 100_000,
         value_parser = clap::value_parser!(u64).range(1..=10_000_000)
     )]
-    keys: u64,
+    pub keys: u64,
     /// Size of a value in bytes
     #[arg(
         long,
@@ -51,7 +51,7 @@ pub struct Args {
         default_value_t = 256,
         value_parser = clap::value_parser!(u32).range(0..=1 << 20)
     )]
-    value_size: u32,
+    pub value_size: u32,
     /// Print JSON on one line, with the same field names as `quorate bench --json`
     #[arg(long)]
     json: bool,
@@ -151,8 +151,7 @@ impl Load {
         Self {
             op: args.op,
             keys: keys(args.keys),
-            // Random, so that it cannot be compressed.
-            value: std::iter::repeat_with(|| fastrand::u8(..)).take(args.value_size as usize).collect(),
+            value: value(args.value_size),
             measured: RefCell::new(Measured::new()),
         }
     }
@@ -269,8 +268,13 @@ fn latency(histogram: &Histogram<u64>) -> Value {
     json!({ "p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p99.9": at(0.999), "max": histogram.max() })
 }
 
+/// Returns a value that is random, so that it cannot be compressed.
+pub fn value(bytes: u32) -> Vec<u8> {
+    std::iter::repeat_with(|| fastrand::u8(..)).take(bytes as usize).collect()
+}
+
 /// Returns `n` keys of equal length, the same as in `quorate bench`.
-fn keys(n: u64) -> Vec<Vec<u8>> {
+pub fn keys(n: u64) -> Vec<Vec<u8>> {
     let digits = n.to_string().len();
     (0..n).map(|i| format!("bench:{i:0digits$}").into_bytes()).collect()
 }

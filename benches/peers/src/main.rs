@@ -4,6 +4,7 @@
 //!
 //! - `load.rs`: the load generator, for any client that can put and get.
 //! - `etcd.rs`, `grpc.rs`, `protobuf.rs`: the client of etcd's API. `watch.rs`: the latency of its watches.
+//! - `kubernetes.rs`: the load of a Kubernetes cluster.
 //! - `redis.rs`: the Redis client.
 //! - `report.rs`, `figures.rs`, `table.rs`: summarize the measurements in tables.
 //! - `ports.rs`: finds free ports for the systems.
@@ -13,6 +14,7 @@
 mod etcd;
 mod figures;
 mod grpc;
+mod kubernetes;
 mod load;
 mod ports;
 mod protobuf;
@@ -43,6 +45,13 @@ enum Command {
         conns: Option<u64>,
         #[command(flatten)]
         load: load::Args,
+    },
+    /// Run the load of a Kubernetes cluster, check its events, and print the figures
+    Kubernetes {
+        #[command(flatten)]
+        cluster: Cluster,
+        #[command(flatten)]
+        load: kubernetes::Args,
     },
     /// Print the median time from a put until all watchers have its event, in ms
     Watch {
@@ -111,6 +120,7 @@ fn main() -> anyhow::Result<()> {
         Command::Etcd { cluster, at_follower, conns, load } => {
             load::block_on(etcd::run(cluster.endpoints, conns, at_follower, load))
         }
+        Command::Kubernetes { cluster, load } => load::block_on(kubernetes::run(cluster.endpoints, load)),
         Command::Watch { cluster, watchers, seconds, value_size } => {
             load::block_on(watch::run(cluster.endpoints, watchers, seconds, value_size))
         }

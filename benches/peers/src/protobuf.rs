@@ -1,6 +1,6 @@
 //! The messages of etcd's API, with only the fields that a measurement needs.
 
-use anyhow::Context as _;
+use bytes::Bytes;
 use prost::Message;
 
 #[derive(Message)]
@@ -13,12 +13,12 @@ pub struct ResponseHeader {
 
 #[derive(Message)]
 pub struct KeyValue {
-    #[prost(bytes, tag = 1)]
-    pub key: Vec<u8>,
+    #[prost(bytes = "bytes", tag = 1)]
+    pub key: Bytes,
     #[prost(int64, tag = 3)]
     pub mod_revision: i64,
-    #[prost(bytes, tag = 5)]
-    pub value: Vec<u8>,
+    #[prost(bytes = "bytes", tag = 5)]
+    pub value: Bytes,
 }
 
 #[derive(Message)]
@@ -43,6 +43,8 @@ pub struct RangeRequest {
     pub range_end: Vec<u8>,
     #[prost(uint64, tag = 3)]
     pub limit: u64,
+    #[prost(int64, tag = 4)]
+    pub revision: i64,
     #[prost(bool, tag = 8)]
     pub keys_only: bool,
 }
@@ -56,8 +58,18 @@ impl RangeRequest {
 
 #[derive(Message)]
 pub struct RangeResponse {
+    #[prost(message, required, tag = 1)]
+    pub header: ResponseHeader,
     #[prost(message, repeated, tag = 2)]
     pub kvs: Vec<KeyValue>,
+    #[prost(bool, tag = 3)]
+    pub more: bool,
+}
+
+#[derive(Message)]
+pub struct CompactionRequest {
+    #[prost(int64, tag = 1)]
+    pub revision: i64,
 }
 
 #[derive(Message)]
@@ -79,15 +91,24 @@ struct RequestOp {
     range: Option<RangeRequest>,
     #[prost(message, optional, tag = 2)]
     put: Option<PutRequest>,
+    /// Its key has the same number as that of a range.
+    #[prost(message, optional, tag = 3)]
+    delete: Option<RangeRequest>,
 }
 
-/// A transaction with one element in each list, which is encoded like an optional field.
+impl RequestOp {
+    fn put(key: &[u8], value: &[u8]) -> RequestOp {
+        RequestOp { put: Some(PutRequest::new(key, value)), ..RequestOp::default() }
+    }
+}
+
+/// A transaction. A list with at most one element is encoded like an optional field.
 #[derive(Message)]
 pub struct TxnRequest {
     #[prost(message, optional, tag = 1)]
     compare: Option<Compare>,
-    #[prost(message, optional, tag = 2)]
-    success: Option<RequestOp>,
+    #[prost(message, repeated, tag = 2)]
+    success: Vec<RequestOp>,
     #[prost(message, optional, tag = 3)]
     failure: Option<RequestOp>,
 }
@@ -95,11 +116,27 @@ pub struct TxnRequest {
 impl TxnRequest {
     /// Returns a transaction that puts a key if its last change has this revision, and reads it otherwise.
     pub fn update(key: &[u8], revision: i64, value: &[u8]) -> TxnRequest {
+        TxnRequest::conditional(key, revision, RequestOp::put(key, value))
+    }
+
+    /// Like [`update`](Self::update), but deletes the key.
+    pub fn delete(key: &[u8], revision: i64) -> TxnRequest {
+        let delete = RequestOp { delete: Some(RangeRequest::get(key)), ..RequestOp::default() };
+        TxnRequest::conditional(key, revision, delete)
+    }
+
+    fn conditional(key: &[u8], revision: i64, change: RequestOp) -> TxnRequest {
         TxnRequest {
             compare: Some(Compare { target: TARGET_MOD, key: key.to_vec(), mod_revision: Some(revision) }),
-            success: Some(RequestOp { range: None, put: Some(PutRequest::new(key, value)) }),
-            failure: Some(RequestOp { range: Some(RangeRequest::get(key)), put: None }),
+            success: vec![change],
+            failure: Some(RequestOp { range: Some(RangeRequest::get(key)), ..RequestOp::default() }),
         }
+    }
+
+    /// Returns a transaction that gives all these keys the same value.
+    pub fn puts(keys: &[Vec<u8>], value: &[u8]) -> TxnRequest {
+        let success = keys.iter().map(|key| RequestOp::put(key, value)).collect();
+        TxnRequest { success, ..TxnRequest::default() }
     }
 }
 
@@ -121,12 +158,12 @@ pub struct TxnResponse {
 }
 
 impl TxnResponse {
-    /// Returns the revision of the last change of the key.
-    pub fn revision(&self) -> anyhow::Result<i64> {
+    /// Returns the revision of the last change of the key; 0 if the condition has failed and there is no such key.
+    pub fn revision(&self) -> i64 {
         if self.succeeded {
-            return Ok(self.header.revision);
+            return self.header.revision;
         }
-        Ok(self.response.range.kvs.last().context("an existing key was not found")?.mod_revision)
+        self.response.range.kvs.last().map_or(0, |pair| pair.mod_revision)
     }
 }
 
@@ -134,6 +171,14 @@ impl TxnResponse {
 pub struct WatchCreateRequest {
     #[prost(bytes, tag = 1)]
     pub key: Vec<u8>,
+    #[prost(bytes, tag = 2)]
+    pub range_end: Vec<u8>,
+    #[prost(int64, tag = 3)]
+    pub start_revision: i64,
+    #[prost(bool, tag = 4)]
+    pub progress_notify: bool,
+    #[prost(bool, tag = 6)]
+    pub prev_kv: bool,
 }
 
 #[derive(Message)]
@@ -143,14 +188,25 @@ pub struct WatchRequest {
 }
 
 #[derive(Message)]
+pub struct Event {
+    #[prost(bool, tag = 1)]
+    pub is_deletion: bool,
+    #[prost(message, required, tag = 2)]
+    pub kv: KeyValue,
+    #[prost(message, optional, tag = 3)]
+    pub prev_kv: Option<KeyValue>,
+}
+
+#[derive(Message)]
 pub struct WatchResponse {
+    #[prost(message, required, tag = 1)]
+    pub header: ResponseHeader,
     #[prost(bool, tag = 3)]
     pub created: bool,
     #[prost(bool, tag = 4)]
     pub canceled: bool,
-    /// Their contents are skipped.
     #[prost(message, repeated, tag = 11)]
-    pub events: Vec<()>,
+    pub events: Vec<Event>,
 }
 
 #[derive(Message)]
@@ -184,7 +240,7 @@ mod tests {
             |response: &[u8]| RangeResponse::decode(response).map(|mut range| Some(range.kvs.pop()?.value));
         // header { revision: 300 }, kvs { key: "k", mod_revision: 7, value: "abc" }, count: 1
         let response = b"\x0a\x03\x18\xac\x02\x12\x0a\x0a\x01k\x18\x07\x2a\x03abc\x20\x01";
-        assert_eq!(value(response).expect("complete"), Some(b"abc".to_vec()));
+        assert_eq!(value(response).expect("complete"), Some(Bytes::from_static(b"abc")));
         assert_eq!(value(b"\x0a\x03\x18\xac\x02").expect("complete"), None);
         for cut in 1..response.len() - 2 {
             let found = value(&response[..cut]);

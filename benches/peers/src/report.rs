@@ -229,7 +229,7 @@ impl Report {
         let mut text: String =
             self.facts.iter().map(|(key, value)| format!("{bullet}{key}: {value}\n")).collect();
         if !self.figures.is_empty() {
-            text += "\nTimes and memory: median (minimum–maximum). A ratio above 1 favours Quorate.\n\n";
+            text += "\nSingle figures: median (minimum–maximum). A ratio above 1 favours Quorate.\n\n";
             text += &table(&self.figures.table());
         }
         if self.rounds.is_empty() {

@@ -34,7 +34,9 @@ pub async fn run(
         let count = WATCHERS_PER_CONNECTION.min(watchers - number * WATCHERS_PER_CONNECTION);
         let mut connection = Connection::open(endpoint).await?;
         for _ in 0..count {
-            connection.push(&WatchRequest { create: WatchCreateRequest { key: KEY.to_vec() } });
+            connection.push(&WatchRequest {
+                create: WatchCreateRequest { key: KEY.to_vec(), ..Default::default() },
+            });
         }
         let mut stream = connection.stream(&uri).await?;
         for _ in 0..count {
