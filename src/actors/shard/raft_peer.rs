@@ -47,6 +47,9 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// next append carries it earlier.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
 
+/// The number of entries that are freed at once. More would delay the thread, so another one frees them.
+const QUICK_GARBAGE: usize = 4096;
+
 /// The ID of requests that the actor makes itself and whose result it ignores.
 const INTERNAL_REQUEST: u64 = u64::MAX;
 
@@ -260,7 +263,7 @@ impl RaftPeer {
         if let Some(position) = compact {
             self.compact(position);
         }
-        if !garbage.is_empty() {
+        if garbage.len() > QUICK_GARBAGE {
             self.replica.background.run(move || drop(garbage));
         }
         if let Some(change) = role {

@@ -9,6 +9,10 @@ use crate::ids::{LogPosition, NodeId, ShardId};
 /// 100 ms.
 pub(super) const MAX_INFLIGHT_BYTES: usize = 16 << 20;
 
+/// The bytes of entries that stay in memory although no follower is known to need them. After a change of the leader,
+/// one may lack the last few. The memory of the others is used again while it is still in the processor's cache.
+pub(super) const RECENT_BYTES: usize = 1 << 20;
+
 /// The parameters of a replica. All except `id`, `birth` and `seed` should be the same on all replicas of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -38,8 +42,8 @@ pub struct Config {
     /// A leader refuses proposals while its log has this many bytes, until it is compacted. A follower accepts no
     /// more entries while it has this many bytes of committed ones.
     pub max_log_bytes: usize,
-    /// The maximum number of bytes of entries to keep in memory. Older ones are read from disk for followers that lag
-    /// behind.
+    /// The maximum number of bytes of entries to keep in memory for followers that lag behind. Older ones are read
+    /// from disk.
     pub cache_bytes: usize,
     /// Bytes of the log to keep below a snapshot, for followers that were away for a short time. Each new snapshot
     /// sets its own value ([`super::Input::SnapshotTaken`]).

@@ -323,11 +323,16 @@ impl Log {
     /// and passed to the state machine are removed. Frees a quarter more than necessary, so that this does not happen
     /// for every entry.
     pub fn evict(&mut self, most: usize) -> VecDeque<Entry> {
+        self.evict_upto(Index::MAX, most)
+    }
+
+    /// Like [`evict`](Self::evict), but keeps the entries after `last`.
+    pub fn evict_upto(&mut self, last: Index, most: usize) -> VecDeque<Entry> {
         let mut evicted = VecDeque::new();
         if self.bytes_after(self.stored_end().index) <= most {
             return evicted;
         }
-        let end = self.durable.min(self.applied).min(self.commit);
+        let end = self.durable.min(self.applied).min(self.commit).min(last);
         while self.bytes_after(self.stored_end().index) > most - most / 4
             && let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= end)
         {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::config::Config;
+use super::config::{Config, RECENT_BYTES};
 use super::durability::Disk;
 use super::entry::{Entry, HardState, Payload, SnapshotMeta};
 use super::input::Input;
@@ -134,12 +134,19 @@ impl Raft {
         output.persist = persist;
         output.committed = self.log.take_committed();
         output.garbage.append(&mut self.log.evict(self.config.cache_bytes));
+        output.garbage.append(&mut self.log.evict_upto(self.matched_by_all(), RECENT_BYTES));
         let role = RoleChange { role: self.role(), term: self.hard_state.term, leader: self.leader };
         if role != self.reported {
             self.reported = role;
             output.role = Some(role);
         }
         output
+    }
+
+    /// Returns the index up to which this replica has to send no entries.
+    fn matched_by_all(&self) -> Index {
+        let State::Leader(leading) = &self.state else { return Index::MAX };
+        leading.progress.values().map(|progress| progress.matched).min().unwrap_or(Index::MAX)
     }
 
     /// Removes the entries from the log of a replica that is no longer used, because freeing a million of them takes
