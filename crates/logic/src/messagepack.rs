@@ -17,6 +17,9 @@ use thiserror::Error;
 /// Maximum nesting of arrays and maps.
 const MAX_DEPTH: usize = 64;
 
+/// The most elements for which a collection is allocated before they have been read.
+const MAX_HINT: usize = 16;
+
 /// Maximum length of an error message in characters. It may quote the input.
 const MAX_MESSAGE: usize = 512;
 
@@ -178,6 +181,44 @@ impl<'de> Decoder<'de> {
         Ok(self.next()?.text()?.as_bytes())
     }
 
+    /// Reads the next value if it is an unsigned integer. This and the next two functions spare the most frequent
+    /// tokens the general parser.
+    #[inline(never)]
+    fn unsigned(&mut self) -> Option<u64> {
+        let (number, rest) = match self.rest {
+            [small @ 0..=0x7f, rest @ ..] | [0xcc, small, rest @ ..] => (u64::from(*small), rest),
+            [0xcd, a, b, rest @ ..] => (u16::from_be_bytes([*a, *b]).into(), rest),
+            [0xce, a, b, c, d, rest @ ..] => (u32::from_be_bytes([*a, *b, *c, *d]).into(), rest),
+            [0xcf, rest @ ..] => {
+                rest.split_first_chunk().map(|(word, rest)| (u64::from_be_bytes(*word), rest))?
+            }
+            _ => return None,
+        };
+        self.rest = rest;
+        Some(number)
+    }
+
+    /// Reads the next value if it is a byte string of less than 64 KiB.
+    #[inline(never)]
+    fn short_bytes(&mut self) -> Option<&'de [u8]> {
+        let (bytes, rest) = match self.rest {
+            [0xc4, length, rest @ ..] => rest.split_at_checked(usize::from(*length))?,
+            [0xc5, a, b, rest @ ..] => rest.split_at_checked(u16::from_be_bytes([*a, *b]).into())?,
+            _ => return None,
+        };
+        self.rest = rest;
+        Some(bytes)
+    }
+
+    /// Like [`next`](Self::next), where the header of an array or a map is expected.
+    #[inline]
+    fn header(&mut self) -> Result<Token<'de>, DecodeError> {
+        let [marker @ 0x80..=0x9f, rest @ ..] = self.rest else { return self.next() };
+        let count = usize::from(marker & 0x0f);
+        self.rest = rest;
+        Ok(if *marker < 0x90 { Token::Map(count) } else { Token::Array(count) })
+    }
+
     /// Skips the next value.
     fn skip(&mut self) -> Result<(), DecodeError> {
         // Every value takes at least one byte, so the sum cannot overflow before the input ends.
@@ -210,7 +251,7 @@ impl<'de> Decoder<'de> {
 
     /// Enters the next value if it has one of these shapes. Returns its shape and its number of elements.
     fn open(&mut self, shapes: &[Shape], expected: &dyn Expected) -> Result<(Shape, usize), DecodeError> {
-        let header = match self.next()? {
+        let header = match self.header()? {
             Token::Array(count) if shapes.contains(&Shape::Array) => (Shape::Array, count),
             Token::Map(count) if shapes.contains(&Shape::Map) => (Shape::Map, count),
             other => return Err(other.unexpected(expected)),
@@ -221,7 +262,7 @@ impl<'de> Decoder<'de> {
 
     /// Reads the name of a variant, and enters the map that has its contents, if there is one.
     fn variant(&mut self) -> Result<Variant<'_, 'de>, DecodeError> {
-        match self.next()? {
+        match self.header()? {
             Token::Map(1) => {
                 self.enter()?;
                 Ok(Variant { name: self.name()?, has_contents: true, decoder: self })
@@ -283,7 +324,21 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
     }
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit unit_struct
+        bool i8 i16 i32 i64 u8 u16 u32 f32 f64 char str string bytes unit unit_struct
+    }
+
+    fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        match self.unsigned() {
+            Some(number) => visitor.visit_u64(number),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        match self.short_bytes() {
+            Some(bytes) => visitor.visit_borrowed_bytes(bytes),
+            None => self.deserialize_any(visitor),
+        }
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
@@ -364,8 +419,8 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
     }
 }
 
-/// The elements of an array or the entries of a map. It gives no hint of their number, because a header may announce
-/// more than the input contains.
+/// The elements of an array or the entries of a map. Its hint of their number is limited, because a header may
+/// announce more than the input contains.
 struct Elements<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     left: usize,
@@ -388,6 +443,10 @@ impl<'de> de::SeqAccess<'de> for &mut Elements<'_, 'de> {
         seed: T,
     ) -> Result<Option<T::Value>, DecodeError> {
         if self.take() { seed.deserialize(&mut *self.decoder).map(Some) } else { Ok(None) }
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.left.min(self.decoder.rest.len()).min(MAX_HINT))
     }
 }
 

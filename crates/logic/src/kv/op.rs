@@ -405,6 +405,7 @@ impl<'a> Nested<'a> {
 impl<'a> Iterator for Nested<'a> {
     type Item = &'a Op;
 
+    #[inline]
     fn next(&mut self) -> Option<&'a Op> {
         loop {
             if let Some(op) = self.first.next() {
@@ -527,7 +528,8 @@ pub struct Txn {
 impl Txn {
     /// Returns the number of conditions and operations, including those of nested transactions.
     pub fn len(&self) -> usize {
-        self.conditions().count() + Nested::new(&self.then, &self.or_else).count()
+        let with_nested = |op: &Op| if let Op::Txn(txn) = op { 1 + txn.len() } else { 1 };
+        self.compare.len() + self.then.iter().chain(&self.or_else).map(with_nested).sum::<usize>()
     }
 
     /// Whether there are neither conditions nor operations.
@@ -553,7 +555,8 @@ impl Txn {
 
     /// Returns the size of the keys and values in bytes.
     pub fn payload(&self) -> usize {
-        self.conditions().map(Compare::payload).chain(self.ops().map(Op::payload)).sum()
+        let of_ops = |ops: &[Op]| ops.iter().map(Op::payload).sum::<usize>();
+        self.compare.iter().map(Compare::payload).sum::<usize>() + of_ops(&self.then) + of_ops(&self.or_else)
     }
 }
 

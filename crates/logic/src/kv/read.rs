@@ -45,7 +45,10 @@ impl Machine {
     /// which takes less time than when they are executed one by one.
     #[doc(hidden)]
     pub fn prefetch<'a>(&self, ops: impl IntoIterator<Item = &'a Op>) {
-        self.rows.map().prefetch(ops.into_iter().map(|op| &op.key()[..]));
+        // A conditional update names its key in both branches.
+        let mut last = None;
+        let keys = ops.into_iter().map(|op| &op.key()[..]).filter(|key| last.replace(*key) != Some(*key));
+        self.rows.map().prefetch(keys);
     }
 
     fn read_within(&self, op: &Op, steps: u64) -> Option<Outcome> {

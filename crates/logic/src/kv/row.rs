@@ -45,6 +45,12 @@ const WIDTH_SHIFT: u8 = 4;
 
 const DIGEST_BYTES: usize = 16;
 
+/// A record up to this size is put together on the stack. On the heap, it would get the memory of a forgotten record,
+/// which has left the cache.
+const STACK_BYTES: usize = 8 << 10;
+
+const CACHE_LINE: usize = 64;
+
 /// What a record counts for beside its key and value, in the size of the store and in the cost of an entry. It is more
 /// than its header and its share of the tree. Changing it changes which transactions are too costly.
 pub(super) const RECORD_OVERHEAD: u64 = 128;
@@ -84,11 +90,12 @@ impl Row {
     fn build(key: &[u8], meta: Meta, value: &[u8], digest: Option<u128>) -> Row {
         let (mut short, mut long);
         let length = MAX_HEADER + key.len() + value.len();
-        let buffer = if length <= 512 {
-            short = [0; 512];
-            short[MAX_HEADER..][..key.len()].copy_from_slice(key);
-            short[MAX_HEADER + key.len()..length].copy_from_slice(value);
-            &mut short[..length]
+        let buffer = if length <= STACK_BYTES {
+            short = ArrayVec::<u8, STACK_BYTES>::new();
+            for part in [&[0; MAX_HEADER], key, value] {
+                short.try_extend_from_slice(part).expect("the length was checked");
+            }
+            &mut short[..]
         } else {
             long = [&[0; MAX_HEADER], key, value].concat();
             &mut long[..]
@@ -229,6 +236,13 @@ impl Row {
         u128::from_le_bytes(self.0.header.header)
     }
 
+    /// Reads the cache lines in which a record has its header and a key of ordinary length. The result means nothing.
+    #[inline]
+    pub(super) fn touch(&self) -> u8 {
+        let record = &self.0.slice;
+        record[0] ^ record.get(CACHE_LINE).unwrap_or(&0)
+    }
+
     #[inline]
     pub(super) fn version(&self) -> Version {
         self.number(0)
@@ -265,6 +279,7 @@ impl Row {
     }
 
     /// Whether the value is so long that an append changes the record in place.
+    #[inline]
     pub(super) fn is_long(&self) -> bool {
         self.value().len() > BLOCK
     }

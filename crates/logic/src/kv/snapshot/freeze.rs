@@ -172,7 +172,8 @@ impl Frozen {
         let mut items = self.items().peekable();
         (0_u32..).map_while(move |number| {
             items.peek()?;
-            let mut chunk = Vec::with_capacity(max_chunk_bytes.min(super::DEFAULT_CHUNK_BYTES));
+            // The last item is encoded before it turns out not to fit.
+            let mut chunk = Vec::with_capacity(max_chunk_bytes.min(super::DEFAULT_CHUNK_BYTES) / 16 * 17);
             chunk.extend_from_slice(&[0; CHECKSUM_BYTES]);
             chunk.extend_from_slice(&number.to_le_bytes());
             let empty = chunk.len();

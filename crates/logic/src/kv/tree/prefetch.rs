@@ -20,7 +20,7 @@ const MIN_KEYS: usize = 4;
 impl Tree {
     /// Loads what the lookups of the first [`PREFETCH_KEYS`] keys will read.
     pub(in crate::kv) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        black_box(self.candidates(keys).iter().fold(0, |sum, row| sum ^ row.digest()));
+        black_box(self.candidates(keys).iter().fold(0, |sum, row| sum ^ row.touch()));
     }
 
     /// Returns the record that each lookup will compare with its key first, without reading it.

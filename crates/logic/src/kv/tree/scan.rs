@@ -1,5 +1,7 @@
 //! Iterates over a range of the tree. Each leaf is found from the root, by the bound of the one before it.
 
+use std::hint::black_box;
+
 use super::Tree;
 use super::node::Node;
 use super::sorted::{Bounds, Sorted};
@@ -71,6 +73,14 @@ impl Tree {
 type Step<'a> = (&'a [Row], Option<&'a Key>);
 
 fn leaves<'a>(first: Step<'a>, next: impl Fn(&[u8]) -> Step<'a>) -> impl Iterator<Item = &'a [Row]> {
-    std::iter::successors(Some(first), move |(_, key)| key.map(|key| next(key.as_slice())))
-        .map(|(rows, _)| rows)
+    let (mut rows, mut key) = (Some(first.0), first.1);
+    std::iter::from_fn(move || {
+        rows.take().or_else(|| {
+            let rows;
+            (rows, key) = next(key?.as_slice());
+            // A scan that has passed a leaf will probably read the next one, too. This overlaps its cache misses.
+            black_box(rows.iter().fold(0, |sum, row| sum ^ row.touch()));
+            Some(rows)
+        })
+    })
 }
