@@ -21,7 +21,7 @@ const LOCK_FILE: &str = "LOCK";
 
 /// The offset, length and memory address of a direct write must be multiples of this. No common device has larger
 /// blocks.
-const DIRECT_ALIGN: usize = 4096;
+pub(super) const DIRECT_ALIGN: usize = 4096;
 /// Longer writes go through the page cache: they are rare, and would need an aligned buffer of the same size.
 const DIRECT_MAX: usize = 1 << 20;
 
@@ -130,6 +130,9 @@ impl RealDisk {
         };
         let Some(direct) = open.direct.get_or_init(reopen) else { return Ok(false) };
         let written = ALIGNED.with_borrow_mut(|memory| {
+            if data.as_ptr().addr().is_multiple_of(DIRECT_ALIGN) {
+                return direct.write_all_at(data, offset);
+            }
             let start = aligned(memory, data.len());
             let aligned = &mut memory[start..start + data.len()];
             aligned.copy_from_slice(data);

@@ -12,6 +12,7 @@ use super::disk::Disk;
 use super::error::{StorageError, is_full};
 use super::frame::{self, FRAME_HEADER, SegmentHeader};
 use super::log::{Log, Reserve};
+use super::real::DIRECT_ALIGN;
 use super::record;
 use quorate_logic::raft::entry::HardState;
 
@@ -124,7 +125,10 @@ fn fill_with_zeros(disk: &dyn Disk, name: &str, from: u64, to: u64) -> Result<()
     if space < to - from {
         return Err(StorageError::Full { file: name.to_owned(), needed: to - from });
     }
-    let zeros = vec![0; STEP.min(usize::try_from(to - from).unwrap_or(STEP))];
+    // The disk need not copy aligned memory.
+    let length = STEP.min(usize::try_from(to - from).unwrap_or(STEP));
+    let memory = vec![0; length + DIRECT_ALIGN];
+    let zeros = &memory[memory.as_ptr().addr().wrapping_neg() % DIRECT_ALIGN..][..length];
     let mut at = from;
     while at < to {
         let step = zeros.len().min(usize::try_from(to - at).unwrap_or(STEP));

@@ -52,15 +52,11 @@ pub(super) fn describe_header(bytes: &[u8]) -> String {
     format!("the header of {} at {last}, members {members:?}", ShardId(u32_at(fixed, 12)))
 }
 
-/// Encodes a chunk with its header.
-pub(super) fn encode_chunk(number: u32, data: &[u8]) -> Vec<u8> {
+/// Encodes what precedes the data of a chunk.
+pub(super) fn encode_chunk_header(number: u32, data: &[u8]) -> [u8; CHUNK_HEADER] {
     let length = u32::try_from(data.len()).expect("a chunk is at most 64 MiB");
-    let mut out = Vec::with_capacity(CHUNK_HEADER + data.len());
-    out.extend_from_slice(&length.to_le_bytes());
-    out.extend_from_slice(&chunk_crc(number, data).to_le_bytes());
-    out.extend_from_slice(&number.to_le_bytes());
-    out.extend_from_slice(data);
-    out
+    let fields = [length, chunk_crc(number, data), number].map(u32::to_le_bytes);
+    fields.as_flattened().try_into().expect("a header has three fields")
 }
 
 fn chunk_crc(number: u32, data: &[u8]) -> u32 {

@@ -72,7 +72,8 @@ impl SnapshotWriter {
     /// If the chunk is larger than 64 MiB.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
         assert!(chunk.len() <= MAX_CHUNK, "a snapshot chunk must be at most 64 MiB");
-        let result = self.append(&format::encode_chunk(self.summary.count, chunk));
+        let header = format::encode_chunk_header(self.summary.count, chunk);
+        let result = self.write(&header).and_then(|()| self.write(chunk)).map(|()| self.summary.add(&header));
         self.keep_to_rate(chunk.len());
         result
     }
@@ -86,10 +87,6 @@ impl SnapshotWriter {
         if let Err(reason) = format::verify_chunk(stored, number) {
             return Err(StorageError::Refused(format!("refused chunk {number} of {}: {reason}", self.name)));
         }
-        self.append(stored)
-    }
-
-    fn append(&mut self, stored: &[u8]) -> Result<(), StorageError> {
         self.write(stored)?;
         self.summary.add(stored);
         Ok(())
