@@ -36,6 +36,7 @@ use crate::logic::kv::{Limits, Sharding, Stats};
 use crate::logic::requests::batching::should_send_batch;
 use crate::logic::requests::clock::{IdleTime, LogClock};
 use crate::logic::requests::expiry::Expiry;
+use crate::logic::requests::gathering::Gathering;
 use crate::logic::requests::pacing::{Pace, Pacer, Room};
 use crate::logic::requests::pending::{Fate, Pending};
 use crate::logic::requests::retention::Retention;
@@ -102,6 +103,10 @@ pub struct KvServer {
     /// steps that end transactions join them, because other commands wait for these.
     renewals: Vec<Proposal>,
     pacer: Pacer,
+    /// `None` if commands do not wait for more of them.
+    gathering: Option<Gathering>,
+    /// Whether a timer ends that wait.
+    has_batch_timer: bool,
     linearizable: ReadBatch,
     leased: ReadBatch,
     stale: ReadBatch,
@@ -155,6 +160,8 @@ impl KvServer {
             waiting_bytes: 0,
             renewals: Vec::new(),
             pacer: Pacer::default(),
+            gathering: None,
+            has_batch_timer: false,
             linearizable: ReadBatch::default(),
             leased: ReadBatch::default(),
             stale: ReadBatch::default(),
@@ -175,6 +182,13 @@ impl KvServer {
             flushing: false,
             next_check: None,
         }
+    }
+
+    /// Lets the commands of a busy shard gather to larger batches. That suits the shard of an etcd port. Native clients
+    /// spread their commands over the shards, each of which might then wait for those that the others hold back.
+    pub(crate) fn gathering(mut self, gathers: bool) -> Self {
+        self.gathering = gathers.then(Gathering::default);
+        self
     }
 
     fn handle_request(&mut self, Ask { request, reply }: Ask) {
@@ -295,6 +309,9 @@ impl KvServer {
         match admit(&mut self.pending, caller, encoded.len()) {
             Ok(id) if is_urgent => self.renewals.push(Proposal { id, command: encoded }),
             Ok(id) => {
+                if let Some(gathering) = &mut self.gathering {
+                    gathering.arrive(self.replica.clock.now(), self.pending.len());
+                }
                 self.waiting_bytes += encoded.len();
                 self.proposals.push(Proposal { id, command: encoded });
             }
@@ -334,14 +351,14 @@ impl KvServer {
                     tokio::task::yield_now().await;
                 }
             };
-            ctx.spawn(turn.into_actor(self).map(|(), server, _| server.flush()));
+            ctx.spawn(turn.into_actor(self).map(|(), server, ctx| server.flush(ctx)));
         }
     }
 
     /// Sends waiting requests to the Raft peer and the applier, if the batch is large enough.
-    fn flush(&mut self) {
+    fn flush(&mut self, ctx: &mut Context<Self>) {
         self.flushing = false;
-        self.flush_writes();
+        self.flush_writes(ctx);
         self.flush_reads();
         let leased = std::mem::take(&mut self.leased);
         self.request_barrier(leased, true);
@@ -349,11 +366,21 @@ impl KvServer {
         self.send_to_applier(stale, 0);
     }
 
-    fn flush_writes(&mut self) {
+    fn flush_writes(&mut self, ctx: &mut Context<Self>) {
         self.propose_renewals();
         let waiting = self.proposals.len();
-        if should_send_batch(waiting, self.waiting_bytes, self.pending.len() - waiting) {
-            self.propose_some();
+        if waiting == 0 || !should_send_batch(waiting, self.waiting_bytes, self.pending.len() - waiting) {
+            return;
+        }
+        let (clock, bytes) = (&self.replica.clock, self.waiting_bytes);
+        let Some(delay) = self.gathering.as_mut().and_then(|it| it.delay(clock.now(), waiting, bytes)) else {
+            return self.propose_some();
+        };
+        if !std::mem::replace(&mut self.has_batch_timer, true) {
+            ctx.run_later(delay, |server, ctx| {
+                server.has_batch_timer = false;
+                server.flush_writes(ctx);
+            });
         }
     }
 
@@ -534,7 +561,7 @@ impl KvServer {
         self.store_time_ms = applied.stats.time_ms;
         self.idle.observe(applied.upto.index, self.replica.clock.now());
         self.log_clock.observe(self.store_time_ms, self.replica.clock.now());
-        self.flush_writes();
+        self.flush_writes(ctx);
         self.expiry.observe(self.store_time_ms, applied.next_deadline);
         self.stats = applied.stats;
         self.retention.observe(self.stats, self.replica.clock.now());

@@ -296,6 +296,7 @@ impl Shard {
         };
         let watches = self.watches.port();
         let closed = config.restore.start_closed;
+        let has_port = crate::node::etcd::has_port(config, self.config.shard);
         let scans = self.applier.port();
         let commits = self.peer.port();
         let status = self.shared.host_state.transactions(self.config.shard);
@@ -306,6 +307,7 @@ impl Shard {
                 .with_reads(scans.clone(), commits.clone())
                 .with_transactions(status.clone(), max_reply_bytes)
                 .starting_closed(closed)
+                .gathering(has_port)
         })
         .slot(&self.server)
     }

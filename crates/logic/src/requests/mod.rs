@@ -2,6 +2,7 @@
 //!
 //! * [`pending`]: the bounded table of commands in flight, from proposal to result.
 //! * [`batching`]: when waiting requests are sent on, and the throttling of writes. `pacing`: how many of them.
+//!   `gathering`: when they wait for more.
 //! * [`clock`]: the log clock. `expiry`: when the leader writes its time into the log.
 //! * [`retention`]: when the history of the store is started and shortened.
 //! * [`waits`]: clients that wait until a key is deleted.
@@ -18,6 +19,8 @@ pub mod batching;
 pub mod clock;
 #[doc(hidden)]
 pub mod expiry;
+#[doc(hidden)]
+pub mod gathering;
 #[doc(hidden)]
 pub mod pacing;
 pub mod pending;
