@@ -204,6 +204,9 @@ impl Share {
 
     /// Changes the size. Only growth can fail.
     pub(crate) fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        if bytes == self.bytes {
+            return Ok(());
+        }
         let limit = self.budget.limit();
         let most = match bytes {
             _ if self.is_urgent => limit.saturating_add(limit / 4),

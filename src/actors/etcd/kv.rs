@@ -75,11 +75,11 @@ impl Client<'_> {
         };
         let mut pages = Pages::new(self, op, request.serializable);
         let (Page { records, more, count }, revision) = pages.next().await?.expect("there is a first page");
-        let (header, kvs) = (self.header(revision), self.keys.key_values(records));
-        let response = RangeResponse { header, kvs, more, count: count as i64 };
+        let response =
+            RangeResponse { header: self.header(revision), kvs: Vec::new(), more, count: count as i64 };
         match memory {
-            Some(memory) => Box::pin(self.long_range(response, pages, memory, &responses)).await,
-            None => responses.send(&response).await,
+            Some(memory) => Box::pin(self.long_range(response, records, pages, memory, &responses)).await,
+            None => responses.send(&RangeResponse { kvs: self.keys.key_values(records), ..response }).await,
         }
     }
 
@@ -108,30 +108,28 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Sends a range whose first page is in `response`; `memory` is for one page. A message begins with its length, so
-    /// the pages for which the node has no spare memory are read twice.
+    /// Sends a range whose first page has these `records`; `memory` is for one page. A message begins with its length,
+    /// so the pages for which the node has no spare memory are read twice.
     async fn long_range(
         self,
         mut response: RangeResponse,
+        records: Vec<Record>,
         mut pages: Pages<'_>,
         mut memory: Share,
         responses: &Responses,
     ) -> Result<(), Status> {
         // Encoded messages can be joined: their repeated fields are appended.
-        let part =
-            |records: Vec<Record>| RangeResponse { kvs: self.keys.key_values(records), ..Default::default() };
-        let first =
-            RangeResponse { kvs: std::mem::take(&mut response.kvs), ..Default::default() }.encode_to_vec();
+        let encode = |records: Vec<Record>| self.keys.encode_page(&records);
+        let first = encode(records);
         let mut share = memory.another();
         memory.set(first.len() + if pages.next.is_some() { memory.bytes() } else { 0 });
         let (mut kept, mut kept_bytes) = (Vec::<Bytes>::new(), 0);
         let (mut rest, mut rest_bytes) = (pages.clone(), 0);
         while let Some((page, _)) = pages.next().await? {
             response.more = page.more;
-            let part = part(page.records);
-            let length = part.encoded_len();
+            let length = self.keys.page_len(&page.records);
             if rest_bytes == 0 && share.resize_if_spare(kept_bytes + length) {
-                kept.push(part.encode_to_vec().into());
+                kept.push(encode(page.records));
                 (kept_bytes, rest) = (kept_bytes + length, pages.clone());
             } else {
                 rest_bytes += length;
@@ -139,15 +137,14 @@ impl Client<'_> {
         }
         let head = response.encode_to_vec();
         responses.begin(head.len() + first.len() + kept_bytes + rest_bytes, &head).await?;
-        responses.send_part(first.into()).await?;
+        responses.send_part(first).await?;
         for part in kept {
             kept_bytes -= part.len();
             responses.send_part(part).await?;
             share.set(kept_bytes);
         }
         while let Some((page, _)) = rest.next().await? {
-            let encoded = part(page.records).encode_to_vec();
-            responses.send_part(encoded.into()).await?;
+            responses.send_part(encode(page.records)).await?;
         }
         Ok(())
     }

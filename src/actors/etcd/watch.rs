@@ -29,6 +29,9 @@ use crate::net::etcd::{Requests, Responses};
 const REQUESTS_PER_TURN: usize = 256;
 const REQUEST_BYTES_PER_TURN: usize = 32 << 10;
 
+/// The number of deliveries that a stream takes before it looks for anything else.
+const DELIVERIES_PER_TURN: usize = 32;
+
 struct Stream<'a> {
     client: Client<'a>,
     subscriber: Subscriber,
@@ -60,29 +63,42 @@ impl Client<'_> {
         let mut waiting: Option<LocalBoxFuture<'_, Turn>> = None;
         // The users as of the last check of the watchers, unless the client may watch all keys.
         let mut checked = self.login.filter(|login| !login.user.access.admin).map(|_| self.gateway.users());
+        // How many deliveries may still be taken in this turn.
+        let mut left = 0;
         loop {
-            let takes_requests = is_open && waiting.is_none();
-            let current = async {
-                match &mut waiting {
-                    Some(current) => current.await,
-                    None => pending().await,
-                }
+            // A user's rights are checked before each of them.
+            let next = if left > 0 && checked.is_none() {
+                stream.subscriber.deliveries.try_recv().ok()
+            } else {
+                None
             };
-            // The gateway wakes the call when the users change.
-            let new_users =
-                poll_fn(|_| match checked.as_ref().map(|checked| (checked, self.gateway.users())) {
-                    Some((checked, users)) if !Arc::ptr_eq(checked, &users) => Poll::Ready(users),
-                    _ => Poll::Pending,
-                });
-            // Events come last, because there may always be more.
-            let turn = tokio::select! {
-                biased;
-                users = new_users => Turn::Users(users),
-                turn = current => turn,
-                request = requests.next(), if takes_requests => Turn::Request(request?),
-                () = &mut report, if stream.watchers.wants_reports() => Turn::Report,
-                () = spec.memory.responses.wait_while_overdrawn(), if is_paused => Turn::Memory,
-                delivery = stream.subscriber.deliveries.recv() => Turn::Delivery(delivery),
+            left = if next.is_some() { left - 1 } else { DELIVERIES_PER_TURN };
+            let turn = if next.is_some() {
+                Turn::Delivery(next)
+            } else {
+                let takes_requests = is_open && waiting.is_none();
+                let current = async {
+                    match &mut waiting {
+                        Some(current) => current.await,
+                        None => pending().await,
+                    }
+                };
+                // The gateway wakes the call when the users change.
+                let new_users =
+                    poll_fn(|_| match checked.as_ref().map(|checked| (checked, self.gateway.users())) {
+                        Some((checked, users)) if !Arc::ptr_eq(checked, &users) => Poll::Ready(users),
+                        _ => Poll::Pending,
+                    });
+                // Events come last, because there may always be more.
+                tokio::select! {
+                    biased;
+                    users = new_users => Turn::Users(users),
+                    turn = current => turn,
+                    request = requests.next(), if takes_requests => Turn::Request(request?),
+                    () = &mut report, if stream.watchers.wants_reports() => Turn::Report,
+                    () = spec.memory.responses.wait_while_overdrawn(), if is_paused => Turn::Memory,
+                    delivery = stream.subscriber.deliveries.recv() => Turn::Delivery(delivery),
+                }
             };
             let had_reports = stream.watchers.wants_reports();
             match turn {

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::common::caller::Caller;
 use crate::logic::etcd::watch::EncodedEvents;
-use crate::logic::kv::op::{Changes, Event, KvError, Outcome, Revision};
+use crate::logic::kv::op::{Changes, Event, KvError, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Excerpt, Frozen, Journal};
 use crate::logic::watch::Notice;
 use crate::messages::shard::Leadership;
@@ -113,10 +113,20 @@ pub(crate) enum Delivery {
 
 /// The events of whole revisions, which all watchers of the same range share.
 pub(crate) struct Page {
-    pub(crate) events: Vec<Event>,
+    /// The read that has found them.
+    pub(super) read: Arc<Outcome>,
     /// The first subscriber that sends the events encodes them.
     pub(crate) encoded: OnceLock<EncodedEvents>,
     pub(crate) memory: Share,
+}
+
+impl Page {
+    pub(crate) fn events(&self) -> &[Event] {
+        let Ok(Reply { result: OpResult::Changes { events, .. }, .. }) = &*self.read else {
+            unreachable!("a page is made from changes")
+        };
+        events
+    }
 }
 
 /// Bytes that take up the room of a subscriber until it drops them.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::pair::Pair;
 use super::proto::KeyValue;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
@@ -67,18 +68,43 @@ impl Keyspace {
 
     pub(crate) fn key_value(&self, record: Record) -> KeyValue {
         KeyValue {
-            key: self.strip(&record.key).unwrap_or_default(),
+            key: if self.tag.is_empty() { record.key } else { self.strip(&record.key).unwrap_or_default() },
             create_revision: record.created as i64,
             mod_revision: record.modified as i64,
             version: record.version as i64,
             value: record.value,
-            lease: if let Lifetime::Lease(lease) = record.lifetime { lease_id(lease) } else { 0 },
+            lease: lease_of(record.lifetime),
         }
+    }
+
+    /// Like [`key_value`](Self::key_value), for a message that is encoded at once.
+    pub(super) fn pair<'a>(&self, record: &'a Record) -> Pair<'a> {
+        let key =
+            if self.tag.is_empty() { Some(&record.key[..]) } else { record.key.strip_prefix(&self.tag[..]) };
+        let numbers = [record.created, record.modified, record.version];
+        Pair::new(key.unwrap_or_default(), numbers, &record.value, lease_of(record.lifetime) as u64)
+    }
+
+    /// Returns the length of [`encode_page`](Self::encode_page).
+    pub(crate) fn page_len(&self, records: &[Record]) -> usize {
+        records.iter().map(|record| self.pair(record).field_len()).sum()
+    }
+
+    /// Encodes a [`RangeResponse`](super::proto::RangeResponse) that has only these records.
+    pub(crate) fn encode_page(&self, records: &[Record]) -> Bytes {
+        const KVS: u8 = 2;
+        let mut page = Vec::with_capacity(self.page_len(records));
+        records.iter().for_each(|record| self.pair(record).put_field(KVS, &mut page));
+        page.into()
     }
 
     pub(crate) fn key_values(&self, records: Vec<Record>) -> Vec<KeyValue> {
         records.into_iter().map(|record| self.key_value(record)).collect()
     }
+}
+
+fn lease_of(lifetime: Lifetime) -> i64 {
+    if let Lifetime::Lease(lease) = lifetime { lease_id(lease) } else { 0 }
 }
 
 /// Returns the ID that a lease has for clients of the port.

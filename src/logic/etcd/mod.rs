@@ -7,6 +7,7 @@
 //! * [`authority`]: overwrites a header that h2 would refuse. [`auth`]: who the client is.
 //! * [`accounts`]: users and roles in etcd's forms.
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
+//! * `pair`: encodes the records of events and lists.
 //! * [`watch`]: the watchers of a stream. [`transcode`]: converts long responses to JSON.
 //! * [`compaction`]: when the history is compacted automatically.
 //! * [`database`]: a snapshot in etcd's format. [`bolt`]: its pages.
@@ -25,6 +26,7 @@ pub mod fuzz;
 pub(crate) mod json;
 pub(crate) mod keyspace;
 pub(crate) mod method;
+mod pair;
 pub(crate) mod proto;
 pub(crate) mod range;
 pub(crate) mod status;

@@ -42,9 +42,25 @@ pub(crate) fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, S
         return Err(Status::EMPTY_KEY);
     }
     // Most reads are of one key. A get needs no history and is batched with others, but it shows reserved keys.
-    let plain =
-        RangeRequest { key: request.key.clone(), serializable: request.serializable, ..Default::default() };
-    let is_plain = RangeRequest { limit: 0, ..request.clone() } == plain;
+    let is_plain = request.range_end.is_empty()
+        && matches!(
+            request,
+            RangeRequest {
+                key: _,
+                range_end: _,
+                limit: _,
+                serializable: _,
+                revision: 0,
+                sort_order: 0,
+                sort_target: 0,
+                keys_only: false,
+                count_only: false,
+                min_mod_revision: 0,
+                max_mod_revision: 0,
+                min_create_revision: 0,
+                max_create_revision: 0,
+            }
+        );
     if is_plain && !request.key.starts_with(RESERVED_KEYS.as_bytes()) {
         return Ok(Op::Get { key: keys.key(&request.key) });
     }

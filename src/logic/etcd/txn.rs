@@ -17,8 +17,11 @@ use crate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Range, Record, Relat
 /// Checks a transaction, and returns the one for the store. `max_ops` limits the length of each list.
 pub(crate) fn translate(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Result<Txn, Status> {
     let txn = translate_nested(keys, request, max_ops)?;
-    Writes::of(&request.success)?;
-    Writes::of(&request.failure)?;
+    for ops in [&request.success, &request.failure] {
+        if !matches!(&ops[..], [RequestOp { request_txn: None, .. }]) {
+            Writes::of(ops)?;
+        }
+    }
     Ok(txn)
 }
 
@@ -26,7 +29,8 @@ fn translate_nested(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Re
     let TxnRequest { compare, success, failure } = request;
     let longest = compare.len().max(success.len()).max(failure.len());
     let max_nested = max_ops.checked_sub(longest).ok_or(Status::TOO_MANY_OPS)?;
-    let mut txn = Txn::default();
+    let (then, or_else) = (Vec::with_capacity(success.len()), Vec::with_capacity(failure.len()));
+    let mut txn = Txn { compare: Vec::with_capacity(compare.len()), then, or_else };
     for compare in compare {
         add_condition(keys, compare, &mut txn.compare)?;
     }
@@ -346,8 +350,11 @@ impl Responder<'_> {
         let OpResult::Txn { succeeded, results } = result else { return Err(Status::UNEXPECTED) };
         let mut results = results.into_iter();
         let requests = if succeeded { &request.success } else { &request.failure };
-        let responses: Result<_, _> = requests.iter().map(|op| self.op(op, &mut results)).collect();
-        Ok(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses: responses? })
+        let mut responses = Vec::with_capacity(requests.len());
+        for op in requests {
+            responses.push(self.op(op, &mut results)?);
+        }
+        Ok(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
     }
 
     fn op(

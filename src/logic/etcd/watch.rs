@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use prost::Message;
 
 use super::keyspace::Keyspace;
-use super::proto::{self, WatchCreateRequest};
+use super::pair::{self, Pair};
+use super::proto::WatchCreateRequest;
 use super::status::Status;
 use crate::logic::kv::op::{Changes, Event, Revision};
 
@@ -19,8 +19,8 @@ const WATCHER_BYTES: usize = 1024;
 /// The number of requests for progress that a stream remembers. A later one is answered together with these.
 const MAX_PROGRESS_REQUESTS: usize = 64;
 
-/// The key of an event in an encoded [`WatchResponse`](proto::WatchResponse).
-const EVENT_FIELD: u8 = (11 << 3) | 2;
+/// The number of the events in a [`WatchResponse`](super::proto::WatchResponse).
+const EVENTS: u8 = 11;
 
 /// The ID in responses that concern no single watcher.
 pub(crate) const NO_WATCHER: i64 = -1;
@@ -39,19 +39,39 @@ struct Encoded {
     is_deletion: bool,
 }
 
-fn message(keys: &Keyspace, event: &Event) -> proto::Event {
-    let (kv, prev_kv) = (keys.key_value(event.record.clone()), event.previous.clone());
-    proto::Event {
-        kind: event.is_deletion().into(),
-        kv: Some(kv),
-        prev_kv: prev_kv.map(|it| keys.key_value(it)),
+/// The parts of an [`Event`](super::proto::Event).
+struct EventMessage<'a> {
+    /// Also the number of its kind.
+    is_deletion: bool,
+    record: Pair<'a>,
+    previous: Option<Pair<'a>>,
+}
+
+impl<'a> EventMessage<'a> {
+    fn new(keys: &Keyspace, event: &'a Event) -> Self {
+        let previous = event.previous.as_ref().map(|record| keys.pair(record));
+        EventMessage { is_deletion: event.is_deletion(), record: keys.pair(&event.record), previous }
+    }
+
+    fn length(&self) -> usize {
+        let previous = self.previous.as_ref().map_or(0, Pair::field_len);
+        pair::number_len(self.is_deletion.into()) + self.record.field_len() + previous
+    }
+
+    /// Appends the event as a field of a response.
+    fn put_field(&self, out: &mut Vec<u8>) {
+        pair::begin_field(EVENTS, self.length(), out);
+        pair::put_number(1, self.is_deletion.into(), out);
+        self.record.put_field(2, out);
+        if let Some(previous) = &self.previous {
+            previous.put_field(3, out);
+        }
     }
 }
 
 /// Returns the length of an event in a response.
 fn encoded_len(keys: &Keyspace, event: &Event) -> usize {
-    let length = message(keys, event).encoded_len();
-    1 + prost::length_delimiter_len(length) + length
+    pair::field_len(EventMessage::new(keys, event).length())
 }
 
 impl EncodedEvents {
@@ -59,8 +79,7 @@ impl EncodedEvents {
         let mut bytes = Vec::with_capacity(events.iter().map(|event| event.payload() + 64).sum());
         let encode = |event: &Event| {
             let start = bytes.len();
-            bytes.push(EVENT_FIELD);
-            message(keys, event).encode_length_delimited(&mut bytes).expect("a vector grows");
+            EventMessage::new(keys, event).put_field(&mut bytes);
             Encoded {
                 place: start..bytes.len(),
                 revision: event.revision(),

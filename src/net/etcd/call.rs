@@ -258,6 +258,20 @@ impl Responses {
         self.send_part(framed.freeze()).await
     }
 
+    /// Sends a response whose last fields are encoded already. The caller has a share of memory for them.
+    pub(crate) async fn send_joined(&self, head: &impl Message, mut parts: Vec<Bytes>) -> Result<(), Status> {
+        let length = head.encoded_len() + parts.iter().map(Bytes::len).sum::<usize>();
+        let mut framed = framing::prefix(length)?;
+        head.encode(&mut framed).expect("the buffer grows");
+        if length <= INCLUDED_BYTES {
+            parts.drain(..).for_each(|part| framed.extend_from_slice(&part));
+        }
+        for part in std::iter::once(framed.freeze()).chain(parts) {
+            self.send_part(part).await?;
+        }
+        Ok(())
+    }
+
     /// Begins a response of this length. Its other parts must follow.
     pub(crate) async fn begin(&self, length: usize, first: &[u8]) -> Result<(), Status> {
         let mut framed = framing::prefix(length)?;

@@ -277,9 +277,9 @@ impl EtcdPort {
         peer: &Peer,
     ) -> LocalBoxFuture<'static, Response<Body>> {
         let ready = |response| std::future::ready(response).boxed_local();
-        let first_segment = head.uri.path().split('/').nth(1).unwrap_or_default();
+        let first_segment = || head.uri.path().split('/').nth(1).unwrap_or_default();
         if peer.entrance.is_for_monitoring
-            && !["livez", "readyz", "health", "metrics"].contains(&first_segment)
+            && !["livez", "readyz", "health", "metrics"].contains(&first_segment())
         {
             let text = "this address serves only /livez, /readyz, /health and /metrics";
             return ready(json::refuse(&Status::fixed(Code::NotFound, text)));
@@ -320,9 +320,11 @@ impl EtcdPort {
         if head.headers.contains_key(ORIGIN) {
             return Err(Status::fixed(Code::PermissionDenied, "web pages may not use this port"));
         }
-        let header = |name: HeaderName| head.headers.get(name).and_then(|value| value.to_str().ok());
+        // A call has so few headers that comparing their names is quicker than hashing one.
+        let header =
+            |name: HeaderName| head.headers.iter().find(|(found, _)| **found == name)?.1.to_str().ok();
         let token = header(TOKEN).or(header(AUTHORIZATION)).unwrap_or_default();
-        let token = Token::from(token.trim_start_matches("Bearer "));
+        let token = Token::from(if token.is_empty() { token } else { token.trim_start_matches("Bearer ") });
         let credentials = Credentials { token, common_name: peer.common_name.clone() };
         let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);

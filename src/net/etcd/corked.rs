@@ -3,7 +3,7 @@
 //! The library h2 flushes after every frame with more than a few hundred bytes. That is two writes for a response, and
 //! as many packets that wake the client.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -14,8 +14,10 @@ use tokio::io::AsyncWrite;
 /// The number of bytes that are sent without waiting for the end of the turn.
 const FULL_BYTES: usize = 64 << 10;
 
-/// The capacity that an idle connection keeps.
-const IDLE_BYTES: usize = 8 << 10;
+thread_local! {
+    /// An empty buffer. The connections of a thread take turns, so they need not grow one each, or keep it when idle.
+    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// A writer whose `flush` does nothing. Its owner keeps a clone, and calls [`poll_send`](Self::poll_send) in the same
 /// task whenever the user of the writer has been polled.
@@ -56,8 +58,8 @@ impl Corked {
         if !this.buffer.is_empty() {
             ready!(this.poll_drain(cx))?;
         }
-        if this.buffer.capacity() > IDLE_BYTES {
-            this.buffer = Vec::new();
+        if this.buffer.capacity() > 0 {
+            SPARE.set(std::mem::take(&mut this.buffer));
         }
         Poll::Ready(Ok(()))
     }
@@ -68,6 +70,9 @@ impl AsyncWrite for Corked {
         let mut this = self.0.borrow_mut();
         if this.buffer.len() >= FULL_BYTES {
             ready!(this.poll_drain(cx))?;
+        }
+        if this.buffer.capacity() == 0 {
+            this.buffer = SPARE.take();
         }
         let taken = &bytes[..bytes.len().min(FULL_BYTES)];
         this.buffer.extend_from_slice(taken);

@@ -160,24 +160,24 @@ impl Meter {
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        let (metrics, name) = (&self.metrics, self.method.name());
+        let (metrics, name) = (&self.metrics, || self.method.name());
         metrics.open.dec();
         let (method, seconds) = (&metrics.methods[self.method as usize], self.began.elapsed().as_secs_f64());
         let code = self.outcome.map_or(CANCELED, |outcome| outcome.err().map_or(OK, |code| code as usize));
         method.handled[code].fetch_add(1, Ordering::Relaxed);
         if self.method.has_time_limit() {
             // The page names it. The default buckets are etcd's.
-            let create = || Histogram::with_opts(HistogramOpts::new(name, name)).expect("a valid name");
+            let create = || Histogram::with_opts(HistogramOpts::new(name(), name())).expect("a valid name");
             method.durations.get_or_init(create).observe(seconds);
         }
         match self.outcome {
-            None => metrics.calls(name, "Canceled").inc(),
-            Some(Err(code)) => metrics.calls(name, &format!("{code:?}")).inc(),
+            None => metrics.calls(name(), "Canceled").inc(),
+            Some(Err(code)) => metrics.calls(name(), &format!("{code:?}")).inc(),
             Some(Ok(())) => {
                 let (calls, durations) = metrics.successes[self.method as usize].get_or_init(|| {
                     let durations =
-                        || metrics.all.durations.with_label_values(&[metrics.port.as_str(), name]);
-                    (metrics.calls(name, "OK"), self.method.has_time_limit().then(durations))
+                        || metrics.all.durations.with_label_values(&[metrics.port.as_str(), name()]);
+                    (metrics.calls(name(), "OK"), self.method.has_time_limit().then(durations))
                 });
                 calls.inc();
                 if let Some(durations) = durations {

@@ -20,7 +20,7 @@ impl Stream<'_> {
     pub(super) async fn send_page(&mut self, number: u64, page: &Page, upto: Revision) -> Result<(), Status> {
         let Some(watcher) = self.watchers.get(number) else { return Ok(()) };
         let spec = &self.client.gateway.spec;
-        let events = page.encoded.get_or_init(|| EncodedEvents::new(&spec.keys, &page.events));
+        let events = page.encoded.get_or_init(|| EncodedEvents::new(&spec.keys, page.events()));
         let (id, mut last) = (watcher.id, Parts::default());
         let fragments = watcher.collect(events, upto, &mut last, spec.max_request_bytes);
         watcher.reach(upto);
@@ -30,17 +30,8 @@ impl Stream<'_> {
         self.send_events(id, upto, last, false).await
     }
 
-    async fn begin_events(
-        &self,
-        watch_id: i64,
-        upto: Revision,
-        length: usize,
-        fragment: bool,
-    ) -> Result<(), Status> {
-        let head =
-            WatchResponse { header: self.client.header(upto), watch_id, fragment, ..Default::default() };
-        let head = head.encode_to_vec();
-        self.responses.begin(head.len() + length, &head).await
+    fn head(&self, watch_id: i64, upto: Revision, fragment: bool) -> WatchResponse {
+        WatchResponse { header: self.client.header(upto), watch_id, fragment, ..Default::default() }
     }
 
     async fn send_events(
@@ -50,10 +41,10 @@ impl Stream<'_> {
         events: Parts,
         fragment: bool,
     ) -> Result<(), Status> {
-        if events.length > 0 {
-            self.begin_events(id, upto, events.length, fragment).await?;
+        if events.length == 0 {
+            return Ok(());
         }
-        self.send_parts(events).await
+        self.responses.send_joined(&self.head(id, upto, fragment), events.parts).await
     }
 
     async fn send_parts(&self, events: Parts) -> Result<(), Status> {
@@ -82,7 +73,8 @@ impl Stream<'_> {
             }
         }
         if left > 0 {
-            self.begin_events(id, revision, left, false).await?;
+            let head = self.head(id, revision, false).encode_to_vec();
+            self.responses.begin(head.len() + left, &head).await?;
         }
         let (mut open, mut next) = (Parts::default(), (!is_whole || left > 0).then_some(first));
         while next.is_some() {

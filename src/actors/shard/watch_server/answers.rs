@@ -22,7 +22,7 @@ const ROOM: usize = 4 * PAGE_BYTES as usize;
 /// The result of a read, and the readers that have not received it yet.
 pub(super) struct Pending {
     read: Excerpt,
-    outcome: Outcome,
+    outcome: Arc<Outcome>,
     /// The copy of the store that is yet to be read, for a better outcome.
     copy: Option<u64>,
     /// The events, once a subscriber has got them.
@@ -32,7 +32,7 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn new(read: Excerpt, outcome: Outcome, readers: Vec<Reader>) -> Pending {
-        Pending { read, outcome, copy: None, page: None, readers }
+        Pending { read, outcome: Arc::new(outcome), copy: None, page: None, readers }
     }
 
     pub(super) fn read(&self) -> &Excerpt {
@@ -78,7 +78,7 @@ impl WatchServer {
         {
             if let Some(outcome) = pending.copy.take().and_then(|copy| self.copies.read(copy, &pending.read))
             {
-                pending.outcome = outcome;
+                pending.outcome = Arc::new(outcome);
                 bytes += ANSWER_SLICE / 16;
             }
             while bytes < ANSWER_SLICE
@@ -88,7 +88,7 @@ impl WatchServer {
                     Reader::Client(watcher, first_copy) => self.answer_client(*watcher, first_copy, &pending),
                     Reader::Subscription(id) => self.answer_subscription(id, &mut pending),
                     Reader::Part(_, reply) => {
-                        let _ = reply.send(pending.outcome.clone());
+                        let _ = reply.send(Outcome::clone(&pending.outcome));
                         size(&pending.outcome)
                     }
                 };
@@ -110,7 +110,7 @@ impl WatchServer {
         // The permission was checked when the poll arrived, which may be seconds ago.
         let checked =
             caller.check_again(&self.spec.router.users().borrow(), || Op::Changes(Box::new(changes.clone())));
-        let result = checked.and_then(|()| pending.outcome.clone().map_err(ServerError::of_store));
+        let result = checked.and_then(|()| Outcome::clone(&pending.outcome).map_err(ServerError::of_store));
         if let Ok(Reply { result: OpResult::Changes { events, upto, skip }, .. }) = &result {
             self.spec.counts.events.fetch_add(events.len() as u64, Ordering::Relaxed);
             let next = ((*upto, *skip), changes.start.clone(), changes.end.clone());
@@ -128,7 +128,7 @@ impl WatchServer {
     fn answer_subscription(&mut self, id: WatchId, pending: &mut Pending) -> usize {
         let (subscriber, number) = id;
         let Some(inbox) = self.inboxes.get(&subscriber) else { return ANSWER_OVERHEAD };
-        let (events, to) = match &pending.outcome {
+        let (events, to) = match &*pending.outcome {
             Ok(Reply { result: OpResult::Changes { events, upto, skip }, .. }) => (events, (*upto, *skip)),
             Ok(_) => unreachable!("a read of changes has changes as its result"),
             Err(error) => {
@@ -148,7 +148,7 @@ impl WatchServer {
                 let page = pending.page.get_or_insert_with(|| {
                     // The records, which may outlive the history, and their encoded form.
                     let memory = budget.overdraw(2 * size(&pending.outcome));
-                    Arc::new(Page { events: events.clone(), encoded: OnceLock::new(), memory })
+                    Arc::new(Page { read: pending.outcome.clone(), encoded: OnceLock::new(), memory })
                 });
                 let unread = inbox.occupy(page.memory.bytes() / 2);
                 self.spec.counts.events.fetch_add(events.len() as u64, Ordering::Relaxed);
