@@ -72,7 +72,7 @@ Usage: benches/compare.sh [OPTIONS]
   --only LIST        systems to measure, separated by commas ["quorate,quorate-etcd,etcd,redis"]
   --dir DIR          create the data directory in DIR, which must be on a disk [$TMPDIR or /tmp]
   --quorate FILE     measure this binary instead of building one
-  --before FILE      also measure this earlier binary, as "before" and "before-etcd"
+  --before FILE      also measure this earlier binary, as "before" and "before-etcd", unless --only names one
   --raw FILE         append each measurement to FILE, one JSON object per line
   --markdown         print the report as Markdown
   --json             print the report as JSON
@@ -586,7 +586,14 @@ choose_systems() { # sets systems
     systems=()
     for system in ${only//,/ }; do
         case $system in
-            quorate | quorate-etcd) systems+=("$system" ${before:+"${system/quorate/before}"}) ;;
+            quorate | quorate-etcd)
+                systems+=("$system")
+                if [[ -n $before && $only != *before* ]]; then systems+=("${system/quorate/before}"); fi
+                ;;
+            before | before-etcd)
+                [[ -n $before ]] || wrong "the system '$system' requires --before"
+                systems+=("$system")
+                ;;
             etcd) if command -v etcd >/dev/null; then systems+=(etcd); else say "etcd is not installed: skipped"; fi ;;
             redis)
                 if redis=$(command -v redis-server || command -v valkey-server); then
