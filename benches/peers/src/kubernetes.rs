@@ -1,7 +1,7 @@
 //! The load of a Kubernetes cluster, for any server of etcd's API.
 //!
-//! Each node updates its lease every ten seconds with a conditional transaction. There is one pod for ten nodes, and one
-//! update, deletion or creation of a pod for a hundred updates of leases. Each member has an API server, with one
+//! Each node updates its lease every ten seconds with a conditional transaction. There is one pod for ten nodes, and
+//! one update, deletion or creation of a pod for a hundred updates of leases. Each member has an API server, with one
 //! connection for each of the two resources. It makes an equal part of the writes, and watches all objects with their
 //! previous values. In each period, one API server compacts the history up to the period before, and lists all objects.
 //!

@@ -39,7 +39,7 @@ fn varint_len(number: u64) -> usize {
     (number | 1).ilog2() as usize / 7 + 1
 }
 
-/// Returns the length of a field with an integer, which is omitted if it is zero. All fields here have numbers below 16.
+/// Returns the length of a field with an integer, which is omitted if it is zero. Field numbers are below 16.
 pub(super) fn number_len(number: u64) -> usize {
     if number == 0 { 0 } else { 1 + varint_len(number) }
 }
