@@ -46,7 +46,8 @@
 #
 # The report goes to standard output, progress to standard error.
 set -euo pipefail
-export LC_ALL=C
+# A backtrace would hide the message of a failed load generator.
+export LC_ALL=C RUST_LIB_BACKTRACE=0
 
 usage() {
     cat <<'END'
