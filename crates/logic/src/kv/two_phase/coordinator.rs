@@ -58,6 +58,8 @@ struct Voting {
     trials: BTreeMap<ShardId, Trial>,
     bytes: u64,
     clock: u64,
+    /// The lowest participant that has reported a conflict.
+    conflict: Option<ShardId>,
     /// The time of the last sign of progress.
     heard: Duration,
     /// The last limit that a participant has reported.
@@ -149,7 +151,8 @@ impl Coordinator {
 
     fn start_voting(&mut self, number: u64, open: Arc<Open>, now: Duration) {
         let (asked, trials) = (BTreeSet::new(), BTreeMap::new());
-        let voting = Voting { open, asked, trials, bytes: 0, clock: 0, heard: now, limit: None };
+        let voting =
+            Voting { open, asked, trials, bytes: 0, clock: 0, conflict: None, heard: now, limit: None };
         self.voting.insert(number, voting);
         self.ask(number);
     }
@@ -207,7 +210,10 @@ impl Coordinator {
             }
             Vote::Conflict { clock } => {
                 voting.clock = voting.clock.max(clock);
-                Decision::Repeat { first: shard }
+                voting.conflict = Some(voting.conflict.map_or(shard, |other| shard.min(other)));
+                voting.asked.remove(&shard);
+                self.cancel(shard, Topic::Prepare(number));
+                return self.count_votes(number);
             }
             Vote::Refused(error) => Decision::Fail(error),
             Vote::Stuck(reason) => Decision::GiveUp(reason),
@@ -224,6 +230,11 @@ impl Coordinator {
             self.decide(number, Some(Decision::Fail(error)));
         } else if self.vote_bytes > MAX_VOTE_BYTES {
             self.decide(number, Some(Decision::GiveUp("memory for the results of transactions".to_owned())));
+        } else if let Some(first) = voting.conflict {
+            // Rivals then wait in the same queue. In different ones, each would get some keys and conflict again.
+            if voting.asked.first().is_none_or(|lower| *lower > first) {
+                self.decide(number, Some(Decision::Repeat { first }));
+            }
         } else if voting.trials.len() > voting.open.others.len() {
             self.decide(number, None);
         } else if voting.asked.is_empty() {
@@ -269,10 +280,12 @@ impl Coordinator {
         self.links.values_mut().for_each(|link| link.tick(now, network));
         self.ready.extend(self.links.iter().filter(|(_, link)| !link.is_idle()).map(|(shard, _)| *shard));
         self.is_idle = self.ready.is_empty();
-        let late =
-            self.voting.iter().filter_map(|(number, voting)| Some((*number, self.why_late(voting, now)?)));
-        for (number, reason) in late.collect::<Vec<_>>() {
-            self.decide(number, Some(Decision::GiveUp(reason)));
+        let ended = self.voting.iter().filter_map(|(number, voting)| {
+            let repeat = voting.conflict.map(|first| Decision::Repeat { first });
+            Some((*number, self.why_late(voting, now).map(Decision::GiveUp).or(repeat)?))
+        });
+        for (number, decision) in ended.collect::<Vec<_>>() {
+            self.decide(number, Some(decision));
         }
         if !self.finished.is_empty() {
             self.push(self.home, Topic::Forget);

@@ -303,5 +303,7 @@ fn transactions_that_all_conflict_end_without_any_time_out() {
     }
     cluster.settle(Duration::ZERO, |cluster| cluster.running.is_empty());
     assert_eq!(cluster.committed, 64);
+    let conflicts: u64 = cluster.shards.values().map(|shard| shard.machine.transactions().conflicts).sum();
+    assert!(conflicts <= 2 * 64, "{conflicts} conflicts");
     cluster.check_end();
 }
