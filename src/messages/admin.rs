@@ -341,6 +341,13 @@ impl ReplicaRole {
 }
 
 impl NodeStatus {
+    /// Leaves out the reserved keys, for users that may not be allowed to read them.
+    pub(crate) fn without_keys(mut self) -> NodeStatus {
+        let stuck = self.shards.iter_mut().flat_map(|shard| &mut shard.transactions.stuck);
+        stuck.for_each(|txn| txn.keys.clear());
+        self
+    }
+
     /// Returns the committed memberships that the replicas of the node know.
     pub(crate) fn committed_members(&self) -> impl Iterator<Item = CommittedMembers> {
         // Older versions report only `is_changing`. A replica that is new or restarting knows no members.

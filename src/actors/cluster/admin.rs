@@ -125,7 +125,11 @@ impl Admin {
         match request {
             AdminRequest::Status => {
                 let status = status(self.spec.clone());
-                let answer = async move { caller.answer(reply(AdminReply::Status(status.await))) };
+                let answer = async move {
+                    let status = status.await;
+                    let status = if caller.user().is_some() { status.without_keys() } else { status };
+                    caller.answer(reply(AdminReply::Status(status)));
+                };
                 ctx.spawn(answer.into_actor(self));
             }
             AdminRequest::Tree => caller.answer(self.tree()),

@@ -240,7 +240,8 @@ fn waiting_transactions(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
                 None => "has no leader; start a majority of its replicas".to_owned(),
                 Some(home) => awaited(home).unwrap_or_else(|| "has not finished it yet".to_owned()),
             };
-            let (keys, seconds, home) = (stuck.keys.join(", "), stuck.wait_ms / 1000, stuck.home);
+            let keys = if stuck.keys.is_empty() { "keys".to_owned() } else { stuck.keys.join(", ") };
+            let (seconds, home) = (stuck.wait_ms / 1000, stuck.home);
             notes.push(format!(
                 "a transaction has reserved {keys} in {shard} for {seconds} s: its home {home} {cause}"
             ));
@@ -372,6 +373,8 @@ pub(crate) mod tests {
         (home.role, home.transactions.unreachable) = ("leader".to_owned(), vec![ShardId(3)]);
         let waits = "transactions of s2 wait, because it cannot reach a leader of s3".to_owned();
         assert_eq!(notes(&asked, None), [note("cannot reach a leader of s3"), waits]);
+        asked[0].answer = asked[0].answer.clone().map(NodeStatus::without_keys);
+        assert!(notes(&asked, None)[0].starts_with("a transaction has reserved keys in s1"));
     }
 
     #[test]

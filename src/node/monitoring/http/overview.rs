@@ -31,7 +31,8 @@ pub(super) type Cache = Mutex<Option<(Instant, Arc<str>)>>;
 /// Returns the cluster map and the status of all nodes.
 pub(super) async fn ask(state: &AppState) -> Result<(ClusterMap, Vec<NodeResponse<NodeStatus>>), ClerkError> {
     let map = state.client.cluster().await?;
-    let status = |client: Client, node| async move { client.status(node).await };
+    let status =
+        |client: Client, node| async move { client.status(node).await.map(NodeStatus::without_keys) };
     let asked = ask_all(&state.client.failing_fast(), &addresses(&map), status).await;
     Ok((map, asked))
 }
