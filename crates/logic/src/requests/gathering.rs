@@ -60,7 +60,7 @@ mod tests {
 
     /// Returns the mean size of the batches of writes that arrive this far apart, beside other unanswered ones.
     fn batch(apart_us: u64, others: usize) -> usize {
-        const WRITES: usize = 10_000;
+        const WRITES: usize = 100_000;
         let (mut gathering, mut waiting, mut batches) = (Gathering::default(), 0, 0);
         for number in 0..WRITES as u64 {
             let now = Duration::from_micros(number * apart_us);
