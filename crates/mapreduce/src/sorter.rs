@@ -1,6 +1,7 @@
 //! Buffers and sorts the pairs of a map task in memory.
 
 use std::cmp::Ordering;
+use std::hint::black_box;
 
 use super::block::{pair, push_pair};
 use super::groups::Pairs;
@@ -16,6 +17,7 @@ const MAX_BUDGET: usize = u32::MAX as usize;
 const SORT_AT_ONCE: usize = 4 << 20;
 /// The progress is updated each time this many sorted pairs have been read.
 const PAIRS_PER_STEP: usize = 64;
+const CACHE_LINE: usize = 64;
 
 /// An arena with encoded pairs, and an entry for each of them.
 ///
@@ -138,6 +140,15 @@ pub(super) struct Sorted<'a> {
     control: &'a Control,
 }
 
+impl Sorted<'_> {
+    /// Loads the beginnings of the next pairs. They are scattered over the arena, and here their cache misses overlap.
+    fn prefetch(&self) {
+        let offsets = self.entries.iter().take(PAIRS_PER_STEP).map(|entry| arena_offset(*entry));
+        let lines = offsets.flat_map(|offset| [offset, offset + CACHE_LINE]);
+        black_box(lines.fold(0, |sum, at| sum ^ self.arena.get(at).unwrap_or(&0)));
+    }
+}
+
 impl Pairs for Sorted<'_> {
     #[inline]
     fn peek(&self) -> Option<(&[u8], &[u8])> {
@@ -150,6 +161,7 @@ impl Pairs for Sorted<'_> {
     fn advance(&mut self) -> Result<(), TaskFailure> {
         self.entries = &self.entries[1..];
         if self.entries.len().is_multiple_of(PAIRS_PER_STEP) {
+            self.prefetch();
             self.control.step();
             self.control.check()?;
         }
