@@ -57,13 +57,12 @@ struct Nodes<'a> {
 }
 
 impl Network for Nodes<'_> {
-    fn replicas(&self, shard: ShardId) -> Vec<NodeId> {
-        match self.router.map() {
-            Some(map) if shard != self.home => {
-                map.replicas(shard).chain(map.replicas_before(shard)).collect()
-            }
-            _ => vec![self.router.me().node],
-        }
+    fn candidates(&self, shard: ShardId) -> Vec<NodeId> {
+        let Some(map) = self.router.map().filter(|_| shard != self.home) else {
+            return vec![self.router.me().node];
+        };
+        // While moves follow each other, the map may name none of the nodes that have the shard.
+        map.replicas(shard).chain(map.members().map(|(node, _)| node)).collect()
     }
 
     fn reaches(&self, node: NodeId) -> bool {

@@ -20,8 +20,8 @@ const PROBES: usize = 8;
 
 /// What a coordinator needs to know about the other nodes.
 pub trait Network {
-    /// Returns the nodes that have a replica of the shard, or have had one lately.
-    fn replicas(&self, shard: ShardId) -> Vec<NodeId>;
+    /// Returns the nodes that may lead a shard, the likeliest first.
+    fn candidates(&self, shard: ShardId) -> Vec<NodeId>;
     /// Whether this node is the other one, or is connected to it.
     fn reaches(&self, node: NodeId) -> bool;
 }
@@ -61,7 +61,7 @@ pub enum Delivery {
 /// The steps for one shard.
 #[derive(Default)]
 pub(super) struct Link {
-    /// The node to send to, unless the next replica has its turn.
+    /// The node to send to, unless the next candidate has its turn.
     node: Option<NodeId>,
     turn: usize,
     hops: u8,
@@ -112,10 +112,10 @@ impl Link {
             return Vec::new();
         }
         self.node = self.node.filter(|node| network.reaches(*node)).or_else(|| {
-            let mut replicas = network.replicas(shard);
-            replicas.retain(|node| network.reaches(*node));
+            let mut nodes = network.candidates(shard);
+            nodes.retain(|node| network.reaches(*node));
             self.turn += 1;
-            replicas.get(self.turn % replicas.len().max(1)).copied()
+            nodes.get((self.turn - 1) % nodes.len().max(1)).copied()
         });
         let Some(node) = self.node else {
             self.fail(now);
@@ -145,7 +145,7 @@ impl Link {
             Delivery::Elsewhere(_) => self.fail(now),
             Delivery::Done | Delivery::Voted(_) | Delivery::Busy(_) => {
                 (self.node, self.hops, self.is_paused) = (Some(ticket.node), 0, false);
-                (self.failing_since, self.heard) = (None, now);
+                (self.failing_since, self.heard, self.turn) = (None, now, 0);
             }
         }
     }

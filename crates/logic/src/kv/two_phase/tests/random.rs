@@ -84,7 +84,7 @@ fn apply(machine: &mut Machine, time_ms: u64, command: Command) -> Outcome {
 struct OneNode;
 
 impl Network for OneNode {
-    fn replicas(&self, _: ShardId) -> Vec<NodeId> {
+    fn candidates(&self, _: ShardId) -> Vec<NodeId> {
         vec![NodeId(1)]
     }
 
