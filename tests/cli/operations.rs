@@ -303,7 +303,8 @@ async fn a_lost_fence_stops_the_operations_on_ranges_lifetimes_and_nested_transa
     let fenced = client.fenced(guard.fence());
     put_all(&fenced, &numbered("{job}/", 3)).await;
     assert_eq!(fenced.delete_prefix("{job}/00").await, Ok(1));
-    assert!(matches!(fenced.delete_prefix("other").await, Err(Error::Invalid(_))));
+    put_all(&fenced, &numbered("other/", 3)).await;
+    assert_eq!(fenced.delete_prefix("other/00").await, Ok(1));
     let nested = |op: Op| {
         let never = vec![Compare::version("{job}/01", 99)];
         Op::Txn(Box::new(Txn { compare: never, then: Vec::new(), or_else: vec![op] }))
@@ -318,6 +319,7 @@ async fn a_lost_fence_stops_the_operations_on_ranges_lifetimes_and_nested_transa
     let before = client.range(Range::default()).await.expect("the keys are read");
     for error in [
         fenced.delete_prefix("{job}/").await.err(),
+        fenced.delete_prefix("other/").await.err(),
         fenced.set_value("{job}/01", "new").await.err(),
         fenced.set_lifetime("{job}/01", Lifetime::Ttl(1)).await.err(),
         fenced.execute(write.clone()).await.err(),

@@ -300,7 +300,7 @@ impl Shard {
         let scans = self.applier.port();
         let commits = self.peer.port();
         let status = self.shared.host_state.transactions(self.config.shard);
-        let max_reply_bytes = config.net.queue_bytes as u64 / 2;
+        let max_reply_bytes = config.net.queue_bytes / 2;
         Child::new("kv", move |_| {
             KvServer::new(replica.clone(), spec.clone())
                 .with_watches(watches.clone())

@@ -147,8 +147,10 @@ pub(super) fn size_of_results(results: &[OpResult]) -> u64 {
 impl Vote {
     /// Returns an upper bound for the size of the vote in a frame.
     pub(in crate::kv) fn size(&self) -> usize {
-        // An error has a position for each nested transaction.
-        let of_error = |error: &KvError| 8 * PART_BYTES + error.payload();
+        fn of_error(error: &KvError) -> usize {
+            PART_BYTES
+                + if let KvError::Operation { error, .. } = error { of_error(error) } else { error.payload() }
+        }
         let of_branch = |branch: &Result<Vec<OpResult>, KvError>| {
             branch.as_ref().map_or_else(of_error, |results| size_of_results(results) as usize)
         };
