@@ -9,12 +9,15 @@ use h2::{RecvStream, SendStream};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
 use prost::Message;
+use tokio::io::{self, BufReader};
 
 use crate::load;
 
 /// Large enough that flow control never delays a response.
 const STREAM_WINDOW: u32 = 16 << 20;
 const CONNECTION_WINDOW: u32 = 64 << 20;
+/// The most that is sent at once, as in Go's client.
+const WRITE_BYTES: usize = 32 << 10;
 /// The size of the prefix of a message: a compression flag and the length.
 const PREFIX: usize = 5;
 
@@ -36,13 +39,18 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(endpoint: &str) -> anyhow::Result<Connection> {
-        let stream = load::connect(endpoint).await?;
+        let (reader, mut socket) = load::connect(endpoint).await?.into_split();
+        // h2 would send each request in a packet of its own. Go's client sends all that are ready together.
+        let (unsent, writer) = io::duplex(WRITE_BYTES);
+        tokio::task::spawn_local(async move {
+            io::copy_buf(&mut BufReader::with_capacity(WRITE_BYTES, unsent), &mut socket).await
+        });
         let (send, connection) = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .initial_max_send_streams(10_000)
             .enable_push(false)
-            .handshake(stream)
+            .handshake(io::join(reader, writer))
             .await?;
         // Requests fail when the connection ends.
         tokio::task::spawn_local(connection);
