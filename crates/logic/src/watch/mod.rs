@@ -43,9 +43,14 @@ const SLICE: usize = 2048;
 /// The number of scans that catch up at the same time. Further polls wait for one of them.
 const MAX_BEHIND: usize = 4;
 
+/// The number of identical polls that share an entry. Those that have ended keep their places in it.
+const MAX_SHARING: usize = 32;
+
 /// The polls that wait at a replica. `T` is the caller of a poll.
 pub struct Watchers<T> {
+    /// Each entry has the ID of its first caller, by which the scans know it.
     polls: BTreeMap<u64, Poll<T>>,
+    waiting: usize,
     next_id: u64,
     /// These two have only the polls with a deadline.
     by_deadline: BTreeSet<(Duration, u64)>,
@@ -63,7 +68,8 @@ pub struct Watchers<T> {
 struct Poll<T> {
     changes: Changes,
     deadline: Option<Duration>,
-    caller: T,
+    /// The callers of consecutive IDs; `None` for one that has ended. With a deadline, there is only one.
+    callers: Vec<Option<T>>,
 }
 
 /// The fields of [`Excerpt`], which has no order.
@@ -82,6 +88,7 @@ impl<T> Default for Watchers<T> {
     fn default() -> Self {
         Watchers {
             polls: BTreeMap::new(),
+            waiting: 0,
             next_id: 0,
             by_deadline: BTreeSet::new(),
             by_cursor: BTreeSet::new(),
@@ -97,7 +104,7 @@ impl<T> Default for Watchers<T> {
 impl<T> Watchers<T> {
     /// Returns the number of polls that wait for a change.
     pub fn waiting(&self) -> usize {
-        self.polls.len()
+        self.waiting
     }
 
     /// Returns the newest journal.
@@ -114,6 +121,17 @@ impl<T> Watchers<T> {
             self.read_at_once(changes, caller);
             return id;
         }
+        self.waiting += 1;
+        // The watchers that a read has served come back one after the other, with the same cursor.
+        if let Some((first, last)) = self.polls.iter_mut().next_back()
+            && first + last.callers.len() as u64 == id
+            && last.callers.len() < MAX_SHARING
+            && deadline.or(last.deadline).is_none()
+            && last.changes == changes
+        {
+            last.callers.push(Some(caller));
+            return id;
+        }
         if self.journal.is_some() && position >= self.front.position {
             self.front.insert(id, &changes);
         } else {
@@ -125,13 +143,13 @@ impl<T> Watchers<T> {
             self.by_deadline.insert((deadline, id));
             self.by_cursor.insert((changes.after, id));
         }
-        self.polls.insert(id, Poll { changes, deadline, caller });
+        self.polls.insert(id, Poll { changes, deadline, callers: vec![Some(caller)] });
         id
     }
 
     /// Adds a read that waits for no change.
     pub fn read_at_once(&mut self, changes: Changes, caller: T) {
-        self.read((changes.after, changes.skip), None, changes, caller);
+        self.readers((changes.after, changes.skip), None, changes).push(caller);
     }
 
     /// Takes a newer journal, and returns the one before it. Freeing that may take long.
@@ -148,8 +166,9 @@ impl<T> Watchers<T> {
 
     /// Returns the revision up to which a poll has no changes; `None` if it no longer waits.
     pub fn passed(&self, id: u64) -> Option<Revision> {
-        let cursor = self.polls.get(&id)?.changes.after;
-        self.scans().find_map(|scan| scan.passed(id)).map(|passed| passed.max(cursor))
+        let (first, poll) = self.polls.range(..=id).next_back()?;
+        poll.callers.get((id - first) as usize)?.as_ref()?;
+        self.scans().find_map(|scan| scan.passed(*first)).map(|passed| passed.max(poll.changes.after))
     }
 
     /// Returns the lowest revision after which a poll or a read still needs changes.
@@ -204,15 +223,17 @@ impl<T> Watchers<T> {
                 false => scan.jump_to(journal.floor(), request),
             };
             for (id, position, found) in left {
-                let Poll { changes, caller, .. } = self.remove(id);
-                self.read(position, found, changes, caller);
+                let Poll { changes, callers, .. } = self.remove(id);
+                self.waiting -= callers.iter().flatten().count();
+                self.readers(position, found, changes).extend(callers.into_iter().flatten());
             }
         }
     }
 
-    fn read(&mut self, from: Position, found: Option<Found>, changes: Changes, caller: T) {
+    /// Returns the callers of a read, which is added if it is new.
+    fn readers(&mut self, from: Position, found: Option<Found>, changes: Changes) -> &mut Vec<T> {
         let Changes { start, end, previous, max_bytes, .. } = changes;
-        self.reads.entry((from, found, start, end, previous, max_bytes)).or_default().push(caller);
+        self.reads.entry((from, found, start, end, previous, max_bytes)).or_default()
     }
 
     /// Removes the reads that are due, each with the callers that its result answers.
@@ -236,9 +257,15 @@ impl<T> Watchers<T> {
     /// Ends a poll, unless it no longer waits.
     fn end(&mut self, id: u64) -> Option<Ended<T>> {
         let upto = self.passed(id)?;
-        let Poll { changes, caller, .. } = self.remove(id);
-        for scan in [&mut self.front, &mut self.arrived].into_iter().chain(&mut self.behind) {
-            scan.remove(id, &changes);
+        let (&first, poll) = self.polls.range_mut(..=id).next_back()?;
+        let caller = poll.callers[(id - first) as usize].take()?;
+        let changes = poll.changes.clone();
+        self.waiting -= 1;
+        if poll.callers.iter().all(Option::is_none) {
+            self.remove(first);
+            for scan in [&mut self.front, &mut self.arrived].into_iter().chain(&mut self.behind) {
+                scan.remove(first, &changes);
+            }
         }
         Some(Ended { changes, upto, caller })
     }
@@ -266,7 +293,8 @@ impl<T> Watchers<T> {
     /// Ends the polls with a deadline that meet a condition.
     pub fn end_if(&mut self, condition: impl Fn(&Changes, &T) -> bool) -> Vec<Ended<T>> {
         let polls = self.by_cursor.iter().map(|(_, id)| (*id, &self.polls[id]));
-        let chosen = polls.filter(|(_, poll)| condition(&poll.changes, &poll.caller));
+        let chosen =
+            polls.filter(|(_, poll)| poll.callers.iter().flatten().any(|it| condition(&poll.changes, it)));
         self.end_each(chosen.map(|(id, _)| id).collect())
     }
 }

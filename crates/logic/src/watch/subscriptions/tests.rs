@@ -119,12 +119,13 @@ proptest! {
     #[test]
     fn each_watcher_gets_its_events_whatever_is_compacted_and_progress_claims_exactly_those(
         watches in prop::collection::vec((bounds(), prop_oneof![Just(0), Just(100)]), 4),
+        copies in 1..3_usize,
         actions in prop::collection::vec(action(), 0..120),
     ) {
         let (rig, whole, subscriptions) = (Rig::new(), Rig::new(), Subscriptions::default());
         let mut client = Client { rig, whole, subscriptions, watches: Vec::new(), is_paused: false, asked: None };
         client.subscriptions.open(SUBSCRIBER);
-        for (number, ((start, end), max_bytes)) in (0..).zip(watches) {
+        for (number, ((start, end), max_bytes)) in (0..).zip(watches.into_iter().flat_map(|it| vec![it; copies])) {
             let changes = Changes { start, end, after: client.rig.revision(), skip: 0, previous: true, max_bytes };
             client.subscriptions.start((SUBSCRIBER, number), changes.clone(), 0, false, &mut client.rig.watchers);
             client.watches.push((changes, Vec::new()));
@@ -145,4 +146,34 @@ proptest! {
         client.subscriptions.step(&mut client.rig.watchers);
         prop_assert_eq!((client.rig.watchers.waiting(), client.subscriptions.needed()), (0, Revision::MAX));
     }
+}
+
+#[test]
+fn identical_watchers_share_their_entries_and_end_one_by_one() {
+    const COUNT: u64 = 100_000;
+    let mut rig = Rig::<WatchId>::new();
+    let mut subscriptions = Subscriptions::default();
+    subscriptions.open(SUBSCRIBER);
+    let (start, end) = ("a".into(), "b".into());
+    let changes = Changes { start, end, after: rig.revision(), skip: 0, previous: false, max_bytes: 0 };
+    let ids = || (0..COUNT).map(|number| (SUBSCRIBER, number));
+    ids().for_each(|id| subscriptions.start(id, changes.clone(), 0, false, &mut rig.watchers));
+    assert_eq!(rig.watchers.polls.len(), COUNT as usize / crate::watch::MAX_SHARING);
+
+    // Some entries lose all their callers, and others their first or their last.
+    let (cancelled, kept): (Vec<_>, Vec<_>) = ids().partition(|(_, number)| number % 101 < 70);
+    cancelled.into_iter().for_each(|id| subscriptions.cancel(id, &mut rig.watchers));
+    assert_eq!(rig.watchers.waiting(), kept.len());
+
+    let put = |rig: &mut Rig<WatchId>, key: &str| {
+        rig.put(key);
+        while rig.watchers.has_work() {
+            rig.watchers.step(&rig.copies);
+        }
+    };
+    put(&mut rig, "other");
+    assert!(subscriptions.cursors(SUBSCRIBER, &rig.watchers).iter().all(|(_, at)| *at == rig.revision()));
+    put(&mut rig, "a");
+    assert!(rig.watchers.take_reads().flat_map(|(_, ids)| ids).eq(kept));
+    assert_eq!((rig.watchers.waiting(), rig.watchers.polls.len()), (0, 0));
 }
