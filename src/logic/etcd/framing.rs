@@ -1,7 +1,7 @@
 //! Finds the messages in a stream of bytes. A message is refused before it is decoded if it is too long, or has so many
 //! parts that its decoded form would be many times larger.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use flate2::{Decompress, FlushDecompress};
 
 use super::method::Method;
@@ -11,19 +11,14 @@ use crate::logic::kv::limits::caps;
 /// The length of what precedes each message in gRPC: a flag for compression, and the length.
 pub(super) const PREFIX: usize = 5;
 
-/// A message up to this length fits behind its prefix without a second allocation.
-const SMALL_BYTES: usize = 4 << 10;
-
 /// The maximum number of values in a message in JSON.
 const MAX_JSON_VALUES: usize = 65_536;
 
 /// Returns the prefix of a message of this length.
-pub(crate) fn prefix(length: usize) -> Result<BytesMut, Status> {
+pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX], Status> {
     let too_large = Status::fixed(Code::ResourceExhausted, "the response exceeds 4 GiB; set a limit");
-    let mut prefix = BytesMut::with_capacity(PREFIX + length.min(SMALL_BYTES));
-    prefix.put_u8(0);
-    prefix.put_u32(u32::try_from(length).map_err(|_| too_large)?);
-    Ok(prefix)
+    let [a, b, c, d] = u32::try_from(length).map_err(|_| too_large)?.to_be_bytes();
+    Ok([0, a, b, c, d])
 }
 
 /// Collects the bytes of a stream, and splits them into messages.

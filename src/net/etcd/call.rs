@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, Stream};
 use hyper::body::Body;
@@ -216,57 +216,82 @@ pub(crate) struct Responses {
 /// What a call sends in its next turn. Small responses are joined, so that they share a frame.
 #[derive(Default)]
 struct Outbox {
-    bytes: Bytes,
+    /// A single part, which is not copied. Either this or `joined` is empty.
+    single: Bytes,
+    joined: Vec<u8>,
     /// The sender, while it waits for space.
     sender: Option<Waker>,
 }
 
 impl Outbox {
-    /// Takes the beginning of `part`, up to the size of a turn.
-    fn poll_put(&mut self, cx: &Context<'_>, part: &mut Bytes) -> Poll<()> {
-        if self.bytes.is_empty() {
-            self.bytes = part.split_to(part.len().min(TURN_BYTES));
-        } else if self.bytes.len() + part.len() <= TURN_BYTES {
-            let mut joined = BytesMut::from(std::mem::take(&mut self.bytes));
-            joined.extend_from_slice(&std::mem::take(part));
-            self.bytes = joined.freeze();
-        } else {
+    /// Returns the buffer, once the turn has space for this many more bytes.
+    fn poll_space(&mut self, cx: &Context<'_>, length: usize) -> Poll<&mut Vec<u8>> {
+        if self.single.len() + self.joined.len() + length > TURN_BYTES {
             self.sender = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        Poll::Ready(())
+        self.joined.reserve(self.single.len() + length);
+        self.joined.extend_from_slice(&std::mem::take(&mut self.single));
+        Poll::Ready(&mut self.joined)
+    }
+
+    /// Takes the beginning of `part`, up to the size of a turn.
+    fn poll_put(&mut self, cx: &Context<'_>, part: &mut Bytes) -> Poll<()> {
+        if self.single.is_empty() && self.joined.is_empty() {
+            self.single = part.split_to(part.len().min(TURN_BYTES));
+            return Poll::Ready(());
+        }
+        self.poll_space(cx, part.len()).map(|out| out.extend_from_slice(&std::mem::take(part)))
     }
 
     fn take(&mut self) -> Option<Bytes> {
-        if let Some(sender) = self.sender.take() {
+        let Outbox { single, joined, sender } = std::mem::take(self);
+        if let Some(sender) = sender {
             sender.wake();
         }
-        Some(std::mem::take(&mut self.bytes)).filter(|bytes| !bytes.is_empty())
+        Some(if joined.is_empty() { single } else { joined.into() }).filter(|bytes| !bytes.is_empty())
     }
 }
 
 impl Responses {
     pub(crate) async fn send(&self, response: &impl Message) -> Result<(), Status> {
         let length = response.encoded_len();
-        let _share = match length > SMALL_BYTES {
-            true => Some(Box::pin(reserve(&self.memory.responses, length)).await?),
-            false => None,
-        };
-        let mut framed = framing::prefix(length)?;
+        let encode = |out: &mut Vec<u8>| response.encode(out).expect("the buffer grows");
+        if length <= SMALL_BYTES {
+            return self.send_small(length, encode).await;
+        }
+        let _share = Box::pin(reserve(&self.memory.responses, length)).await?;
+        let mut framed = framing::prefix(length)?.to_vec();
         framed.reserve(length);
-        response.encode(&mut framed).expect("the buffer grows");
-        self.send_part(framed.freeze()).await
+        encode(&mut framed);
+        self.send_part(framed.into()).await
+    }
+
+    /// Encodes a response of this length straight into the outbox.
+    async fn send_small(&self, length: usize, encode: impl Fn(&mut Vec<u8>)) -> Result<(), Status> {
+        let prefix = framing::prefix(length)?;
+        poll_fn(|cx| {
+            self.outbox.borrow_mut().poll_space(cx, prefix.len() + length).map(|out| {
+                out.extend_from_slice(&prefix);
+                encode(out);
+                Ok(())
+            })
+        })
+        .await
     }
 
     /// Sends a response whose last fields are encoded already. The caller has a share of memory for them.
-    pub(crate) async fn send_joined(&self, head: &impl Message, mut parts: Vec<Bytes>) -> Result<(), Status> {
+    pub(crate) async fn send_joined(&self, head: &impl Message, parts: Vec<Bytes>) -> Result<(), Status> {
         let length = head.encoded_len() + parts.iter().map(Bytes::len).sum::<usize>();
-        let mut framed = framing::prefix(length)?;
-        head.encode(&mut framed).expect("the buffer grows");
-        if length <= INCLUDED_BYTES {
-            parts.drain(..).for_each(|part| framed.extend_from_slice(&part));
+        if length <= SMALL_BYTES {
+            let encode = |out: &mut Vec<u8>| {
+                head.encode(out).expect("the buffer grows");
+                parts.iter().for_each(|part| out.extend_from_slice(part));
+            };
+            return self.send_small(length, encode).await;
         }
-        for part in std::iter::once(framed.freeze()).chain(parts) {
+        self.begin(length, &head.encode_to_vec()).await?;
+        for part in parts {
             self.send_part(part).await?;
         }
         Ok(())
@@ -274,9 +299,7 @@ impl Responses {
 
     /// Begins a response of this length. Its other parts must follow.
     pub(crate) async fn begin(&self, length: usize, first: &[u8]) -> Result<(), Status> {
-        let mut framed = framing::prefix(length)?;
-        framed.extend_from_slice(first);
-        self.send_part(framed.freeze()).await
+        self.send_part([&framing::prefix(length)?[..], first].concat().into()).await
     }
 
     /// Sends a part of a response. The caller has a share of memory for it until this returns.

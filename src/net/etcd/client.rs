@@ -58,9 +58,7 @@ fn unavailable(error: impl std::fmt::Display) -> Status {
 }
 
 fn frame(request: &impl Message) -> Result<Bytes, Status> {
-    let mut framed = framing::prefix(request.encoded_len())?;
-    framed.extend_from_slice(&request.encode_to_vec());
-    Ok(framed.freeze())
+    Ok([&framing::prefix(request.encoded_len())?[..], &request.encode_to_vec()].concat().into())
 }
 
 async fn handshake(
