@@ -597,7 +597,7 @@ choose_systems() { # sets systems
                 ;;
             etcd) if command -v etcd >/dev/null; then systems+=(etcd); else say "etcd is not installed: skipped"; fi ;;
             redis)
-                if redis=$(command -v redis-server || command -v valkey-server); then
+                if redis=$(command -v valkey-server || command -v redis-server); then
                     systems+=(redis)
                 else
                     say "redis-server is not installed: skipped"

@@ -1,0 +1,121 @@
+"""Chooses the figures of the pages. Each block stands between `<!-- NAME -->` and `<!-- /NAME -->`."""
+
+import sys
+import textwrap
+from pathlib import Path
+from statistics import median
+
+from charts import Row, chart, comparison, number, table
+from measure import CASES
+from results import ROOT, load
+
+PROCESSOR = "processor time of the servers for a write, µs"
+DELAY = "median delay of an event, ms"
+MEMORY = "memory of a member, MiB"
+WATCHERS = "put to the events of 1000 watchers, ms"
+PAUSE = "pause after kill -9 of the leader, ms"
+
+
+def kubernetes(nodes: int, *names: str) -> list[Row]:
+    figures = load("kubernetes").figures | load("small-kubernetes").figures
+    rows = [(name, figures[f"{nodes} nodes: {name}"]) for name in names]
+    return [*rows, ("highest rate, writes/s", figures[f"{nodes} nodes, highest rate: writes/s"])]
+
+
+def rates(cases: str, part: str = "small-values") -> list[Row]:
+    rows = []
+    for case in cases.split():
+        op, clients, connections = case.split(":")
+        who = "1 client" if clients == "1" else f"{clients} clients on {connections} connections"
+        rows.append((f"{op}s/s, {who}", load(part).figures[case]))
+    return rows
+
+
+def others(part: str) -> list[Row]:
+    return [row for row in load(part).figures.items() if row[0] not in CASES.split()]
+
+
+def medians(part: str, figure: str, *systems: str) -> list[float]:
+    return [median(load(part).figures[figure][system]) for system in systems]
+
+
+def etcd_version() -> str:
+    return load("small-values").facts["etcd"].split()[-1]
+
+
+def machine() -> str:
+    facts = load("small-values").facts
+    text = (
+        f"Measured on {facts['date'][:10]} with etcd {etcd_version()} and {facts['redis'].replace('server v=', '')}. "
+        f"Processors: {facts['processor']}. Memory: {facts['memory']}. "
+        f"Synced writes of 4 KiB: {facts['synced writes of 4 KiB'].replace(' /s', ' a second')}."
+    )
+    return textwrap.fill(text, 120)
+
+
+def transactions() -> str:
+    base_latency, base_rate = medians("transactions", "1", "LATENCY_MS", "TXNS/S")
+    rows = []
+    for shards in load("transactions").figures:
+        latency, rate = medians("transactions", shards, "LATENCY_MS", "TXNS/S")
+        rows.append([shards, number(latency), f"{latency / base_latency:.2f}", number(rate), f"{rate / base_rate:.2f}"])
+    return table(["shards", "latency of 1 client, ms", "ratio", "transactions/s of 64 clients", "ratio"], rows)
+
+
+def memory() -> str:
+    rows = ([size, *map(number, medians("memory", size, "FILLED", "PEAK"))] for size in load("memory").figures)
+    return table(["bytes of a value", "after the keys are written, MiB", "peak while they are overwritten, MiB"], rows)
+
+
+def jobs() -> str:
+    titles = {"wc": "word count of 128 MiB, against `mawk`", "sort": "sort of 512 MiB, against `LC_ALL=C sort`"}
+    rows = ([title, *map(number, medians("jobs", job, "quorate", "rival"))] for job, title in titles.items())
+    return table(["", "`quorate mr run`, s", "the other program, s"], rows)
+
+
+def headline() -> str:
+    rows = [
+        *rates("put:1:1 put:64:4 get:64:4"),
+        *((f"the load of 100,000 Kubernetes nodes: {name}", figure) for name, figure in kubernetes(100_000)),
+        (WATCHERS, load("small-values").figures[WATCHERS]),
+        (PAUSE, load("small-values").figures[PAUSE]),
+    ]
+    body = ([title, *(number(median(figure[it])) for it in ("quorate-etcd", "etcd"))] for title, figure in rows)
+    return table(["", "Quorate", f"etcd {etcd_version()}"], body)
+
+
+def fill(page: Path, blocks: dict[str, str]) -> str:
+    text = page.read_text(encoding="utf-8")
+    for name, block in blocks.items():
+        before, start, rest = text.partition(f"<!-- {name} -->\n")
+        _, end, after = rest.partition(f"<!-- /{name} -->\n")
+        if not end:
+            sys.exit(f"{page.name} has no block {name!r}; add the lines <!-- {name} --> and <!-- /{name} -->")
+        text = f"{before}{start}\n{block}\n\n{end}{after}"
+    return text
+
+
+def render() -> dict[Path, str]:
+    """Returns the contents that the pages and the charts must have."""
+    small = [
+        (f"{nodes:,} nodes: {name}", figure)
+        for nodes in (10_000, 1000)
+        for name, figure in kubernetes(nodes, PROCESSOR, DELAY, MEMORY)
+    ]
+    large = kubernetes(100_000, "writes/s", PROCESSOR, DELAY, "p99 of the delay of an event, ms", MEMORY)
+    blocks = {
+        "machine": machine(),
+        "kubernetes": comparison(large),
+        "small-kubernetes": comparison(small),
+        "rates": comparison(rates(CASES)),
+        "others": comparison(others("small-values")),
+        "large-values": comparison(rates("put:64:4", "large-values") + others("large-values")),
+        "transactions": transactions(),
+        "memory": memory(),
+        "jobs": jobs(),
+    }
+    pages = {ROOT / "README.md": {"figures": headline()}, ROOT / "docs/performance.md": blocks}
+    return {page: fill(page, blocks) for page, blocks in pages.items()} | {
+        ROOT / "docs/charts/kubernetes.svg": chart(kubernetes(100_000, PROCESSOR, DELAY, MEMORY)),
+        ROOT / "docs/charts/rates.svg": chart(rates("put:1:1 get:1:1 put:64:4 get:64:4 put:512:64 get:512:64")),
+    }
