@@ -6,6 +6,7 @@
 //! file, and a lost newest segment is detected. A note that a crash has prevented is added before the next frame.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use super::collect::ROUNDS;
 use super::disk::Disk;
@@ -18,6 +19,9 @@ use quorate_logic::raft::entry::HardState;
 
 /// Bytes to write and sync at a time while preparing a spare. Small steps avoid delaying appends.
 const STEP: usize = 1 << 20;
+
+/// The longest pause between two steps. A burst of writes must not fill a segment during one.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns the file name of a segment.
 pub(super) fn segment_name(id: u32) -> String {
@@ -97,16 +101,30 @@ pub(super) enum FileTask {
     Discard { name: String },
 }
 
+/// Is called with the bytes of a file that are filled, and with the time that the last step took.
+type Pause<'a> = &'a dyn Fn(u64, Duration);
+
+/// Returns how long to leave the disk to the appends after a step that `took` so long. The spare has `filled` bytes,
+/// and the log has `used` bytes of its files since the spare was begun. A new log needs two spares within one segment.
+pub(super) fn pause_after_step(filled: u64, used: u64, took: Duration) -> Duration {
+    if used == 0 || filled < 3 * used { Duration::ZERO } else { (3 * took).min(MAX_PAUSE) }
+}
+
 impl FileTask {
     /// Runs the task.
     ///
     /// # Errors
     /// `Full` leaves nothing behind; any other error is fatal.
     pub fn run(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+        self.run_paced(disk, &|_, _| {})
+    }
+
+    /// Like [`run`](Self::run), with a pause between the steps that fill a file.
+    pub fn run_paced(&self, disk: &dyn Disk, pause: Pause<'_>) -> Result<(), StorageError> {
         match self {
             FileTask::Prepare { name, bytes } => {
                 disk.create(name).map_err(|error| StorageError::of_write("create", name, *bytes, &error))?;
-                fill_with_zeros(disk, name, 0, *bytes).or_else(|error| {
+                fill_with_zeros(disk, name, 0, *bytes, pause).or_else(|error| {
                     if !error.is_fatal() {
                         discard(disk, name)?;
                     }
@@ -119,7 +137,13 @@ impl FileTask {
 }
 
 /// Writes zeros from `from` to `to`, durably, after checking the free space.
-fn fill_with_zeros(disk: &dyn Disk, name: &str, from: u64, to: u64) -> Result<(), StorageError> {
+fn fill_with_zeros(
+    disk: &dyn Disk,
+    name: &str,
+    from: u64,
+    to: u64,
+    pause: Pause<'_>,
+) -> Result<(), StorageError> {
     let space =
         disk.available().map_err(|error| StorageError::failed("get the free space for", name, &error))?;
     if space < to - from {
@@ -132,9 +156,13 @@ fn fill_with_zeros(disk: &dyn Disk, name: &str, from: u64, to: u64) -> Result<()
     let mut at = from;
     while at < to {
         let step = zeros.len().min(usize::try_from(to - at).unwrap_or(STEP));
+        let began = Instant::now();
         disk.write_durable(name, at, &zeros[..step])
             .map_err(|error| StorageError::of_write("allocate", name, to - from, &error))?;
         at += step as u64;
+        if at < to {
+            pause(at, began.elapsed());
+        }
     }
     Ok(())
 }
@@ -259,7 +287,7 @@ impl Log {
             Spare { name, bytes }
         };
         if spare.bytes < bytes {
-            if let Err(error) = fill_with_zeros(&*self.disk, &spare.name, spare.bytes, bytes) {
+            if let Err(error) = fill_with_zeros(&*self.disk, &spare.name, spare.bytes, bytes, &|_, _| {}) {
                 self.stopped |= error.is_fatal();
                 if !self.stopped {
                     let cut = self.disk.truncate(&spare.name, spare.bytes);
@@ -339,6 +367,41 @@ impl Log {
                 Err(error)
             }
             _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::SimDisk;
+
+    const SEGMENT: u64 = 16 << 20;
+    const STEP_TIME: Duration = Duration::from_millis(10);
+
+    /// Returns the simulated time that a spare takes beside a log that fills a segment in `segment_s`, in seconds.
+    fn seconds_to_fill(segment_s: f64) -> f64 {
+        let (disk, now) = (SimDisk::new(1), Cell::new(STEP_TIME));
+        let pause = |filled, _| {
+            let used = now.get().as_secs_f64() / segment_s * SEGMENT as f64;
+            now.update(|now| now + pause_after_step(filled, used as u64, STEP_TIME) + STEP_TIME);
+        };
+        FileTask::Prepare { name: "spare".to_owned(), bytes: SEGMENT }
+            .run_paced(&disk, &pause)
+            .expect("enough space");
+        assert_eq!(disk.used_bytes(), SEGMENT);
+        now.get().as_secs_f64()
+    }
+
+    #[test]
+    fn a_spare_leaves_the_disk_to_the_log_but_is_ready_in_time() {
+        let quickest = (16 * STEP_TIME).as_secs_f64();
+        assert_eq!(seconds_to_fill(f64::INFINITY), quickest, "beside an idle log");
+        assert!(seconds_to_fill(10.0) > 3.0 * quickest, "beside a slow log");
+        for segment_s in [0.17, 0.3, 0.5, 1.0] {
+            assert!(seconds_to_fill(segment_s) < segment_s, "{segment_s}");
         }
     }
 }

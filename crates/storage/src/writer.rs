@@ -18,7 +18,7 @@ use super::collect::ReadRange;
 use super::disk::Disk;
 use super::error::StorageError;
 use super::log::{Log, LogOptions};
-use super::segment::FileTask;
+use super::segment::{FileTask, pause_after_step};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_logic::ids::{Index, ShardId};
 use quorate_logic::raft::entry::Entry;
@@ -58,6 +58,8 @@ struct Shared {
     room_in_files: AtomicU64,
     /// The size of all entries that were submitted since the log was opened.
     entry_bytes: AtomicU64,
+    /// About how much of the files the frames have taken since then.
+    used_bytes: AtomicU64,
     is_mostly_live: AtomicBool,
     pinning: Mutex<Vec<ShardId>>,
 }
@@ -211,7 +213,13 @@ impl WalHandle {
 /// Runs slow work that does not touch live segments.
 fn run_file_tasks(disk: &dyn Disk, file_tasks: &mpsc::Receiver<FileTask>, back: &Shared) {
     for task in file_tasks {
-        let result = task.run(disk);
+        let used = || back.used_bytes.load(Ordering::Relaxed);
+        let before = used();
+        let result = task.run_paced(disk, &|filled, took| {
+            if !back.queue().closing {
+                std::thread::sleep(pause_after_step(filled, used() - before, took));
+            }
+        });
         if !back.push(Item::Finished(task, result)) {
             return;
         }
@@ -256,6 +264,7 @@ impl Writer {
             disk_bytes: AtomicU64::new(log.disk_bytes()),
             room_in_files: AtomicU64::new(log.room_in_files()),
             entry_bytes: AtomicU64::new(0),
+            used_bytes: AtomicU64::new(0),
             is_mostly_live: AtomicBool::new(log.is_mostly_live()),
             pinning: Mutex::default(),
         });
@@ -377,7 +386,8 @@ impl Writer {
             self.work.refused.extend(self.work.batches.iter().map(|batch| batch.shard));
         }
         self.work.batches.clear();
-        self.work.bytes = 0;
+        let used = std::mem::take(&mut self.work.bytes).next_multiple_of(self.log.options.block as usize);
+        self.shared.used_bytes.fetch_add(used as u64, Ordering::Relaxed);
         for done in std::mem::take(&mut self.work.done) {
             let result = result.clone();
             self.complete(move || done(result));
