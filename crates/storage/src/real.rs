@@ -25,6 +25,10 @@ pub(super) const DIRECT_ALIGN: usize = 4096;
 /// Longer writes go through the page cache: they are rare, and would need an aligned buffer of the same size.
 const DIRECT_MAX: usize = 1 << 20;
 
+/// Files are read once, from their start to their end. So a read that reaches the end of such a step drops it from the
+/// page cache, whose pages then serve for the next one.
+const READ_STEP: u64 = 4 << 20;
+
 /// The flags for direct writes. Other systems use a write and a sync: on macOS, `O_DSYNC` leaves the data in the cache
 /// of the drive, while [`File::sync_data`] flushes it (`F_FULLFSYNC`).
 #[cfg(target_os = "linux")]
@@ -168,6 +172,14 @@ pub fn free_bytes(directory: &Path) -> io::Result<u64> {
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
+/// Drops the clean cached pages of the [`READ_STEP`] with this number, if the system can.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+fn drop_cached_step(file: &File, step: u64) {
+    #[cfg(target_os = "linux")]
+    let _ =
+        rustix::fs::fadvise(file, step * READ_STEP, READ_STEP.try_into().ok(), rustix::fs::Advice::DontNeed);
+}
+
 /// Drops the clean cached pages of a file.
 #[cfg(target_os = "linux")]
 fn drop_cached_pages(file: &File) -> io::Result<()> {
@@ -260,7 +272,16 @@ impl Disk for RealDisk {
     }
 
     fn read(&self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.file(name)?.file.read_exact_at(buffer, offset)
+        let (open, mut at) = (self.file(name)?, offset);
+        for part in buffer.chunks_mut(READ_STEP as usize) {
+            open.file.read_exact_at(part, at)?;
+            let step = at / READ_STEP;
+            at += part.len() as u64;
+            if at / READ_STEP > step {
+                drop_cached_step(&open.file, step);
+            }
+        }
+        Ok(())
     }
 
     fn sync(&self, name: &str) -> io::Result<()> {
@@ -356,6 +377,23 @@ mod tests {
         let beyond = vec![9; DIRECT_MAX + DIRECT_ALIGN];
         disk.write_durable("a", 0, &beyond).expect("enough space");
         assert_eq!(disk.size("a").expect("exists"), beyond.len() as u64);
+    }
+
+    #[test]
+    fn a_read_may_span_steps_and_keeps_unsynced_data() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let disk = RealDisk::open(directory.path()).expect("a free directory");
+        let step = READ_STEP as usize;
+        let data: Vec<u8> = (0..2 * step + 100).map(|at| (at % 251) as u8).collect();
+        disk.create("a").expect("new");
+        disk.write("a", 0, &data).expect("enough space");
+        for range in [7..data.len(), step - 1..step + 1, 0..2 * step] {
+            let mut found = vec![0; range.len()];
+            disk.read("a", range.start as u64, &mut found).expect("long enough");
+            assert!(found == data[range.clone()], "{range:?}");
+        }
+        let error = disk.read("a", 1, &mut vec![0; data.len()]).expect_err("too short");
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]

@@ -82,7 +82,7 @@ impl SnapshotStore {
     /// # Errors
     /// See [`StorageError`].
     pub fn create(&self, meta: SnapshotMeta) -> Result<SnapshotWriter, StorageError> {
-        SnapshotWriter::create(self.clone(), meta, "tmp")
+        SnapshotWriter::create(self.clone(), meta, false)
     }
 
     /// Opens the snapshot that the log names, after checking its header, structure and digest. Chunks are verified when
@@ -100,7 +100,7 @@ impl SnapshotStore {
     /// # Errors
     /// See [`StorageError`].
     pub fn receive(&self, meta: SnapshotMeta) -> Result<SnapshotWriter, StorageError> {
-        SnapshotWriter::create(self.clone(), meta, "part")
+        SnapshotWriter::create(self.clone(), meta, true)
     }
 
     /// Deletes the snapshots of the shard that are older than `newest`, except the one at `in_use`. Call this when

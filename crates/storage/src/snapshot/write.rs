@@ -22,6 +22,9 @@ pub struct SnapshotWriter {
     published: bool,
     offset: u64,
     unsynced: u64,
+    /// A received snapshot is loaded next. Most others are replaced unread, and it takes less time to use a few pages
+    /// of the cache again and again than to get new ones for all of the file.
+    stays_cached: bool,
     /// Covers the header and all stored chunks.
     summary: Summary,
     /// Factor by which the configured write rate may be exceeded.
@@ -36,8 +39,9 @@ impl SnapshotWriter {
     pub(super) fn create(
         store: SnapshotStore,
         meta: SnapshotMeta,
-        extension: &str,
+        is_received: bool,
     ) -> Result<SnapshotWriter, StorageError> {
+        let extension = if is_received { "part" } else { "tmp" };
         let (disk, name) = (store.disk.clone(), format!("{}.{extension}", stem(&meta)));
         // The file of an earlier attempt may still be there if it could not be deleted.
         if disk.size(&name).is_ok() {
@@ -54,6 +58,7 @@ impl SnapshotWriter {
             published: false,
             offset,
             unsynced: 0,
+            stays_cached: is_received,
             summary: Summary::new(&header),
             urgency: 1.0,
             due: Duration::ZERO,
@@ -101,6 +106,9 @@ impl SnapshotWriter {
         if self.unsynced >= SYNC_EVERY {
             self.store.disk.sync(&self.name).map_err(of_write)?;
             self.unsynced = 0;
+            if !self.stays_cached {
+                self.store.disk.evict(&self.name).map_err(of_write)?;
+            }
         }
         Ok(())
     }
