@@ -19,7 +19,7 @@ use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
 use crate::logic::access::Users;
 use crate::logic::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::etcd::watch::{self, NO_WATCHER, Watchers};
+use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
 use crate::logic::watch::Notice;
 use crate::net::budget::Share;
@@ -38,6 +38,7 @@ struct Stream<'a> {
     watchers: Watchers,
     memory: Share,
     responses: Responses,
+    heads: Heads,
     /// The last request to the watch server for progress, until it is answered.
     asked: Option<(Revision, u64)>,
 }
@@ -57,7 +58,8 @@ impl Client<'_> {
     pub(super) async fn watch(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let (spec, subscriber) = (&self.gateway.spec, self.gateway.subscribe().await);
         let (watchers, memory) = (Watchers::default(), spec.memory.watchers.share());
-        let mut stream = Stream { client: self, subscriber, watchers, memory, responses, asked: None };
+        let heads = Heads::default();
+        let mut stream = Stream { client: self, subscriber, watchers, memory, responses, heads, asked: None };
         let (mut is_open, mut is_paused, mut report) = (true, false, pin!(sleep(spec.progress_interval)));
         // Requests that wait for the current revision. The watchers go on meanwhile.
         let mut waiting: Option<LocalBoxFuture<'_, Turn>> = None;

@@ -246,6 +246,7 @@ impl WatchServer {
 
     fn take_turn(&mut self, ctx: &mut Context<Self>) {
         self.has_turn = false;
+        self.subscriptions.poll_settled(&mut self.watchers);
         self.watchers.step(&self.copies);
         self.answer_slice();
         let has_more = self.subscriptions.step(&mut self.watchers);

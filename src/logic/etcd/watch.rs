@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use prost::Message;
 
 use super::keyspace::Keyspace;
 use super::pair::{self, Pair};
-use super::proto::WatchCreateRequest;
+use super::proto::{ResponseHeader, WatchCreateRequest};
 use super::status::Status;
 use crate::logic::kv::op::{Changes, Event, Revision};
 
@@ -19,7 +20,10 @@ const WATCHER_BYTES: usize = 1024;
 /// The number of requests for progress that a stream remembers. A later one is answered together with these.
 const MAX_PROGRESS_REQUESTS: usize = 64;
 
-/// The number of the events in a [`WatchResponse`](super::proto::WatchResponse).
+/// The numbers of fields in a [`WatchResponse`](super::proto::WatchResponse).
+const HEADER: u8 = 1;
+const WATCH_ID: u8 = 2;
+const FRAGMENT: u8 = 7;
 const EVENTS: u8 = 11;
 
 /// The ID in responses that concern no single watcher.
@@ -88,6 +92,30 @@ impl EncodedEvents {
         };
         let events = events.iter().map(encode).collect();
         EncodedEvents { bytes: bytes.into(), events }
+    }
+}
+
+/// Encodes what precedes the events in a response. The watchers of a stream often get the same header in a row.
+#[derive(Debug, Default)]
+pub(crate) struct Heads {
+    /// The header with which the buffer begins, and its length there.
+    header: Option<ResponseHeader>,
+    length: usize,
+    buffer: Vec<u8>,
+}
+
+impl Heads {
+    pub(crate) fn encode(&mut self, header: ResponseHeader, watch_id: i64, is_fragment: bool) -> &[u8] {
+        if self.header.as_ref() != Some(&header) {
+            self.buffer.clear();
+            pair::begin_field(HEADER, header.encoded_len(), &mut self.buffer);
+            header.encode(&mut self.buffer).expect("the buffer grows");
+            (self.header, self.length) = (Some(header), self.buffer.len());
+        }
+        self.buffer.truncate(self.length);
+        pair::put_number(WATCH_ID, watch_id as u64, &mut self.buffer);
+        pair::put_number(FRAGMENT, is_fragment.into(), &mut self.buffer);
+        &self.buffer
     }
 }
 
@@ -315,5 +343,24 @@ impl Watchers {
             due.push(NO_WATCHER);
         }
         due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::etcd::proto::WatchResponse;
+
+    #[test]
+    fn heads_are_encoded_like_whole_responses() {
+        let mut heads = Heads::default();
+        for revision in [0, i64::MAX, 5] {
+            for (watch_id, fragment) in [(-7, true), (0, false), (300, false), (0, true)] {
+                let header = ResponseHeader { cluster_id: u64::MAX, member_id: 2, revision, raft_term: 3 };
+                let whole =
+                    WatchResponse { header: Some(header.clone()), watch_id, fragment, ..Default::default() };
+                assert_eq!(heads.encode(header, watch_id, fragment), whole.encode_to_vec());
+            }
+        }
     }
 }

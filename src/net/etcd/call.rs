@@ -40,6 +40,9 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most that a call sends before the other calls of its connection have a turn.
 const TURN_BYTES: usize = 64 << 10;
 
+/// The least size of the buffer for a turn with several responses. Growing it step by step would copy them often.
+const JOINED_BYTES: usize = 4 << 10;
+
 /// The time in which the request of a call must arrive, unless the call has a stream of them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -230,7 +233,8 @@ impl Outbox {
             self.sender = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        self.joined.reserve(self.single.len() + length);
+        let spare = if self.joined.is_empty() { 0 } else { JOINED_BYTES.saturating_sub(self.joined.len()) };
+        self.joined.reserve(spare.max(self.single.len() + length));
         self.joined.extend_from_slice(&std::mem::take(&mut self.single));
         Poll::Ready(&mut self.joined)
     }
@@ -280,17 +284,17 @@ impl Responses {
         .await
     }
 
-    /// Sends a response whose last fields are encoded already. The caller has a share of memory for them.
-    pub(crate) async fn send_joined(&self, head: &impl Message, parts: Vec<Bytes>) -> Result<(), Status> {
-        let length = head.encoded_len() + parts.iter().map(Bytes::len).sum::<usize>();
+    /// Sends a response that is encoded already. The caller has a share of memory for its `parts`.
+    pub(crate) async fn send_joined(&self, head: &[u8], parts: Vec<Bytes>) -> Result<(), Status> {
+        let length = head.len() + parts.iter().map(Bytes::len).sum::<usize>();
         if length <= SMALL_BYTES {
             let encode = |out: &mut Vec<u8>| {
-                head.encode(out).expect("the buffer grows");
+                out.extend_from_slice(head);
                 parts.iter().for_each(|part| out.extend_from_slice(part));
             };
             return self.send_small(length, encode).await;
         }
-        self.begin(length, &head.encode_to_vec()).await?;
+        self.begin(length, head).await?;
         for part in parts {
             self.send_part(part).await?;
         }

@@ -28,6 +28,8 @@ pub struct Subscriptions {
     watches: BTreeMap<WatchId, Watch>,
     /// The watchers without a poll, by their cursors.
     resting: BTreeSet<(Revision, WatchId)>,
+    /// The watchers that have got their events and are about to poll again, with their cursors.
+    settled: Vec<(Revision, WatchId)>,
     /// The subscribers that have asked for progress, by the revision that the store must reach first.
     asking: BTreeSet<(Revision, u64)>,
     /// The subscribers whose report of progress waits for polls.
@@ -137,7 +139,8 @@ impl Subscriptions {
 
     /// Returns the lowest cursor of a watcher without a poll.
     pub fn needed(&self) -> Revision {
-        self.resting.first().map_or(Revision::MAX, |(after, _)| *after)
+        let waiting = self.settled.iter().chain(self.resting.first());
+        waiting.map(|(after, _)| *after).fold(Revision::MAX, Revision::min)
     }
 
     /// Returns the revision that each watcher of a subscriber has reached, by its number.
@@ -147,13 +150,12 @@ impl Subscriptions {
     }
 
     /// Takes the result of a read that has led from the revision `from` to the position `to`.
-    pub fn settle<T: From<WatchId>>(
+    pub fn settle(
         &mut self,
         id: WatchId,
         (from, to): (Revision, Position),
         has_events: bool,
         has_room: bool,
-        polls: &mut Watchers<T>,
     ) -> Step {
         let (Some(subscriber), Some(watch)) = (self.subscribers.get_mut(&id.0), self.watches.get_mut(&id))
         else {
@@ -178,12 +180,21 @@ impl Subscriptions {
                 if has_events {
                     (subscriber.sent, step) = (subscriber.sent.max(upto), Step::Send(upto));
                 }
-                self.poll(id, upto, polls);
+                watch.changes.after = after.max(upto);
+                self.settled.push((watch.changes.after, id));
                 return step;
             }
         }
         self.resting.insert((after, id));
         step
+    }
+
+    /// Lets the watchers that have got their events wait for the next ones. As a step of its own, this does not delay
+    /// those events.
+    pub fn poll_settled<T: From<WatchId>>(&mut self, polls: &mut Watchers<T>) {
+        for (after, id) in std::mem::take(&mut self.settled) {
+            self.poll(id, after, polls);
+        }
     }
 
     fn pause(&mut self, id: u64) {
@@ -220,7 +231,7 @@ impl Subscriptions {
     }
 
     /// Does a slice of the work on reports of progress and on subscribers that have left. Call it whenever polls have
-    /// moved. Returns whether more can be done at once.
+    /// moved. Returns whether more can be done at once, here or by [`poll_settled`](Self::poll_settled).
     pub fn step<T>(&mut self, polls: &mut Watchers<T>) -> bool {
         let mut budget = SLICE;
         while budget > 0
@@ -249,7 +260,7 @@ impl Subscriptions {
                 self.reporting.insert(id);
             }
         }
-        budget == 0
+        budget == 0 || !self.settled.is_empty()
     }
 
     /// Sends the report of a subscriber if all its watchers have reached it. Returns whether it waits for a poll.

@@ -1,11 +1,9 @@
 //! Sends the events of a watcher: a page that it shares with others, or a revision of any size.
 
-use prost::Message;
 use tokio::sync::oneshot;
 
 use super::Stream;
 use crate::actors::shard::watching::{Page, Subscribe};
-use crate::logic::etcd::proto::WatchResponse;
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{EncodedEvents, Parts, Watcher};
 use crate::logic::kv::op::{Changes, Event, KvError, OpResult, Reply, Revision};
@@ -30,12 +28,8 @@ impl Stream<'_> {
         self.send_events(id, upto, last, false).await
     }
 
-    fn head(&self, watch_id: i64, upto: Revision, fragment: bool) -> WatchResponse {
-        WatchResponse { header: self.client.header(upto), watch_id, fragment, ..Default::default() }
-    }
-
     async fn send_events(
-        &self,
+        &mut self,
         id: i64,
         upto: Revision,
         events: Parts,
@@ -44,7 +38,8 @@ impl Stream<'_> {
         if events.length == 0 {
             return Ok(());
         }
-        self.responses.send_joined(&self.head(id, upto, fragment), events.parts).await
+        let head = self.heads.encode(self.client.gateway.header(upto), id, fragment);
+        self.responses.send_joined(head, events.parts).await
     }
 
     async fn send_parts(&self, events: Parts) -> Result<(), Status> {
@@ -73,8 +68,8 @@ impl Stream<'_> {
             }
         }
         if left > 0 {
-            let head = self.head(id, revision, false).encode_to_vec();
-            self.responses.begin(head.len() + left, &head).await?;
+            let head = self.heads.encode(self.client.gateway.header(revision), id, false);
+            self.responses.begin(head.len() + left, head).await?;
         }
         let (mut open, mut next) = (Parts::default(), (!is_whole || left > 0).then_some(first));
         while next.is_some() {

@@ -141,7 +141,7 @@ impl WatchServer {
         let has_memory = pending.page.is_some() || !budget.is_overdrawn();
         let has_room = has_memory && inbox.unread.load(Ordering::Relaxed) < ROOM;
         let span = (pending.read.changes.after, to);
-        match self.subscriptions.settle(id, span, !events.is_empty(), has_room, &mut self.watchers) {
+        match self.subscriptions.settle(id, span, !events.is_empty(), has_room) {
             Step::Nothing => {}
             Step::Large(revision) => self.deliver(subscriber, Delivery::Large { number, revision }),
             Step::Send(upto) => {

@@ -15,6 +15,7 @@ enum Action {
     Delete(String),
     Compact,
     Match,
+    Poll,
     /// Takes the results of the reads, with or without room for their events.
     Read(bool),
     Resume,
@@ -27,6 +28,7 @@ fn action() -> impl Strategy<Value = Action> {
         1 => "[a-c]{0,1}".prop_map(Action::Delete),
         1 => Just(Action::Compact),
         3 => Just(Action::Match),
+        3 => Just(Action::Poll),
         3 => any::<bool>().prop_map(Action::Read),
         1 => Just(Action::Resume),
         1 => Just(Action::Ask),
@@ -60,7 +62,7 @@ impl Client {
             let (events, to) = self.rig.read(&read).expect("no compaction overtakes a watcher");
             for id in ids {
                 let (span, polls) = ((read.changes.after, to), &mut self.rig.watchers);
-                let sent = match self.subscriptions.settle(id, span, !events.is_empty(), has_room, polls) {
+                let sent = match self.subscriptions.settle(id, span, !events.is_empty(), has_room) {
                     Step::Nothing => Vec::new(),
                     Step::Send(upto) => {
                         events.iter().filter(|event| event.revision() <= upto).cloned().collect()
@@ -84,6 +86,7 @@ impl Client {
             Action::Delete(prefix) => self.write(Op::delete_prefix(prefix)),
             Action::Compact => self.rig.apply(Command::Compact { below: self.rig.revision() }),
             Action::Match => self.rig.watchers.step(&self.rig.copies),
+            Action::Poll => self.subscriptions.poll_settled(&mut self.rig.watchers),
             Action::Read(has_room) => self.read(has_room),
             Action::Resume if std::mem::take(&mut self.is_paused) => {
                 self.subscriptions.resume(SUBSCRIBER, &mut self.rig.watchers);
@@ -136,7 +139,8 @@ proptest! {
             client.act(Action::Ask);
             for _ in 0..1000 {
                 if client.asked.is_some() {
-                    [Action::Resume, Action::Match, Action::Read(true)].into_iter().for_each(|it| client.act(it));
+                    let round = [Action::Resume, Action::Match, Action::Read(true), Action::Poll];
+                    round.into_iter().for_each(|it| client.act(it));
                 }
             }
             prop_assert_eq!(client.asked, None);
