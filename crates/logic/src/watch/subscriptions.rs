@@ -139,7 +139,8 @@ impl Subscriptions {
 
     /// Returns the lowest cursor of a watcher without a poll.
     pub fn needed(&self) -> Revision {
-        let waiting = self.settled.iter().chain(self.resting.first());
+        let settled = self.settled.iter().filter(|(_, id)| self.watches.contains_key(id));
+        let waiting = settled.chain(self.resting.first());
         waiting.map(|(after, _)| *after).fold(Revision::MAX, Revision::min)
     }
 
