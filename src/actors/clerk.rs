@@ -20,11 +20,12 @@ use tokio::time::Instant;
 
 use crate::logic::access::Token;
 use crate::logic::clerk::{Action, Call, CallId, Clerk, ClerkOptions, EndpointId, Input, Outcome, Output};
+use crate::logic::features::RIGHTS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::LeaseId;
 use crate::messages::client::{Request, Response, ServerError};
-use crate::messages::wire::{Hello, Packet, Welcome};
+use crate::messages::wire::{Hello, Packet, Visitor, Welcome};
 use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
 use crate::net::local::LocalConnection;
@@ -90,6 +91,8 @@ pub struct ClerkActor {
     settings: ClerkSettings,
     /// The node at the first endpoint, if it is in this process.
     node: Option<Arc<Router>>,
+    /// The node that passes the answers on to its own clients, and for whom; see [`Packet::Within`].
+    relay: Option<(Arc<Router>, Option<Visitor>)>,
     clerk: Clerk,
     out: Output,
     started: Instant,
@@ -105,6 +108,9 @@ pub struct ClerkActor {
 struct Link {
     number: u64,
     outbound: Option<Outbound>,
+    /// Whether the other side knows [`Packet::Within`], and the map in the last one.
+    knows_rights: bool,
+    told_map: Option<u64>,
     task: JoinHandle<()>,
 }
 
@@ -171,6 +177,7 @@ impl ClerkActor {
             clerk: Clerk::new(settings.clerk.clone()),
             settings,
             node: None,
+            relay: None,
             out: Output::default(),
             started: Instant::now(),
             links: BTreeMap::new(),
@@ -184,6 +191,12 @@ impl ClerkActor {
     /// Makes the clerk reach its first endpoint, which must be the node of this router, without the network.
     pub(crate) fn within_node(self, router: Arc<Router>) -> Self {
         ClerkActor { node: Some(router), ..self }
+    }
+
+    /// Makes the clerk ask for the clients of this node, so that it gets no answer before the node has the rights that
+    /// apply to that answer.
+    pub(crate) fn relaying(self, router: Arc<Router>, visitor: Option<Visitor>) -> Self {
+        ClerkActor { relay: Some((router, visitor)), ..self }
     }
 
     fn step(&mut self, input: Input) {
@@ -228,8 +241,7 @@ impl ClerkActor {
 
     fn send(&mut self, endpoint: EndpointId, request: Request) {
         let id = request.id;
-        let outbound = self.links.get(&endpoint).and_then(|link| link.outbound.as_ref());
-        let error = match outbound.map_or(Err(SendError::Closed), |outbound| outbound.try_send(request)) {
+        let error = match self.try_send(endpoint, request) {
             Ok(()) => return,
             Err(SendError::TooLarge) => {
                 let limit = self.settings.net.max_frame;
@@ -247,6 +259,21 @@ impl ClerkActor {
         self.step(Input::Response { from: endpoint, response });
     }
 
+    fn try_send(&mut self, endpoint: EndpointId, request: Request) -> Result<(), SendError> {
+        let link = self.links.get_mut(&endpoint).ok_or(SendError::Closed)?;
+        let outbound = link.outbound.as_ref().ok_or(SendError::Closed)?;
+        if let Some((router, visitor)) = &self.relay
+            && link.knows_rights
+        {
+            let map = router.rights_number();
+            if link.told_map != Some(map) {
+                outbound.try_send(Packet::Within { map, visitor: *visitor })?;
+                link.told_map = Some(map);
+            }
+        }
+        outbound.try_send(request)
+    }
+
     /// Starts the task of a link, which connects and runs the connection until it ends.
     fn open(&mut self, endpoint: EndpointId, address: String, ctx: &mut Context<Self>) {
         let number = self.next_link;
@@ -258,7 +285,8 @@ impl ClerkActor {
             let tell = |update| clerk.do_send(FromLink { endpoint, number, update });
             tell(run_link(&settings, &address, node, tell).await);
         });
-        self.links.insert(endpoint, Link { number, outbound: None, task });
+        self.links
+            .insert(endpoint, Link { number, outbound: None, knows_rights: false, told_map: None, task });
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -384,6 +412,7 @@ impl Handler<FromLink> for ClerkActor {
         match update {
             LinkUpdate::Up(welcome, outbound) => {
                 link.outbound = Some(outbound);
+                link.knows_rights = welcome.level >= RIGHTS;
                 tracing::debug!(node = %welcome.node, "connected");
                 self.step(Input::LinkUp { endpoint, welcome });
             }

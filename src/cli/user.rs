@@ -14,6 +14,7 @@ use crate::logic::access::{Access, AccountChange, ROOT, Roster, Secret, Token, U
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::REPLICAS;
+use crate::logic::features::RIGHTS;
 use crate::messages::client::Consistency;
 use crate::net::tls::random_secret;
 use crate::node::exit::{self, Failure};
@@ -176,17 +177,16 @@ impl Args {
             Action::Remove { name } => {
                 self.cluster.run(async |client| {
                     // Removing an unknown user is not an error for the cluster, because requests can be repeated.
-                    let Some(user) = client.cluster_at(u64::MAX).await?.users.remove(&name) else {
+                    let map = client.cluster_at(u64::MAX).await?;
+                    let Some(user) = map.users.get(&name) else {
                         let text = format!("no such user: {name}; `quorate user list` shows all");
                         return Err(Failure::new(exit::REFUSED, text));
                     };
-                    match user.access.etcd_rules {
-                        true => {
-                            client.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await?
-                        }
-                        false => drop(
-                            client.change_cluster(ClusterChange::RemoveUser { name: name.clone() }).await?,
-                        ),
+                    // Only the answer to this kind of change can name the shards that have not confirmed it.
+                    if user.access.etcd_rules || map.level >= RIGHTS {
+                        client.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await?;
+                    } else {
+                        client.change_cluster(ClusterChange::RemoveUser { name: name.clone() }).await?;
                     }
                     Ok(())
                 })?;

@@ -3,7 +3,8 @@
 use super::{Client, unexpected_response};
 use crate::logic::access::{AccountChange, Roster};
 use crate::logic::clerk::{Action, ClerkError};
-use crate::logic::cluster::{CatalogChange, ClusterChange, ClusterMap};
+use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap};
+use crate::logic::features::RIGHTS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Range, Reply, Revision};
 use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, Latencies, NodeStatus};
@@ -90,11 +91,13 @@ impl Client {
         self.change_catalog(fastrand::u64(1..), CatalogChange::Account(change)).await.map(drop)
     }
 
-    /// Turns logins on. The caller must know that this client is an administrator: one that is so only because logins
-    /// are off loses its connections, and is refused instead of answered.
+    /// Turns logins on. The caller must know that this client is an administrator. If it is one only because logins are
+    /// off, nodes below feature level [`RIGHTS`] close its connections, and refuse it instead of answering.
     #[doc(hidden)]
     pub async fn turn_logins_on(&self) -> Result<(), ClerkError> {
+        let is_answered = self.cluster().await?.level >= RIGHTS;
         match self.change_accounts(AccountChange::Enable).await {
+            outcome if is_answered => outcome,
             Err(ClerkError::PermissionDenied(_)) => Ok(()),
             Err(ClerkError::Maybe)
                 if matches!(self.cluster().await, Err(ClerkError::PermissionDenied(_))) =>
@@ -146,6 +149,9 @@ impl Client {
     async fn cluster_map(&self, request: AdminRequest) -> Result<ClusterMap, ClerkError> {
         match self.admin(None, request).await? {
             AdminReply::Cluster(map) => Ok(*map),
+            AdminReply::Refused(error @ CatalogError::Unconfirmed(_)) => {
+                Err(ClerkError::Timeout { cause: error.to_string(), maybe: true })
+            }
             AdminReply::Refused(error) => Err(ClerkError::Invalid(error.to_string())),
             _ => Err(unexpected_response()),
         }

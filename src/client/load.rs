@@ -45,6 +45,12 @@ impl Client {
 }
 
 impl Loader {
+    /// Continues the load with the credentials of another client.
+    pub(crate) fn continued_by(self, client: &Client) -> Loader {
+        let client = Client { runtime: client.runtime.clone(), token: client.token.clone(), ..self.client };
+        Loader { client, ..self }
+    }
+
     async fn step(&self, step: LoadStep) -> Result<Reply, ClerkError> {
         self.client.write(Command::Load { attempt: self.attempt, step: Box::new(step) }).await
     }

@@ -142,6 +142,7 @@ use crate::logic::notation::parse_endpoint;
 use crate::logic::scans;
 use crate::messages::client::Answer;
 use crate::net::NetSettings;
+use crate::net::router::Router;
 use crate::net::transport::{TcpTransport, Transport};
 
 #[doc(inline)]
@@ -252,7 +253,7 @@ impl Client {
     /// [`Invalid`](ClerkError::Invalid) if there is no address; [`Unavailable`](ClerkError::Unavailable) if the
     /// thread cannot be started.
     pub async fn connect(options: ClientOptions) -> Result<Client, ClerkError> {
-        let runtime = ClerkRuntime::start(&options, true).await?;
+        let runtime = ClerkRuntime::start(&options, true, None).await?;
         Ok(Client::new(runtime, &options))
     }
 
@@ -265,8 +266,20 @@ impl Client {
     /// # Panics
     /// If called outside a `LocalSet`.
     pub async fn local(options: ClientOptions) -> Result<Client, ClerkError> {
-        let runtime = ClerkRuntime::start(&options, false).await?;
+        let runtime = ClerkRuntime::start(&options, false, None).await?;
         Ok(Client::new(runtime, &options))
+    }
+
+    /// Like [`local`](Self::local), for a node that passes the answers on to its own clients.
+    pub(crate) async fn relaying(options: ClientOptions, node: Arc<Router>) -> Result<Client, ClerkError> {
+        let runtime = ClerkRuntime::start(&options, false, Some(node)).await?;
+        Ok(Client::new(runtime, &options))
+    }
+
+    /// Returns a client like this one, which logs in with another token. This one must outlive it.
+    pub(crate) async fn with_token(&self, token: Token) -> Result<Client, ClerkError> {
+        let runtime = Arc::new(self.runtime.start_another(token.clone()).await?);
+        Ok(Client { runtime, token, ..self.clone() })
     }
 
     fn new(runtime: ClerkRuntime, options: &ClientOptions) -> Client {

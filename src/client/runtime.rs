@@ -1,19 +1,21 @@
 //! Runs a client: a supervised clerk, on its own thread or on the caller's.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, Exit, Port, Registry, Tree};
 use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use super::ClientOptions;
 use super::watch::Lanes;
+use super::{ClientOptions, Token};
 use crate::actors::clerk::renewer::{Renew, Renewer};
 use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Command;
+use crate::net::router::Router;
 
 /// Timeout for queries to the clerk itself.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,7 +66,12 @@ impl ClerkRuntime {
     }
 
     /// Starts a clerk, on a thread of its own or on the current one.
-    pub(super) async fn start(options: &ClientOptions, own_thread: bool) -> Result<ClerkRuntime, ClerkError> {
+    /// `relay` is the node that passes its answers on, if any.
+    pub(super) async fn start(
+        options: &ClientOptions,
+        own_thread: bool,
+        relay: Option<Arc<Router>>,
+    ) -> Result<ClerkRuntime, ClerkError> {
         let settings = options.settings()?;
         let (seed, max_in_flight) = (settings.clerk.seed, settings.clerk.max_in_flight);
         let slot = ActorSlot::<ClerkActor>::new("clerk");
@@ -72,7 +79,11 @@ impl ClerkRuntime {
             let mut settings = settings.clone();
             // Each incarnation uses other delays.
             settings.clerk.seed = seed.wrapping_add(context.generation);
-            ClerkActor::new(settings)
+            let clerk = ClerkActor::new(settings);
+            match &relay {
+                Some(router) => clerk.relaying(router.clone(), None),
+                None => clerk,
+            }
         });
         // A client is part of another program, which may starve its thread, and whose process it must not end.
         let root =
@@ -114,13 +125,13 @@ impl ClerkRuntime {
         })
     }
 
-    /// Starts another clerk with the same options on the thread of this one, which must outlive it.
-    pub(super) async fn start_another(&self) -> Result<ClerkRuntime, ClerkError> {
-        let mut options = self.options.clone();
+    /// Starts another clerk with the same options but this token, on the thread of this one, which must outlive it.
+    pub(super) async fn start_another(&self, token: Token) -> Result<ClerkRuntime, ClerkError> {
+        let mut options = ClientOptions { token, ..self.options.clone() };
         // The nodes that the user has named may be gone by now.
         options.endpoints.extend(self.addresses.ask(KnownAddresses, QUERY_TIMEOUT).await.unwrap_or_default());
         let (reply, started) = oneshot::channel();
-        let start = async move { drop(reply.send(ClerkRuntime::start(&options, false).await)) };
+        let start = async move { drop(reply.send(ClerkRuntime::start(&options, false, None).await)) };
         // If the thread has ended, the reply is dropped.
         let _ = self.tasks.send(Box::pin(start));
         started.await.map_err(|_| unavailable("the client's thread has ended"))?

@@ -1,54 +1,32 @@
 //! The rules that a request must pass before it is executed, whichever protocol it came in.
 //!
-//! [`admit`] decides what the user may do, where the request enters the node. The KV server then checks that the
-//! request belongs to its shard, and that the cluster can execute it.
+//! [`admit`] has the request decided, where it enters the node. The KV server then checks that the request belongs to
+//! its shard, and that the cluster can execute it.
 //!
 //! The store has the catalog, with the hashes of the passwords. To clients, its value is empty ([`conceal`]), and no
 //! condition tells anything about it. Watches and reads of the history leave out all reserved keys anyway.
 
-use std::sync::Arc;
-
-use super::access::Access;
-use super::cluster::{CATALOG_KEY, RESERVED_KEYS};
+use super::access::{Denial, Need, Principal, Rights};
+use super::cluster::{CATALOG_KEY, CatalogChange, MemberChange, RESERVED_KEYS};
 use super::features::Level;
 use super::ids::ShardId;
 use super::kv::op::{Command, Compare, Op, OpResult, Record, Target, Txn};
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 
-/// A user whose token has been verified.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Principal<'a> {
-    pub(crate) name: &'a Arc<str>,
-    pub(crate) access: &'a Access,
-}
-
-/// A request that its user may make. Only [`admit`] creates one.
-#[derive(Debug)]
-pub(crate) struct Admitted {
-    request: Request,
-    user: Option<Arc<str>>,
-}
-
-impl Admitted {
-    /// Returns the request, and the user to whose leases it is limited; `None` if it may use all of them.
-    pub(crate) fn into_parts(self) -> (Request, Option<Arc<str>>) {
-        (self.request, self.user)
-    }
-}
-
 /// Why a request is not executed. Repeating it does not help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("keys that start with {RESERVED_KEYS} are reserved for the cluster")]
     ReservedKeys,
-    /// `what` is the missing permission, as the end of a sentence.
-    #[error("the user {} may not {what}", .user.escape_debug())]
-    Denied { user: Arc<str>, what: String },
+    #[error("{}", describe(.principal, .denial))]
+    Denied { principal: Principal, denial: Denial },
     #[error("only the leader may advance the log time")]
     Advance,
     #[error("only nodes may send the steps of a transaction; send the transaction itself")]
     Step,
+    #[error("only the shard controller may send this command")]
+    RequireRights,
     #[error("this request belongs to shard {}, not {}", .home.0, .here.0)]
     WrongShard { home: ShardId, here: ShardId },
     #[error("this request needs feature level {needed}, and the cluster uses {used}")]
@@ -70,25 +48,70 @@ impl From<Refusal> for ServerError {
             Refusal::ReservedKeys
             | Refusal::Advance
             | Refusal::Step
+            | Refusal::RequireRights
             | Refusal::WrongShard { .. }
             | Refusal::NoHistory => ServerError::Invalid(refusal.to_string()),
         }
     }
 }
 
-/// Admits a request of a user. `None` is a client with unrestricted access.
-pub(crate) fn admit(mut request: Request, user: Option<Principal<'_>>) -> Result<Admitted, Refusal> {
-    if changes_reserved(&request) {
+fn describe(principal: &Principal, denial: &Denial) -> String {
+    match denial {
+        Denial::NoLogin => "logins are on, and this client has none".to_owned(),
+        Denial::LoginEnded => format!("{principal} was removed, or has a new password"),
+        Denial::Lacks(what) => format!("{principal} may not {what}"),
+    }
+}
+
+/// Like [`Rights::decide`], with the refusal for a client of the main port.
+pub(crate) fn require(rights: &Rights, principal: &Principal, need: Need<'_>) -> Result<(), Refusal> {
+    rights.decide(principal, need).map_err(|denial| Refusal::Denied { principal: principal.clone(), denial })
+}
+
+/// Returns what a request needs.
+pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
+    match body {
+        RequestBody::Write { command, .. } => Need::Command(command),
+        RequestBody::Read { op, .. } => Need::Op(op),
+        RequestBody::MapReduce(_) => Need::Jobs,
+        RequestBody::ReadIndex => Need::Operate,
+        RequestBody::Admin(request) => match request {
+            AdminRequest::Status | AdminRequest::Tree | AdminRequest::Latencies => Need::Status,
+            AdminRequest::ClusterAt { .. } => Need::Status,
+            AdminRequest::Cluster => Need::Map,
+            AdminRequest::TransferLeader { .. }
+            | AdminRequest::Backup { .. }
+            | AdminRequest::BackupLeases { .. }
+            | AdminRequest::HoldCopies { .. }
+            | AdminRequest::AwaitMap { .. }
+            | AdminRequest::Chaos(_) => Need::Operate,
+            AdminRequest::ChangeCluster(_) | AdminRequest::Roster { .. } => Need::Administer,
+            AdminRequest::ChangeCatalog { request, change } => need_of_change(*request, change, rights),
+        },
+    }
+}
+
+/// Returns what a change of the catalog needs.
+pub(crate) fn need_of_change(request: u64, change: &CatalogChange, rights: &Rights) -> Need<'static> {
+    match change {
+        CatalogChange::Member(MemberChange::Start { .. }) => Need::Join,
+        // The change may have ended the rights of its own client. A repetition has no effect, and its ID is random.
+        CatalogChange::Account(_) if rights.catalog().requests.contains(&request) => Need::Nothing,
+        _ => Need::Administer,
+    }
+}
+
+/// Checks that a request may be executed, and keeps the catalog from its conditions.
+pub(crate) fn admit(request: &mut Request, principal: &Principal, rights: &Rights) -> Result<(), Refusal> {
+    if changes_reserved(request) {
         return Err(Refusal::ReservedKeys);
     }
-    if let RequestBody::Write { command: Command::Txn(txn), .. } = &mut request.body {
-        spare_catalog(txn)?;
-    } else if let RequestBody::Write { command: Command::Do(Op::Txn(txn)), .. } = &mut request.body {
-        spare_catalog(txn)?;
+    require(rights, principal, need_of(&request.body, rights))?;
+    match &mut request.body {
+        RequestBody::Write { command: Command::Txn(txn), .. } => spare_catalog(txn),
+        RequestBody::Write { command: Command::Do(Op::Txn(txn)), .. } => spare_catalog(txn),
+        _ => Ok(()),
     }
-    let Some(Principal { name, access }) = user else { return Ok(Admitted { request, user: None }) };
-    check(access, &request.body).map_err(|what| Refusal::Denied { user: name.clone(), what })?;
-    Ok(Admitted { request, user: (!access.admin).then(|| name.clone()) })
 }
 
 /// Takes the catalog out of the ranges whose values a transaction compares.
@@ -142,24 +165,6 @@ pub(crate) fn check_shard(home: Option<ShardId>, here: ShardId) -> Result<(), Re
 /// Checks that the cluster uses the feature level of a request.
 pub(crate) fn check_level(needed: Level, used: Level) -> Result<(), Refusal> {
     if needed <= used { Ok(()) } else { Err(Refusal::Level { needed, used }) }
-}
-
-/// Checks that `access` permits the request. The error says what is not permitted.
-fn check(access: &Access, body: &RequestBody) -> Result<(), String> {
-    let allowed = |allowed: bool, what: &str| if allowed { Ok(()) } else { Err(what.to_owned()) };
-    match body {
-        RequestBody::Write { command, .. } => access.check_command(command),
-        RequestBody::Read { op, .. } => access.check_op(op),
-        RequestBody::Admin(
-            AdminRequest::Status
-            | AdminRequest::Tree
-            | AdminRequest::Latencies
-            | AdminRequest::Cluster
-            | AdminRequest::ClusterAt { .. },
-        ) => Ok(()),
-        RequestBody::Admin(_) | RequestBody::ReadIndex => allowed(access.admin, "administer the cluster"),
-        RequestBody::MapReduce(_) => allowed(access.admin || access.jobs, "run jobs"),
-    }
 }
 
 /// Returns whether a request would write data that is reserved for the cluster.

@@ -76,7 +76,7 @@ pub enum AdminRequest {
         /// Whether any node answers with what it knows, instead of the leader of the system shard.
         stale: bool,
     },
-    /// Answers `Done` when the node has this map or a newer one. The shard controller sends it to the other nodes.
+    /// Answers `Done` when the node has this map or a newer one on its disk. The shard controller sends it.
     #[doc(hidden)]
     AwaitMap {
         /// The number of the map.

@@ -7,7 +7,7 @@ use super::admin::{AdminReply, AdminRequest};
 use super::mapreduce::{MapReduceReply, MapReduceRequest};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::is_default;
-use crate::logic::kv::op::{Command, KvError, Op, Reply, Stamp};
+use crate::logic::kv::op::{Command, KvError, Op, RIGHTS_HAVE_CHANGED, Reply, Stamp};
 
 /// The number of requests beyond the limit of a connection that only [`Command::RenewMany`] may use.
 pub(crate) const URGENT_REQUESTS: usize = 64;
@@ -141,6 +141,11 @@ pub enum ServerError {
 }
 
 impl ServerError {
+    /// Returns the answer that makes a client send a request again, to be judged by newer rights.
+    pub(crate) fn rights_have_changed() -> ServerError {
+        ServerError::Busy { limit: RIGHTS_HAVE_CHANGED.to_owned() }
+    }
+
     /// Returns the answer for an error of the store. Clients wait for the end of a load.
     pub(crate) fn of_store(error: KvError) -> ServerError {
         const LOADING: &str = "requests while a restore or import is unfinished (run or repeat it, or open the \

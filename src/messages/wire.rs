@@ -64,6 +64,27 @@ pub enum Packet {
         /// The ID of the member.
         member_id: u64,
     },
+    /// From a client within a node to a node that supports feature level 9. It holds for the requests that follow.
+    #[doc(hidden)]
+    Within {
+        /// The number of the cluster map that the client's node has. Reads are not answered while it lacks a change of
+        /// rights, because that node decides what it passes on.
+        map: u64,
+        /// The client of an etcd port for which the requests are made, unless that is a user.
+        #[serde(default)]
+        visitor: Option<Visitor>,
+    },
+}
+
+/// A client of an etcd port that is not a user.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Visitor {
+    /// It has proved nothing.
+    Anonymous,
+    /// The port trusts its certificate.
+    Certified,
 }
 
 /// Introduces the side that opened the connection.

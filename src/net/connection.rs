@@ -23,6 +23,7 @@ use super::traffic::Traffic;
 use super::translator::Translator;
 use super::transport::Stream;
 use super::writer::Writer;
+use crate::logic::access::Login;
 use crate::messages::client::{Request, RequestBody};
 use crate::messages::wire::Packet;
 
@@ -50,7 +51,7 @@ pub struct Connection {
     /// The address at which a dialling node can be reached; empty if it sent none.
     pub(super) address: String,
     /// The user to whom the client's token belongs; `None` for unrestricted access.
-    pub(super) user: Option<String>,
+    pub(super) login: Option<Login>,
     pub(super) standing: Standing,
     /// The memory for the long frames of a client.
     pub(super) budget: Option<Arc<Budget>>,
@@ -101,7 +102,7 @@ impl Connection {
             buffer,
             settings,
             address: String::new(),
-            user: None,
+            login: None,
             standing: Standing::Known,
             budget: None,
             translator: None,

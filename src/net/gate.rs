@@ -1,6 +1,7 @@
 //! Checks every packet that arrives on an accepted connection before it reaches an actor.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
@@ -9,38 +10,39 @@ use super::log_limiter::LogLimiter;
 use super::outbound::Outbound;
 use super::router::{Ask, Responder, Router};
 use super::standing::Standing;
-use crate::logic::access::{Access, User, Users};
-use crate::logic::admission::{Admitted, Principal, Refusal, admit};
+use crate::logic::access::{Denial, Login, Need, Principal, Rights};
+use crate::logic::admission::{Refusal, admit, need_of};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Command;
 use crate::logic::raft::message::Envelope;
+use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError, URGENT_REQUESTS};
-use crate::messages::wire::Packet;
+use crate::messages::wire::{Packet, Visitor};
 
 /// Checks the packets of one accepted connection and passes them to the router.
 #[derive(Debug)]
 pub struct Gate<'a> {
     router: Arc<Router>,
     peer: Peer,
-    /// `None` for unrestricted access.
+    /// What the handshake has established.
     login: Option<Login>,
-    pub(super) standing: Standing,
+    standing: Standing,
+    /// What a client within a node has said: the map of its node, and for whom it asks.
+    within: Option<(u64, Option<Visitor>)>,
+    changes: watch::Receiver<Arc<Rights>>,
+    rights: Arc<Rights>,
+    /// The name for [`Responder::user`].
+    limited_to: Option<Arc<str>>,
+    /// Whether the client has asked for a change of the catalog.
+    pub(super) has_asked_for_change: Arc<AtomicBool>,
     log: &'a LogLimiter,
+    /// It has the grounds on which requests are allowed at present.
     outbound: Outbound,
     max_in_flight: usize,
     /// Shared with every request that has no response yet.
     in_flight: Arc<()>,
     /// The highest ID that the client has cancelled.
     last_cancelled: Option<u64>,
-}
-
-/// The user of a connection.
-#[derive(Debug)]
-struct Login {
-    name: Arc<str>,
-    /// The user's token and access rights, as of the last lookup.
-    user: User,
-    users: watch::Receiver<Arc<Users>>,
 }
 
 impl<'a> Gate<'a> {
@@ -54,24 +56,62 @@ impl<'a> Gate<'a> {
         max_in_flight: usize,
         log: &'a LogLimiter,
     ) -> Self {
-        let users = router.users();
-        let login = user.map(|name| {
-            // A user without an entry was removed a moment ago: the first request fails.
-            let known = users.borrow().get(&name).cloned();
-            let user = known.unwrap_or_else(|| User { token: String::new(), access: Access::default() });
-            outbound.set_login(&name, &user.token);
-            Login { name: name.into(), user, users }
-        });
-        Gate {
+        let mut changes = router.follow_rights();
+        let rights = changes.borrow_and_update().clone();
+        // A user without an entry was removed a moment ago: the first request fails.
+        let login = user
+            .map(|name| rights.user(&name).cloned().unwrap_or(Login { name: name.into(), seal: "".into() }));
+        let gate = Gate {
             router,
             peer,
-            login,
+            login: None,
             standing: Standing::Known,
+            within: None,
+            changes,
+            rights,
+            limited_to: None,
+            has_asked_for_change: Arc::default(),
             log,
             outbound,
             max_in_flight,
             in_flight: Arc::default(),
             last_cancelled: None,
+        };
+        gate.identified(login, Standing::Known)
+    }
+
+    /// Sets what the handshake has established.
+    pub(super) fn identified(mut self, login: Option<Login>, standing: Standing) -> Self {
+        self.login = login;
+        self.standing = standing;
+        self.refresh();
+        self
+    }
+
+    /// Takes the newest rights as the grounds for the following requests.
+    fn refresh(&mut self) {
+        self.rights = self.changes.borrow_and_update().clone();
+        let principal = self.principal();
+        let is_unlimited = self.rights.decide(&principal, Need::Operate).is_ok();
+        // No user has the empty name, so the answers show nothing that only users may see.
+        let name = principal.login().map_or_else(|| "".into(), |login| login.name.clone());
+        self.limited_to = if is_unlimited { None } else { Some(name) };
+        // No change of users concerns a node.
+        let here = if principal == Principal::Node { u64::MAX } else { self.rights.number() };
+        let map = self.within.map_or(here, |(there, _)| here.min(there));
+        self.outbound = self.outbound.on_grounds(self.router.grounds(principal, map));
+    }
+
+    fn principal(&self) -> Principal {
+        if let Some(login) = &self.login {
+            return Principal::User(login.clone());
+        }
+        match (self.standing, self.within) {
+            (Standing::Joining, _) => Principal::Newcomer,
+            (Standing::Unproven(store), _) if !self.router.knows_store(store) => Principal::Anonymous,
+            (_, Some((_, Some(Visitor::Anonymous)))) => Principal::Anonymous,
+            (_, Some((_, Some(Visitor::Certified)))) => Principal::Certified,
+            (_, Some((_, None)) | None) => Principal::Node,
         }
     }
 
@@ -80,21 +120,19 @@ impl<'a> Gate<'a> {
     /// # Errors
     /// When the other side violates the protocol; the text says how. The connection must be closed.
     pub fn receive(&mut self, packets: Vec<Packet>) -> Result<(), String> {
-        if let Some(login) = &mut self.login {
-            login.refresh()?;
-        }
-        if self.standing.has_lapsed(&self.router) {
-            return Err(HandshakeError::NoToken.to_string());
+        if self.changes.has_changed().expect("the router holds the sender") {
+            self.refresh();
         }
         let mut envelopes = Vec::new();
         let mut asks = Vec::with_capacity(if self.peer == Peer::Client { packets.len() } else { 0 });
         for packet in packets {
             match packet {
                 Packet::Raft(envelope) => envelopes.push(self.check_envelope(envelope)?),
-                Packet::Request(request) if !self.standing.allows(&request.body) => {
-                    return Err(HandshakeError::NoToken.to_string());
+                Packet::Request(request) => asks.extend(self.admit(request)?),
+                Packet::Within { map, visitor } => {
+                    self.within = Some((map, visitor));
+                    self.refresh();
                 }
-                Packet::Request(request) => asks.extend(self.admit(request)),
                 Packet::Cancel(id) => {
                     self.last_cancelled = self.last_cancelled.max(Some(id));
                     self.outbound.cancel(id, self.max_in_flight);
@@ -134,66 +172,96 @@ impl<'a> Gate<'a> {
     }
 
     /// Admits a request, or answers it with an error.
-    fn admit(&mut self, request: Request) -> Option<Ask> {
+    ///
+    /// # Errors
+    /// If the client must connect again, with credentials that are valid.
+    fn admit(&mut self, mut request: Request) -> Result<Option<Ask>, String> {
         let id = request.id;
         if Some(id) <= self.last_cancelled {
             self.outbound.reuse(id);
         }
-        let step = if let RequestBody::Write { command, .. } = &request.body { command.step() } else { None };
-        let reserve = match request.body {
-            RequestBody::Write { command: Command::RenewMany { .. }, .. } => URGENT_REQUESTS,
+        let error = match self.check(&mut request) {
+            Ok(()) => {
+                if matches!(request.body, RequestBody::Admin(AdminRequest::ChangeCatalog { .. })) {
+                    self.has_asked_for_change.store(true, Ordering::Relaxed);
+                }
+                let reply = Responder::Remote {
+                    outbound: self.outbound.clone(),
+                    open: self.in_flight.clone(),
+                    user: self.limited_to.clone(),
+                };
+                return Ok(Some(Ask { request, reply }));
+            }
+            Err(Rejection::Answer(error)) => error,
+            Err(Rejection::Close(reason)) => return Err(reason),
+        };
+        // If the queue is full of unread responses, the connection closes itself.
+        let _ = self.outbound.try_send(Response { id, result: Err(error) });
+        Ok(None)
+    }
+
+    fn check(&self, request: &mut Request) -> Result<(), Rejection> {
+        let command =
+            if let RequestBody::Write { command, .. } = &request.body { Some(command) } else { None };
+        let step = command.and_then(Command::step);
+        let reserve = match command {
+            Some(Command::RenewMany { .. }) => URGENT_REQUESTS,
             // Parts that wait for keys must not keep out the steps that release them.
             _ if step.is_some_and(|step| step.is_ending()) => self.max_in_flight,
             _ => 0,
         };
-        let checked = match Arc::strong_count(&self.in_flight) > self.max_in_flight.saturating_add(reserve) {
-            true => Err(ServerError::Busy { limit: "unanswered requests per connection".to_owned() }),
-            false if step.is_some() && self.peer == Peer::Client => Err(Refusal::Step.into()),
-            false => {
-                let user = self.login.as_ref().map(Login::principal);
-                admit(request, user).map_err(|refusal| self.report(refusal))
-            }
-        };
-        match checked.map(Admitted::into_parts) {
-            Ok((request, user)) => {
-                // No user has this name, so the answers show nothing that only users may see.
-                let user = user.or_else(|| (self.standing == Standing::Joining).then(|| "".into()));
-                let (outbound, open) = (self.outbound.clone(), self.in_flight.clone());
-                Some(Ask { request, reply: Responder::Remote { outbound, open, user } })
-            }
-            Err(error) => {
-                // If the queue is full of unread responses, the connection closes itself.
-                let _ = self.outbound.try_send(Response { id, result: Err(error) });
-                None
-            }
+        if Arc::strong_count(&self.in_flight) > self.max_in_flight.saturating_add(reserve) {
+            let limit = "unanswered requests per connection".to_owned();
+            return Err(Rejection::Answer(ServerError::Busy { limit }));
         }
-    }
-
-    /// Logs a refusal if a user lacks a permission, and returns the error for the client.
-    fn report(&self, refusal: Refusal) -> ServerError {
-        if let Refusal::Denied { user, .. } = &refusal
-            && let Some(repeats) = self.log.admit(&refusal.to_string())
-        {
+        if self.peer == Peer::Client && step.is_some() {
+            return Err(Rejection::Answer(Refusal::Step.into()));
+        }
+        if self.peer == Peer::Client && matches!(command, Some(Command::RequireRights { .. })) {
+            return Err(Rejection::Answer(Refusal::RequireRights.into()));
+        }
+        let grounds = self.outbound.grounds().expect("a gate has grounds");
+        let refusal = match admit(request, &grounds.principal, &self.rights) {
+            // The store would only send it back.
+            Ok(()) if grounds.are_outdated() && self.uses_keys(request) => {
+                return Err(Rejection::Answer(ServerError::rights_have_changed()));
+            }
+            Ok(()) => return Ok(()),
+            Err(refusal) => refusal,
+        };
+        let Refusal::Denied { principal, denial } = &refusal else {
+            return Err(Rejection::Answer(refusal.into()));
+        };
+        // A client within a node has no other credentials to connect with, and its other calls need their answers.
+        let is_gateway = self.within.is_some()
+            && !self.standing.has_lapsed(&self.router)
+            && *principal != Principal::Newcomer;
+        match denial {
+            Denial::NoLogin if !is_gateway => {
+                return Err(Rejection::Close(HandshakeError::NoToken.to_string()));
+            }
+            Denial::LoginEnded if !is_gateway => return Err(Rejection::Close(refusal.to_string())),
+            Denial::NoLogin | Denial::LoginEnded | Denial::Lacks(_) => {}
+        }
+        let is_behind = self.within.is_some_and(|(there, _)| there > self.rights.number());
+        if grounds.are_outdated() || is_behind {
+            return Err(Rejection::Answer(ServerError::rights_have_changed()));
+        }
+        if let Some(repeats) = self.log.admit(&refusal.to_string()) {
+            let user = principal.login().map_or("", |login| &login.name);
             tracing::warn!(user = %user.escape_debug(), repeats, "rejected request: {refusal}");
         }
-        refusal.into()
+        Err(Rejection::Answer(refusal.into()))
+    }
+
+    fn uses_keys(&self, request: &Request) -> bool {
+        matches!(need_of(&request.body, &self.rights), Need::Op(_) | Need::Command(_) | Need::Jobs)
     }
 }
 
-impl Login {
-    fn principal(&self) -> Principal<'_> {
-        Principal { name: &self.name, access: &self.user.access }
-    }
-
-    /// Applies changes to the user's access rights.
-    fn refresh(&mut self) -> Result<(), String> {
-        if self.users.has_changed().unwrap_or(false) {
-            let known = self.users.borrow_and_update().get(&*self.name).cloned();
-            let known = known.filter(|known| known.token == self.user.token);
-            self.user = known.ok_or_else(|| {
-                format!("the user {} was removed, or has a new password", self.name.escape_debug())
-            })?;
-        }
-        Ok(())
-    }
+/// What becomes of a request that is not admitted.
+enum Rejection {
+    Answer(ServerError),
+    /// The connection ends, for this reason.
+    Close(String),
 }

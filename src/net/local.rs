@@ -5,18 +5,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::gate::Gate;
-use super::handshake::{HandshakeError, Peer, authenticate};
+use super::handshake::{HandshakeError, Peer};
 use super::log_limiter::LogLimiter;
 use super::outbound::Outbound;
 use super::router::Router;
 use super::settings::NetSettings;
+use super::standing::{Standing, identify_within};
 use super::transport::Security;
+use crate::logic::access::Login;
 use crate::messages::wire::{Hello, Packet, Welcome};
 
 /// An open connection to the own node.
 pub(crate) struct LocalConnection {
     router: Arc<Router>,
-    user: Option<String>,
+    login: Option<Login>,
     responses: Outbound,
     max_in_flight: usize,
 }
@@ -28,11 +30,11 @@ impl LocalConnection {
         hello: &Hello,
         settings: &NetSettings,
     ) -> Result<(LocalConnection, Welcome), HandshakeError> {
-        let user = authenticate(Security::Node, &router.users().borrow(), hello)?;
+        let login = identify_within(&router, Security::Node, hello)?;
         let recovery = router.map().map_or(0, |map| map.recovery);
         let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
         let (responses, max_in_flight) = (Outbound::new(settings, true), settings.max_in_flight);
-        Ok((LocalConnection { router, user, responses, max_in_flight }, welcome))
+        Ok((LocalConnection { router, login, responses, max_in_flight }, welcome))
     }
 
     /// Like [`Connection::run`](super::connection::Connection::run). Returns the reason of the end.
@@ -42,9 +44,9 @@ impl LocalConnection {
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> String {
         let (router, responses, log) = (&self.router, &self.responses, LogLimiter::default());
-        let user = self.user.clone();
         let mut gate =
-            Gate::new(router.clone(), Peer::Client, user, responses.clone(), self.max_in_flight, &log);
+            Gate::new(router.clone(), Peer::Client, None, responses.clone(), self.max_in_flight, &log)
+                .identified(self.login.clone(), Standing::Known);
         let mut announcements = router.announcements();
         announcements.mark_changed();
         loop {

@@ -1,9 +1,12 @@
 //! Opens connections: performs the handshake on a new stream, with a timeout. When the handshake fails, the other side
 //! is told the reason.
 
+use std::future::pending;
 use std::hash::Hash;
 use std::io;
 use std::mem::discriminant;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -21,12 +24,15 @@ use super::settings::NetSettings;
 use super::standing::{Standing, identify};
 use super::tls;
 use super::transport::{Incoming, Security, Stream, Transport};
-use crate::logic::access::Token;
+use crate::logic::access::{Login, Token};
 use crate::logic::ids::NodeId;
 use crate::messages::wire::{Hello, Packet, Welcome};
 
 /// The time limit for sending a goodbye.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How much longer a handshake with a password may take. It waits for the hashes of other logins.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The first bytes that a TLS server sends to a client that does not use TLS.
 const TLS_ALERT: [u8; 2] = [0x15, 3];
@@ -165,7 +171,8 @@ async fn dial_once(
         hello.peer_store = map.nodes.get(&node).map_or(0, |member| member.store);
         hello.recovery = map.recovery;
     }
-    let outcome = with_timeout(settings, async {
+    let has_password = AtomicBool::new(hello.token.password().is_some());
+    let outcome = with_timeout(settings, &has_password, async {
         send(&mut stream, &Packet::Hello(hello.clone())).await?;
         match first_frame(&mut stream, &mut buffer, MAX_WELCOME).await? {
             Packet::Welcome(welcome) => {
@@ -217,17 +224,23 @@ pub async fn accept(
     let Incoming { remote, stream: opening } = incoming;
     let mut opened = None;
     let mut buffer = BytesMut::new();
-    let outcome: Result<(Peer, Option<String>, Standing, String), OpenError> =
-        with_timeout(settings, async {
+    let has_password = AtomicBool::new(false);
+    let outcome: Result<(Peer, Option<Login>, Standing, String), OpenError> =
+        with_timeout(settings, &has_password, async {
             let stream = opened.insert(opening.await.map_err(OpenError::Tls)?);
-            let mut hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
+            let hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
                 Packet::Hello(hello) => hello,
                 Packet::EtcdMember { cluster_id, member_id } if stream.security != Security::Client => {
                     return Err(latecomer::answer(stream, router, cluster_id, member_id).await);
                 }
                 _ => return Err(HandshakeError::Unexpected { expected: "a hello" }.into()),
             };
-            let (user, standing) = identify(router, stream.security, &remote, &mut hello).await?;
+            has_password.store(hello.token.password().is_some(), Ordering::Relaxed);
+            let (login, standing) = tokio::select! {
+                biased;
+                identified = identify(router, stream.security, &remote, &hello) => identified?,
+                error = hang_up(stream, &mut buffer) => return Err(error),
+            };
             let peer = handshake::check_hello(router.me(), &hello)?;
             let recovery = router.map().map_or(0, |map| map.recovery);
             let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
@@ -247,13 +260,15 @@ pub async fn accept(
                 return Err(HandshakeError::TooManyConnections { limit }.into());
             }
             send(stream, &Packet::Welcome(welcome)).await?;
-            Ok((peer, user, standing, hello.address))
+            Ok((peer, login, standing, hello.address))
         })
         .await;
     match (outcome, opened) {
-        (Ok((peer, user, standing, address)), Some(stream)) => {
+        (Ok((peer, login, standing, address)), Some(stream)) => {
             let mut connection = Connection::new(stream, peer, buffer, settings);
-            (connection.user, connection.standing, connection.address) = (user, standing, address);
+            connection.login = login;
+            connection.standing = standing;
+            connection.address = address;
             Ok(connection)
         }
         (Ok(_), None) => unreachable!("the hello was read from it"),
@@ -289,10 +304,28 @@ fn check_recovery(router: &Router, peer: NodeId, hello: &Hello, welcome: &Welcom
 
 async fn with_timeout<T>(
     settings: &NetSettings,
+    has_password: &AtomicBool,
     work: impl Future<Output = Result<T, OpenError>>,
 ) -> Result<T, OpenError> {
+    let mut work = pin!(work);
     let after = settings.handshake_timeout;
-    timeout(after, work).await.unwrap_or(Err(OpenError::TimedOut { what: "handshake", after }))
+    if let Ok(outcome) = timeout(after, &mut work).await {
+        return outcome;
+    }
+    if !has_password.load(Ordering::Relaxed) {
+        return Err(OpenError::TimedOut { what: "handshake", after });
+    }
+    let timed_out = OpenError::TimedOut { what: "checking the password", after: LOGIN_TIMEOUT };
+    timeout(LOGIN_TIMEOUT, work).await.unwrap_or(Err(timed_out))
+}
+
+/// Ends if the other side closes the stream before it sends anything more.
+async fn hang_up(stream: &mut Stream, buffer: &mut BytesMut) -> OpenError {
+    match stream.reader.read_buf(buffer).await {
+        Ok(0) => OpenError::Broken(io::ErrorKind::UnexpectedEof.into()),
+        Ok(_) => pending().await,
+        Err(error) => OpenError::Broken(error),
+    }
 }
 
 /// Reads the first frame. Bytes received after it stay in `buffer`.
@@ -333,6 +366,11 @@ async fn send(stream: &mut Stream, packet: &Packet) -> Result<(), OpenError> {
 /// Sends the other side the reason if this side refused the connection. Errors are ignored.
 async fn send_refusal(stream: &mut Stream, error: &OpenError) {
     use OpenError::{Codec, MustStop, Refused, TimedOut};
+    if let OpenError::Broken(busy) = error
+        && busy.kind() == io::ErrorKind::ResourceBusy
+    {
+        return goodbye(&mut stream.writer, busy.to_string()).await;
+    }
     if matches!(error, Refused(_) | MustStop { .. } | Codec(_) | TimedOut { .. }) {
         let fatal = matches!(error, Refused(reason) if reason.is_fatal());
         send_goodbye(&mut stream.writer, Packet::Goodbye { reason: error.to_string(), fatal }).await;

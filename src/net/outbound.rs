@@ -1,7 +1,7 @@
 //! The send queue of a connection: bounded by packets and by bytes, and usable from any thread.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use thiserror::Error;
@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use super::budget::Share;
 use super::connection::Disconnect;
+use super::router::Grounds;
 use super::settings::NetSettings;
 use super::wait::wait_until;
 use crate::logic::kv::op::KvError;
@@ -55,6 +56,8 @@ pub struct OutboundStats {
 #[derive(Clone)]
 pub struct Outbound {
     shared: Arc<Shared>,
+    /// If this clone is for the responses to requests, the grounds on which they were allowed.
+    grounds: Option<Arc<Grounds>>,
 }
 
 struct Shared {
@@ -68,8 +71,6 @@ struct Shared {
     ended: Notify,
     /// Tells the link that the peer can be reached.
     reachable: Notify,
-    /// The name of the client's user, and the digest of its token.
-    login: OnceLock<(String, String)>,
 }
 
 struct State {
@@ -117,9 +118,8 @@ impl Outbound {
             wake: Notify::new(),
             ended: Notify::new(),
             reachable: Notify::new(),
-            login: OnceLock::new(),
         };
-        Outbound { shared: Arc::new(shared) }
+        Outbound { shared: Arc::new(shared), grounds: None }
     }
 
     /// Makes the queued responses count for a budget.
@@ -137,15 +137,14 @@ impl Outbound {
         self.shared.state.lock().share.is_some()
     }
 
-    /// Records the user that receives the responses.
-    pub(super) fn set_login(&self, name: &str, token: &str) {
-        self.shared.login.get_or_init(|| (name.to_owned(), token.to_owned()));
+    /// Returns a clone for the responses to requests that were allowed on these grounds.
+    pub(super) fn on_grounds(&self, grounds: Arc<Grounds>) -> Outbound {
+        Outbound { shared: self.shared.clone(), grounds: Some(grounds) }
     }
 
-    /// Returns the name of the user that receives the responses, and the digest of its token; `None` for unrestricted
-    /// access. A request that waits needs them, because the user may be removed in the meantime.
-    pub(crate) fn login(&self) -> Option<(&str, &str)> {
-        self.shared.login.get().map(|(name, token)| (&**name, &**token))
+    /// Returns the argument of [`on_grounds`](Self::on_grounds).
+    pub(crate) fn grounds(&self) -> Option<&Grounds> {
+        self.grounds.as_deref()
     }
 
     /// Makes a link that waits before its next attempt dial immediately, because the peer was heard from.

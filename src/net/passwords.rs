@@ -2,7 +2,7 @@
 //!
 //! Hashing is slow to resist guessing, so it has a thread of its own, with a low priority, and a bounded queue. The
 //! queue prefers the hosts, connections and names with the fewest failed and waiting attempts. So a flood of wrong
-//! passwords mostly delays its own sender.
+//! passwords mostly delays its own sender. An attempt waits for as long as its client does.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,16 +11,17 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use ring::digest::{Digest, SHA256, digest};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
+use super::log_limiter::LogLimiter;
 use super::router::Router;
 use super::tls::random_secret;
-use crate::logic::access::{Accounts, MAX_NAME_BYTES, PASSWORD_BYTES, PasswordHash, ROOT, Secret, Token};
+use crate::logic::access::{
+    Accounts, Login, MAX_NAME_BYTES, PASSWORD_BYTES, PasswordHash, ROOT, Secret, Token,
+};
 use crate::logic::etcd::accounts::hash_password;
 
-/// The number of attempts that may wait, and for how long.
+/// The number of attempts that may wait.
 const MAX_WAITING: usize = 1024;
-const MAX_WAIT: Duration = Duration::from_secs(7);
 
 /// All sources with at least this many attempts rank alike. Otherwise a client would wait behind all earlier attempts
 /// of a flood from its own host.
@@ -30,6 +31,9 @@ const MANY_ATTEMPTS: u32 = 3;
 const MEMORY: Duration = Duration::from_secs(60);
 /// The maximum number of attempt counters, and of remembered passwords.
 const MAX_ENTRIES: usize = 16_384;
+
+/// The length of a token. A name that long is not logged unless it is that of a user.
+const TOKEN_BYTES: usize = 64;
 
 /// The nice value of the thread.
 const NICENESS: i32 = 5;
@@ -47,7 +51,10 @@ pub(crate) enum LoginError {
 
 /// The queue of a node. Its thread runs only while it has work.
 #[derive(Default)]
-pub(crate) struct Passwords(Arc<Mutex<Queue>>);
+pub(crate) struct Passwords {
+    queue: Arc<Mutex<Queue>>,
+    failures: LogLimiter,
+}
 
 /// The host, the connection and the name of an attempt.
 type Sources = [String; 3];
@@ -60,6 +67,8 @@ struct Queue {
     attempts: HashMap<String, u32>,
     counted_since: Option<Instant>,
     is_running: bool,
+    /// Whether attempts are worked on at once, without a thread.
+    is_inline: bool,
     /// For each user, a quick hash of the last password that was right, together with its slow hash.
     accepted: HashMap<String, Digest>,
 }
@@ -128,8 +137,6 @@ impl Queue {
 }
 
 fn run(queue: &Mutex<Queue>) {
-    // On Linux, this concerns only the calling thread. If it fails, the others merely get no preference.
-    let _ = rustix::process::nice(NICENESS);
     loop {
         let Some(Attempt { sources, work, reply }) = queue.lock().pop() else { return };
         if reply.is_closed() {
@@ -176,19 +183,38 @@ fn stand_in(accounts: &Accounts) -> Option<&PasswordHash> {
 }
 
 impl Passwords {
+    /// Makes the callers do the work, as a simulation needs it.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn run_inline(&self) {
+        self.queue.lock().is_inline = true;
+    }
+
     async fn submit(&self, sources: Sources, work: Work) -> Result<Option<PasswordHash>, LoginError> {
         let (reply, result) = oneshot::channel();
-        {
-            let mut queue = self.0.lock();
-            queue.push(Attempt { sources, work, reply });
-            if !queue.is_running {
-                let (shared, thread) =
-                    (self.0.clone(), std::thread::Builder::new().name("passwords".to_owned()));
-                // If there is no thread to be had, the next attempt tries again.
-                queue.is_running = thread.spawn(move || run(&shared)).is_ok();
-            }
+        self.start(Attempt { sources, work, reply });
+        result.await.map_err(|_| LoginError::Busy)
+    }
+
+    fn start(&self, attempt: Attempt) {
+        let mut queue = self.queue.lock();
+        queue.push(attempt);
+        if queue.is_inline {
+            drop(queue);
+            return run(&self.queue);
         }
-        timeout(MAX_WAIT, result).await.ok().and_then(Result::ok).ok_or(LoginError::Busy)
+        if queue.is_running {
+            return;
+        }
+        let shared = self.queue.clone();
+        let thread = std::thread::Builder::new().name("passwords".to_owned()).spawn(move || {
+            // On Linux, this concerns only the calling thread. If it fails, the others merely get no preference.
+            let _ = rustix::process::nice(NICENESS);
+            run(&shared);
+        });
+        queue.is_running = thread.is_ok();
+        if !queue.is_running {
+            queue.waiting.clear();
+        }
     }
 
     /// Hashes a new password. Returns `None` if too many others are waiting.
@@ -198,27 +224,44 @@ impl Passwords {
 }
 
 impl Router {
-    /// Returns the token for a password, which may also be that token itself. `remote` is the address of the client.
+    /// Checks the password of a user, and logs a failure. A user that was added with a token gives that. `remote` is
+    /// the address of the client.
     pub(crate) async fn log_in(
         &self,
         remote: &str,
         name: &str,
         password: &[u8],
-    ) -> Result<Token, LoginError> {
-        let token = Token::from(&*String::from_utf8_lossy(password));
-        if self.users().borrow().get(name).is_some_and(|user| user.token == token.digest()) {
-            return Ok(token);
+    ) -> Result<Login, LoginError> {
+        let outcome = self.check_password(remote, name, password).await;
+        if matches!(outcome, Err(LoginError::Wrong | LoginError::NoPassword)) {
+            // A client may have given a token as the name.
+            let is_shown = name.len() < TOKEN_BYTES || self.rights().user(name).is_some();
+            let user = if is_shown { name } else { "(a long name)" }.escape_debug().to_string();
+            let [host, ..] = sources(remote, "");
+            if let Some(repeats) = self.passwords.failures.admit(&format!("{host} {user}")) {
+                tracing::warn!(%user, %remote, repeats, "login failed");
+            }
         }
-        let catalog = self.catalog();
-        let secret = catalog.accounts.secret_of(name);
+        outcome
+    }
+
+    async fn check_password(&self, remote: &str, name: &str, password: &[u8]) -> Result<Login, LoginError> {
+        let rights = self.rights();
+        let login = rights.user(name).cloned();
+        let token = Token::from(&*String::from_utf8_lossy(password));
+        if let Some(login) = login.as_ref().filter(|login| rights.is_own_token(login, &token)) {
+            return Ok(login.clone());
+        }
+        let accounts = &rights.catalog().accounts;
+        let secret = accounts.secret_of(name);
         let refusal = if *secret == Secret::NoPassword { LoginError::NoPassword } else { LoginError::Wrong };
-        let (user, token) = (usable(secret).map(|_| name.to_owned()), catalog.accounts.token_of(name));
-        let hash = usable(secret).or_else(|| stand_in(&catalog.accounts)).ok_or(refusal)?.clone();
-        drop(catalog);
+        let user = usable(secret).map(|_| name.to_owned());
+        let hash = usable(secret).or_else(|| stand_in(accounts)).ok_or(refusal)?.clone();
+        drop(rights);
         let password = password[..password.len().min(PASSWORD_BYTES)].to_vec();
         let checked =
             self.passwords.submit(sources(remote, name), Work::Check { user, password, hash }).await?;
-        checked.and(token).ok_or(refusal)
+        checked.and(login).ok_or(refusal)
     }
 }
 

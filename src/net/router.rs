@@ -1,10 +1,12 @@
 //! Routes messages to actors, on this node and on other nodes.
 //!
-//! This file delivers them. `ask` has the requests, `peers` the other nodes, and `cluster` the cluster map.
+//! This file delivers them. `ask` has the requests, `peers` the other nodes, `cluster` the cluster map, and `rights`
+//! its users.
 
 mod ask;
 mod cluster;
 mod peers;
+mod rights;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +19,8 @@ pub use self::ask::{Ask, Responder, Service};
 pub use self::cluster::Announcement;
 use self::cluster::ClusterState;
 use self::peers::PeerEntry;
+pub(crate) use self::rights::Grounds;
+use self::rights::RightsState;
 use super::budget::Memory;
 use super::handshake::Identity;
 use crate::logic::ids::{NodeId, ShardId};
@@ -32,6 +36,7 @@ pub struct Router {
     me: Identity,
     peers: RwLock<BTreeMap<NodeId, PeerEntry>>,
     cluster: ClusterState,
+    access: RightsState,
     raft: RwLock<BTreeMap<ShardId, Sink<Envelope>>>,
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
@@ -62,6 +67,7 @@ impl Router {
             me,
             peers: RwLock::new(peers),
             cluster: ClusterState::default(),
+            access: RightsState::default(),
             raft: RwLock::default(),
             services: RwLock::default(),
             asked: Mutex::default(),

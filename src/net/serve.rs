@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::mem::discriminant;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -26,6 +27,9 @@ use crate::messages::wire::Packet;
 
 /// How long an announcement waits before the next attempt if the send queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a client without a login stays connected after it may have turned logins on, so that it gets the answer.
+const LAST_ANSWER_TIME: Duration = Duration::from_secs(10);
 
 /// Performs the handshake, passes incoming packets through a [`Gate`] and sends the responses, until the connection
 /// ends. Dropping the future closes the connection.
@@ -54,7 +58,7 @@ pub(crate) async fn serve_with(
     let mut announcements = router.announcements();
     let mut connection = accept(stream, over_limit, &router, settings, log).await?;
     let (peer, remote) = (connection.peer(), connection.remote().to_owned());
-    let user = connection.user.take();
+    let login = connection.login.take();
     connection.translator = translator.filter(|_| peer == Peer::Client);
     if let Peer::Node { node, .. } = peer {
         // A client has the current state from the welcome; a node needs the announcement.
@@ -71,8 +75,8 @@ pub(crate) async fn serve_with(
         connection.budget = Some(memory.requests.clone());
     }
     let _closing = Closing(&outbound);
-    let mut gate = Gate::new(router.clone(), peer, user, outbound.clone(), settings.max_in_flight, log);
-    gate.standing = connection.standing;
+    let mut gate = Gate::new(router.clone(), peer, None, outbound.clone(), settings.max_in_flight, log)
+        .identified(login, connection.standing);
     let end = run(connection, &mut gate, &outbound, &router, announcements).await;
     drop(permit);
     if let Peer::Node { node, .. } = peer {
@@ -116,11 +120,14 @@ async fn run(
     mut announcements: watch::Receiver<Announcement>,
 ) -> Disconnect {
     let (peer, standing) = (connection.peer(), connection.standing);
-    // It comes first, so that a poll that was waiting gets no answer.
+    let has_asked_for_change = gate.has_asked_for_change.clone();
     let lapse = async {
         match standing {
             Standing::Unproven(_) => router.wait_until(|| standing.has_lapsed(router).then_some(())).await,
             Standing::Known | Standing::Joining => pending().await,
+        }
+        if has_asked_for_change.load(Ordering::Relaxed) {
+            sleep(LAST_ANSWER_TIME).await;
         }
     };
     let announce = async {

@@ -4,13 +4,11 @@
 
 use std::sync::atomic::Ordering;
 
-use super::handshake::authenticate;
+use super::handshake::{HandshakeError, authenticate};
 use super::opening::OpenError;
 use super::router::Router;
 use super::transport::Security;
-use crate::logic::cluster::{CatalogChange, MemberChange};
-use crate::messages::admin::AdminRequest;
-use crate::messages::client::RequestBody;
+use crate::logic::access::{Login, Users};
 use crate::messages::wire::Hello;
 
 /// What the other side of an accepted connection has proved.
@@ -28,20 +26,6 @@ impl Standing {
     /// Whether the connection must end, because logins were turned on.
     pub(super) fn has_lapsed(self, router: &Router) -> bool {
         matches!(self, Standing::Unproven(store) if router.has_logins() != Some(false) && !router.knows_store(store))
-    }
-
-    pub(super) fn allows(self, request: &RequestBody) -> bool {
-        self != Standing::Joining
-            || matches!(
-                request,
-                RequestBody::Admin(
-                    AdminRequest::Cluster
-                        | AdminRequest::ChangeCatalog {
-                            change: CatalogChange::Member(MemberChange::Start { .. }),
-                            ..
-                        }
-                )
-            )
     }
 }
 
@@ -61,13 +45,14 @@ impl Router {
     }
 }
 
-/// Like [`authenticate`], but also takes passwords, and asks for a user if logins are on.
+/// Finds out who has sent a hello. Unlike [`authenticate`], it takes passwords and the tokens of logins, and asks for a
+/// user if logins are on.
 pub(super) async fn identify(
     router: &Router,
     mut security: Security,
     remote: &str,
-    hello: &mut Hello,
-) -> Result<(Option<String>, Standing), OpenError> {
+    hello: &Hello,
+) -> Result<(Option<Login>, Standing), OpenError> {
     let mut standing = Standing::Known;
     if router.trusts_until_logins(security) && hello.node.is_none() && !router.knows_store(hello.store) {
         match router.wait_until(|| router.needs_user(security)).await {
@@ -76,28 +61,50 @@ pub(super) async fn identify(
             true => security = Security::Client,
         }
     }
-    if security == Security::Client {
-        exchange_password(router, remote, hello).await?;
+    if security != Security::Client || hello.node.is_some() || hello.token.is_empty() {
+        return Ok((identify_within(router, security, hello)?, standing));
     }
-    Ok((authenticate(security, &router.users().borrow(), hello)?, standing))
+    router.replayed().await;
+    let login = match hello.token.password() {
+        Some((name, password)) => log_in(router, remote, &name, &password).await?,
+        None => router.user_of(&hello.token),
+    };
+    Ok((Some(login.ok_or(HandshakeError::UnknownToken)?), standing))
 }
 
-/// Replaces a password that is right with its token.
-#[cfg(feature = "server")]
-async fn exchange_password(router: &Router, remote: &str, hello: &mut Hello) -> Result<(), OpenError> {
-    let Some((name, password)) = hello.token.password() else { return Ok(()) };
-    match router.log_in(remote, &name, &password).await {
-        Ok(token) => hello.token = token,
-        Err(super::passwords::LoginError::Busy) => {
-            let reason = "too many logins are waiting".to_owned();
-            return Err(OpenError::Broken(std::io::Error::other(reason)));
+/// Returns the user to which a node or a client within a node restricts itself, if any. Refuses all others.
+pub(super) fn identify_within(
+    router: &Router,
+    security: Security,
+    hello: &Hello,
+) -> Result<Option<Login>, HandshakeError> {
+    match hello.token.represented().filter(|_| security != Security::Client && hello.node.is_none()) {
+        Some(seal) => {
+            Ok(Some(router.rights().user_with_seal(seal).ok_or(HandshakeError::UnknownToken)?.clone()))
         }
-        Err(_) => {}
+        None => authenticate(security, &Users::new(), hello).map(|_| None),
     }
-    Ok(())
+}
+
+#[cfg(feature = "server")]
+async fn log_in(
+    router: &Router,
+    remote: &str,
+    name: &str,
+    password: &[u8],
+) -> Result<Option<Login>, OpenError> {
+    use std::io::{Error, ErrorKind};
+
+    match router.log_in(remote, name, password).await {
+        Err(super::passwords::LoginError::Busy) => Err(OpenError::Broken(Error::new(
+            ErrorKind::ResourceBusy,
+            "too many logins are waiting; try again",
+        ))),
+        outcome => Ok(outcome.ok()),
+    }
 }
 
 #[cfg(not(feature = "server"))]
-async fn exchange_password(_: &Router, _: &str, _: &mut Hello) -> Result<(), OpenError> {
-    Ok(())
+async fn log_in(_: &Router, _: &str, _: &str, _: &[u8]) -> Result<Option<Login>, OpenError> {
+    Ok(None)
 }

@@ -280,6 +280,8 @@ async fn assemble(
     let system = system_shard(config.cluster.shards);
     let system = ports.iter().find(|ports| ports.shard == system).expect("every node knows all shards");
 
+    shared.router.set_replaying(shared.host_state.presence(system.shard) == Presence::Here);
+
     let replica = Arc::new(move |shard: ShardId, state| AnyChild::from(shards[&shard].replica(state)));
     let timeout = settings::progress_timeout(settings::hang_timeout(config));
     let mut root = Tree::new(ROOT).policy(policy.clone()).start_timeout(timeout).hang_timeout(timeout);
@@ -317,7 +319,8 @@ async fn assemble(
         stop_node: stop_node(shared),
     };
     let host = Child::new("host", move |_| Host::new(host.clone())).slot(&shared.host);
-    root = root.child(host).child(controller(shared, system)).child(admin(shared, &ports));
+    root =
+        root.child(host).child(controller(shared, system, environment.secret())).child(admin(shared, &ports));
     if config.mapreduce.enabled {
         // The coordinator and the worker have separate supervisors, so that a failing coordinator does not stop the
         // worker's attempts. A failure of MapReduce must not stop the store.
@@ -375,9 +378,17 @@ fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, cata
         (config.etcd.logins_end_trust, !config.etcd.client_authority.as_os_str().is_empty());
     router.shares_authority.store(is_etcd, Ordering::Relaxed);
     router.needs_certificates.store(is_etcd && has_authority, Ordering::Relaxed);
+    let ports = config.etcd.ports.iter().map(|port| port.name.as_str());
+    router.configure_rights(ports.chain([config.etcd.name.as_str()]), config.etcd.token_ttl_ms);
     router.adopt_catalog(catalog);
     match map {
-        Some(map) => drop(router.adopt(map)),
+        Some(map) => {
+            // A catalog that is awaited must be written when it arrives, although the map may be the same.
+            if !router.catalog().is_awaited {
+                router.note_saved_map(map.number);
+            }
+            router.adopt(map);
+        }
         None => router.announce_founders(0),
     }
     router
@@ -434,7 +445,7 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
         .unlimited_restarts()
 }
 
-fn controller(shared: &Arc<Shared>, system: &ShardPorts) -> Child<Controller> {
+fn controller(shared: &Arc<Shared>, system: &ShardPorts, secret: [u8; 32]) -> Child<Controller> {
     let controller = ActorSlot::new("controller");
     shared.router.register(Service::Controller, Incoming::sink(controller.port()));
     let config = &shared.config;
@@ -447,9 +458,11 @@ fn controller(shared: &Arc<Shared>, system: &ShardPorts) -> Child<Controller> {
         first_token: has_users.then(token),
     };
     let description = config.description(shared.node, shared.router.me().store);
-    Child::new("controller", move |_| Controller::new(spec.clone()).describing(description.clone()))
-        .slot(&controller)
-        .unlimited_restarts()
+    Child::new("controller", move |_| {
+        Controller::new(spec.clone()).describing(description.clone()).with_secret(secret)
+    })
+    .slot(&controller)
+    .unlimited_restarts()
 }
 
 /// Returns the function with which the host actor stops the node.

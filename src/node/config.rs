@@ -185,6 +185,8 @@ pub struct EtcdConfig {
     pub(crate) logins_end_trust: bool,
     #[serde(default = "default_password_cost")]
     pub password_cost: u32,
+    #[serde(default)]
+    pub token_ttl_ms: u64,
     pub max_request_bytes: u64,
     pub max_operations: u32,
     pub progress_interval_ms: u64,

@@ -128,6 +128,12 @@ impl Environment for Machine {
         self.random.borrow_mut().u64(..)
     }
 
+    fn secret(&self) -> [u8; 32] {
+        let mut secret = [0; 32];
+        fastrand::Rng::with_seed(self.store()).fill(&mut secret);
+        secret
+    }
+
     fn clock(&self) -> NodeClock {
         let skew = Skew::new(*self.clock_rate.borrow());
         *self.clock.borrow_mut() = Some(skew.clone());

@@ -161,8 +161,9 @@ impl Shard {
         self.applied = entry.index;
         let Payload::Command(encoded) = &entry.payload else { return self.model.skip() };
         let mut command = LogCommand::decode(encoded).expect("the nodes propose valid commands");
-        if let Command::Compact { .. } = command.command {
+        if let Command::Compact { .. } = command.command.inner() {
             command.command = Command::LimitHistory { bytes: u64::MAX };
+            command.user = None;
         }
         let _ = self.model.apply(&command);
     }

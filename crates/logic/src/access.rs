@@ -3,9 +3,11 @@
 //! Tokens are long and random, so a plain hash of them can be public: the users are part of the cluster
 //! [configuration](super::cluster::ClusterMap), which every node has and every user may read.
 //!
-//! `accounts` has passwords and roles, `password` the tokens for passwords, and `ranges` the keys of roles.
+//! `rights` decides every request. `permissions` has the keys that a user may read and write, as `ranges`. `accounts`
+//! has passwords and roles, `password` their hashes, and `login` the tokens that a login returns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -15,16 +17,25 @@ pub use self::accounts::{
     Account, AccountChange, AccountError, Accounts, MAX_NAME_BYTES, Permission, ROOT, Roster, Secret,
 };
 #[doc(hidden)]
+pub use self::login::TokenKey;
+#[doc(hidden)]
 pub use self::password::{PASSWORD_COSTS, PasswordHash};
 #[doc(hidden)]
+pub use self::permissions::Permissions;
+pub(crate) use self::permissions::lock_in_braces;
+#[doc(hidden)]
 pub use self::ranges::{KeyRange, KeyRanges};
+#[doc(hidden)]
+pub use self::rights::{Denial, Login, Need, Principal, Rights};
 use super::hex;
-use super::kv::op::{Command, Compare, Op, Range, Target, Txn};
-use super::kv::quoted;
+use super::kv::op::{Command, Op};
 
 mod accounts;
+mod login;
 mod password;
+mod permissions;
 mod ranges;
+mod rights;
 
 /// The beginning of a token that only names a user.
 const ON_BEHALF: &str = "user:";
@@ -100,7 +111,11 @@ impl Token {
     /// no secret, and gives no other client any rights.
     #[doc(hidden)]
     pub fn on_behalf_of(user: &User) -> Token {
-        Token::of_text(format!("{ON_BEHALF}{}", user.token))
+        Token::of_seal(&user.token)
+    }
+
+    fn of_seal(seal: &str) -> Token {
+        Token::of_text(format!("{ON_BEHALF}{seal}"))
     }
 
     /// Returns the token with which a client presents a password.
@@ -167,14 +182,7 @@ impl std::fmt::Debug for Token {
 /// Returns the name and the user with this token.
 pub fn user_of<'a>(users: &'a Users, token: &Token) -> Option<(&'a str, &'a User)> {
     let digest = token.digest();
-    // The token for a password ends with the name.
-    let name = token.text.split_once('.').and_then(|(_, name)| String::from_utf8(hex::read(name)?).ok());
-    let named = name.and_then(|name| users.get_key_value(&name));
-    named
-        .into_iter()
-        .chain(users)
-        .find(|(_, user)| user.token == digest)
-        .map(|(name, user)| (name.as_str(), user))
+    users.iter().find(|(_, user)| user.token == digest).map(|(name, user)| (name.as_str(), user))
 }
 
 impl Access {
@@ -183,36 +191,7 @@ impl Access {
     /// # Errors
     /// The missing permission, as the end of a sentence: `write "a/b"`.
     pub fn check_command(&self, command: &Command) -> Result<(), String> {
-        if self.admin {
-            return Ok(());
-        }
-        match command {
-            Command::Do(op) => self.check_op(op),
-            Command::Txn(txn) => self.check_txn(txn),
-            Command::RaiseRevision { .. } | Command::Compact { .. } | Command::LimitHistory { .. } => {
-                Err("administer the cluster".to_owned())
-            }
-            Command::Load { .. } | Command::UseLevel { .. } => Err("administer the cluster".to_owned()),
-            Command::Restricted { .. } | Command::Step(_) => Err("administer the cluster".to_owned()),
-            Command::Grant { .. } | Command::GrantWithId { .. } => self.check_writer(),
-            Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => self.check_writer(),
-            Command::RenewMany { .. } => self.check_writer(),
-        }
-    }
-
-    /// Whether the user may have leases and sessions. Only writers need them.
-    #[doc(hidden)]
-    pub fn may_have_leases(&self) -> bool {
-        self.admin || self.etcd_rules || !self.write.is_empty() || !self.writable.is_empty()
-    }
-
-    fn check_writer(&self) -> Result<(), String> {
-        if self.may_have_leases() { Ok(()) } else { Err("write".to_owned()) }
-    }
-
-    fn check_txn(&self, txn: &Txn) -> Result<(), String> {
-        txn.conditions().try_for_each(|compare| self.check_compare(compare))?;
-        txn.ops().try_for_each(|op| self.check_op(op))
+        Permissions::of(self, Arc::default()).check_command(command)
     }
 
     /// Checks whether the user may execute an operation.
@@ -220,96 +199,21 @@ impl Access {
     /// # Errors
     /// See [`check_command`](Self::check_command).
     pub fn check_op(&self, op: &Op) -> Result<(), String> {
-        match op {
-            _ if self.admin => Ok(()),
-            Op::Txn(txn) => self.check_txn(txn),
-            Op::Lease { keys: None, .. } => self.check_writer(),
-            Op::LoadStatus => Err("administer the cluster".to_owned()),
-            Op::Leases { .. } => Err("list the leases".to_owned()),
-            Op::DeleteRange { start, end } => {
-                match self.write.iter().any(|prefix| covers(prefix, start, end))
-                    || self.writable.covers(start, end)
-                {
-                    true => Ok(()),
-                    false => Err(format!("delete {}", keys_between(start, end))),
-                }
-            }
-            _ if let Some((start, end)) = op.bounds() => self.check_range(start, end),
-            _ if op.is_read() => self.check_key(op.key()),
-            _ if begins_with_any(op.key(), &self.write) => Ok(()),
-            // Its result is the new value.
-            Op::Incr { key, .. } if self.writable.contains(key) => self.check_key(key),
-            _ if self.writable.contains(op.key()) => Ok(()),
-            _ => Err(format!("write {}", quoted(op.key()))),
-        }
-    }
-
-    fn check_compare(&self, compare: &Compare) -> Result<(), String> {
-        match compare.range_end.is_empty() {
-            // A write tells, too, whether its key exists.
-            true if compare.target == Target::Version(0) && self.writable.contains(&compare.key) => Ok(()),
-            true => self.check_key(&compare.key),
-            false => self.check_range(&compare.key, &compare.range_end),
-        }
-    }
-
-    fn check_key(&self, key: &[u8]) -> Result<(), String> {
-        match begins_with_any(key, &self.read)
-            || begins_with_any(key, &self.write)
-            || self.readable.contains(key)
-        {
-            true => Ok(()),
-            false => Err(format!("read {}", quoted(key))),
-        }
-    }
-
-    /// Checks the keys from `start` to before `end`. An empty `end` means all keys from `start` on.
-    fn check_range(&self, start: &[u8], end: &[u8]) -> Result<(), String> {
-        let contains = |prefix: &String| covers(prefix, start, end);
-        let is_in_queue = |name: &[u8]| {
-            let queue = Range::prefix([b"{", name, b"}//"].concat());
-            let has_prefix = begins_with_any(start, &self.read) || begins_with_any(start, &self.write);
-            !end.is_empty() && end <= &queue.end[..] && has_prefix
-        };
-        match self.read.iter().chain(&self.write).any(contains)
-            || self.readable.covers(start, end)
-            || lock_in_braces(start).is_some_and(is_in_queue)
-        {
-            true => Ok(()),
-            false => Err(format!("read {}", keys_between(start, end))),
-        }
+        Permissions::of(self, Arc::default()).check_op(op)
     }
 }
 
-/// Whether all keys from `start` to before `end` have the prefix.
-fn covers(prefix: &str, start: &[u8], end: &[u8]) -> bool {
-    let all = Range::prefix(prefix);
-    start >= &all.start[..] && (all.end.is_empty() || (!end.is_empty() && end <= &all.end[..]))
-}
-
-fn keys_between(start: &[u8], end: &[u8]) -> String {
-    match end {
-        [] => format!("all keys from {}", quoted(start)),
-        _ => format!("the keys from {} to {}", quoted(start), quoted(end)),
-    }
-}
-
-/// The store also applies entries with this rule, so a change of the rule needs a feature level.
+/// Whether a key or its lock has one of the prefixes. The store applies entries with this rule below feature level
+/// [`RIGHTS`](crate::features::RIGHTS), so it must not change.
 pub(crate) fn begins_with_any(key: &[u8], prefixes: &BTreeSet<String>) -> bool {
     let begins = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
-    begins(key) || lock_in_braces(key).is_some_and(|name| begins(&[name, b"//"].concat()))
-}
-
-/// Returns `NAME` if the key begins with `{NAME}//`. With several shards, such keys are the queue of the lock `NAME`.
-/// They need the same permissions as `NAME//`, which is the queue with one shard.
-fn lock_in_braces(key: &[u8]) -> Option<&[u8]> {
-    let rest = key.strip_prefix(b"{")?;
-    Some(&rest[..rest.windows(3).position(|bytes| bytes == b"}//")?])
+    begins(key) || lock_in_braces(key).is_some_and(|(name, _)| begins(&[name, b"//"].concat()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::op::{Compare, Range, Target, Txn};
 
     fn access(read: &[&str], write: &[&str]) -> Access {
         let set = |prefixes: &[&str]| prefixes.iter().map(ToString::to_string).collect();

@@ -32,5 +32,8 @@ pub const JOB_OPTIONS: Level = HISTORY;
 pub const REPLICAS: Level = 7;
 /// Adds transactions over several shards, and [`Op::Moment`](super::kv::op::Op::Moment).
 pub const TRANSACTIONS: Level = 8;
+/// Orders each change of rights in the log of every shard, and signs the tokens of logins with a secret. The keys of
+/// the cluster itself take no revision. A role covers the queues of its locks in every shard.
+pub const RIGHTS: Level = 9;
 /// The highest level that this program supports.
-pub const NEWEST: Level = TRANSACTIONS;
+pub const NEWEST: Level = RIGHTS;

@@ -138,6 +138,11 @@ mutants! {
     WaitsForDeadVoters: "a learner that has caught up waits for a voter that is down";
     DrainsToDeadNode: "a drain ignores which nodes are down";
     RejectsNewerNodes: "a node rejects the nodes that joined while it was down";
+    // Rights.
+    ServesBeforeReplay: "a node that restarts goes by the users in its file, and ignores those in its log";
+    LendsNodeRights: "the etcd port sends the requests of clients without a login with the rights of its node";
+    IgnoresRightsNumber: "a request is executed although it was judged before the last change of rights";
+    OpensBeforeLogins: "a restore opens the store before it turns logins on";
     // The etcd port.
     LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";
     // MapReduce.

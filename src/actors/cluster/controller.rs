@@ -5,7 +5,10 @@
 //! has no state of its own: if two controllers write at once, one succeeds and the other tries again, and a crash
 //! leaves either the old map or the new one. The leaders of the shards then carry out the change.
 //!
-//! It removes a node only when the replicas of all shards report that the node has left them.
+//! It removes a node only when the replicas of all shards report that the node has left them. `spreading` brings a
+//! change of rights into force before it is acknowledged.
+
+mod spreading;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,11 +19,12 @@ use std::time::Duration;
 use actix::prelude::*;
 use actix_supervision::Port;
 use bytes::Bytes;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::store::{LocalStore, StoreError};
-use crate::logic::access::{Access, Roster, Token, User, Users};
+use crate::logic::access::{Access, Need, Principal, Rights, Roster, Token, User, Users};
+use crate::logic::admission::{need_of_change, require};
 use crate::logic::cluster::{
     CATALOG_KEY, Catalog, CatalogChange, CatalogError, ClusterChange, ClusterMap, Configuration, Description,
     MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
@@ -33,6 +37,7 @@ use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 use crate::messages::shard::ObservePeer;
 use crate::net::router::Router;
+use crate::net::tls::random_secret;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::controller";
@@ -50,9 +55,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the status of other nodes.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long a change of the users waits for the other nodes to have it. A client repeats its request after a second.
-const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The file with the token of the first administrator. Its methods may block: they run only while a cluster is new.
 pub trait FirstToken: Send + Sync {
@@ -87,8 +89,8 @@ pub struct Controller {
     spec: ControllerSpec,
     /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
     none_replaced_at: Arc<AtomicU64>,
-    /// The last term in which this node, as the leader, has compared its map with that in the store.
-    refreshed_in: Arc<AtomicU64>,
+    /// It becomes the secret of the cluster's tokens, if this controller finds that one is due.
+    secret: [u8; 32],
     /// What the catalog should say about this node.
     description: Option<Description>,
 }
@@ -100,25 +102,74 @@ enum Change {
     Catalog(u64, CatalogChange),
 }
 
+impl Change {
+    fn need(&self, rights: &Rights) -> Need<'static> {
+        match self {
+            Change::Map(_) => Need::Administer,
+            Change::Catalog(request, change) => need_of_change(*request, change, rights),
+        }
+    }
+
+    fn concerns_rights(&self) -> bool {
+        matches!(
+            self,
+            Change::Map(ClusterChange::AddUser { .. } | ClusterChange::RemoveUser { .. })
+                | Change::Catalog(_, CatalogChange::Account(_))
+        )
+    }
+
+    fn takes_rights_away(&self) -> bool {
+        match self {
+            Change::Map(change) => matches!(change, ClusterChange::RemoveUser { .. }),
+            Change::Catalog(_, CatalogChange::Account(change)) => change.takes_rights_away(),
+            Change::Catalog(..) => false,
+        }
+    }
+}
+
 impl Controller {
     /// Creates a controller.
     pub fn new(spec: ControllerSpec) -> Self {
-        Controller { spec, none_replaced_at: Arc::default(), refreshed_in: Arc::default(), description: None }
+        Controller { spec, none_replaced_at: Arc::default(), secret: random_secret(), description: None }
     }
 
     /// Makes the controller keep this description of its node in the catalog.
     pub(crate) fn describing(self, description: Description) -> Self {
         Controller { description: Some(description), ..self }
     }
+
+    /// Sets its random bytes, so that a simulation can be reproduced.
+    pub(crate) fn with_secret(self, secret: [u8; 32]) -> Self {
+        Controller { secret, ..self }
+    }
+
+    fn task(&self, by: Principal) -> Task {
+        let ControllerSpec { peer, store, router, first_token } = self.spec.clone();
+        Task { peer, store, router, first_token, secret: self.secret, by }
+    }
 }
 
-impl ControllerSpec {
+/// One piece of work of a controller.
+#[derive(Clone)]
+struct Task {
+    peer: Port<ObservePeer>,
+    store: LocalStore,
+    router: Arc<Router>,
+    first_token: Option<Arc<dyn FirstToken>>,
+    secret: [u8; 32],
+    /// Who has asked for it.
+    by: Principal,
+}
+
+impl Task {
     async fn serve(self, request: AdminRequest) -> Result<Answer, ServerError> {
         match request {
             AdminRequest::Cluster => self.known().map(answer),
             AdminRequest::ClusterAt { number } => {
                 self.check_leads().await?;
-                self.at(number).await.map(answer)
+                let map = self.at(number).await?;
+                require(&self.router.rights(), &self.by, Need::Status)?;
+                Ok(answer(map))
             }
             AdminRequest::ChangeCluster(ClusterChange::Raise { .. }) => Err(ServerError::Invalid(
                 "the shard controller raises the feature level by itself".to_owned(),
@@ -150,8 +201,7 @@ impl ControllerSpec {
                 if catalog.is_awaited { Err(ServerError::NotLeader { leader: None }) } else { Ok(reply) }
             }
             AdminRequest::AwaitMap { number } => {
-                let arrival = self.router.wait_until(|| self.router.map().filter(|map| map.number >= number));
-                timeout(SPREAD_TIMEOUT, arrival).await.map_err(|_| ServerError::Unknown)?;
+                self.wait_for_map(number).await?;
                 Ok(Answer::Admin(Box::new(AdminReply::Done)))
             }
             _ => Err(ServerError::Invalid("not for the shard controller".to_owned())),
@@ -189,28 +239,6 @@ impl ControllerSpec {
         {
             tracing::warn!(target: LOG, level, %error, "cannot raise the feature level; will retry");
         }
-    }
-
-    /// Adopts the map of the store once in each term as the leader. All nodes may have crashed before they wrote the
-    /// last change to their disks, and it may have turned logins on or removed a user.
-    async fn refresh(self, refreshed_in: Arc<AtomicU64>) {
-        if self.router.level() < REPLICAS || self.router.users().borrow().is_empty() {
-            return;
-        }
-        let Ok(peer) = self.peer.ask(ObservePeer, TIMEOUT).await else { return };
-        if peer.status.is_leader()
-            && peer.status.term != refreshed_in.load(Ordering::Relaxed)
-            && self.commit(Change::Catalog(0, CatalogChange::Nothing)).await.is_ok()
-        {
-            refreshed_in.store(peer.status.term, Ordering::Relaxed);
-        }
-    }
-
-    /// Waits until the connected nodes have a map, so that none of them serves what it denies.
-    async fn spread(&self, number: u64) {
-        let mut responses = self.router.ask_connected(AdminRequest::AwaitMap { number });
-        // A node that hangs must not prevent changes.
-        let _ = timeout(SPREAD_TIMEOUT, async { while responses.recv().await.is_some() {} }).await;
     }
 
     /// Updates the cluster map if this node has another address than before. Only the node itself does this, so that
@@ -304,7 +332,7 @@ impl ControllerSpec {
             return Ok(());
         };
         if self.newest().await?.0.users.is_empty() {
-            self.clone().add_first_user(first).await;
+            Task { by: Principal::Node, ..self.clone() }.add_first_user(first).await;
             if self.newest().await?.0.users.is_empty() {
                 let limit = format!("users before {FIRST_USER} is created; see the log of the leader");
                 return Err(ServerError::Busy { limit });
@@ -378,7 +406,11 @@ impl ControllerSpec {
 
     /// Makes a change and returns the new map.
     async fn change(&self, change: ClusterChange) -> Result<ClusterMap, ServerError> {
-        self.commit(Change::Map(change)).await?.map_err(|error| ServerError::Invalid(error.to_string()))
+        self.commit(Change::Map(change)).await?.map_err(|error| match error {
+            // Released clients repeat the change, and report that it may have taken effect.
+            CatalogError::Unconfirmed(_) => ServerError::Unknown,
+            error => ServerError::Invalid(error.to_string()),
+        })
     }
 
     /// Makes a change. Returns the new map, or why the change is not possible.
@@ -392,13 +424,17 @@ impl ControllerSpec {
                 // Another change has come in between.
                 continue;
             }
+            // The applier has passed this configuration on to the router, and the write below succeeds only right after
+            // it. So the request is judged in the order of the log.
+            let rights = self.router.rights();
+            require(&rights, &self.by, change.need(&rights))?;
             let down = self.down(&newest.map);
             let next = match &change {
                 Change::Map(change) => newest.change_map(change, &down),
                 Change::Catalog(request, change) => newest.change_catalog(*request, change, &down),
             };
             let next = match next {
-                Ok(next) => next,
+                Ok(next) => newest.with_secret(next, self.secret),
                 Err(error) => return Ok(Err(error)),
             };
             if next.map.number > newest.map.number {
@@ -414,19 +450,24 @@ impl ControllerSpec {
                     if mutant!(OverwritesConfigurations) { self.newest().await?.1 } else { version };
                 match self.store.change((newest_key(), version), record(&newest, &next)).await {
                     Ok(()) => {
-                        tracing::info!(target: LOG, number = next.map.number, ?change, "cluster map changed")
+                        tracing::info!(target: LOG, number = next.map.number, by = %self.by, ?change, "cluster map changed")
                     }
                     Err(StoreError::Outdated) => continue,
                     Err(StoreError::Refused(error)) => return Err(ServerError::Refused(error)),
                     Err(StoreError::Unavailable(_)) => return Err(ServerError::Unknown),
                 }
             }
-            let changes_rights =
-                next.map.users != newest.map.users || next.catalog.accounts != newest.catalog.accounts;
+            let changes_users = next.map.users != newest.map.users;
             self.router.adopt_catalog(next.catalog);
             self.router.adopt(next.map.clone());
-            if changes_rights && next.map.level >= REPLICAS {
-                self.spread(next.map.number).await;
+            // The first attempt of a repeated request may not have got this far.
+            if changes_users || change.concerns_rights() {
+                self.tell_nodes(&next.map).await;
+            }
+            if change.takes_rights_away()
+                && let Some(error) = self.tell_shards(&next.map).await?
+            {
+                return Ok(Err(error));
             }
             return Ok(Ok(next.map));
         }
@@ -493,24 +534,22 @@ impl Actor for Controller {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(CHECK_INTERVAL, |controller, ctx| {
-            ctx.spawn(controller.spec.clone().raise_level().into_actor(controller));
-            ctx.spawn(
-                controller.spec.clone().refresh(controller.refreshed_in.clone()).into_actor(controller),
-            );
-            ctx.spawn(controller.spec.clone().update_address().into_actor(controller));
+            let task = controller.task(Principal::Node);
+            ctx.spawn(task.clone().raise_level().into_actor(controller));
+            ctx.spawn(task.clone().update_address().into_actor(controller));
             if let Some(description) = controller.description.clone() {
-                ctx.spawn(controller.spec.clone().describe(description).into_actor(controller));
+                ctx.spawn(task.clone().describe(description).into_actor(controller));
             }
-            let remove_replaced =
-                controller.spec.clone().remove_replaced(controller.none_replaced_at.clone());
-            ctx.spawn(remove_replaced.into_actor(controller));
+            ctx.spawn(
+                task.clone().remove_replaced(controller.none_replaced_at.clone()).into_actor(controller),
+            );
             let Some(map) = controller.spec.router.map() else { return };
             if !map.users.is_empty() {
                 if let Some(first) = controller.spec.first_token.take() {
                     first.discard_unless_used(&map.users);
                 }
             } else if let Some(first) = controller.spec.first_token.clone() {
-                ctx.spawn(controller.spec.clone().add_first_user(first).into_actor(controller));
+                ctx.spawn(task.add_first_user(first).into_actor(controller));
             }
         });
     }
@@ -531,11 +570,14 @@ impl Handler<Incoming> for Controller {
                 matches!(request, AdminRequest::ChangeCluster(_) | AdminRequest::ChangeCatalog { .. });
             let kind = if is_change { Kind::Stateless } else { Kind::Read };
             let caller = Caller::new(ask.reply, ask.request.id, kind);
-            let spec = self.spec.clone();
+            // A new node stores the map that it gets.
+            let is_join =
+                matches!(request, AdminRequest::ChangeCatalog { change: CatalogChange::Member(_), .. });
+            let task = self.task(caller.principal());
             let work = async move {
-                let router = spec.router.clone();
-                let mut result = spec.serve(request).await;
-                if let (Some(reader), Ok(answer), false) = (caller.user(), &mut result, is_change) {
+                let router = task.router.clone();
+                let mut result = task.serve(request).await;
+                if let (Some(reader), Ok(answer), false) = (caller.user(), &mut result, is_join) {
                     hide_users(&router, reader, answer);
                 }
                 caller.answer(result);

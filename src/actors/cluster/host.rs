@@ -98,9 +98,7 @@ pub struct Host {
 impl Host {
     /// Creates a host that continues the work of the previous one after a restart.
     pub fn new(spec: HostSpec) -> Self {
-        // A catalog that is awaited must be written when it arrives, although the map may be the same.
-        let saved =
-            spec.router.map().filter(|_| !spec.router.catalog().is_awaited).map_or(0, |map| map.number);
+        let saved = spec.router.saved_map();
         Host { spec, is_joining: false, saved, majority_checks: 0 }
     }
 
@@ -168,7 +166,11 @@ impl Host {
 
     fn save(&self, map: ClusterMap) -> impl Future<Output = Result<(), String>> + use<> {
         let (save, (report, saved)) = (self.spec.save.clone(), oneshot::channel());
-        self.spec.disk.run(move || drop(report.send(save(&map))));
+        let router = self.spec.router.clone();
+        self.spec.disk.run(move || {
+            let saved = save(&map).inspect(|()| router.note_saved_map(map.number));
+            drop(report.send(saved));
+        });
         async move { saved.await.unwrap_or_else(|_| Err("the map thread has ended".to_owned())) }
     }
 
@@ -198,6 +200,16 @@ impl Host {
         if self.is_removed() && is_empty {
             (self.spec.stop_node)(ExitReason::Removed);
         }
+    }
+
+    /// Reconciles whenever the node has a newer map than this one. A change of rights waits until it is on disk.
+    fn follow_map(&mut self, seen: u64, ctx: &mut Context<Self>) {
+        let router = self.spec.router.clone();
+        let newer = async move { router.wait_until(|| router.map().filter(|map| map.number > seen)).await };
+        ctx.spawn(newer.into_actor(self).map(|map, host, ctx| {
+            host.reconcile(ctx);
+            host.follow_map(map.number, ctx);
+        }));
     }
 
     fn is_removed(&self) -> bool {
@@ -304,6 +316,9 @@ impl Actor for Host {
             }
         }
         self.reconcile(ctx);
+        if !mutant!(ServesBeforeReplay) {
+            self.follow_map(self.saved, ctx);
+        }
         ctx.run_interval(TICK, |host, ctx| {
             let majority = host.spec.host_state.founding().and_then(|founding| founding.agreed_by_majority());
             host.majority_checks = majority.map_or(0, |_| host.majority_checks + 1);

@@ -7,10 +7,10 @@ use actix::Message;
 use actix_supervision::Port;
 use prometheus::{Histogram, HistogramTimer};
 
-use crate::logic::access::Users;
-use crate::logic::kv::op::Op;
+use crate::logic::access::Principal;
+use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, Response, ServerError};
-use crate::net::router::{Ask, Responder, Sink};
+use crate::net::router::{Ask, Grounds, Responder, Sink};
 
 /// Client requests that `net::gate` has accepted.
 ///
@@ -129,15 +129,19 @@ impl Caller {
         }
     }
 
-    /// Checks that the user of a read that has waited still exists, and may still execute it.
-    pub(crate) fn check_again(&self, users: &Users, op: impl FnOnce() -> Op) -> Result<(), ServerError> {
-        let Some(Responder::Remote { outbound, .. }) = &self.reply else { return Ok(()) };
-        let Some((name, token)) = outbound.login() else { return Ok(()) };
-        let checked = match users.get(name).filter(|user| user.token == token) {
-            Some(user) => user.access.check_op(&op()).map_err(|what| format!("may no longer {what}")),
-            None => Err("was removed".to_owned()),
-        };
-        checked.map_err(|why| ServerError::PermissionDenied(format!("the user {name} {why}")))
+    /// Returns the grounds on which the request was allowed; `None` if an actor of this node has made it.
+    pub(crate) fn grounds(&self) -> Option<&Grounds> {
+        let Some(Responder::Remote { outbound, .. }) = &self.reply else { return None };
+        outbound.grounds()
+    }
+
+    pub(crate) fn principal(&self) -> Principal {
+        self.grounds().map_or(Principal::Node, |grounds| grounds.principal.clone())
+    }
+
+    /// Whether rights have changed since the request was allowed.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.grounds().is_some_and(Grounds::are_outdated)
     }
 
     pub(crate) fn kind(&self) -> Kind {
@@ -148,12 +152,26 @@ impl Caller {
         self.respond(result);
     }
 
-    fn respond(&mut self, result: Result<Answer, ServerError>) {
+    fn respond(&mut self, mut result: Result<Answer, ServerError>) {
+        // A replica raises the required map before it answers from a later entry. Writes are checked in the log.
+        let is_read = matches!(self.kind, Kind::Read | Kind::Wait(_));
+        if is_read && result.as_ref().is_ok_and(shows_data) && self.is_outdated() {
+            result = Err(ServerError::rights_have_changed());
+        }
         if let Some(reply) = self.reply.take() {
             // The client may have disconnected.
             let _ = reply.tell(Response { id: self.id, result });
             drop(self.timer.take());
         }
+    }
+}
+
+/// Whether an answer has keys or users.
+fn shows_data(answer: &Answer) -> bool {
+    match answer {
+        Answer::Kv(_) => true,
+        Answer::Admin(reply) => matches!(**reply, AdminReply::Backup { .. } | AdminReply::Roster(_)),
+        Answer::MapReduce(_) | Answer::Rejected(_) | Answer::ReadIndex { .. } => false,
     }
 }
 

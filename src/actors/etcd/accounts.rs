@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Client;
-use crate::logic::access::{AccountChange, PASSWORD_BYTES, PASSWORD_COSTS, PasswordHash, ROOT};
+use crate::logic::access::{AccountChange, Need, PASSWORD_BYTES, PASSWORD_COSTS, PasswordHash, ROOT};
 use crate::logic::cluster::CatalogChange;
 use crate::logic::etcd::accounts::{decode_hash, permission, permission_at, root_permission};
 use crate::logic::etcd::proto::{
@@ -22,29 +22,30 @@ const FIXED_LOGINS: Status = Status::fixed(
 );
 
 impl Client<'_> {
-    pub(super) async fn auth_status(self) -> Result<AuthStatusResponse, Status> {
+    /// Checks a call that this node answers from its own copy of the users.
+    async fn require_newest(self, need: Need<'_>) -> Result<(), Status> {
         self.gateway.catch_up().await;
+        self.require(need)
+    }
+
+    pub(super) async fn auth_status(self) -> Result<AuthStatusResponse, Status> {
+        self.require_newest(Need::Maintenance).await?;
         Ok(AuthStatusResponse {
             header: self.gateway.last_header(),
-            enabled: self.gateway.policy().has_users,
+            enabled: self.gateway.needs_login(),
             auth_revision: self.gateway.spec.router.catalog().accounts.revision(),
         })
     }
 
     pub(super) async fn change_accounts(self, change: AccountChange) -> Result<Done, Status> {
-        self.check_admin()?;
         if self.gateway.spec.router.level() < REPLICAS {
             return Err(OLDER_NODE);
         }
-        // The change is made with the rights of the node, which may have missed that the client has lost its own.
-        self.change_catalog(CatalogChange::Nothing).await?;
-        self.check_admin()?;
         self.change_catalog(CatalogChange::Account(change)).await?;
         Ok(Done { header: self.gateway.last_header() })
     }
 
     pub(super) async fn disable_logins(self) -> Result<Done, Status> {
-        self.check_admin()?;
         let spec = &self.gateway.spec;
         if spec.policy.has_users && !spec.router.catalog().accounts.is_enabled {
             return Err(FIXED_LOGINS);
@@ -54,7 +55,6 @@ impl Client<'_> {
 
     /// Returns the hash for a request. A password overrides a hash.
     async fn new_hash(self, password: String, hashed: &str) -> Result<PasswordHash, Status> {
-        self.check_admin()?;
         if password.is_empty() && !hashed.is_empty() {
             return decode_hash(hashed).filter(PasswordHash::is_usable).ok_or_else(|| {
                 let most = PASSWORD_COSTS.end();
@@ -88,7 +88,6 @@ impl Client<'_> {
     }
 
     pub(super) async fn grant_permission(self, request: GrantPermissionRequest) -> Result<Done, Status> {
-        self.check_admin()?;
         let permission = permission(self.keys, &request.perm.ok_or(Status::PERMISSION_NOT_GIVEN)?);
         self.change_accounts(AccountChange::Grant { role: request.name, permission }).await
     }
@@ -102,28 +101,21 @@ impl Client<'_> {
     }
 
     fn roles_of(self, name: &str) -> Option<Vec<String>> {
-        let (users, catalog) = (self.gateway.users(), self.gateway.spec.router.catalog());
-        Some(catalog.accounts.roles_of(name, users.get(name)?))
+        let router = &self.gateway.spec.router;
+        let users = router.users().borrow().clone();
+        Some(router.catalog().accounts.roles_of(name, users.get(name)?))
     }
 
     /// Every user may read its own roles.
     pub(super) async fn get_user(self, NameRequest { name }: NameRequest) -> Result<RolesResponse, Status> {
-        self.gateway.catch_up().await;
-        match self.login.is_some_and(|login| login.name == name) {
-            true => self.verify()?,
-            false => self.check_admin()?,
-        }
+        self.require_newest(Need::Account(&name)).await?;
         let roles = self.roles_of(&name).ok_or(Status::USER_NOT_FOUND)?;
         Ok(RolesResponse { header: self.gateway.last_header(), roles })
     }
 
     /// Every user may read the permissions of its own roles.
     pub(super) async fn get_role(self, RoleRequest { role }: RoleRequest) -> Result<RoleGetResponse, Status> {
-        self.gateway.catch_up().await;
-        match self.login.and_then(|login| self.roles_of(&login.name)).is_some_and(|own| own.contains(&role)) {
-            true => self.verify()?,
-            false => self.check_admin()?,
-        }
+        self.require_newest(Need::Role(&role)).await?;
         let catalog = self.gateway.spec.router.catalog();
         let granted = catalog.accounts.roles.get(&role).ok_or(Status::ROLE_NOT_FOUND)?;
         let perm = match role == ROOT {
@@ -134,15 +126,13 @@ impl Client<'_> {
     }
 
     pub(super) async fn list_users(self) -> Result<UsersResponse, Status> {
-        self.gateway.catch_up().await;
-        self.check_admin()?;
-        let users = self.gateway.users().keys().cloned().collect();
+        self.require_newest(Need::Administer).await?;
+        let users = self.gateway.spec.router.users().borrow().keys().cloned().collect();
         Ok(UsersResponse { header: self.gateway.last_header(), users })
     }
 
     pub(super) async fn list_roles(self) -> Result<RolesResponse, Status> {
-        self.gateway.catch_up().await;
-        self.check_admin()?;
+        self.require_newest(Need::Administer).await?;
         let roles = self.gateway.spec.router.catalog().accounts.roles.keys().cloned().collect();
         Ok(RolesResponse { header: self.gateway.last_header(), roles })
     }

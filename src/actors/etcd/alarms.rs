@@ -50,7 +50,7 @@ impl Client<'_> {
         let alarms = match request.action {
             GET if matches!(request.alarm, 0 | NOSPACE) => self.gateway.own().alarms().await,
             GET => Vec::new(),
-            _ if self.login.is_some_and(|login| login.is_plain_etcd_user()) => {
+            _ if self.is_plain_etcd_user() => {
                 return Err(Status::PERMISSION_DENIED);
             }
             DEACTIVATE => Vec::new(),

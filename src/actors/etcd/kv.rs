@@ -6,7 +6,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::Client;
-use crate::logic::access::Access;
 use crate::logic::etcd::proto::{
     DeleteRangeRequest, DeleteRangeResponse, Done, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RangeStreamResponse, RequestOp, ResponseOp, RevisionRequest, TxnRequest, TxnResponse,
@@ -152,8 +151,8 @@ impl Client<'_> {
     pub(super) async fn txn(self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let translate = || txn::translate(self.keys, &request, self.gateway.spec.max_operations);
         let mut txn = translate()?;
-        let has_roles = |access: &Access| access.etcd_rules || !access.writable.is_empty();
-        if self.login.is_some_and(|login| has_roles(&login.user.access)) {
+        // As in etcd, a condition needs the permission to read, even if a write would tell as much.
+        if self.principal.login().is_some() {
             txn::check_conditions(self.keys, &request, &|op| self.check(op))?;
         }
         let is_single = txn.compare.is_empty() && txn.then.len() == 1 && txn.or_else.is_empty();

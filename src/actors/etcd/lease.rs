@@ -74,15 +74,17 @@ impl Client<'_> {
 
     pub(super) async fn leases(self) -> Result<LeaseLeasesResponse, Status> {
         // etcd lists them for every user that may read all their keys.
-        let is_plain = self.login.is_some_and(|login| login.is_plain_etcd_user());
+        let is_plain = self.is_plain_etcd_user();
         let reader = if is_plain { self.gateway.own() } else { self };
-        let checks_keys = is_plain && self.check(&Op::Range(self.keys.all())).is_err();
         let (mut all, mut after) = (Vec::new(), None);
         loop {
             let Reply { revision, result } = reader.read_newest(Op::Leases { after }).await?;
             let OpResult::Leases { leases, more } = result else { return Err(Status::UNEXPECTED) };
-            for status in leases.iter().filter(|_| checks_keys) {
-                self.keys_of(status.lease).await?;
+            self.verify()?;
+            if is_plain && self.check(&Op::Range(self.keys.all())).is_err() {
+                for status in &leases {
+                    self.keys_of(status.lease).await?;
+                }
             }
             all.extend(leases.iter().map(|status| Lease { id: lease_id(status.lease) }));
             if !more {

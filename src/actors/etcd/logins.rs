@@ -1,26 +1,25 @@
 //! Finds out who a client is, and whether it still has the rights with which its call began.
+//!
+//! What this node decides is only a first answer. Each request to the store travels with its principal, and is decided
+//! again by the node that serves it. What the gateway reads for a client with the rights of the node, it checks after
+//! the read: by then this node has all changes of rights that precede the answer.
 
 use std::time::Duration;
 
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 use super::{Client, Gateway};
+use crate::logic::access::{Need, Principal, Rights, Token};
+use crate::logic::clerk::Action;
 use crate::logic::cluster::CatalogChange;
-use crate::logic::etcd::auth::{Credentials, Login, Policy};
+use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::proto::{AuthenticateRequest, AuthenticateResponse};
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::features::REPLICAS;
 use crate::logic::kv::op::Op;
 use crate::net::passwords::LoginError;
 
 /// How long a node waits for the newest users before it goes by those that it has.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Strangers can make a node ask for the newest users. So it pauses afterwards for this multiple of the time that it
-/// took, up to a limit.
-const PAUSE_FACTOR: u32 = 4;
-const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// Clients repeat a call after this code, and continue their watches.
 const REPEAT: Status =
@@ -29,54 +28,40 @@ const REPEAT: Status =
 const NO_PASSWORD: Status =
     Status::fixed(Code::Unknown, "auth: authentication failed, password was given for no password user");
 
-/// The requests for the newest users. All calls that wait share one.
-#[derive(Default)]
-pub(super) struct CatchUp(Mutex<Rounds>);
-
-#[derive(Default)]
-struct Rounds {
-    /// When the last one that has ended began.
-    last: Option<Instant>,
-    /// When the next one may begin.
-    next: Option<Instant>,
-}
-
 impl Gateway {
-    /// Returns whom the port admits at present.
-    pub(super) fn policy(&self) -> Policy {
-        let has_logins = self.spec.router.has_logins() != Some(false);
-        Policy { has_users: self.spec.policy.has_users || has_logins, ..self.spec.policy }
+    /// Whether the port admits only users and trusted certificates at present.
+    pub(super) fn needs_login(&self) -> bool {
+        self.spec.policy.needs_login(&self.spec.router.rights())
     }
 
-    /// Waits until this node has all changes of users that were acknowledged before, if there is a leader. The
-    /// controller waits for the connected nodes, so this matters only for one that was cut off or slow.
+    /// Waits until this node has all changes of users that were acknowledged before, if there is a leader. A
+    /// linearizable read does that.
     pub(super) async fn catch_up(&self) {
-        let asked = Instant::now();
-        let mut rounds = self.caught_up.0.lock().await;
-        if rounds.last > Some(asked) || self.spec.router.level() < REPLICAS || self.findings.is_leaderless() {
-            return;
+        if !self.findings.is_leaderless() {
+            // A store answers this even during a restore.
+            let _ = timeout(CATCH_UP_TIMEOUT, self.own().read(Op::LoadStatus)).await;
         }
-        if let Some(next) = rounds.next.filter(|next| *next > asked) {
-            sleep_until(next).await;
-        }
-        let began = Instant::now();
-        // This holds if the call is cancelled.
-        rounds.next = Some(began + MAX_PAUSE);
-        let _ = timeout(CATCH_UP_TIMEOUT, self.own().change_catalog(CatalogChange::Nothing)).await;
-        let pause = MAX_PAUSE.min(PAUSE_FACTOR * began.elapsed());
-        *rounds = Rounds { last: Some(began), next: Some(Instant::now() + pause) };
     }
 
-    /// Returns the user of a call; see [`Policy::identify`].
-    pub(super) async fn identify(&self, credentials: &Credentials) -> Result<Option<Login>, Status> {
-        let identify = || self.policy().identify(credentials, &self.users());
-        match identify() {
-            // The token or the user may be newer than what this node knows.
+    fn principal(&self, credentials: &Credentials, rights: &Rights) -> Result<Principal, Status> {
+        self.spec.policy.identify(credentials, rights, self.spec.router.oldest_login_ms())
+    }
+
+    /// Returns who a client is, if it has what a call needs.
+    pub(super) async fn admit(&self, credentials: &Credentials, need: Need<'_>) -> Result<Principal, Status> {
+        let admit = || {
+            let rights = self.spec.router.rights();
+            let principal = self.principal(credentials, &rights)?;
+            rights.decide(&principal, need)?;
+            Ok(principal)
+        };
+        match admit() {
+            // The token or the right may be newer than what this node knows.
             Err(refusal) if refusal != Status::USER_EMPTY => {
                 Box::pin(self.catch_up()).await;
-                identify()
+                admit()
             }
-            login => login,
+            admitted => admitted,
         }
     }
 
@@ -86,64 +71,89 @@ impl Gateway {
         AuthenticateRequest { name, password }: AuthenticateRequest,
     ) -> Result<AuthenticateResponse, Status> {
         self.catch_up().await;
-        if !self.policy().has_users {
+        if !self.needs_login() {
             return Err(Status::AUTH_NOT_ENABLED);
         }
-        match self.spec.router.log_in(remote, &name, password.as_bytes()).await {
-            Ok(token) => {
-                Ok(AuthenticateResponse { header: self.last_header(), token: token.expose().to_owned() })
+        let router = &self.spec.router;
+        let login = router.log_in(remote, &name, password.as_bytes()).await.map_err(|error| match error {
+            LoginError::Wrong => Status::AUTH_FAILED,
+            LoginError::NoPassword => NO_PASSWORD,
+            LoginError::Busy => Status::TOO_MANY_REQUESTS,
+        })?;
+        let mut token = Token::from(password.as_str());
+        if !router.rights().is_own_token(&login, &token) {
+            // The members that take over from etcd must agree on their first catalog, so it has no secret.
+            if router.token_for(&login).is_none() {
+                self.own().change_catalog(CatalogChange::Nothing).await?;
             }
-            Err(LoginError::Wrong) => Err(Status::AUTH_FAILED),
-            Err(LoginError::NoPassword) => Err(NO_PASSWORD),
-            Err(LoginError::Busy) => Err(Status::TOO_MANY_REQUESTS),
+            token = router.token_for(&login).ok_or(REPEAT)?;
         }
+        Ok(AuthenticateResponse { header: self.last_header(), token: token.expose().to_owned() })
     }
 }
 
 impl Client<'_> {
-    /// Checks that the client may go on as what it was at the start of its call. Its request may have arrived much
-    /// later. Permissions on keys need no such check, because they are looked up each time.
+    /// Checks that the client may go on as what it was at the start of its call. Its token may have expired since.
     pub(super) fn verify(self) -> Result<(), Status> {
-        let Some(credentials) = self.credentials else { return Ok(()) };
-        let (policy, users) = (self.gateway.policy(), || self.gateway.users());
-        let may_go_on = match self.login {
-            None if !policy.has_users => true,
-            None => {
-                let now = policy.identify(credentials, &users());
-                now.is_ok_and(|login| login.is_none_or(|login| login.user.access.admin))
-            }
-            Some(_) if !policy.has_users => false,
-            Some(login) => {
-                login.current(&users()).ok_or(Status::INVALID_TOKEN)?.access.admin || !login.user.access.admin
-            }
-        };
-        if may_go_on { Ok(()) } else { Err(REPEAT) }
+        self.verify_with(&self.gateway.spec.router.rights())
     }
 
-    /// Checks that the client may administer the cluster. A trusted certificate is not enough if there are users.
-    pub(super) fn check_admin(self) -> Result<(), Status> {
-        self.verify()?;
-        let is_admin = match (self.login, self.credentials) {
-            (Some(login), _) => login.user.access.admin,
-            (None, _) if !self.gateway.policy().has_users => true,
-            // Logins may have been turned on since the start of the call.
-            (None, Some(credentials)) => {
-                self.gateway.policy().identify(credentials, &self.gateway.users())?.is_some()
-            }
-            (None, None) => false,
-        };
-        if is_admin { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
+    fn verify_with(self, rights: &Rights) -> Result<(), Status> {
+        let needs_login = self.gateway.spec.policy.needs_login(rights);
+        match self.principal {
+            Principal::Anonymous if needs_login => Err(REPEAT),
+            Principal::User(_) | Principal::Unlisted if !needs_login => Err(REPEAT),
+            principal => Ok(rights.decide(principal, Need::Status)?),
+        }
     }
 
-    /// Checks a read whose result does not come from a request of this user, against its present permissions.
+    /// Checks that the client has what it needs, by the rights that this node has now.
+    pub(super) fn require(self, need: Need<'_>) -> Result<(), Status> {
+        let rights = self.gateway.spec.router.rights();
+        self.verify_with(&rights)?;
+        Ok(rights.decide(self.principal, need)?)
+    }
+
+    /// Checks a read whose result does not come from a request of this client.
     pub(super) fn check(self, op: &Op) -> Result<(), Status> {
-        let Some(login) = self.login else { return self.verify() };
-        let users = self.gateway.users();
-        login
-            .current(&users)
-            .ok_or(Status::INVALID_TOKEN)?
-            .access
-            .check_op(op)
-            .map_err(|_| Status::PERMISSION_DENIED)
+        self.require(Need::Op(op))
+    }
+
+    /// Checks a request of a user at a port with a name. The node that serves it may not have this port, and would take
+    /// some of its keys for the queue of a lock.
+    pub(super) fn check_at_named_port(self, action: &Action) -> Result<(), Status> {
+        match action {
+            _ if !self.keys.has_name() || self.principal.login().is_none() => Ok(()),
+            Action::Write(command) => self.require(Need::Command(command)),
+            Action::Read { op, .. } => self.check(op),
+            Action::Admin { .. } | Action::MapReduce(_) => Ok(()),
+        }
+    }
+
+    /// Whether the client is a user that follows etcd's rules, and lacks the role `root`.
+    pub(super) fn is_plain_etcd_user(self) -> bool {
+        self.require(Need::Maintenance).is_err()
+    }
+
+    /// Finds out who the client is now, after a node has denied a request. That node may have known more than this one
+    /// did at the start of the call. Returns `None` if the client is what it was.
+    pub(super) fn identify_again(self) -> Result<Option<Principal>, Status> {
+        let Some(credentials) = self.credentials else { return Ok(None) };
+        let now = self.gateway.principal(credentials, &self.gateway.spec.router.rights())?;
+        Ok(Some(now).filter(|now| now != self.principal))
+    }
+
+    /// Whether the client would be a user if this node knew that logins are on.
+    pub(super) fn may_be_user(self) -> bool {
+        *self.principal == Principal::Anonymous && self.credentials.is_some_and(|it| !it.token.is_empty())
+    }
+
+    /// Returns the error for a request that a node has denied.
+    pub(super) fn denial(self) -> Status {
+        match self.identify_again() {
+            Ok(None) => Status::PERMISSION_DENIED,
+            Ok(Some(_)) => REPEAT,
+            Err(status) => status,
+        }
     }
 }

@@ -26,15 +26,13 @@ fn random_id() -> u64 {
 }
 
 impl Client<'_> {
-    /// Makes a change with the rights of the node, and returns when this node has the result. The caller has checked
-    /// that the client may make it.
+    /// Makes a change, and returns when this node has the result.
     pub(super) async fn change_catalog(self, change: CatalogChange) -> Result<(), Status> {
         self.configure(AdminRequest::ChangeCatalog { request: random_id(), change }).await
     }
 
     async fn configure(self, request: AdminRequest) -> Result<(), Status> {
-        let Answer::Admin(reply) = self.gateway.own().call(Action::Admin { request, node: None }).await?
-        else {
+        let Answer::Admin(reply) = self.call(Action::Admin { request, node: None }).await? else {
             return Err(Status::UNEXPECTED);
         };
         let number = match *reply {
@@ -48,7 +46,6 @@ impl Client<'_> {
     }
 
     async fn change_member(self, change: MemberChange) -> Result<(), Status> {
-        self.check_admin()?;
         self.change_catalog(CatalogChange::Member(change)).await
     }
 
@@ -93,7 +90,8 @@ impl Client<'_> {
     pub(super) async fn members(self, request: MemberListRequest) -> Result<MemberListResponse, Status> {
         // Without a leader, the list is what operators need most. Earlier releases have answered then, too.
         if request.linearizable && !self.gateway.findings.is_leaderless() {
-            self.configure(AdminRequest::ClusterAt { number: u64::MAX }).await?;
+            self.gateway.own().configure(AdminRequest::ClusterAt { number: u64::MAX }).await?;
+            self.verify()?;
         }
         Ok(self.member_list())
     }
@@ -130,7 +128,6 @@ impl Client<'_> {
     }
 
     pub(super) async fn promote_member(self, request: MemberRequest) -> Result<MemberListResponse, Status> {
-        self.check_admin()?;
         self.change_catalog(CatalogChange::Nothing).await?;
         let learners = self.gateway.spec.router.catalog().learners();
         let learner = self.node_of(request.id).filter(|node| learners.contains(node));

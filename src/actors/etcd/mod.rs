@@ -43,17 +43,16 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::feed::Feed;
-use self::logins::CatchUp;
 pub(crate) use self::monitor::Monitor;
 use self::monitor::{AskRevision, Detach, Findings};
 use self::restores::Restores;
 use super::clerk::Invoke;
 use super::clerk::renewer::Renew;
 use crate::actors::shard::watching::{FollowLeader, WatchMessage};
-use crate::logic::access::{AccountChange, Users};
-use crate::logic::clerk::{Action, Outcome};
+use crate::logic::access::{AccountChange, Principal};
+use crate::logic::clerk::{Action, ClerkError, Outcome};
 use crate::logic::cluster::Description;
-use crate::logic::etcd::auth::{Credentials, Login, Policy};
+use crate::logic::etcd::auth::{Credentials, Policy};
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
@@ -81,16 +80,17 @@ const RANGES_BYTES: usize = 16 << 20;
 /// How long a call waits for a clerk before it has it started again. Its supervisor may have restarted meanwhile.
 const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The clerks of a gateway. Each acts as one user, so nodes admit its requests as they do those of that user.
+/// The clerks of a gateway. Each acts as one principal, so the node that serves a request decides whether it is allowed.
 pub(crate) trait Clerks: Send + Sync {
-    /// Returns the clerk for a user, or the one with the rights of the node. It may not be running.
-    fn get(&self, login: Option<&Login>) -> Port<Invoke>;
+    /// Returns the clerk for a principal. It may not be running.
+    fn get(&self, principal: &Principal) -> Port<Invoke>;
 
     /// Like [`get`](Self::get), for a clerk with connections of its own, on which renewals wait behind no other call.
-    fn for_renewals(&self, login: Option<&Login>) -> Port<Invoke>;
+    fn for_renewals(&self, principal: &Principal) -> Port<Invoke>;
 
-    /// Stops the clerks of users that were removed or changed.
-    fn retain(&self, users: &Users);
+    /// Stops the clerks that have been outdated for this time. Until then their calls can get their answers, such as
+    /// that to the very change. Returns whether an outdated clerk is left.
+    fn retire(&self, after: Duration) -> bool;
 }
 
 /// The settings and dependencies of a gateway.
@@ -137,7 +137,6 @@ type UrlOf = dyn Fn(NodeId, &str) -> String + Send + Sync;
 pub(crate) struct Gateway {
     spec: GatewaySpec,
     findings: Findings,
-    caught_up: CatchUp,
     /// The IDs of the cluster and of this member.
     ids: OnceLock<(u64, u64)>,
     restores: Restores,
@@ -152,8 +151,7 @@ pub(crate) struct Gateway {
 struct Client<'a> {
     gateway: &'a Gateway,
     keys: &'a Keyspace,
-    /// `None`: all keys of the port.
-    login: Option<&'a Login>,
+    principal: &'a Principal,
     /// `None` for the gateway's own requests.
     credentials: Option<&'a Credentials>,
 }
@@ -163,7 +161,6 @@ impl Gateway {
         Arc::new(Gateway {
             spec,
             findings: Findings::default(),
-            caught_up: CatchUp::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
             snapshots: snapshot::Turns::default(),
@@ -174,11 +171,7 @@ impl Gateway {
 
     /// Returns the client for the gateway's own requests.
     fn own(&self) -> Client<'_> {
-        Client { gateway: self, keys: &self.spec.keys, login: None, credentials: None }
-    }
-
-    fn users(&self) -> Arc<Users> {
-        self.spec.router.users().borrow().clone()
+        Client { gateway: self, keys: &self.spec.keys, principal: &Principal::Node, credentials: None }
     }
 
     /// Returns the IDs of the cluster and of this member. That of the cluster changes when it is recovered.
@@ -218,9 +211,10 @@ impl Gateway {
         Some(self.header(self.revision.load(Ordering::Relaxed)))
     }
 
-    /// Whether the cluster exists, this node has its catalog, and all nodes have the operations that the gateway uses.
+    /// Whether the cluster exists, this node knows its users, and all nodes have the operations that the gateway uses.
     fn has_cluster(&self) -> bool {
-        self.spec.router.level() >= HISTORY && !self.spec.router.catalog().is_awaited
+        let router = &self.spec.router;
+        router.level() >= HISTORY && router.rights_number() > 0 && !router.is_replaying()
     }
 
     async fn wait_for_cluster(&self) -> Result<(), Status> {
@@ -246,27 +240,21 @@ impl Gateway {
             let response = Box::pin(self.authenticate(&remote, requests.only().await?)).await?;
             return responses.send(&response).await;
         }
-        let login = match self.identify(&credentials).await {
-            Ok(Some(login)) if method.is_for_root() && login.is_plain_etcd_user() => {
-                Err(Status::PERMISSION_DENIED)
-            }
-            login => login,
-        };
-        if login.is_err() {
+        let admitted = self.admit(&credentials, method.need()).await;
+        if admitted.is_err() {
             Box::pin(requests.skip()).await;
             if method == Method::MemberList && credentials.token.is_empty() {
                 return responses.send(&self.own().client_urls()).await;
             }
         }
-        let login = login?;
-        let client = Client { login: login.as_ref(), credentials: Some(&credentials), ..self.own() };
+        let principal = admitted?;
+        let client = Client { principal: &principal, credentials: Some(&credentials), ..self.own() };
         let check_leader =
             || if needs_leader && self.findings.is_leaderless() { Err(Status::NO_LEADER) } else { Ok(()) };
         let check = || client.verify().and_then(|()| check_leader());
         check_leader()?;
-        if matches!(method, Method::Status | Method::MemberList) {
-            // They read nothing from the store, whose revision would show a restore.
-            self.check_restores(0).await;
+        if !method.asks_store() {
+            Box::pin(self.check_restores(0)).await;
         }
         if method.has_time_limit() {
             return client.serve(method, requests, responses).await;
@@ -470,7 +458,7 @@ impl<'a> Client<'a> {
     }
 
     fn clerk(self) -> Port<Invoke> {
-        self.gateway.spec.clerks.get(self.login)
+        self.gateway.spec.clerks.get(self.principal)
     }
 
     async fn running_clerk(self) -> Result<Port<Invoke>, Status> {
@@ -479,17 +467,35 @@ impl<'a> Client<'a> {
         if !clerk.is_up() {
             let start = async {
                 while timeout(CLERK_TIMEOUT, clerk.up()).await.is_err() {
+                    self.verify()?;
                     clerk = self.clerk();
                 }
+                Ok::<_, Status>(())
             };
-            Box::pin(timeout(REQUEST_TIMEOUT, start)).await.map_err(|_| Status::TIMED_OUT)?;
+            Box::pin(timeout(REQUEST_TIMEOUT, start)).await.map_err(|_| Status::TIMED_OUT)??;
         }
         Ok(clerk)
     }
 
     async fn call(self, action: Action) -> Result<Answer, Status> {
+        let spare = self.may_be_user().then(|| Box::new(action.clone()));
+        let mut outcome = self.send(action).await?;
+        if let (Err(ClerkError::PermissionDenied(_)), Some(action)) = (&outcome, spare)
+            && let Some(principal) = self.identify_again()?
+        {
+            outcome = Box::pin(Client { principal: &principal, ..self }.send(*action)).await?;
+            return Ok(outcome?);
+        }
+        outcome.map_err(|error| match error {
+            ClerkError::PermissionDenied(_) => self.denial(),
+            error => error.into(),
+        })
+    }
+
+    async fn send(self, action: Action) -> Result<Outcome, Status> {
+        self.check_at_named_port(&action)?;
         let clerk = self.running_clerk().await?;
-        Ok(self.invoke(&clerk, action).await.map_err(|_| Status::TIMED_OUT)??)
+        self.invoke(&clerk, action).await.map_err(|_| Status::TIMED_OUT)
     }
 
     async fn execute(self, action: Action) -> Result<Reply, Status> {

@@ -15,7 +15,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::Gateway;
+use super::{Gateway, REQUEST_TIMEOUT};
 use crate::actors::shard::watching::FollowLeader;
 use crate::logic::kv::op::{Op, Revision};
 use crate::messages::shard::Leadership;
@@ -101,6 +101,8 @@ pub(crate) struct Monitor {
     /// Those that wait for the next read of the revision. The running one may have begun too early for them.
     asking: Vec<oneshot::Sender<Current>>,
     is_reading: bool,
+    /// Whether a timer will stop the outdated clerks.
+    is_retiring: bool,
 }
 
 /// Runs the detached work. As futures of the actor, all of them would be polled whenever one wakes.
@@ -128,6 +130,7 @@ impl Monitor {
             detached: FuturesUnordered::new(),
             asking: Vec::new(),
             is_reading: false,
+            is_retiring: false,
         }
     }
 
@@ -200,16 +203,25 @@ impl Monitor {
         }));
     }
 
+    fn retire_clerks(&mut self, ctx: &mut Context<Self>) {
+        if self.gateway.spec.clerks.retire(REQUEST_TIMEOUT) && !self.is_retiring {
+            self.is_retiring = true;
+            ctx.run_later(REQUEST_TIMEOUT, |monitor, ctx| {
+                monitor.is_retiring = false;
+                monitor.retire_clerks(ctx);
+            });
+        }
+    }
+
     /// Acts on the present users, and again when they change.
     fn follow_users(&mut self, ctx: &mut Context<Self>) {
-        let (gateway, users) = (self.gateway.clone(), self.gateway.users());
-        let has_logins = gateway.spec.router.has_logins();
-        gateway.spec.clerks.retain(&users);
+        let gateway = self.gateway.clone();
+        let seen = gateway.spec.router.rights();
         gateway.findings.changed.notify_waiters();
+        self.retire_clerks(ctx);
         let change = async move {
             let router = &gateway.spec.router;
-            let is_same = || Arc::ptr_eq(&users, &gateway.users()) && router.has_logins() == has_logins;
-            router.wait_until(|| (!is_same()).then_some(())).await;
+            router.wait_until(|| router.rights().differ_from(&seen).then_some(())).await;
         };
         ctx.spawn(change.into_actor(self).map(|(), monitor, ctx| monitor.follow_users(ctx)));
     }

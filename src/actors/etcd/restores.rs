@@ -37,7 +37,7 @@ impl Restores {
 }
 
 impl Gateway {
-    /// Looks up the last restore as of this revision or a later one.
+    /// Looks up the last restore as of this revision or a later one, and notes the revision for headers.
     pub(super) async fn check_restores(&self, least: Revision) {
         let check = async {
             let local = (Consistency::Stale, Some(self.spec.router.me().node));
@@ -51,6 +51,7 @@ impl Gateway {
                         .last
                         .store(if status.backup == 0 { 0 } else { status.attempt }, Ordering::Relaxed);
                     self.restores.checked.fetch_max(revision, Ordering::Release);
+                    self.revision.fetch_max(revision, Ordering::Relaxed);
                     return;
                 }
             }

@@ -8,7 +8,7 @@ use ring::digest::{Context, SHA256};
 
 pub(super) use self::database::Turns;
 use super::Client;
-use crate::logic::access::Roster;
+use crate::logic::access::{Need, Roster};
 use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{Empty, SnapshotResponse};
 use crate::logic::etcd::status::Status;
@@ -73,7 +73,6 @@ impl Client<'_> {
             return self.send_database(responses).await;
         }
         self.check(&Op::Range(self.keys.all()))?;
-        self.gateway.catch_up().await;
         let _memory = responses.reserve_for_pages(PAGE_BYTES + self.gateway.spec.max_request_bytes).await?;
         let router = &self.gateway.spec.router;
         let map = router.map().ok_or(Status::NO_LEADER)?;
@@ -88,11 +87,15 @@ impl Client<'_> {
             }
         }
         let Measured { node, mut saver, mut parts, bytes, keys } = started?;
+        self.check(&Op::Range(self.keys.all()))?;
+        let map = router.map().ok_or(Status::NO_LEADER)?;
         // All keys of a port give no right to the hashes of tokens and passwords.
         let accounts = router.catalog().accounts.for_client(true);
-        let roster = match self.check_admin().is_ok() && (self.login.is_some() || !accounts.is_empty()) {
-            true => Roster { users: map.users.clone(), accounts },
-            false => Roster::default(),
+        let is_admin = self.require(Need::Administer).is_ok();
+        let roster = if is_admin && (self.principal.login().is_some() || !accounts.is_empty()) {
+            Roster { users: map.users.clone(), accounts }
+        } else {
+            Roster::default()
         };
         let head = head(Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() }, roster);
         let mut tail = Part::End { keys }.encode();

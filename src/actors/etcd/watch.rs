@@ -16,7 +16,7 @@ use super::Client;
 use super::monitor::{AskRevision, Current};
 use super::subscriber::Subscriber;
 use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
-use crate::logic::access::Users;
+use crate::logic::access::Rights;
 use crate::logic::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
@@ -50,7 +50,7 @@ enum Turn {
     Current(Vec<WatchRequest>, Current),
     Report,
     Memory,
-    Users(Arc<Users>),
+    Rights,
 }
 
 impl Client<'_> {
@@ -63,17 +63,12 @@ impl Client<'_> {
         let (mut is_open, mut is_paused, mut report) = (true, false, pin!(sleep(spec.progress_interval)));
         // Requests that wait for the current revision. The watchers go on meanwhile.
         let mut waiting: Option<LocalBoxFuture<'_, Turn>> = None;
-        // The users as of the last check of the watchers, unless the client may watch all keys.
-        let mut checked = self.login.filter(|login| !login.user.access.admin).map(|_| self.gateway.users());
+        // The rights as of the last check of the watchers.
+        let mut checked = spec.router.rights();
         // How many deliveries may still be taken in this turn.
         let mut left = 0;
         loop {
-            // A user's rights are checked before each of them.
-            let next = if left > 0 && checked.is_none() {
-                stream.subscriber.deliveries.try_recv().ok()
-            } else {
-                None
-            };
+            let next = if left > 0 { stream.subscriber.deliveries.try_recv().ok() } else { None };
             left = if next.is_some() { left - 1 } else { DELIVERIES_PER_TURN };
             let turn = if next.is_some() {
                 Turn::Delivery(next)
@@ -86,15 +81,12 @@ impl Client<'_> {
                     }
                 };
                 // The gateway wakes the call when the users change.
-                let new_users =
-                    poll_fn(|_| match checked.as_ref().map(|checked| (checked, self.gateway.users())) {
-                        Some((checked, users)) if !Arc::ptr_eq(checked, &users) => Poll::Ready(users),
-                        _ => Poll::Pending,
-                    });
+                let is_outdated = || spec.router.required_map() > checked.number();
+                let new_rights = poll_fn(|_| if is_outdated() { Poll::Ready(()) } else { Poll::Pending });
                 // Events come last, because there may always be more.
                 tokio::select! {
                     biased;
-                    users = new_users => Turn::Users(users),
+                    () = new_rights => Turn::Rights,
                     turn = current => turn,
                     request = requests.next(), if takes_requests => Turn::Request(request?),
                     () = &mut report, if stream.watchers.wants_reports() => Turn::Report,
@@ -102,14 +94,13 @@ impl Client<'_> {
                     delivery = stream.subscriber.deliveries.recv() => Turn::Delivery(delivery),
                 }
             };
+            // The replica requires a map before it delivers the changes that follow it.
+            if spec.router.required_map() > checked.number() {
+                checked = Box::pin(stream.check_again(&checked)).await?;
+            }
             let had_reports = stream.watchers.wants_reports();
             match turn {
-                Turn::Users(users) => {
-                    let before = checked.replace(users.clone()).unwrap_or_default();
-                    if self.login.is_some_and(|login| login.current(&before) != login.current(&users)) {
-                        Box::pin(stream.cancel_denied()).await?;
-                    }
-                }
+                Turn::Rights => {}
                 Turn::Request(None) => is_open = false,
                 Turn::Request(Some(first)) => {
                     let batch = arrived(first, &mut requests, &mut is_open)?;
@@ -237,6 +228,17 @@ impl Stream<'_> {
         let denied =
             |_| format!("rpc error: code = PermissionDenied desc = {}", Status::PERMISSION_DENIED.message);
         self.client.check(&Op::Changes(Box::new(changes.clone()))).map_err(denied)
+    }
+
+    /// Checks the stream against the newest rights, and returns those.
+    async fn check_again(&mut self, before: &Rights) -> Result<Arc<Rights>, Status> {
+        let rights = self.client.gateway.spec.router.required_rights().await;
+        self.client.verify()?;
+        let login = self.client.principal.login();
+        if login.is_some_and(|login| rights.permissions(login) != before.permissions(login)) {
+            self.cancel_denied().await?;
+        }
+        Ok(rights)
     }
 
     /// Cancels the watchers whose keys the user may no longer read.

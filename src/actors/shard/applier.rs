@@ -1,8 +1,9 @@
 //! The applier of a shard: applies committed entries to the replicated store, and answers reads. `scans` has the
 //! reads of ranges, `slow` the entries that run on another thread, `feed` the work for watches, `ahead` the decoding of
-//! commands, `news` the reports on transactions over several shards.
+//! commands, `news` the reports on transactions over several shards, `configuration` the cluster map.
 
 mod ahead;
+mod configuration;
 mod feed;
 mod news;
 mod scans;
@@ -26,6 +27,7 @@ use crate::messages::shard::{
     ShardState, TakeSnapshot, TakenSnapshot, Work,
 };
 use crate::storage::StorageError;
+use configuration::MapFollower;
 use feed::Feed;
 use news::Reporter;
 use scans::ScanQueues;
@@ -71,6 +73,8 @@ pub struct Applier {
     status: SharedJob<ApplierStatus>,
     feed: Feed,
     reporter: Reporter,
+    /// `None` unless this is the system shard.
+    map: Option<MapFollower>,
 }
 
 /// What the KV server learns about the entries of a slice.
@@ -104,6 +108,7 @@ impl Applier {
             status: SharedJob::default(),
             feed: Feed::default(),
             reporter: Reporter::default(),
+            map: None,
         }
     }
 
@@ -208,14 +213,16 @@ impl Applier {
     }
 
     fn report(&mut self, Report { outcomes, deleted }: Report) {
+        let stats = self.state.machine.stats();
+        self.publish_rights(stats.rights);
         self.send_news();
         let machine = &self.state.machine;
-        self.replica.size.set(machine.stats().bytes);
+        self.replica.size.set(stats.bytes);
         let applied = Applied {
             outcomes,
             upto: self.state.last,
             next_deadline: machine.next_deadline(),
-            stats: machine.stats(),
+            stats,
             deleted,
         };
         let _ = self.replica.server.tell(ServerMessage::Applied(applied));
@@ -327,10 +334,11 @@ impl Drop for Applier {
 impl Actor for Applier {
     type Context = Context<Self>;
 
-    fn started(&mut self, _: &mut Self::Context) {
+    fn started(&mut self, ctx: &mut Self::Context) {
         self.show_loaded();
         self.reporter.start_over();
         self.report(Report::default());
+        self.supervise_replay(ctx);
     }
 }
 

@@ -26,7 +26,7 @@ use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::timings::Timings;
 use crate::logic::admission::{self, Refusal};
-use crate::logic::features::{OWNERS, REPLICAS};
+use crate::logic::features::{OWNERS, REPLICAS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{
     Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
@@ -199,8 +199,11 @@ impl KvServer {
         }
         match body {
             RequestBody::Write { stamp, command } => {
-                let is_repeatable =
-                    stamp.is_some() || matches!(command, Command::RenewMany { .. } | Command::Step(_));
+                let is_repeatable = stamp.is_some()
+                    || matches!(
+                        command,
+                        Command::RenewMany { .. } | Command::Step(_) | Command::RequireRights { .. }
+                    );
                 let kind = if is_repeatable { Kind::Stamped } else { Kind::Stateless };
                 self.handle_write(caller(kind).timed(&self.spec.timings.writes), stamp, command);
             }
@@ -238,13 +241,28 @@ impl KvServer {
         if let Command::Step(step) = command {
             return self.handle_step(caller, *step);
         }
-        let user = (used >= OWNERS).then(|| caller.user().unwrap_or_default().to_owned());
+        if matches!(command, Command::RequireRights { .. }) {
+            return self.require_rights(caller, command);
+        }
+        // The actors of this node have no leases, and no change of rights concerns them.
+        let has_user = used >= OWNERS && (caller.grounds().is_some() || self.stats.level < RIGHTS);
+        let user = has_user.then(|| caller.user().unwrap_or_default().to_owned());
         // An entry of that level would start a history in the system shard.
         let can_restrict = used >= REPLICAS && self.replica.shard != ShardId::SYSTEM;
         match self.check_limits(&mut command, caller.user(), can_restrict) {
             Ok(restrictions) => self.propose(caller, user, stamp, command.restricted(restrictions)),
             Err(error) => self.reject(caller, error),
         }
+    }
+
+    /// Proposes a change of rights ahead of the commands that wait, so that no load delays it.
+    fn require_rights(&mut self, caller: Caller, command: Command) {
+        // The entry that sets the level may also close the store, so it must be the first.
+        if self.stats.level < RIGHTS {
+            return self
+                .refuse_caller(caller, ProposalError::Busy("requests before the shard has their level"));
+        }
+        self.propose_encoded(caller, self.encode(None, None, command), true);
     }
 
     /// Checks the command of a user against the limits. Returns the rules that only the store can check.
@@ -295,6 +313,11 @@ impl KvServer {
         let is_ending = command.step().is_some_and(Step::is_ending) && command.payload() <= URGENT_STEP_BYTES;
         // Nothing may pass the entry that starts the history, because that entry may also close the store.
         let is_urgent = (command.is_renewal() || is_ending) && self.stats.oldest_revision > 0;
+        // If the log has a change of rights that this server has not seen yet, the store sends the command back.
+        let command = match caller.grounds() {
+            Some(grounds) if user.is_some() && self.stats.rights > 0 => command.judged_by(grounds.map),
+            _ => command,
+        };
         self.propose_encoded(caller, self.encode(user, stamp, command), is_urgent);
     }
 

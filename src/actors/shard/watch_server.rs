@@ -21,12 +21,11 @@ use self::answers::Pending;
 use super::watching::{FeedMessage, Inbox, WatchCounts, WatchMessage, Watcher};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
-use crate::logic::kv::op::{Changes, Op, OpResult, Outcome, Reply, Revision};
+use crate::logic::kv::op::{Changes, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Excerpt, Journal, Position};
 use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
 use crate::messages::client::ServerError;
 use crate::net::budget::Memory;
-use crate::net::router::Router;
 
 /// How often polls are checked for their deadlines. Without watchers there is no timer.
 const TICK: Duration = Duration::from_millis(50);
@@ -47,7 +46,6 @@ const READS: usize = 64;
 /// The dependencies of a watch server.
 #[derive(Clone)]
 pub(crate) struct WatchServerSpec {
-    pub(crate) router: Arc<Router>,
     pub(crate) clock: NodeClock,
     pub(crate) background: Background,
     pub(crate) memory: Arc<Memory>,
@@ -160,10 +158,8 @@ impl WatchServer {
         if now >= self.last_sweep + SWEEP {
             self.last_sweep = now;
             self.expected[1] = std::mem::take(&mut self.expected[0]);
-            let users = self.spec.router.users().borrow().clone();
-            ended.extend(self.end_clients_if(|changes, Watcher { caller, .. }| {
-                let op = || Op::Changes(Box::new(changes.clone()));
-                caller.is_disconnected() || caller.check_again(&users, op).is_err()
+            ended.extend(self.end_clients_if(|_, Watcher { caller, .. }| {
+                caller.is_disconnected() || caller.is_outdated()
             }));
         }
         self.end(ended);

@@ -119,7 +119,7 @@ impl Client {
             let client = self.with_shard(shard).with_deadline(PATIENCE);
             let mut seat = Seat { shard, client, lane: lanes.take_seat(), _owner: self.runtime.clone() };
             if !Arc::ptr_eq(&seat.lane, &lanes.first) {
-                let start = || async { self.runtime.start_another().await.map(Arc::new) };
+                let start = || async { self.runtime.start_another(self.token.clone()).await.map(Arc::new) };
                 seat.client.runtime = seat.lane.runtime.get_or_try_init(start).await?.clone();
             }
             seats.push(Arc::new(seat));

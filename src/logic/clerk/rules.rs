@@ -37,6 +37,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
             | Command::Compact { .. }
             | Command::Load { .. }
             | Command::UseLevel { .. }
+            | Command::RequireRights { .. }
             | Command::LimitHistory { .. },
         ) => true,
         // A retry could grant it again after its end.

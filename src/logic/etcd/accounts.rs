@@ -180,7 +180,7 @@ pub(crate) fn roster(stored: &Stored, keys: &Keyspace) -> Result<Roster, String>
 /// If a user or role is damaged, or a limit is exceeded.
 pub(crate) fn import(stored: &Stored, map: &mut ClusterMap, catalog: &mut Catalog) -> Result<(), String> {
     let saved = roster(stored, &plain_keys())?;
-    catalog.accounts.choose_salt(map);
+    catalog.accounts.prepare(map);
     let merged = catalog.accounts.merge(&mut map.users, &saved);
     merged.map_err(|error| format!("cannot take the users and roles of etcd: {error}"))?;
     catalog.accounts.is_enabled |= stored.is_enabled;

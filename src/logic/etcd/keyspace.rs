@@ -29,6 +29,10 @@ impl Keyspace {
         Keyspace { shard: sharding.shard_of(&tag), tag }
     }
 
+    pub(crate) fn has_name(&self) -> bool {
+        !self.tag.is_empty()
+    }
+
     /// Returns the key in the store.
     pub(crate) fn key(&self, key: &Bytes) -> Bytes {
         if self.tag.is_empty() { key.clone() } else { [&self.tag[..], &key[..]].concat().into() }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::json::{Fields, from_protobuf, to_protobuf};
 use super::proto::*;
 use super::status::{Code, Status};
+use crate::logic::access::Need;
 
 /// How a method is addressed, and how its messages are converted.
 struct Description {
@@ -126,12 +127,34 @@ impl Method {
         !self.is_stream() && !matches!(self, Method::Lock | Method::Campaign)
     }
 
-    /// Whether etcd serves the call only to the role `root`, although users with tokens may make it here.
-    pub(crate) fn is_for_root(self) -> bool {
-        matches!(
-            self,
-            Method::Defragment | Method::Hash | Method::HashKv | Method::Snapshot | Method::AuthStatus
-        )
+    /// Returns what a client needs to begin the call. Its operations on keys and leases are decided one by one.
+    pub(crate) fn need(self) -> Need<'static> {
+        use Method::*;
+        match self {
+            Authenticate => Need::Nothing,
+            Status | MemberList | Alarm => Need::Status,
+            // Each of its watchers is refused by itself.
+            Watch => Need::Status,
+            Range | RangeStream | Put | DeleteRange | Txn => Need::Keys,
+            LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases => Need::Keys,
+            Lock | Unlock | Campaign | Proclaim | Leader | Observe | Resign => Need::Keys,
+            // Each user may read its own.
+            UserGet | RoleGet => Need::Keys,
+            Defragment | Hash | HashKv | Snapshot | AuthStatus => Need::Maintenance,
+            Compact | MoveLeader => Need::Operate,
+            MemberAdd | MemberRemove | MemberUpdate | MemberPromote => Need::Administer,
+            AuthEnable | AuthDisable => Need::Administer,
+            UserAdd | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole => {
+                Need::Administer
+            }
+            RoleAdd | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission => Need::Administer,
+        }
+    }
+
+    /// Whether the call gets the revision for its header from a request to the store.
+    pub(crate) fn asks_store(self) -> bool {
+        let is_of_users = matches!(self, Method::UserGet | Method::RoleGet);
+        (matches!(self.need(), Need::Keys) && !is_of_users) || matches!(self, Method::Watch | Method::Compact)
     }
 
     pub(crate) fn all() -> impl Iterator<Item = Method> {

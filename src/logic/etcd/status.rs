@@ -174,6 +174,7 @@ impl From<CatalogError> for Status {
         match error {
             CatalogError::Member(error) => error.into(),
             CatalogError::Account(error) => error.into(),
+            CatalogError::Unconfirmed(_) => Status::new(Code::Unavailable, error.to_string()),
             error => Status::new(Code::FailedPrecondition, error.to_string()),
         }
     }

@@ -1,11 +1,11 @@
-//! The newest cluster map of a node, with its users and its feature level, and how connections learn of a new one.
+//! The newest cluster map of a node, with its catalog and its feature level, and how connections learn of a new one.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Notify, watch};
 
 use super::Router;
-use crate::logic::access::Users;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::features::{FIRST, Level};
 use crate::messages::wire::Packet;
@@ -31,8 +31,9 @@ pub(super) struct ClusterState {
     announcements: watch::Sender<Announcement>,
     /// Notified when `announcements` changes. Connections do not wait for the channel itself; see [`wait_until`].
     announced: Notify,
-    users: watch::Sender<Arc<Users>>,
     catalog: watch::Sender<Arc<Catalog>>,
+    /// The number of the map on the disk of this node.
+    saved: AtomicU64,
 }
 
 /// The cluster map.
@@ -49,7 +50,7 @@ impl Router {
         for (node, member) in &map.nodes {
             peers.entry(*node).or_default().adopt(member, catalog.fixes_address(*node));
         }
-        self.set_users(&map.users);
+        self.update_rights(Some(&map.users), map.number);
         self.announce(|latest| {
             *latest = Announcement::Founded(Arc::new(map));
             true
@@ -59,6 +60,8 @@ impl Router {
 
     /// Adopts a newer catalog. It must precede its map.
     pub(crate) fn adopt_catalog(&self, catalog: Catalog) {
+        let _one_at_a_time = self.peers.write();
+        let belongs_to = catalog.number;
         let is_new = self.cluster.catalog.send_if_modified(|known| {
             let is_new = catalog.supersedes(known)
                 || (catalog.is_awaited && self.map().is_none() && known.number == 0);
@@ -68,38 +71,16 @@ impl Router {
             is_new
         });
         // A node that has joined has the map already.
+        let known = self.map().map_or(0, |map| map.number);
+        if is_new && (known == 0 || known >= belongs_to) {
+            self.update_rights(None, known);
+        }
         self.announce(|_| is_new);
     }
 
     /// Returns the catalog of the newest cluster map, or a newer one.
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.cluster.catalog.borrow().clone()
-    }
-
-    /// Returns whether logins are on; `None` while a node that has joined cannot tell.
-    pub(crate) fn has_logins(&self) -> Option<bool> {
-        let catalog = self.catalog();
-        match catalog.is_awaited {
-            // They cannot be on without users.
-            true => self.cluster.users.borrow().is_empty().then_some(false),
-            false => Some(catalog.accounts.is_enabled),
-        }
-    }
-
-    /// Sets the users. [`adopt`](Self::adopt) does so too; call this in a process without a cluster map.
-    pub fn set_users(&self, users: &Users) {
-        self.cluster.users.send_if_modified(|known| {
-            let is_new = **known != *users;
-            if is_new {
-                *known = Arc::new(users.clone());
-            }
-            is_new
-        });
-    }
-
-    /// Returns the users of the cluster, whose tokens authenticate clients.
-    pub fn users(&self) -> watch::Receiver<Arc<Users>> {
-        self.cluster.users.subscribe()
     }
 
     /// Returns the newest cluster map; `None` before the cluster is created.
@@ -118,6 +99,21 @@ impl Router {
     /// Waits until `check` returns a value. It is called whenever the cluster map, with its users, may have changed.
     pub(crate) async fn wait_until<T>(&self, check: impl FnMut() -> Option<T>) -> T {
         wait_until(&self.cluster.announced, check).await
+    }
+
+    /// Makes those that [wait](Self::wait_until) check again.
+    pub(super) fn wake(&self) {
+        self.cluster.announced.notify_waiters();
+    }
+
+    /// Returns the number of the map on the disk of this node.
+    pub(crate) fn saved_map(&self) -> u64 {
+        self.cluster.saved.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_saved_map(&self, number: u64) {
+        self.cluster.saved.fetch_max(number, Ordering::AcqRel);
+        self.wake();
     }
 
     /// Sends the other founders the digest of this node; see [`Announcement::Founding`].

@@ -26,6 +26,7 @@ use crate::actors::shard::snapshots::SnapshotIo;
 use crate::actors::shard::store_size::StoreSize;
 use crate::actors::shard::watch_server::{WatchServer, WatchServerSpec};
 use crate::logic::capacity::BUSY_SHARDS;
+use crate::logic::cluster::system_shard;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::raft::entry::Incarnation;
@@ -233,6 +234,7 @@ impl Shard {
         let server = self.server.port();
         let resident = self.shared.resident.clone();
         let timeout = settings::applier_timeout(&self.shared.config);
+        let has_map = self.config.shard == system_shard(self.shared.config.cluster.shards);
         Child::prepared("applier", move |_| {
             let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
             let resident = StoreSize::new(resident.clone());
@@ -241,10 +243,11 @@ impl Shard {
                 let state = disk.read().await?;
                 let restored = restore_newest(&replica, &state).await?;
                 disk.state_bytes.store(restored.machine.stats().bytes, Ordering::Relaxed);
+                let last = state.last().index;
                 disk.put(state);
-                Ok::<_, String>(
-                    Applier::new(replica, restored).with_watches(watches, resident).with_transactions(server),
-                )
+                let applier =
+                    Applier::new(replica, restored).with_watches(watches, resident).with_transactions(server);
+                Ok::<_, String>(if has_map { applier.following_map(last) } else { applier })
             }
         })
         .start_timeout(timeout)

@@ -79,7 +79,6 @@ impl Shared {
     /// Returns the settings of a watch server that has no clients other than subscribers, and no replica.
     pub(crate) fn watch_server(&self, applier: Port<FeedMessage>) -> WatchServerSpec {
         WatchServerSpec {
-            router: self.router.clone(),
             clock: self.clock.clone(),
             background: self.background.clone(),
             memory: self.memory.clone(),

@@ -29,6 +29,7 @@ const RANGES: &[(&str, i64, i64)] = &[
     ("etcd.max_request_bytes", KIB, caps::VALUE_BYTES as i64),
     ("etcd.max_operations", 1, 2048),
     ("etcd.password_cost", *PASSWORD_COSTS.start() as i64, *PASSWORD_COSTS.end() as i64),
+    ("etcd.token_ttl_ms", 0, 3650 * DAY_MS),
     ("etcd.progress_interval_ms", 100, HOUR_MS),
     ("etcd.keep_history_ms", 0, 3650 * DAY_MS),
     ("etcd.keep_revisions", 0, i64::MAX),

@@ -1,16 +1,18 @@
-//! The clerks of the gateway: one with the rights of the node, and one for each other user that has made a call. Each
-//! of them that has renewed a lease has a second one for that.
+//! The clerks of the gateway: one with the rights of the node for its own requests, and one for each principal that has
+//! made a call. Each of them that has renewed a lease has a second one for that.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, Port, Tree, TreeRef};
+use tokio::time::Instant;
 
 use crate::actors::clerk::{ClerkActor, ClerkSettings, Invoke};
 use crate::actors::etcd::Clerks;
-use crate::logic::access::{Token, User, Users};
+use crate::logic::access::{Need, Principal, Rights, Token};
 use crate::logic::clerk::ClerkOptions;
-use crate::logic::etcd::auth::Login;
+use crate::messages::wire::Visitor;
 use crate::net::router::Router;
 use crate::node::assembly::shared::Shared;
 use crate::node::config::settings;
@@ -20,7 +22,6 @@ pub(super) struct UserClerks {
     router: Arc<Router>,
     supervisor: TreeRef,
     own: ActorSlot<ClerkActor>,
-    own_renewals: ActorSlot<ClerkActor>,
     users: Mutex<Table>,
 }
 
@@ -30,25 +31,51 @@ enum Purpose {
     Renewals,
 }
 
+/// What a clerk is for.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    principal: Principal,
+    purpose: Purpose,
+    session: Session,
+}
+
+/// The session of a clerk. It cannot go on when the permissions of its user call for another kind.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Session {
+    /// Only writers may open one, and transactions that only read need none.
+    None,
+    OfUser,
+    OfAdministrators,
+}
+
+impl Key {
+    const OWN: Key =
+        Key { principal: Principal::Node, purpose: Purpose::Calls, session: Session::OfAdministrators };
+
+    /// Returns `None` if the principal can make no request.
+    fn of(principal: &Principal, purpose: Purpose, rights: &Rights) -> Option<Key> {
+        rights.decide(principal, Need::Keys).ok()?;
+        let session = match principal.login().and_then(|login| rights.permissions(login)) {
+            Some(user) if !user.may_have_leases() => Session::None,
+            Some(user) if !user.admin => Session::OfUser,
+            _ => Session::OfAdministrators,
+        };
+        Some(Key { principal: principal.clone(), purpose, session })
+    }
+}
+
 #[derive(Default)]
 struct Table {
-    by_name: BTreeMap<(String, Purpose), UserClerk>,
+    clerks: BTreeMap<Key, UserClerk>,
     /// The number of the last clerk.
     last: u64,
 }
 
 struct UserClerk {
-    /// The user at the start of the clerk.
-    user: User,
     name: String,
     slot: ActorSlot<ClerkActor>,
-}
-
-impl UserClerk {
-    /// Whether it can go on for the user. The nodes check each of its requests against the present permissions.
-    fn fits(&self, user: &User) -> bool {
-        self.user.token == user.token && self.user.access.may_have_leases() == user.access.may_have_leases()
-    }
+    /// When it was found that no new call would use it.
+    outdated_since: Option<Instant>,
 }
 
 impl UserClerks {
@@ -73,83 +100,84 @@ impl UserClerks {
             router: shared.router.clone(),
             supervisor: supervisor.handle(),
             own: ActorSlot::new("clerk"),
-            own_renewals: ActorSlot::new("renewals"),
             users: Mutex::default(),
         });
-        let own = clerks.child("clerk", None, Purpose::Calls).slot(&clerks.own);
+        let own = clerks.child("clerk", &Key::OWN).slot(&clerks.own);
         (clerks, supervisor.child(own))
     }
 
-    fn child(&self, name: &str, user: Option<&User>, purpose: Purpose) -> Child<ClerkActor> {
-        let (mut settings, router) = (self.settings.clone(), self.router.clone());
-        if let Some(user) = user {
-            settings.token = Token::on_behalf_of(user).within_node(router.me().store);
-            // Only writers may open a session, and transactions that only read need none.
-            settings.clerk.stateless = !user.access.may_have_leases();
-        }
-        settings.clerk.stateless |= purpose == Purpose::Renewals;
-        Child::new(name, move |_| ClerkActor::new(settings.clone()).within_node(router.clone()))
+    fn child(&self, name: &str, key: &Key) -> Child<ClerkActor> {
+        let router = self.router.clone();
+        let mut settings = self.settings.clone();
+        settings.clerk.stateless = key.session == Session::None || key.purpose == Purpose::Renewals;
+        let visitor = match &key.principal {
+            Principal::Node => None,
+            Principal::User(login) => {
+                settings.token = login.on_behalf().within_node(router.me().store);
+                None
+            }
+            Principal::Certified => Some(Visitor::Certified),
+            _ if mutant!(LendsNodeRights) => None,
+            Principal::Anonymous | Principal::Unlisted | Principal::Newcomer => Some(Visitor::Anonymous),
+        };
+        Child::new(name, move |_| {
+            ClerkActor::new(settings.clone()).within_node(router.clone()).relaying(router.clone(), visitor)
+        })
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
         self.users.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the clerk with the rights of the node.
-    fn own(&self, purpose: Purpose) -> Port<Invoke> {
-        if purpose == Purpose::Calls {
+    fn clerk(&self, principal: &Principal, purpose: Purpose) -> Port<Invoke> {
+        if *principal == Principal::Node && purpose == Purpose::Calls {
             return self.own.port();
         }
-        let port = self.own_renewals.port();
-        if !port.is_up() {
-            self.supervisor.start_child(self.child("renewals", None, purpose).slot(&self.own_renewals));
-        }
-        port
-    }
-
-    fn clerk(&self, login: Option<&Login>, purpose: Purpose) -> Port<Invoke> {
-        let Some(login) = login else { return self.own(purpose) };
+        let mut table = self.table();
         // A call may have begun before its user was removed. It must not start a clerk that nothing would stop.
-        let users = self.router.users().borrow().clone();
-        let Some(user) = login.current(&users) else {
+        let Some(key) = Key::of(principal, purpose, &self.router.rights()) else {
             return ActorSlot::<ClerkActor>::vacant("clerk").port();
         };
-        if user.access.admin {
-            return self.own(purpose);
-        }
-        let (mut table, key) = (self.table(), (login.name.clone(), purpose));
-        if table.by_name.get(&key).is_none_or(|clerk| !clerk.fits(user)) {
+        if !table.clerks.contains_key(&key) {
             table.last += 1;
             let name = format!("clerk-{}", table.last);
-            let clerk = UserClerk { user: user.clone(), slot: ActorSlot::new(name.as_str()), name };
-            if let Some(outdated) = table.by_name.insert(key.clone(), clerk) {
-                self.supervisor.stop_child(outdated.name);
-            }
+            let clerk = UserClerk { slot: ActorSlot::new(name.as_str()), name, outdated_since: None };
+            table.clerks.insert(key.clone(), clerk);
         }
-        let clerk = &table.by_name[&key];
+        let clerk = &table.clerks[&key];
         let port = clerk.slot.port();
         if !port.is_up() {
             // This has no effect if it is starting or restarting. After a restart of the supervisor it is not.
-            self.supervisor.start_child(self.child(&clerk.name, Some(user), purpose).slot(&clerk.slot));
+            self.supervisor.start_child(self.child(&clerk.name, &key).slot(&clerk.slot));
         }
         port
     }
 }
 
 impl Clerks for UserClerks {
-    fn get(&self, login: Option<&Login>) -> Port<Invoke> {
-        self.clerk(login, Purpose::Calls)
+    fn get(&self, principal: &Principal) -> Port<Invoke> {
+        self.clerk(principal, Purpose::Calls)
     }
 
-    fn for_renewals(&self, login: Option<&Login>) -> Port<Invoke> {
-        self.clerk(login, Purpose::Renewals)
+    fn for_renewals(&self, principal: &Principal) -> Port<Invoke> {
+        self.clerk(principal, Purpose::Renewals)
     }
 
-    fn retain(&self, users: &Users) {
-        let is_outdated =
-            |name: &String, clerk: &UserClerk| users.get(name).is_none_or(|user| !clerk.fits(user));
-        for (_, clerk) in self.table().by_name.extract_if(.., |(name, _), clerk| is_outdated(name, clerk)) {
-            self.supervisor.stop_child(clerk.name);
-        }
+    fn retire(&self, after: Duration) -> bool {
+        let mut table = self.table();
+        let rights = self.router.rights();
+        let now = Instant::now();
+        table.clerks.retain(|key, clerk| {
+            if Key::of(&key.principal, key.purpose, &rights).as_ref() == Some(key) {
+                clerk.outdated_since = None;
+                return true;
+            }
+            let is_due = now >= *clerk.outdated_since.get_or_insert(now) + after;
+            if is_due {
+                self.supervisor.stop_child(clerk.name.clone());
+            }
+            !is_due
+        });
+        table.clerks.values().any(|clerk| clerk.outdated_since.is_some())
     }
 }

@@ -44,6 +44,12 @@ pub trait Environment {
     /// Returns an unpredictable random number, to be used as a seed.
     fn random(&self) -> u64;
 
+    /// Returns random bytes that nothing else reveals, to be used as a key.
+    #[doc(hidden)]
+    fn secret(&self) -> [u8; 32] {
+        crate::net::tls::random_secret()
+    }
+
     /// Returns a clock that starts at zero.
     fn clock(&self) -> NodeClock;
 

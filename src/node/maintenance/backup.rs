@@ -464,30 +464,35 @@ pub(crate) async fn restore_with_summary(
     contents: &Contents,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
-    let reader = Reader::new(from)?;
-    let has_logins = reader.roster.accounts.is_enabled;
-    let mut summary = restore_contents(client, reader, contents, progress).await?;
-    // This comes last, because it may end the rights of this client.
-    if has_logins {
-        users::turn_logins_on(client, &mut summary).await;
-    }
-    Ok(summary)
-}
-
-async fn restore_contents(
-    client: &Client,
-    mut reader: Reader<impl Read>,
-    contents: &Contents,
-    progress: &dyn Fn(u64),
-) -> Result<Summary, BackupError> {
+    let mut reader = Reader::new(from)?;
     // A load would not add the prefix.
     if reader.has_revisions && !client.has_key_prefix() {
-        let mut summary = loading::restore(client, reader, contents, progress).await?;
-        summary.warnings.extend(closed_shards(client).await);
-        return Ok(summary);
+        return loading::restore(client, reader, contents, progress).await;
     }
     open_new_shards(client).await?;
     prepare(client, reader.id).await?;
+    let mut summary = Summary::default();
+    if !reader.roster.accounts.is_enabled {
+        put_keys(client, &mut reader, &mut summary, progress, true).await?;
+        return Ok(summary);
+    }
+    // Each put can be read at once.
+    users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
+    let mut warnings = Vec::new();
+    let put = async |client: &Client| put_keys(client, &mut reader, &mut summary, progress, false).await;
+    users::behind_logins(client, true, &mut warnings, put).await?;
+    summary.warnings.extend(warnings);
+    Ok(summary)
+}
+
+/// Restores the keys with ordinary puts, and then the users if `adds_users`.
+async fn put_keys(
+    client: &Client,
+    reader: &mut Reader<impl Read>,
+    summary: &mut Summary,
+    progress: &dyn Fn(u64),
+    adds_users: bool,
+) -> Result<(), BackupError> {
     let put = |SavedKey(key, value, ttl_ms)| {
         client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
     };
@@ -509,9 +514,11 @@ async fn restore_contents(
         puts.try_for_each(async |_| Ok(())).await?;
         progress(read);
     };
-    let mut summary = Summary { keys, ..Summary::default() };
-    // The users come last, so that their clients cannot connect to a cluster that has only some of the keys.
-    users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
+    summary.keys = keys;
+    // Without logins the users come last, so that their clients cannot connect while some keys are missing.
+    if adds_users {
+        users::restore(client, &reader.users, &reader.roster, summary).await?;
+    }
     client.delete(MARKER).await?;
     match saved_marker {
         Some(saved) if is_backup_id(&saved.1) => {
@@ -521,7 +528,7 @@ async fn restore_contents(
         Some(saved) => drop(put(saved).await?),
         None => {}
     }
-    Ok(summary)
+    Ok(())
 }
 
 /// Returns a warning if shards are still closed after a restore or an import. It leaves out those that do not answer.

@@ -11,6 +11,7 @@ mod live;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::accounts::Added;
 pub use self::file::verify_snapshot;
 pub(crate) use self::file::{Snapshot, from_file};
 pub(crate) use self::live::from_running;
@@ -23,6 +24,7 @@ use crate::logic::kv::op::{Lifetime, LoadedLease, Range, Record, Revision};
 use crate::logic::kv::{Sharding, quoted};
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::closed_shards;
+use crate::node::maintenance::backup::users::behind_logins;
 
 /// The time to live of a lease that keys have, but that etcd has lost, in seconds.
 const LOST_LEASE_TTL: i64 = 3600;
@@ -146,6 +148,7 @@ impl Destination {
         leases: Leases,
         source_revision: Revision,
         after: Revision,
+        added: &Added,
     ) -> Result<Imported, Failure> {
         let (mut keys, mut lost) = (0, BTreeSet::new());
         let mut rest = Some(Range { keys_only: true, ..Range::default() });
@@ -165,8 +168,13 @@ impl Destination {
             let lease = LoadedLease::new(self.keys.lease(id), (ttl.max(1) as u64).saturating_mul(1000), None);
             self.loader.add_lease(lease).await?;
         }
-        let revision = self.loader.open(after).await?;
-        warnings.extend(closed_shards(&self.client).await);
+        self.loader.flush().await?;
+        let open = async |client: &Client| {
+            let revision = self.loader.continued_by(client).open(after).await?;
+            Ok::<_, Failure>((revision, closed_shards(client).await))
+        };
+        let (revision, closed) = behind_logins(&self.client, added.has_logins, &mut warnings, open).await?;
+        warnings.extend(closed);
         Ok(Imported { keys, leases: count, users: 0, source_revision, revision, warnings })
     }
 }

@@ -22,7 +22,7 @@ use axum::http::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Response};
@@ -39,7 +39,7 @@ use self::connection::Activity;
 use super::cluster_status;
 use crate::actors::common::listener::{Serve, bind, server_on};
 use crate::client::{Client, ClientOptions};
-use crate::logic::access::{Token, user_of};
+use crate::logic::access::{Need, Principal, Token};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
 use crate::net::listener::{Accepted, Listener};
@@ -125,7 +125,7 @@ async fn open(
         token: Token::default().within_node(shared.router.me().store),
         ..ClientOptions::new([&*shared.address])
     };
-    let client = Client::local(options).await.map_err(|error| error.to_string())?;
+    let client = Client::relaying(options, shared.router.clone()).await.map_err(|error| error.to_string())?;
     let settings = NetSettings { max_connections: MAX_CONNECTIONS, ..settings::net(&shared.config) };
     let handshake_timeout = settings.handshake_timeout;
     let listener = bind(&*shared.transport, &address, &settings).await?;
@@ -217,13 +217,30 @@ fn needs_user(state: &AppState, security: Security) -> bool {
         || (router.trusts_until_logins(security) && router.needs_user(security) != Some(false))
 }
 
-/// Accepts the same clients as the main port. Every user may read everything here except keys.
-fn is_known(state: &AppState, security: Security, headers: &HeaderMap) -> bool {
-    !needs_user(state, security)
-        || token(headers)
-            .is_some_and(|token| user_of(&state.shared.router.users().borrow(), &token).is_some())
+/// Returns who a client is, by the same rules as the main port.
+async fn identify(
+    state: &AppState,
+    security: Security,
+    remote: &str,
+    headers: &HeaderMap,
+) -> Option<Principal> {
+    let router = &state.shared.router;
+    router.replayed().await;
+    if !needs_user(state, security) {
+        return Some(if router.trusts_until_logins(security) {
+            Principal::Anonymous
+        } else {
+            Principal::Node
+        });
+    }
+    if let Some(login) = router.user_of(&token(headers)?) {
+        return Some(Principal::User(login));
+    }
+    let (name, password) = name_and_password(headers)?;
+    router.log_in(remote, &name, password.as_bytes()).await.ok().map(Principal::User)
 }
 
+/// Every user may read everything here except keys, which are decided by themselves.
 async fn authenticate(
     State(state): State<Arc<AppState>>,
     Extension(security): Extension<Security>,
@@ -237,15 +254,10 @@ async fn authenticate(
                     set security.certificates, or security.insecure = true.\n";
         return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
     }
-    // The handlers see the token for a password, so a new password ends what they send.
-    if !is_known(&state, security, request.headers())
-        && let Some((name, password)) = name_and_password(request.headers())
-        && let Ok(token) = state.shared.router.log_in(&remote, &name, password.as_bytes()).await
-        && let Ok(header) = HeaderValue::try_from(format!("Bearer {}", token.expose()))
+    if let Some(principal) = identify(&state, security, &remote, request.headers()).await
+        && state.shared.router.rights().decide(&principal, Need::Status).is_ok()
     {
-        request.headers_mut().insert(AUTHORIZATION, header);
-    }
-    if is_known(&state, security, request.headers()) {
+        request.extensions_mut().insert(principal);
         return next.run(request).await;
     }
     if let Some(repeats) = state.log.admit("token") {
@@ -322,19 +334,16 @@ async fn tree(State(state): State<Arc<AppState>>, Path(node): Path<u64>) -> Resp
 /// Streams the state of the cluster to an open page, until its user is removed.
 async fn events(
     State(state): State<Arc<AppState>>,
-    Extension(security): Extension<Security>,
+    Extension(principal): Extension<Principal>,
     Extension(activity): Extension<Activity>,
-    headers: HeaderMap,
 ) -> impl IntoResponse {
-    let page = (state, headers, activity, interval(EVENT_INTERVAL));
-    let events = unfold(page, move |(state, headers, activity, mut ticks)| async move {
+    let page = (state, principal, activity, interval(EVENT_INTERVAL));
+    let events = unfold(page, move |(state, principal, activity, mut ticks)| async move {
         ticks.tick().await;
         activity.record();
-        if !is_known(&state, security, &headers) {
-            return None;
-        }
         let event = Event::default().data(&*overview::json(&state).await);
-        Some((Ok::<_, Infallible>(event), (state, headers, activity, ticks)))
+        state.shared.router.rights().decide(&principal, Need::Status).ok()?;
+        Some((Ok::<_, Infallible>(event), (state, principal, activity, ticks)))
     });
     Sse::new(events).keep_alive(KeepAlive::default())
 }

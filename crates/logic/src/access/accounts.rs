@@ -1,7 +1,7 @@
 //! Passwords, roles, and the switch that turns logins on. The rules for changing them are those of etcd.
 //!
 //! They are in the catalog, which only nodes receive. Each change also writes its effect to the [`Users`] of the map:
-//! the digest of the token for a password, and the ranges of the roles. Requests are checked against those alone.
+//! the seal of a password, and the ranges of the roles. Requests are checked against those alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Access, KeyRange, KeyRanges, PasswordHash, Token, User, Users};
 use crate::cluster::ClusterMap;
-use crate::is_default;
+use crate::features::RIGHTS;
 use crate::kv::blob;
+use crate::{hex, is_default};
 
 /// The name of the role of administrators, and of the user that must have it while logins are on.
 pub const ROOT: &str = "root";
@@ -33,12 +34,17 @@ pub struct Accounts {
     pub is_enabled: bool,
     /// The number of changes, as etcd counts them.
     pub changes: u64,
-    /// Enters the tokens for passwords, and is in no backup. So the hashes of a backup give no access to the cluster.
+    /// The random secret that signs the tokens of logins. It is in no backup, log or answer. While `seals` is 0, it is
+    /// only a salt, and tokens are derived from the hashes of the passwords.
     pub salt: String,
     /// The users that have a password or roles, or that were added without a token.
     pub users: BTreeMap<String, Account>,
     /// The roles, with their permissions in the order of the keys.
     pub roles: BTreeMap<String, Vec<Permission>>,
+    /// Counts the [seals](super::Login::seal) that passwords have got, so that none repeats. It is 0 below feature
+    /// level [`RIGHTS`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub seals: u64,
 }
 
 /// What the catalog has of a user.
@@ -161,6 +167,27 @@ pub enum AccountError {
     TooLarge,
 }
 
+impl AccountChange {
+    /// Whether the change can deny a request that was allowed before.
+    pub fn takes_rights_away(&self) -> bool {
+        match self {
+            AccountChange::Enable
+            | AccountChange::RemoveUser { .. }
+            | AccountChange::SetPassword { .. }
+            | AccountChange::RevokeRole { .. }
+            | AccountChange::RemoveRole { .. }
+            | AccountChange::Revoke { .. } => true,
+            // It replaces a permission with the same keys.
+            AccountChange::Grant { permission, .. } => !(permission.read && permission.write),
+            AccountChange::Disable
+            | AccountChange::AddUser { .. }
+            | AccountChange::GrantRole { .. }
+            | AccountChange::AddRole { .. }
+            | AccountChange::Merge(_) => false,
+        }
+    }
+}
+
 impl Permission {
     /// Returns its keys. As in etcd, it has none if its first key is empty.
     pub fn range(&self) -> Option<KeyRange> {
@@ -202,17 +229,44 @@ impl Accounts {
         self.users.get(name).map_or(&Secret::Token, |account| &account.secret)
     }
 
-    /// Returns the token that a user gets for its password.
-    pub fn token_of(&self, name: &str) -> Option<Token> {
+    /// Returns the token that a user gets for its password while tokens are not signed.
+    pub(super) fn derived_token(&self, name: &str) -> Option<Token> {
         let Secret::Password(hash) = self.secret_of(name) else { return None };
-        hash.token(name, &self.salt)
+        hash.token(name, &self.salt).filter(|_| self.seals == 0)
     }
 
-    /// Chooses the salt, unless there is one. The IDs of data directories are random, and in no backup.
-    pub fn choose_salt(&mut self, map: &ClusterMap) {
-        if self.salt.is_empty() {
+    /// Returns the secret that signs tokens, if the cluster has one.
+    pub(super) fn secret(&self) -> Option<&str> {
+        (self.seals > 0 && !self.salt.is_empty()).then_some(&self.salt)
+    }
+
+    /// Prepares the accounts of a cluster for their first password. The result depends on the map alone.
+    pub fn prepare(&mut self, map: &ClusterMap) {
+        if self.seals > 0 || !self.salt.is_empty() {
+            return;
+        }
+        if map.level >= RIGHTS {
+            self.seals = 1;
+        } else {
+            // Nodes of the previous release derive their tokens from a salt.
             let stores: Vec<String> = map.nodes.values().map(|member| member.store.to_string()).collect();
             self.salt = Token::of_text(stores.join(" ")).digest();
+        }
+    }
+
+    /// Whether the accounts have been [prepared](Self::prepare), but have no secret that signs tokens.
+    pub fn lack_secret(&self) -> bool {
+        self.secret().is_none() && (self.seals > 0 || !self.salt.is_empty())
+    }
+
+    /// Signs tokens with these random bytes from now on. All tokens that were derived from a salt end.
+    pub fn set_secret(&mut self, users: &mut Users, random: [u8; 32]) {
+        self.salt = hex::write(&random);
+        if self.seals == 0 {
+            self.seals = 1;
+            for name in self.users.keys().cloned().collect::<Vec<_>>() {
+                self.seal(users, &name);
+            }
         }
     }
 
@@ -240,7 +294,7 @@ impl Accounts {
                 if *secret != Secret::NoPassword {
                     *secret = Secret::Password(password.clone());
                 }
-                self.derive(users, user);
+                self.seal(users, user);
             }
             AccountChange::GrantRole { user, role } => {
                 if !self.set_role(users, user, role, true)? {
@@ -292,7 +346,7 @@ impl Accounts {
             return Err(AccountError::UserExists);
         }
         self.account(users, name)?.secret = password.map_or(Secret::NoPassword, Secret::Password);
-        self.derive(users, name);
+        self.seal(users, name);
         Ok(())
     }
 
@@ -408,6 +462,7 @@ impl Accounts {
             };
             if is_added {
                 self.users.insert(name.clone(), account);
+                self.seal(users, name);
                 changed.push(name.clone());
             }
         }
@@ -430,13 +485,29 @@ impl Accounts {
         Ok(())
     }
 
-    /// Writes the effect of an account to its user.
+    /// Gives a user a new seal, which ends its logins. A user with a token keeps the digest of that.
+    fn seal(&mut self, users: &mut Users, name: &str) {
+        let seal = match self.secret_of(name) {
+            Secret::Token => return,
+            Secret::Password(hash) if self.seals > 0 => {
+                // A recovery can set the count back. The hash has a random salt, so its digest reveals nothing.
+                let setting = Token::of_text(format!("{} {} {name}", self.seals, hash.expose()));
+                self.seals += 1;
+                format!("password:{}", setting.digest())
+            }
+            // Nodes tell users apart by the seal, so it is unique even if no token has it as its digest.
+            Secret::Password(_) | Secret::NoPassword => {
+                self.derived_token(name).map_or_else(|| format!("none:{name}"), |token| token.digest())
+            }
+        };
+        if let Some(user) = users.get_mut(name) {
+            user.token = seal;
+        }
+    }
+
+    /// Writes the ranges of an account's roles to its user.
     fn derive(&self, users: &mut Users, name: &str) {
         let (Some(account), Some(user)) = (self.users.get(name), users.get_mut(name)) else { return };
-        if account.secret != Secret::Token {
-            // Nodes tell users apart by this field, so it is unique even if no token has it as its digest.
-            user.token = self.token_of(name).map_or_else(|| format!("none:{name}"), |token| token.digest());
-        }
         let ranges = |allows: fn(&Permission) -> bool| {
             let permissions = account.roles.iter().filter_map(|role| self.roles.get(role)).flatten();
             KeyRanges::from(
@@ -466,7 +537,7 @@ impl Accounts {
 
     /// Returns what may leave the cluster, for an administrator. Only a backup needs the hashes.
     pub fn for_client(&self, has_hashes: bool) -> Accounts {
-        let mut accounts = Accounts { salt: String::new(), ..self.clone() };
+        let mut accounts = Accounts { salt: String::new(), seals: 0, ..self.clone() };
         for account in accounts.users.values_mut().filter(|_| !has_hashes) {
             if let Secret::Password(hash) = &mut account.secret {
                 *hash = PasswordHash::default();

@@ -1,7 +1,4 @@
-//! The hashes of passwords, and the tokens that a login returns for them.
-//!
-//! Such a token is derived from the hash, which is secret, and the cluster map has its digest like that of any other
-//! token. So every node accepts it without a record of the login, and a new password invalidates it.
+//! The hashes of passwords.
 
 use ring::hmac;
 use serde::{Deserialize, Serialize};
@@ -39,7 +36,7 @@ impl PasswordHash {
         self.0.len() == HASH_BYTES && cost.is_some_and(|cost| PASSWORD_COSTS.contains(&cost))
     }
 
-    /// Returns the token of the user with this hash. It ends with the name, so that no search is needed for it.
+    /// Returns the token of the user with this hash below feature level [`RIGHTS`](crate::features::RIGHTS).
     pub(super) fn token(&self, name: &str, salt: &str) -> Option<Token> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes());
         let secret = hex::write(hmac::sign(&key, [salt, name].concat().as_bytes()).as_ref());

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
-use crate::features::REPLICAS;
-use crate::ids::{LogPosition, NodeId};
+use crate::features::{REPLICAS, RIGHTS};
+use crate::ids::{LogPosition, NodeId, ShardId};
 
 /// The key of the newest catalog in the system shard.
 pub const CATALOG_KEY: &str = "_quorate/cluster/catalog";
@@ -73,6 +73,14 @@ pub enum CatalogError {
     /// See [`AccountError`].
     #[error(transparent)]
     Account(#[from] AccountError),
+    /// The change was made, but these shards may still serve what it denies.
+    #[doc(hidden)]
+    #[error(
+        "the change is stored, but these shards have no reachable leader and have not confirmed it: {}. Their nodes go \
+         by it as soon as they are connected; `quorate status` shows them",
+        .0.iter().map(|shard| shard.0.to_string()).collect::<Vec<_>>().join(", ")
+    )]
+    Unconfirmed(Vec<ShardId>),
 }
 
 impl From<String> for CatalogError {
@@ -132,7 +140,7 @@ impl Configuration {
             }
             CatalogChange::Member(change) => next.change_member(change, down)?,
             CatalogChange::Account(change) => {
-                next.catalog.accounts.choose_salt(&self.map);
+                next.catalog.accounts.prepare(&self.map);
                 next.catalog.accounts.apply(&mut next.map.users, change)?;
             }
         }
@@ -142,6 +150,17 @@ impl Configuration {
             requests.push_back(request);
         }
         Ok(self.succeed_with(next))
+    }
+
+    /// Gives `next`, which is this configuration or its successor, a secret for its tokens if that is due.
+    #[doc(hidden)]
+    pub fn with_secret(&self, mut next: Configuration, random: [u8; 32]) -> Configuration {
+        if next.map.level >= RIGHTS && next.catalog.accounts.lack_secret() {
+            next.catalog.accounts.set_secret(&mut next.map.users, random);
+            next.map.number = self.map.number + 1;
+            next.catalog.number = next.map.number;
+        }
+        next
     }
 
     /// Completes a changed configuration, which still has the numbers of this one.

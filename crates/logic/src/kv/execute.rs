@@ -149,19 +149,27 @@ impl Machine {
         self.changes = merged;
     }
 
-    /// Returns the revision of the changes that are being made.
-    fn now(&self) -> Revision {
-        self.revision + Revision::from(self.has_history)
+    /// Whether a change of the key is part of a new revision. Clients of etcd count revisions, so the cluster must not
+    /// take any for itself.
+    fn takes_revision(&self, key: &[u8]) -> bool {
+        self.has_history && !(self.level >= features::RIGHTS && is_reserved(key))
+    }
+
+    /// Returns the revision of a change that is being made to the key.
+    fn now(&self, key: &[u8]) -> Revision {
+        self.revision + Revision::from(self.takes_revision(key))
     }
 
     /// Notes a change of the store, for [`commit`](Self::commit) or [`undo`](Self::undo).
     fn note(&mut self, old: State, new: State) {
-        self.changes.push(Change::new(self.now(), old, new));
+        let revision = self.now(new.head().or(old.head()).expect("a change has a record").key());
+        self.changes.push(Change::new(revision, old, new));
     }
 
     /// Ends a revision: moves its changes, if there are any, to the history.
     pub(super) fn commit(&mut self) {
-        if self.has_history && !self.changes.is_empty() {
+        self.changes.retain(|change| change.revision > self.revision);
+        if !self.changes.is_empty() {
             self.revision += 1;
             self.history.reach(self.revision);
             // A key that a transaction has created and deleted was never there.
@@ -290,7 +298,7 @@ impl Machine {
     fn write(&mut self, key: &[u8], expiry: Expiry, value: &[u8]) -> Result<OpResult, KvError> {
         at_most(Limit::ValueBytes, "value size", caps::VALUE_BYTES, value.len() as u64)?;
         self.spend(value.len())?;
-        let now = self.now();
+        let now = self.now(key);
         let (mut meta, mut new) = (Meta { version: 1, created: now, modified: now, expiry }, State::Absent);
         let old = self.rows.put(key, |old| {
             if let Some(old) = old {
@@ -321,7 +329,7 @@ impl Machine {
         self.spend(copied + more.len())?;
         let old = self.rows.get(key).expect("the record exists");
         let old = if within == Within::Txn { State::Whole(old.clone()) } else { State::of(old) };
-        let row = self.rows.append(key, self.now(), more);
+        let row = self.rows.append(key, self.now(key), more);
         let (version, new) = (row.version(), State::of(row));
         self.note(old, new);
         Ok(OpResult::Version(version))

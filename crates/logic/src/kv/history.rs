@@ -11,7 +11,7 @@ use arrayvec::ArrayVec;
 use imbl::OrdMap;
 
 use super::journal::{Change, Journal, State};
-use super::key::Key;
+use super::key::{Key, is_reserved};
 use super::op::{KvError, Record, Revision};
 use super::row::Row;
 use super::tree::PREFETCH_KEYS;
@@ -158,6 +158,22 @@ impl History {
             self.checkpoints.remove(&(Key::new(change.key()), change.revision));
             self.derive_from(&mut change, position);
             self.journal.changes[position] = change;
+        }
+    }
+
+    /// Forgets the changes of the cluster's own keys. A snapshot derives the result of a change from the current
+    /// record, so the history must not have a key that goes on changing without it.
+    pub(super) fn forget_reserved(&mut self) {
+        if !self.journal.changes.iter().any(|change| is_reserved(change.key())) {
+            return;
+        }
+        let empty = History::new(self.journal.floor, self.oldest, self.journal.revision);
+        let changes = std::mem::replace(self, empty).journal.changes;
+        let mut position = 0;
+        for Change { revision, old, new, .. } in changes.into_iter().filter(|it| !is_reserved(it.key())) {
+            let is_first = self.journal.changes.back().is_none_or(|last| last.revision != revision);
+            position = if is_first { 0 } else { position + 1 };
+            self.push(Change::new(revision, old, new), position);
         }
     }
 

@@ -159,7 +159,7 @@ impl Command {
                     })
             }
             Command::Load { .. } | Command::RaiseRevision { .. } | Command::LimitHistory { .. } => true,
-            Command::UseLevel { .. } => true,
+            Command::UseLevel { .. } | Command::RequireRights { .. } => true,
             Command::Grant { .. } | Command::GrantWithId { .. } | Command::Compact { .. } => false,
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
             Command::RenewMany { .. } => false,

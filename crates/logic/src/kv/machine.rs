@@ -44,6 +44,8 @@ pub struct Machine {
     pub(super) history: History,
     /// The feature level whose rules apply; 0 before the first [`Command::UseLevel`].
     pub(super) level: features::Level,
+    /// The map of the last [`Command::RequireRights`]; 0 if there was none.
+    pub(super) rights: u64,
     /// The highest number that the shard has chosen for a lease, once it has a history.
     pub(super) last_lease: u64,
     pub(super) last_load: LastLoad,
@@ -97,6 +99,10 @@ pub struct Stats {
     /// The number of leases that are sessions.
     #[serde(default)]
     pub sessions: u64,
+    /// The number of the oldest cluster map by which a request may be judged.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub rights: u64,
 }
 
 /// A lock that is held.
@@ -125,6 +131,7 @@ impl Machine {
             has_history: false,
             history: History::default(),
             level: 0,
+            rights: 0,
             last_lease: 0,
             last_load: LastLoad::default(),
             transactions: Transactions::default(),
@@ -146,7 +153,7 @@ impl Machine {
     /// If `index` does not follow [`applied`](Self::applied). No content of `command` causes a panic.
     pub fn apply(&mut self, index: Index, command: LogCommand) -> Outcome {
         if !self.has_history && command.level() >= features::HISTORY {
-            self.start_history();
+            self.start_history(command.level());
             self.close_at_start(&command.command);
         }
         self.skip(index);
@@ -160,6 +167,7 @@ impl Machine {
         let stamp = command.stamp;
         let (command, restrictions) = command.command.without_restrictions();
         self.restrictions = restrictions;
+        self.check_judged(&command)?;
         match stamp {
             None => self.execute(command, None),
             Some(stamp) => self.execute_once(stamp, command),
@@ -184,7 +192,12 @@ impl Machine {
         (self.effort, self.unlimited_effort) = (0, 0);
     }
 
-    fn start_history(&mut self) {
+    fn start_history(&mut self, level: features::Level) {
+        // Each election so far has taken a revision, but an unused store begins with revision 1, as in etcd.
+        let is_unused = self.time_ms == 0 && self.rows.map().is_empty() && self.leases.table().is_empty();
+        if level >= features::RIGHTS && is_unused && self.revision == self.applied {
+            self.revision = self.revision.min(1);
+        }
         let is_new = self.revision <= 1 && self.rows.map().is_empty();
         self.has_history = true;
         self.last_lease = self.revision;
@@ -207,7 +220,7 @@ impl Machine {
             let ranges = ops.filter(|op| !op.is_read()).filter_map(Op::bounds);
             is_many(ranges.flat_map(|(start, end)| self.rows.map().between(start, end)))
         };
-        let command = if let Command::Restricted { command, .. } = command { command } else { command };
+        let command = command.inner();
         match command {
             Command::Do(Op::DeleteRange { .. } | Op::Txn(_)) | Command::Txn(_) => {
                 deletes_many(&mut command.ops())
@@ -219,7 +232,10 @@ impl Machine {
                 is_many(due.flat_map(|lease| self.rows.keys_of_lease(lease)))
             }
             Command::Compact { below } => self.history.journal().position_after(*below) > QUICK_REMOVALS,
-            Command::UseLevel { .. } => false,
+            Command::UseLevel { level, .. } => {
+                self.ends_reserved_history(*level) && self.history.journal().changes.len() > QUICK_REMOVALS
+            }
+            Command::RequireRights { .. } => false,
             Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
             Command::Load { step, .. } => matches!(**step, LoadStep::Begin { .. } | LoadStep::Open { .. }),
             Command::RaiseRevision { .. } => self.history.journal().changes.len() > QUICK_REMOVALS,
@@ -228,6 +244,11 @@ impl Machine {
                 false
             }
         }
+    }
+
+    /// Whether the history loses the keys of the cluster itself when the store moves to this level.
+    fn ends_reserved_history(&self, level: features::Level) -> bool {
+        self.level < features::RIGHTS && level >= features::RIGHTS
     }
 
     /// Returns the keys that have changed within the history. Cloning it is cheap.
@@ -253,6 +274,7 @@ impl Machine {
             is_closed: self.last_load.is_closed(),
             level: self.level,
             sessions: self.leases.sessions(),
+            rights: self.rights,
         }
     }
 
@@ -465,7 +487,19 @@ impl Machine {
             Command::Load { attempt, step } => self.load(attempt, *step)?,
             Command::Compact { below } => OpResult::Compacted(self.history.compact(below, self.level)?),
             Command::UseLevel { .. } => {
+                if self.ends_reserved_history(command.level()) {
+                    self.history.forget_reserved();
+                }
                 self.level = self.level.max(command.level());
+                OpResult::Done
+            }
+            Command::RequireRights { .. } if self.level < features::RIGHTS => {
+                return Err(KvError::Deferred(
+                    "changes of rights before the shard has their level".to_owned(),
+                ));
+            }
+            Command::RequireRights { map } => {
+                self.rights = self.rights.max(map);
                 OpResult::Done
             }
             Command::LimitHistory { bytes } => {

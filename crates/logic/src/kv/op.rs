@@ -17,7 +17,7 @@ pub use super::load::{LoadStatus, LoadStep, LoadedLease};
 pub use super::query::{Changes, Order, Revisions, Select};
 pub use super::reply::{Event, KvError, LeaseStatus, OpResult, Outcome, Record, Renewal, Reply};
 #[doc(hidden)]
-pub use super::restrictions::Restrictions;
+pub use super::restrictions::{RIGHTS_HAVE_CHANGED, Restrictions};
 use super::two_phase::Step;
 use crate::features::{self, Level};
 use crate::ids::ShardId;
@@ -35,7 +35,8 @@ pub type Version = u64;
 
 /// The revision of a shard. It increases by one with each command that changes keys, each key that expires, and each
 /// lease that ends with keys, and by more with [`Command::RaiseRevision`]. Below feature level
-/// [`HISTORY`](features::HISTORY) it increases with each log entry.
+/// [`HISTORY`](features::HISTORY) it increases with each log entry, and below [`RIGHTS`](features::RIGHTS) also when
+/// the keys of the cluster itself change.
 pub type Revision = u64;
 
 /// The ID of a lease: the shard that granted it, and a number. The shard never gives a number twice, so a delayed
@@ -639,6 +640,10 @@ pub enum Command {
     /// Executes a step of a transaction over several shards. Only nodes send this.
     #[doc(hidden)]
     Step(Box<Step>),
+    /// Makes the store refuse requests that were judged by an earlier cluster map than this one, which takes rights
+    /// away. Only the shard controller sends this.
+    #[doc(hidden)]
+    RequireRights { map: u64 },
 }
 
 impl Command {
@@ -669,7 +674,8 @@ impl Command {
             Command::Load { .. } => features::HISTORY,
             Command::UseLevel { level, .. } => features::REPLICAS.max(*level),
             Command::RenewMany { .. } => features::REPLICAS,
-            Command::Restricted { command, .. } => command.level().max(features::REPLICAS),
+            Command::Restricted { command, restrictions } => command.level().max(restrictions.level()),
+            Command::RequireRights { .. } => features::RIGHTS,
             Command::Step(_) => features::TRANSACTIONS,
         }
     }
@@ -715,7 +721,7 @@ impl Command {
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => (&[], &[]),
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => (&[], &[]),
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::Load { .. } => (&[], &[]),
-            Command::UseLevel { .. } => (&[], &[]),
+            Command::UseLevel { .. } | Command::RequireRights { .. } => (&[], &[]),
             Command::RenewMany { .. } | Command::Step(_) => (&[], &[]),
             Command::Restricted { command, .. } => return command.nested(),
         };
@@ -742,6 +748,7 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
             Command::Load { step, .. } => step.payload(),
+            Command::RequireRights { .. } => 0,
             Command::Step(step) => step.payload(),
             Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,
             Command::Restricted { command, restrictions } => {

@@ -10,7 +10,14 @@ use serde::{Deserialize, Serialize};
 use super::limits::{Limit, STORE_SIZE, at_most};
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Lifetime, Range};
-use crate::access::{KeyRanges, begins_with_any};
+use super::two_phase::Step;
+use crate::access::{KeyRanges, begins_with_any, lock_in_braces};
+use crate::features::{self, Level};
+use crate::is_default;
+
+/// The limit that a request has reached if it was judged before a change of rights. Its client sends it again.
+#[doc(hidden)]
+pub const RIGHTS_HAVE_CHANGED: &str = "requests while a change of users or roles reaches this node";
 
 /// What a command may not do.
 #[doc(hidden)]
@@ -29,9 +36,32 @@ pub struct Restrictions {
     /// as having none. Sessions always have an owner.
     #[serde(default)]
     pub shares_leases: bool,
+    /// The number of the cluster map whose users have allowed the command. It is left out until the store has a
+    /// [`Command::RequireRights`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub judged_by: u64,
+}
+
+impl Restrictions {
+    pub(super) fn level(&self) -> Level {
+        if self.judged_by > 0 { features::RIGHTS } else { features::REPLICAS }
+    }
 }
 
 impl Command {
+    /// Adds [`Restrictions::judged_by`] to the command.
+    #[doc(hidden)]
+    pub fn judged_by(self, map: u64) -> Command {
+        let (command, restrictions) = self.without_restrictions();
+        command.restricted(Restrictions { judged_by: map, ..restrictions })
+    }
+
+    /// Returns the command without its restrictions.
+    #[doc(hidden)]
+    pub fn inner(&self) -> &Command {
+        if let Command::Restricted { command, .. } = self { command } else { self }
+    }
+
     /// Returns the command for the log.
     #[doc(hidden)]
     pub fn restricted(self, restrictions: Restrictions) -> Command {
@@ -65,6 +95,32 @@ impl Command {
 }
 
 impl Machine {
+    /// Checks that a client's command was judged by the last change of rights before it in the log. A transaction over
+    /// several shards is judged once, where it begins.
+    pub(super) fn check_judged(&self, command: &Command) -> Result<(), KvError> {
+        if self.restrictions.judged_by >= self.rights || self.user.is_none() || mutant!(IgnoresRightsNumber) {
+            return Ok(());
+        }
+        match command.step() {
+            None | Some(Step::Begin { .. } | Step::Recall { .. }) => {
+                Err(KvError::Deferred(RIGHTS_HAVE_CHANGED.to_owned()))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Whether the key is the entry of a lease in the queue of a lock that the user may take.
+    fn may_leave_queue(&self, key: &[u8], lease: LeaseId, prefixes: &BTreeSet<String>) -> bool {
+        if self.level < features::RIGHTS {
+            return begins_with_any(key, prefixes);
+        }
+        let entry = format!("//{lease}");
+        let Some((name, rest)) = lock_in_braces(key) else { return false };
+        let plain = [name, rest].concat();
+        let has_prefix = prefixes.iter().any(|prefix| plain.starts_with(prefix.as_bytes()));
+        rest == entry.as_bytes() && (has_prefix || self.restrictions.writable_ranges.contains(&plain))
+    }
+
     /// Whether the user of the current entry may write all keys of a lease. One lookup covers all keys of a prefix.
     pub(super) fn may_write_keys_of(&self, lease: LeaseId) -> bool {
         let Some(writable) = &self.restrictions.writable else { return true };
@@ -76,7 +132,7 @@ impl Machine {
             start = match writable.iter().find(|prefix| key.starts_with(prefix.as_bytes())) {
                 Some(prefix) if prefix.is_empty() => break,
                 Some(prefix) => Range::prefix(prefix.as_str()).end.into(),
-                None if begins_with_any(key, writable) => [key, &[0]].concat(),
+                None if self.may_leave_queue(key, lease, writable) => [key, &[0]].concat(),
                 None => match self.restrictions.writable_ranges.end_after(key) {
                     Some(end) if end.is_empty() => break,
                     Some(end) => end.to_vec(),

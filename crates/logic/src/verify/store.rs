@@ -3,20 +3,21 @@
 
 mod steps;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 pub use self::steps::{Decided, Milestone};
 use super::model::{is_between, is_reserved};
 use crate::access::begins_with_any;
-use crate::features::{HISTORY, Level, TRANSACTIONS};
+use crate::features::{HISTORY, Level, RIGHTS, TRANSACTIONS};
 use crate::ids::ShardId;
 use crate::kv::CLOSED_AT_START;
 use crate::kv::op::{
-    Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome, Record,
-    Renewal, Reply, Restrictions, Revision, Select, Stamp,
+    Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome,
+    RIGHTS_HAVE_CHANGED, Record, Renewal, Reply, Restrictions, Revision, Select, Stamp,
 };
+use crate::kv::two_phase::Step;
 use crate::verify::Model;
 
 /// A model of a whole store.
@@ -26,6 +27,10 @@ pub struct StoreModel {
     pub model: Model,
     /// The feature level whose rules apply.
     pub level: Level,
+    /// The oldest cluster map by which a command may be judged.
+    rights: u64,
+    /// The number of entries before the history has started.
+    early_entries: u64,
     leases: BTreeMap<LeaseId, Lease>,
     /// The user of the current command.
     user: Option<String>,
@@ -59,6 +64,8 @@ impl StoreModel {
             shard,
             model,
             level: 0,
+            rights: 0,
+            early_entries: 0,
             leases,
             user: None,
             restrictions: Restrictions::default(),
@@ -73,6 +80,7 @@ impl StoreModel {
     /// Applies an entry without a command.
     pub fn skip(&mut self) {
         self.model.revision += u64::from(self.last_lease.is_none());
+        self.early_entries += u64::from(self.last_lease.is_none());
     }
 
     /// Returns the events of a range after `request.after`, up to a revision. It ignores the limits of the request.
@@ -102,7 +110,16 @@ impl StoreModel {
     }
 
     /// Ends a revision in which these keys were changed, if there are any.
-    fn commit(&mut self, keys: Vec<Bytes>) {
+    fn commit(&mut self, mut keys: Vec<Bytes>) {
+        if self.level >= RIGHTS {
+            for key in keys.extract_if(.., |key| is_reserved(key)) {
+                let Model { revision, records, .. } = &mut self.model;
+                if let Some(record) = records.get_mut(&key) {
+                    record.created = record.created.min(*revision);
+                    record.modified = *revision;
+                }
+            }
+        }
         if self.last_lease.is_none() || keys.is_empty() {
             return;
         }
@@ -173,6 +190,10 @@ impl StoreModel {
         let LogCommand { time_ms, stamp, command, user, .. } = entry;
         self.user = user.clone();
         if self.last_lease.is_none() && entry.level() >= HISTORY {
+            let is_unused = self.model.now_ms == 0 && self.model.records.is_empty() && self.leases.is_empty();
+            if entry.level() >= RIGHTS && is_unused && self.model.revision == self.early_entries {
+                self.model.revision = self.model.revision.min(1);
+            }
             self.last_lease = Some(self.model.revision);
             self.model.revision = self.model.revision.max(1);
             self.model.past.insert(self.model.revision, self.model.records.clone());
@@ -184,6 +205,11 @@ impl StoreModel {
         self.model.now_ms = self.model.now_ms.max(*time_ms);
         self.check_open(command)?;
         let (command, restrictions) = command.clone().without_restrictions();
+        let begins =
+            command.step().is_none_or(|step| matches!(step, Step::Begin { .. } | Step::Recall { .. }));
+        if user.is_some() && begins && restrictions.judged_by < self.rights {
+            return Err(KvError::Deferred(RIGHTS_HAVE_CHANGED.to_owned()));
+        }
         self.restrictions = restrictions;
         let outcome = match stamp {
             None => self.execute(&command),
@@ -266,7 +292,7 @@ impl StoreModel {
                 let leased = self.model.records.values().filter(|it| it.lifetime == Lifetime::Lease(lease));
                 let mut keys = leased.filter(|it| !self.restrictions.writable_ranges.contains(&it.key));
                 match &self.restrictions.writable {
-                    Some(writable) if keys.any(|record| !begins_with_any(&record.key, writable)) => {
+                    Some(writable) if keys.any(|record| !self.may_write(&record.key, lease, writable)) => {
                         Err(KvError::NotWriter { user: user.to_owned(), lease })
                     }
                     _ => Ok(()),
@@ -275,6 +301,18 @@ impl StoreModel {
             (Some(user), Some(owner)) if user == owner => Ok(()),
             (Some(user), _) => Err(KvError::NotOwner { user: user.to_owned(), lease }),
         }
+    }
+
+    /// Whether the prefixes cover a key of a lease, or the user may take the lock in whose queue the key is.
+    fn may_write(&self, key: &[u8], lease: LeaseId, prefixes: &BTreeSet<String>) -> bool {
+        if self.level < RIGHTS {
+            return begins_with_any(key, prefixes);
+        }
+        let has_prefix = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+        let lock = key.strip_prefix(b"{").and_then(|key| key.strip_suffix(format!("}}//{lease}").as_bytes()));
+        let plain = lock.map(|name| [name, format!("//{lease}").as_bytes()].concat());
+        has_prefix(key)
+            || plain.is_some_and(|key| has_prefix(&key) || self.restrictions.writable_ranges.contains(&key))
     }
 
     /// Checks that a command does not make the records larger, by executing it on a copy.
@@ -420,6 +458,15 @@ impl StoreModel {
             Command::Load { attempt, step } => self.load(*attempt, step)?,
             Command::UseLevel { .. } => {
                 self.level = self.level.max(command.level());
+                OpResult::Done
+            }
+            Command::RequireRights { .. } if self.level < RIGHTS => {
+                return Err(KvError::Deferred(
+                    "changes of rights before the shard has their level".to_owned(),
+                ));
+            }
+            Command::RequireRights { map } => {
+                self.rights = self.rights.max(*map);
                 OpResult::Done
             }
             // The model does not know sizes.

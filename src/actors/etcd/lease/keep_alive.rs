@@ -109,12 +109,17 @@ impl Client<'_> {
         }
     }
 
+    /// Returns a text that only the clients with the same clerk share, because their renewals are joined.
+    fn clerk_name(self) -> String {
+        self.principal.login().map_or_else(|| self.principal.to_string(), |login| login.seal.to_string())
+    }
+
     async fn renew(self, ids: &[i64]) -> Result<Renewed, Status> {
         let (reply, renewed) = oneshot::channel();
         // If the renewer is restarting, the channel closes.
         let _ = self.gateway.spec.renewer.tell(Renew {
-            user: self.login.map(|login| login.user.token.clone()).unwrap_or_default(),
-            clerk: self.gateway.spec.clerks.for_renewals(self.login),
+            user: self.clerk_name(),
+            clerk: self.gateway.spec.clerks.for_renewals(self.principal),
             shard: self.keys.shard,
             leases: ids.iter().map(|id| self.keys.lease(*id)).collect(),
             timeout: Some(REQUEST_TIMEOUT),

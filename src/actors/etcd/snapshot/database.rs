@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Sender;
 use crate::actors::etcd::{Client, REQUEST_TIMEOUT};
+use crate::logic::access::Need;
 use crate::logic::etcd::accounts;
 use crate::logic::etcd::bolt::Stopped;
 use crate::logic::etcd::database::{Database, LEASE_BYTES};
@@ -54,14 +55,15 @@ impl Client<'_> {
     pub(super) async fn send_database(self, responses: Responses) -> Result<(), Status> {
         let spec = &self.gateway.spec;
         // The database has the hashes of the passwords. Without them, a restored etcd would let everybody in.
-        self.check_admin()?;
+        self.require(Need::Administer)?;
         let turn = self.gateway.snapshots.0.clone().acquire_owned().await.expect("it is never closed");
         let memory = responses
             .reserve_for_pages(3 * BATCH_BYTES + 2 * spec.max_request_bytes + LEAST_SORT_BYTES)
             .await?;
         let store = self.freeze().await?;
         let (more_memory, sort_bytes) = self.more_memory(&store);
-        self.gateway.catch_up().await;
+        timeout(REQUEST_TIMEOUT, spec.router.required_rights()).await.map_err(|_| LAGGING)?;
+        self.require(Need::Administer)?;
         let map = spec.router.map().ok_or(Status::NO_LEADER)?;
         let (keys, catalog) = (self.keys.clone(), spec.router.catalog());
         let accounts = accounts::export_port(&map.users, &catalog.accounts, &keys, spec.policy.has_users);

@@ -57,7 +57,10 @@ impl Applier {
     /// the store, for the watchers that have not read the last changes yet.
     pub(super) fn announce(&mut self, command: &Command, bytes: usize) {
         self.feed.written += bytes as u64 + ENTRY_BYTES;
-        if self.feed.is_wanted && matches!(command, Command::Compact { .. } | Command::LimitHistory { .. }) {
+        if self.feed.is_wanted
+            && matches!(command.inner(), Command::Compact { .. } | Command::LimitHistory { .. })
+        {
+            self.publish_rights(self.state.machine.stats().rights);
             self.send_journal();
             self.feed.written += COPY_BYTES;
             if let Some(server) = &self.feed.server {

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use super::subscribers::PAGE_BYTES;
 use super::{Reader, WatchServer};
 use crate::actors::shard::watching::{Delivery, Page, Watcher};
-use crate::logic::kv::op::{Op, OpResult, Outcome, Reply};
+use crate::logic::kv::op::{OpResult, Outcome, Reply};
 use crate::logic::kv::{Excerpt, Journal};
 use crate::logic::watch::{Step, WatchId};
 use crate::messages::client::{Answer, ServerError};
@@ -108,8 +108,7 @@ impl WatchServer {
     ) -> usize {
         let changes = &pending.read.changes;
         // The permission was checked when the poll arrived, which may be seconds ago.
-        let checked =
-            caller.check_again(&self.spec.router.users().borrow(), || Op::Changes(Box::new(changes.clone())));
+        let checked = if caller.is_outdated() { Err(ServerError::rights_have_changed()) } else { Ok(()) };
         let result = checked.and_then(|()| Outcome::clone(&pending.outcome).map_err(ServerError::of_store));
         if let Ok(Reply { result: OpResult::Changes { events, upto, skip }, .. }) = &result {
             self.spec.counts.events.fetch_add(events.len() as u64, Ordering::Relaxed);

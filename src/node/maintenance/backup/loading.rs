@@ -6,8 +6,8 @@ use std::io::Read;
 use futures_util::future::try_join_all;
 
 use super::{
-    BackupError, Contents, MARKER, Reader, Summary, check_count, has_data, is_backup_id, misplaced_part,
-    unused_revision, users,
+    BackupError, Contents, MARKER, Reader, Summary, check_count, closed_shards, has_data, is_backup_id,
+    misplaced_part, unused_revision, users,
 };
 use crate::client::{Client, Loader};
 use crate::logic::ids::ShardId;
@@ -88,7 +88,15 @@ pub(super) async fn restore(
         summary.warnings.push(text.to_owned());
     }
     users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
-    try_join_all(restore.loaders.into_values().map(|loader| loader.open(after))).await?;
+    try_join_all(restore.loaders.values_mut().map(Loader::flush)).await?;
+    let open = async |client: &Client| {
+        try_join_all(restore.loaders.into_values().map(|loader| loader.continued_by(client).open(after)))
+            .await?;
+        Ok::<_, BackupError>(closed_shards(client).await)
+    };
+    let closed =
+        users::behind_logins(client, reader.roster.accounts.is_enabled, &mut summary.warnings, open).await?;
+    summary.warnings.extend(closed);
     Ok(summary)
 }
 

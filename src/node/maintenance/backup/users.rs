@@ -3,10 +3,11 @@
 use super::Summary;
 use crate::actors::cluster::controller::FIRST_USER;
 use crate::client::Client;
-use crate::logic::access::{AccountChange, Roster, Secret, User, Users};
+use crate::logic::access::{Access, AccountChange, Roster, Secret, Token, User, Users};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::REPLICAS;
+use crate::net::tls::random_secret;
 
 /// What it means that logins stay off, although the source had them on.
 pub(in crate::node::maintenance) const NO_LOGINS: &str = "logins are not on here. Unless the nodes have \
@@ -82,12 +83,55 @@ pub(in crate::node::maintenance) async fn merge(
     Ok(())
 }
 
-/// The keys are there already, so a failure is only a warning.
-pub(in crate::node::maintenance) async fn turn_logins_on(client: &Client, summary: &mut Summary) {
-    if let Err(error) = client.turn_logins_on().await {
-        summary
-            .warnings
-            .push(format!("cannot turn logins on, as the source had them: {error}; so {NO_LOGINS}"));
+/// Runs `open`, which makes keys readable, after it has turned logins on if the source `has_logins`.
+///
+/// That may end the rights of `client`, and it need not know a password of the source. So `open` gets a client for an
+/// administrator that exists only for this time. If this is interrupted, that user stays, but nobody has its token.
+pub(in crate::node::maintenance) async fn behind_logins<T, E: From<ClerkError>>(
+    client: &Client,
+    has_logins: bool,
+    warnings: &mut Vec<String>,
+    open: impl AsyncFnOnce(&Client) -> Result<T, E>,
+) -> Result<T, E> {
+    if !has_logins {
+        return open(client).await;
+    }
+    if client.cluster().await?.level < REPLICAS {
+        warnings.push(format!("a node has an older version, so {NO_LOGINS}"));
+        return open(client).await;
+    }
+    if mutant!(OpensBeforeLogins) {
+        let opened = open(client).await?;
+        return Ok(client.turn_logins_on().await.map(|()| opened)?);
+    }
+    // If they are on already, an interrupted attempt may not have brought that into force at every shard.
+    if client.roster(false).await?.accounts.is_enabled {
+        client.change_accounts(AccountChange::Enable).await.map_err(stays_closed)?;
+        return open(client).await;
+    }
+    let token = Token::new(random_secret());
+    let user = User { token: token.digest(), access: Access { admin: true, ..Access::default() } };
+    let name = format!("restore-{}", &user.token[..8]);
+    client.change_cluster(ClusterChange::AddUser { name: name.clone(), user }).await?;
+    let admin = client.with_token(token).await?;
+    let opened = match admin.change_accounts(AccountChange::Enable).await {
+        Ok(()) => open(&admin).await,
+        Err(error) => Err(stays_closed(error).into()),
+    };
+    if let Err(error) = admin.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await {
+        warnings.push(format!(
+            "the temporary user {name} may be left: {error}; run `quorate user remove {name}`"
+        ));
+    }
+    opened
+}
+
+fn stays_closed(error: ClerkError) -> ClerkError {
+    match error {
+        ClerkError::Invalid(text) => ClerkError::Invalid(format!(
+            "cannot turn logins on, as the source had them, so no key is served: {text}"
+        )),
+        error => error,
     }
 }
 

@@ -21,11 +21,11 @@ use crate::node::maintenance::backup::{Summary, users};
 /// How long etcd may take for the next part of a snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The users that an import has added. Logins are turned on last, because that ends the rights of its own client.
+/// The users that an import has added.
 #[derive(Default)]
 pub(super) struct Added {
     summary: Summary,
-    has_logins: bool,
+    pub(super) has_logins: bool,
     /// The revision of the users and roles in etcd.
     revision: u64,
 }
@@ -97,10 +97,7 @@ impl Added {
         }
     }
 
-    pub(super) async fn finish(mut self, client: &Client, imported: &mut Imported) {
-        if self.has_logins {
-            users::turn_logins_on(client, &mut self.summary).await;
-        }
+    pub(super) fn report(self, imported: &mut Imported) {
         imported.users = self.summary.users;
         imported.warnings.extend(self.summary.warnings);
     }

@@ -263,9 +263,9 @@ pub(crate) async fn from_file(
             }
         }
         let after = snapshot.revision + REVISION_GAP - 1;
-        let mut imported = destination.finish(snapshot.leases, snapshot.revision, after).await?;
+        let mut imported = destination.finish(snapshot.leases, snapshot.revision, after, &added).await?;
         imported.warnings.extend(snapshot.warnings);
-        added.finish(client, &mut imported).await;
+        added.report(&mut imported);
         Ok(imported)
     };
     copy.await.map_err(unfinished)

@@ -91,13 +91,13 @@ pub(crate) async fn from_running(
     let mut added = accounts::add_running(client, keys, etcd).await?;
     let mut problem = None;
     for _ in 0..MAX_ATTEMPTS {
-        match attempt(Destination::begin(client, keys).await?, etcd, idle, progress).await {
+        match attempt(Destination::begin(client, keys).await?, etcd, &added, idle, progress).await {
             Ok(mut imported) => {
                 imported
                     .warnings
                     .extend(problem.map(|text| format!("the keys were copied again, because {text}")));
                 added.compare(etcd).await;
-                added.finish(client, &mut imported).await;
+                added.report(&mut imported);
                 return Ok(imported);
             }
             Err(Stop::Again(text)) => problem = Some(text),
@@ -114,6 +114,7 @@ pub(crate) async fn from_running(
 async fn attempt(
     mut destination: Destination,
     etcd: &EtcdClient,
+    added: &accounts::Added,
     idle: Duration,
     progress: &dyn Fn(Stage),
 ) -> Result<Imported, Stop> {
@@ -150,7 +151,7 @@ async fn attempt(
             if follower.revision == revision {
                 return Ok(follower
                     .destination
-                    .finish(leases, revision as Revision, revision as Revision)
+                    .finish(leases, revision as Revision, revision as Revision, added)
                     .await?);
             }
         }

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
+use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
-use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 
-use super::{AppState, has_local_host, needs_user, token, unavailable};
+use super::{AppState, has_local_host, unavailable};
 use crate::client::Client;
-use crate::logic::access::user_of;
+use crate::logic::access::{Denial, Need, Principal};
 use crate::logic::clerk::ClerkError;
 use crate::logic::hex;
 use crate::logic::kv::op::{Op, Range, Record};
@@ -34,6 +34,7 @@ const MAX_READ_BYTES: usize = 1 << 20;
 pub(super) async fn list(
     State(state): State<Arc<AppState>>,
     Extension(security): Extension<Security>,
+    Extension(principal): Extension<Principal>,
     request: Request,
 ) -> Response {
     // Even with `security.insecure`: a web site cannot reach the main port, so it must not get the keys here.
@@ -47,11 +48,17 @@ pub(super) async fn list(
             .into_response();
     };
     let range = Range::prefix(prefix);
-    if let Err(text) = check_access(&state, security, request.headers(), &range) {
+    let op = Op::Range(range.clone());
+    if let Err(text) = check_access(&state, &principal, &op) {
         return (StatusCode::FORBIDDEN, text).into_response();
     }
     let _permit = state.listings.acquire().await;
-    match read(&state.client, range).await {
+    let keys = read(&state.client, range).await;
+    // By now this node has the changes of rights that precede the read.
+    if let Err(text) = check_access(&state, &principal, &op) {
+        return (StatusCode::FORBIDDEN, text).into_response();
+    }
+    match keys {
         Ok(keys) => {
             ([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)).into_response()
         }
@@ -63,32 +70,27 @@ pub(super) async fn list(
 }
 
 /// Checks what the main port checks for a read of the range. The client of the handlers may read everything.
-fn check_access(
-    state: &AppState,
-    security: Security,
-    headers: &HeaderMap,
-    range: &Range,
-) -> Result<(), String> {
-    if !needs_user(state, security) {
-        return Ok(());
+fn check_access(state: &AppState, principal: &Principal, op: &Op) -> Result<(), String> {
+    let router = &state.shared.router;
+    let (login, what) = match (router.rights().decide(principal, Need::Op(op)), principal.login()) {
+        (Ok(()), _) => return Ok(()),
+        (Err(Denial::Lacks(what)), Some(login)) => (login, what),
+        (Err(_), Some(_)) => return Err("The user was removed.\n".to_owned()),
+        (Err(_), None) => return Err("Logins were turned on.\n".to_owned()),
+    };
+    let name = login.name.escape_debug();
+    if let Some(repeats) = state.log.admit("keys") {
+        tracing::warn!(target: LOG, user = %name, repeats, "rejected HTTP request: the user {name} may not {what}");
     }
-    let users = state.shared.router.users().borrow().clone();
-    let (name, user) =
-        token(headers).and_then(|token| user_of(&users, &token)).ok_or("The user was removed.\n")?;
-    let name = name.escape_debug();
-    user.access.check_op(&Op::Range(range.clone())).map_err(|what| {
-        if let Some(repeats) = state.log.admit("keys") {
-            tracing::warn!(target: LOG, user = %name, repeats, "rejected HTTP request: the user {name} may not {what}");
-        }
-        let allowed: Vec<String> =
-            user.access.read.union(&user.access.write).map(|prefix| format!("{prefix:?}")).collect();
-        match allowed.is_empty() {
-            _ if !user.access.readable.is_empty() => format!("The user {name} may not {what}.\n"),
-            true => format!("The user {name} may not read keys.\n"),
-            false => {
-                format!("The user {name} may read only keys that start with {}.\n", allowed.join(" or "))
-            }
-        }
+    let access =
+        router.users().borrow().get(&*login.name).map(|user| user.access.clone()).unwrap_or_default();
+    let allowed: Vec<String> = access.read.union(&access.write).map(|prefix| format!("{prefix:?}")).collect();
+    Err(if !access.readable.is_empty() {
+        format!("The user {name} may not {what}.\n")
+    } else if allowed.is_empty() {
+        format!("The user {name} may not read keys.\n")
+    } else {
+        format!("The user {name} may read only keys that start with {}.\n", allowed.join(" or "))
     })
 }
 

@@ -40,6 +40,7 @@ pub struct Frozen {
     has_history: bool,
     history: History,
     level: Level,
+    rights: u64,
     last_lease: u64,
     last_load: LastLoad,
     transactions: Transactions,
@@ -60,6 +61,7 @@ impl Machine {
             has_history: self.has_history,
             history: self.history.clone(),
             level: self.level,
+            rights: self.rights,
             last_lease: self.last_lease,
             last_load: self.last_load,
             transactions: self.transactions.clone(),
@@ -128,7 +130,7 @@ impl Frozen {
             item.extend_from_slice(&self.history.digest().to_le_bytes());
         }
         if self.level > 0 {
-            item.extend_from_slice(&self.level.to_le_bytes());
+            put_level(&mut item, self);
         }
         hasher.update(&item);
         self.transactions.items().for_each(|item| hasher.update(&item));
@@ -158,7 +160,7 @@ impl Frozen {
         });
         iter::once(Item::Header(self))
             .chain(self.has_history.then_some(Item::History(self)))
-            .chain((self.level > 0).then_some(Item::Level(self.level)))
+            .chain((self.level > 0).then_some(Item::Level(self)))
             .chain(self.transactions.items().map(Item::Txn))
             .chain(leases)
             .chain(self.rows.values().map(Item::Record))
@@ -198,7 +200,7 @@ impl Frozen {
 enum Item<'a> {
     Header(&'a Frozen),
     History(&'a Frozen),
-    Level(Level),
+    Level(&'a Frozen),
     Txn(Vec<u8>),
     Lease(LeaseId, &'a Lease),
     /// A stored reply of the preceding lease, and its sequence number.
@@ -233,8 +235,8 @@ impl Item<'_> {
                 put_history(out, frozen);
                 HISTORY
             }
-            Item::Level(level) => {
-                out.extend_from_slice(&level.to_le_bytes());
+            Item::Level(frozen) => {
+                put_level(out, frozen);
                 LEVEL
             }
             Item::Txn(item) => {
@@ -264,6 +266,13 @@ fn put_header(out: &mut Vec<u8>, frozen: &Frozen) {
     // Programs that do not know `RaiseRevision` expect no revision here.
     if frozen.revision != frozen.applied {
         out.extend_from_slice(&frozen.revision.to_le_bytes());
+    }
+}
+
+fn put_level(out: &mut Vec<u8>, frozen: &Frozen) {
+    out.extend_from_slice(&frozen.level.to_le_bytes());
+    if frozen.rights > 0 {
+        out.extend_from_slice(&frozen.rights.to_le_bytes());
     }
 }
 

@@ -172,6 +172,9 @@ impl Restorer {
                 if !(REPLICAS..=NEWEST).contains(&machine.level) {
                     return Err(format!("it has the unsupported feature level {}", machine.level));
                 }
+                if !body.0.is_empty() {
+                    machine.rights = body.u64()?;
+                }
                 Previous::History
             }
             (TXN, Previous::History) => {

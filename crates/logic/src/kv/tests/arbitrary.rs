@@ -122,6 +122,10 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => (lease(), 1..80u64).prop_map(|(lease, ttl_ms)| Command::GrantWithId { lease, ttl_ms }),
         1 => (0..40u64).prop_map(|below| Command::Compact { below }),
         1 => Just(Command::use_level(crate::features::REPLICAS)),
+        1 => prop_oneof![
+            Just(Command::use_level(crate::features::RIGHTS)),
+            (0..3u64).prop_map(|map| Command::RequireRights { map }),
+        ],
         1 => (0..8000u64).prop_map(|bytes| Command::LimitHistory { bytes }),
         1 => renewals(),
         8 => (prop_oneof![8 => command(), 1 => renewals()], restrictions())
@@ -139,12 +143,13 @@ fn restrictions() -> impl Strategy<Value = Restrictions> {
     let bound = || proptest::sample::select(KEYS).prop_map(bytes::Bytes::from);
     let range = (bound(), bound()).prop_map(|(start, end)| crate::access::KeyRange(start, end));
     let ranges = proptest::collection::vec(range, 0..3).prop_map(crate::access::KeyRanges::from);
-    (proptest::option::of(prefixes), any::<bool>(), ranges, any::<bool>()).prop_map(
-        |(writable, no_growth, writable_ranges, shares_leases)| Restrictions {
+    (proptest::option::of(prefixes), any::<bool>(), ranges, any::<bool>(), 0..4u64).prop_map(
+        |(writable, no_growth, writable_ranges, shares_leases, judged_by)| Restrictions {
             writable,
             no_growth,
             writable_ranges,
             shares_leases,
+            judged_by,
         },
     )
 }

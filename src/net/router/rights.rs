@@ -1,0 +1,158 @@
+//! The users and roles that a node goes by, and how far they can be trusted.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use tokio::sync::watch;
+
+use super::Router;
+use crate::logic::access::{Login, Principal, Rights, Token, Users};
+
+/// What a node knows of rights.
+#[derive(Default)]
+pub(super) struct RightsState {
+    users: watch::Sender<Arc<Users>>,
+    rights: watch::Sender<Arc<Rights>>,
+    number: AtomicU64,
+    /// See [`Router::required_map`].
+    required: Arc<AtomicU64>,
+    /// Whether the log of the node may have a newer map than its file.
+    is_replaying: AtomicBool,
+    /// How long the token of a login is valid; 0: without a limit.
+    token_ttl_ms: AtomicU64,
+}
+
+/// The grounds on which the requests of a connection were allowed. They travel with each of its requests.
+#[derive(Debug)]
+pub(crate) struct Grounds {
+    pub(crate) principal: Principal,
+    /// The number of the cluster map that has allowed them.
+    pub(crate) map: u64,
+    required: Arc<AtomicU64>,
+}
+
+impl Grounds {
+    /// Whether rights have changed since, so that the requests must be judged again.
+    pub(crate) fn are_outdated(&self) -> bool {
+        self.map < self.required.load(Ordering::Acquire) && !mutant!(IgnoresRightsNumber)
+    }
+}
+
+/// Returns the Unix time in milliseconds. Tokens outlive processes and travel between machines.
+fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// Users and their rights.
+impl Router {
+    /// Sets the users. [`adopt`](Self::adopt) does so too; call this in a process without a cluster map.
+    pub fn set_users(&self, users: &Users) {
+        let _one_at_a_time = self.peers.write();
+        self.update_rights(Some(users), self.rights_number());
+    }
+
+    /// Returns the users of the cluster, whose tokens authenticate clients.
+    pub fn users(&self) -> watch::Receiver<Arc<Users>> {
+        self.access.users.subscribe()
+    }
+
+    /// Sets the names of the etcd ports and the lifetime of tokens. This must precede the first map.
+    pub(crate) fn configure_rights<'a>(&self, ports: impl IntoIterator<Item = &'a str>, token_ttl_ms: u64) {
+        self.access.rights.send_replace(Arc::new(Rights::with_ports(ports)));
+        self.access.token_ttl_ms.store(token_ttl_ms, Ordering::Relaxed);
+    }
+
+    /// Replaces the rights with those of a map and the newest catalog. The caller must hold the lock of the peers.
+    pub(super) fn update_rights(&self, users: Option<&Users>, number: u64) {
+        let before = self.rights();
+        let mut rights = before.with_catalog(number, self.catalog());
+        if let Some(users) = users.filter(|users| **users != **self.access.users.borrow()) {
+            rights = rights.with_users(users);
+            self.access.users.send_replace(Arc::new(users.clone()));
+        }
+        let has_changed = before.number() > 0 && rights.differ_from(&before);
+        let known = rights.number();
+        self.access.rights.send_replace(Arc::new(rights));
+        self.access.number.store(known, Ordering::Release);
+        if has_changed {
+            self.require_map(number);
+        }
+    }
+
+    /// Returns the rights of the newest cluster map.
+    pub(crate) fn rights(&self) -> Arc<Rights> {
+        self.access.rights.borrow().clone()
+    }
+
+    /// Returns [`Rights::number`] of these rights, without a lock.
+    pub(crate) fn rights_number(&self) -> u64 {
+        self.access.number.load(Ordering::Acquire)
+    }
+
+    /// Returns the rights and their later changes.
+    pub(in crate::net) fn follow_rights(&self) -> watch::Receiver<Arc<Rights>> {
+        self.access.rights.subscribe()
+    }
+
+    /// Returns the number of the last map that is known to have changed rights. A replica may have applied that number
+    /// before the map itself arrives.
+    pub(crate) fn required_map(&self) -> u64 {
+        self.access.required.load(Ordering::Acquire)
+    }
+
+    /// Raises [`required_map`](Self::required_map).
+    pub(crate) fn require_map(&self, number: u64) {
+        if number > self.required_map() {
+            self.access.required.fetch_max(number, Ordering::AcqRel);
+        }
+    }
+
+    /// Waits until this node has the rights that its replicas require.
+    pub(crate) async fn required_rights(&self) -> Arc<Rights> {
+        let required = self.required_map();
+        self.wait_until(|| Some(self.rights()).filter(|rights| rights.number() >= required)).await
+    }
+
+    pub(in crate::net) fn grounds(&self, principal: Principal, map: u64) -> Arc<Grounds> {
+        Arc::new(Grounds { principal, map, required: self.access.required.clone() })
+    }
+
+    /// Returns whether logins are on; `None` while this node cannot tell, because it has just joined or started.
+    pub(crate) fn has_logins(&self) -> Option<bool> {
+        if self.is_replaying() { None } else { self.access.rights.borrow().has_logins() }
+    }
+
+    /// Whether the node has started, and not yet applied the log that has the cluster map. It serves no client then.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.access.is_replaying.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_replaying(&self, is_replaying: bool) {
+        self.access.is_replaying.store(is_replaying && !mutant!(ServesBeforeReplay), Ordering::Release);
+        self.wake();
+    }
+
+    /// Waits until the node no longer [replays its log](Self::is_replaying).
+    pub(crate) async fn replayed(&self) {
+        self.wait_until(|| (!self.is_replaying()).then_some(())).await;
+    }
+
+    /// Returns the Unix time in milliseconds of the oldest login whose token is valid.
+    pub(crate) fn oldest_login_ms(&self) -> u64 {
+        match self.access.token_ttl_ms.load(Ordering::Relaxed) {
+            0 => 0,
+            ttl_ms => now_ms().saturating_sub(ttl_ms),
+        }
+    }
+
+    /// Returns the user of a token.
+    pub(crate) fn user_of(&self, token: &Token) -> Option<Login> {
+        self.rights().user_of(token, self.oldest_login_ms()).cloned()
+    }
+
+    /// Returns a token for a user that has just given its password; see [`Rights::token_for`].
+    pub(crate) fn token_for(&self, login: &Login) -> Option<Token> {
+        self.rights().token_for(login, now_ms())
+    }
+}
