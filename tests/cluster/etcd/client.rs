@@ -96,6 +96,11 @@ impl Etcd {
         self.send(path, Full::new(body.into()).boxed()).await
     }
 
+    pub async fn get(&self, path: &str) -> Result<Response<Incoming>, Error> {
+        let request = Request::get(format!("http://localhost{path}")).body(Full::default().boxed())?;
+        Ok(timeout(DEADLINE, self.sender.clone().send_request(request)).await.expect("the node answers")?)
+    }
+
     /// Sends the beginning of a body that never ends.
     pub async fn post_unfinished(&self, path: &str, first: Bytes) -> Result<Response<Incoming>, Error> {
         let frames = stream::iter([Ok(Frame::data(first))]).chain(stream::pending());

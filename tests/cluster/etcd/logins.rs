@@ -22,14 +22,14 @@ use super::{Port, single_node};
 use crate::common::wait::wait_until;
 use crate::common::{self, Cluster};
 
-const QUICK: &str = "password_cost = 4\n";
-const OPS: &str = "ops@example.org";
-const DENIED: &str = "etcdserver: permission denied";
-const NO_USER: &str = "etcdserver: user name is empty";
+pub(super) const QUICK: &str = "password_cost = 4\n";
+pub(super) const OPS: &str = "ops@example.org";
+pub(super) const DENIED: &str = "etcdserver: permission denied";
+pub(super) const NO_USER: &str = "etcdserver: user name is empty";
 /// What every hash of bcrypt begins with.
 const HASH: &str = "$2a$";
 
-fn password(name: &str) -> String {
+pub(super) fn password(name: &str) -> String {
     format!(" sesame:{name} ")
 }
 
@@ -52,12 +52,12 @@ pub(super) async fn set_up(etcd: &Etcd) {
     etcd.call("auth/enable", json!({})).await;
 }
 
-async fn token(etcd: &Etcd, name: &str) -> String {
+pub(super) async fn token(etcd: &Etcd, name: &str) -> String {
     let granted = etcd.call("auth/authenticate", json!({"name": name, "password": password(name)})).await;
     granted["token"].as_str().expect("a token").to_owned()
 }
 
-async fn log_in(etcd: &Etcd, name: &str) -> Etcd {
+pub(super) async fn log_in(etcd: &Etcd, name: &str) -> Etcd {
     etcd.with_header("authorization", &token(etcd, name).await)
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn assert_protected(etcd: &Etcd) {
     assert_eq!(log_in(etcd, "root").await.keys(range("secret", "")).await, ["secret"]);
 }
 
-async fn native(cluster: &Cluster, token: Token) -> Client {
+pub(super) async fn native(cluster: &Cluster, token: Token) -> Client {
     Client::connect(ClientOptions { token, ..cluster.options() }).await.expect("the client starts")
 }
 
