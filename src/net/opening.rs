@@ -22,7 +22,7 @@ use super::log_limiter::LogLimiter;
 use super::router::Router;
 use super::settings::NetSettings;
 use super::standing::{Standing, identify};
-use super::tls;
+use super::tls::{self, admission};
 use super::transport::{Incoming, Security, Stream, Transport};
 use crate::logic::access::{Login, Token};
 use crate::logic::ids::NodeId;
@@ -227,7 +227,8 @@ pub async fn accept(
     let has_password = AtomicBool::new(false);
     let outcome: Result<(Peer, Option<Login>, Standing, String), OpenError> =
         with_timeout(settings, &has_password, async {
-            let stream = opened.insert(opening.await.map_err(OpenError::Tls)?);
+            let (stream, admission) = admission::open(opening).await.map_err(OpenError::Tls)?;
+            let stream = opened.insert(stream);
             let hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
                 Packet::Hello(hello) => hello,
                 Packet::EtcdMember { cluster_id, member_id } if stream.security != Security::Client => {
@@ -238,7 +239,7 @@ pub async fn accept(
             has_password.store(hello.token.password().is_some(), Ordering::Relaxed);
             let (login, standing) = tokio::select! {
                 biased;
-                identified = identify(router, stream.security, &remote, &hello) => identified?,
+                identified = identify(router, stream.security, admission, &remote, &hello) => identified?,
                 error = hang_up(stream, &mut buffer) => return Err(error),
             };
             let peer = handshake::check_hello(router.me(), &hello)?;
@@ -371,8 +372,9 @@ async fn send_refusal(stream: &mut Stream, error: &OpenError) {
     {
         return goodbye(&mut stream.writer, busy.to_string()).await;
     }
-    if matches!(error, Refused(_) | MustStop { .. } | Codec(_) | TimedOut { .. }) {
-        let fatal = matches!(error, Refused(reason) if reason.is_fatal());
+    let is_denied = matches!(error, OpenError::Tls(error) if error.kind() == io::ErrorKind::PermissionDenied);
+    if is_denied || matches!(error, Refused(_) | MustStop { .. } | Codec(_) | TimedOut { .. }) {
+        let fatal = is_denied || matches!(error, Refused(reason) if reason.is_fatal());
         send_goodbye(&mut stream.writer, Packet::Goodbye { reason: error.to_string(), fatal }).await;
     }
 }

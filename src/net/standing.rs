@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use super::handshake::{HandshakeError, authenticate};
 use super::opening::OpenError;
 use super::router::Router;
+use super::tls::admission::Admission;
 use super::transport::Security;
 use crate::logic::access::{Login, Users};
 use crate::messages::wire::Hello;
@@ -18,7 +19,7 @@ pub(super) enum Standing {
     Known,
     /// Nothing, which was enough because logins were off. It has sent this ID of a data directory, or 0.
     Unproven(u64),
-    /// Nothing, although logins are on. It says that it is a new node, and may only join as a member that was added.
+    /// Nothing, although clients must be users. It says that it is a new node, and may only join as an added member.
     Joining,
 }
 
@@ -50,15 +51,20 @@ impl Router {
 pub(super) async fn identify(
     router: &Router,
     mut security: Security,
+    admission: Admission,
     remote: &str,
     hello: &Hello,
 ) -> Result<(Option<Login>, Standing), OpenError> {
     let mut standing = Standing::Known;
     if router.trusts_until_logins(security) && hello.node.is_none() && !router.knows_store(hello.store) {
-        match router.wait_until(|| router.needs_user(security)).await {
-            false => standing = Standing::Unproven(hello.store),
-            true if hello.store != 0 => return Ok((None, Standing::Joining)),
-            true => security = Security::Client,
+        let needs_user = admission.needs_user() || router.wait_until(|| router.needs_user(security)).await;
+        if !needs_user {
+            standing = Standing::Unproven(hello.store);
+        } else if hello.store != 0 {
+            return Ok((None, Standing::Joining));
+        } else {
+            admission.allow_login().map_err(OpenError::Tls)?;
+            security = Security::Client;
         }
     }
     if security != Security::Client || hello.node.is_some() || hello.token.is_empty() {

@@ -3,11 +3,12 @@
 //! A cluster has one certificate authority (CA), which signs the certificates of its nodes. All node certificates are
 //! valid for the same name, [`NODE_NAME`]. So they do not depend on host names and addresses, and a certificate that
 //! the CA signed for another purpose does not identify a node. Nodes also present their certificate when they dial;
-//! clients need none. The certificates of etcd follow other rules (`peer`, `rules`).
+//! clients need none. The certificates of etcd follow other rules (`peer`, `rules`, `admission`).
 //!
 //! To renew certificates, replace the files: they are reloaded at run time. A certificate that other nodes would reject
 //! does not replace the one in use (`chain`).
 
+pub(crate) mod admission;
 mod chain;
 mod peer;
 mod pem;
@@ -73,6 +74,8 @@ pub struct TlsError(String);
 pub struct TlsTransport {
     inner: Arc<dyn Transport>,
     certificates: Arc<Certificates>,
+    /// The port whose rules also hold for the clients of this transport.
+    client_port: Option<Arc<PortTls>>,
 }
 
 impl TlsTransport {
@@ -83,7 +86,7 @@ impl TlsTransport {
     /// When a file cannot be read, the key does not match the certificate, or other nodes would reject the certificate
     /// at any time.
     pub fn node(inner: Arc<dyn Transport>, directory: &Path) -> Result<Arc<dyn Transport>, TlsError> {
-        TlsTransport::open(inner, Source::Node(directory.to_owned()))
+        TlsTransport::open(inner, Source::Node(directory.to_owned()), None)
     }
 
     /// Creates the transport of a client, which trusts nodes whose certificate was signed by the CA. `authority` is the
@@ -92,16 +95,24 @@ impl TlsTransport {
     /// # Errors
     /// When the file cannot be read or contains no certificate.
     pub fn client(inner: Arc<dyn Transport>, authority: &Path) -> Result<Arc<dyn Transport>, TlsError> {
-        TlsTransport::open(inner, Source::Client(authority.to_owned()))
+        TlsTransport::open(inner, Source::Client(authority.to_owned()), None)
     }
 
     /// Creates the transport of a node with the certificates of a member of etcd.
-    pub(crate) fn peer(inner: Arc<dyn Transport>, files: PeerFiles) -> Result<Arc<dyn Transport>, TlsError> {
-        TlsTransport::open(inner, Source::Peer(Box::new(files)))
+    pub(crate) fn peer(
+        inner: Arc<dyn Transport>,
+        files: PeerFiles,
+        client_port: Option<Arc<PortTls>>,
+    ) -> Result<Arc<dyn Transport>, TlsError> {
+        TlsTransport::open(inner, Source::Peer(Box::new(files)), client_port)
     }
 
-    fn open(inner: Arc<dyn Transport>, source: Source) -> Result<Arc<dyn Transport>, TlsError> {
-        Ok(Arc::new(TlsTransport { inner, certificates: Arc::new(Certificates::open(source)?) }))
+    fn open(
+        inner: Arc<dyn Transport>,
+        source: Source,
+        client_port: Option<Arc<PortTls>>,
+    ) -> Result<Arc<dyn Transport>, TlsError> {
+        Ok(Arc::new(TlsTransport { inner, certificates: Arc::new(Certificates::open(source)?), client_port }))
     }
 }
 
@@ -129,7 +140,9 @@ impl Transport for TlsTransport {
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
         Box::pin(async move {
             let inner = self.inner.bind(address).await?;
-            Ok(Box::new(TlsListener { inner, certificates: self.certificates.clone() }) as Box<dyn Acceptor>)
+            let certificates = self.certificates.clone();
+            Ok(Box::new(TlsListener { inner, certificates, client_port: self.client_port.clone() })
+                as Box<dyn Acceptor>)
         })
     }
 
@@ -141,6 +154,7 @@ impl Transport for TlsTransport {
 struct TlsListener {
     inner: Box<dyn Acceptor>,
     certificates: Arc<Certificates>,
+    client_port: Option<Arc<PortTls>>,
 }
 
 impl Acceptor for TlsListener {
@@ -160,6 +174,7 @@ impl Acceptor for TlsListener {
                 }
             };
             let certificates = self.certificates.clone();
+            let client_port = self.client_port.clone();
             let open = async move {
                 let loaded = certificates.newest().await;
                 let server = loaded.server.clone().ok_or_else(|| {
@@ -169,7 +184,11 @@ impl Acceptor for TlsListener {
                 let tls = TlsAcceptor::from(server).accept(join(reader, writer)).await;
                 let tls = tls.map_err(|error| certificates.source.explain(error))?;
                 certificates.has_accepted.store(true, Ordering::Relaxed);
-                let security = loaded.nodes.identify(tls.get_ref().1.peer_certificates())?;
+                let chain = tls.get_ref().1.peer_certificates().map(<[_]>::to_vec).unwrap_or_default();
+                let security = loaded.nodes.identify(Some(&chain))?;
+                if let Some(port) = client_port {
+                    port.admission(&chain).await.report();
+                }
                 Ok(stream(tls, remote, security))
             };
             Ok(Incoming { remote, stream: Box::pin(open) })

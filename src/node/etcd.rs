@@ -135,7 +135,7 @@ pub(crate) fn check_certificates(config: &Config) -> Result<(), Failure> {
     open_tls(&config.etcd).map(drop)
 }
 
-fn open_tls(etcd: &EtcdConfig) -> Result<Option<Arc<PortTls>>, Failure> {
+pub(super) fn open_tls(etcd: &EtcdConfig) -> Result<Option<Arc<PortTls>>, Failure> {
     let EtcdConfig { certificate, key, client_authority, tls_rules: rules, ignores_common_names, .. } =
         etcd.clone();
     let client_authority = is_set(&client_authority).then_some(client_authority);

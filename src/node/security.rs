@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::config::{Config, SecurityConfig};
+use super::etcd::open_tls;
 use super::exit::Failure;
 use crate::actors::cluster::controller::FirstToken;
 use crate::logic::access::{Token, Users, user_of};
@@ -29,7 +30,8 @@ pub(crate) fn peer_transport(
     config: &Config,
 ) -> Result<Arc<dyn Transport>, Failure> {
     match config.member.tls.clone() {
-        Some(files) => TlsTransport::peer(inner, files).map_err(|error| Failure::usage(error.to_string())),
+        Some(files) => TlsTransport::peer(inner, files, open_tls(&config.etcd)?)
+            .map_err(|error| Failure::usage(error.to_string())),
         None => node_transport(inner, &config.security),
     }
 }
@@ -83,7 +85,7 @@ pub fn client_transport(
     } else if File::open(certificates.join(KEY_FILE)).is_ok() {
         TlsTransport::node(inner, certificates)
     } else if let Some(files) = of_member {
-        TlsTransport::peer(inner, files)
+        TlsTransport::peer(inner, files, None)
     } else {
         TlsTransport::client(inner, &certificates.join(CA_FILE))
     };

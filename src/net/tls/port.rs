@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -14,6 +15,7 @@ use tokio::io::join;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use super::admission::Admission;
 use super::problems::KEYS;
 use super::rules::{Filter, TlsRules, VERSIONS, common_name};
 use super::{MAX_RELOAD_TIME, RELOAD, TlsError, certificates, crypto, is_encrypted, read, stream, unusable};
@@ -32,12 +34,17 @@ pub(crate) struct PortFiles {
     pub(crate) ignores_common_names: bool,
 }
 
-type Loaded = (Arc<ServerConfig>, Arc<Filter>);
+/// The TLS configuration made from the files.
+struct Loaded {
+    config: Arc<ServerConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    filter: Filter,
+}
 
 /// The certificates of a port. They are reloaded while connections arrive.
 pub(crate) struct PortTls {
     files: PortFiles,
-    current: Mutex<Loaded>,
+    current: Mutex<Arc<Loaded>>,
     /// The time of the last reload. Locked during one, so that at most one thread is blocked.
     loaded: Arc<tokio::sync::Mutex<Instant>>,
     log: LogLimiter,
@@ -52,15 +59,37 @@ impl PortTls {
 
     /// Performs the handshake. Also returns the common name of the client's certificate, if it has a certificate.
     pub(crate) async fn accept(self: &Arc<Self>, plain: Stream) -> io::Result<(Stream, Option<String>)> {
-        let _ = timeout(MAX_RELOAD_TIME, self.clone().reload()).await;
-        let (config, filter) = self.current.lock().clone();
+        let Loaded { config, filter, .. } = &*self.newest().await;
         let Stream { reader, writer, remote, .. } = plain;
-        let tls = TlsAcceptor::from(config).accept(join(reader, writer)).await?;
+        let tls = TlsAcceptor::from(config.clone()).accept(join(reader, writer)).await?;
         let chain = tls.get_ref().1.peer_certificates();
         chain.map(|chain| filter.admit(chain)).transpose()?;
         let own = chain.and_then(<[_]>::first).filter(|_| !self.files.ignores_common_names);
         let name = own.map(|der| common_name(der));
         Ok((stream(tls, remote, Security::Client), name.map(Option::unwrap_or_default)))
+    }
+
+    /// Applies the rules of this port to a chain that a client has presented at another port, with its key.
+    pub(super) async fn admission(self: &Arc<Self>, chain: &[CertificateDer<'_>]) -> Admission {
+        if self.files.client_authority.is_none() {
+            return Admission::Accepted;
+        }
+        let Some((own, intermediates)) = chain.split_first() else { return Admission::NeedsUser };
+        let loaded = self.newest().await;
+        if loaded.verifier.verify_client_cert(own, intermediates, UnixTime::now()).is_err() {
+            return Admission::NeedsUser;
+        }
+        match loaded.filter.check(chain) {
+            Ok(()) => Admission::Accepted,
+            Err(problem) => {
+                Admission::Refused(io::Error::other(format!("the certificate of the client {problem}")))
+            }
+        }
+    }
+
+    async fn newest(self: &Arc<Self>) -> Arc<Loaded> {
+        let _ = timeout(MAX_RELOAD_TIME, self.clone().reload()).await;
+        self.current.lock().clone()
     }
 
     async fn reload(self: Arc<Self>) {
@@ -127,7 +156,9 @@ pub(crate) fn port_client(
     Ok(Arc::new(config))
 }
 
-fn load(PortFiles { certificate, key, client_authority, rules, .. }: &PortFiles) -> Result<Loaded, TlsError> {
+fn load(
+    PortFiles { certificate, key, client_authority, rules, .. }: &PortFiles,
+) -> Result<Arc<Loaded>, TlsError> {
     let identity = identity(certificate, key)?;
     let verifier = match client_authority {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -139,11 +170,11 @@ fn load(PortFiles { certificate, key, client_authority, rules, .. }: &PortFiles)
     let mut config = ServerConfig::builder_with_provider(rules.provider())
         .with_protocol_versions(VERSIONS)
         .expect("the rules must leave a cipher suite")
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(identity);
     // Resumption would skip the check of the certificate, which may have expired in the meantime.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok((Arc::new(config), Arc::new(rules.filter()?)))
+    Ok(Arc::new(Loaded { config: Arc::new(config), verifier, filter: rules.filter()? }))
 }

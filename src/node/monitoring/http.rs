@@ -43,7 +43,8 @@ use crate::logic::access::{Need, Principal, Token};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
 use crate::net::listener::{Accepted, Listener};
-use crate::net::transport::Security;
+use crate::net::tls::admission;
+use crate::net::transport::{BoxFuture, Security, Stream};
 use crate::net::{LogLimiter, NetSettings};
 use crate::node::assembly::server::probe;
 use crate::node::assembly::shared::Shared;
@@ -169,7 +170,7 @@ async fn serve(accepted: Accepted, routes: axum::Router, log: &LogLimiter, hands
             "all HTTP connections are in use; new ones serve only health checks"
         );
     }
-    let stream = match timeout(handshake_timeout, incoming.stream).await {
+    let stream = match timeout(handshake_timeout, open_for_client(incoming.stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),
         Err(_) => return refuse("TLS handshake timed out"),
@@ -177,6 +178,16 @@ async fn serve(accepted: Accepted, routes: axum::Router, log: &LogLimiter, hands
     let routes = routes.layer(Extension(Remote(remote.as_str().into())));
     connection::serve(stream, routes, over_limit.is_some()).await;
     drop(permit);
+}
+
+/// Completes a connection. No node uses this port, so the rules for the certificates of clients always hold.
+async fn open_for_client(opening: BoxFuture<'static, std::io::Result<Stream>>) -> std::io::Result<Stream> {
+    let (mut stream, admission) = admission::open(opening).await?;
+    // Without a verified certificate, the router asks for a user, and the host of each request is checked.
+    if admission.needs_user() && stream.security == Security::Node {
+        stream.security = Security::Client;
+    }
+    admission.allow_login().map(|()| stream)
 }
 
 fn routes(state: Arc<AppState>) -> axum::Router {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate::net::transport::TcpTransport;
+use quorate::node::security::client_transport;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa,
     KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
@@ -12,8 +14,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::client::{Etcd, put, range};
+use super::client::{Etcd, b64, put, range};
 use super::start::Machine;
 use crate::common::wait::{wait_for, wait_until};
 use crate::common::{self, Reserved};
@@ -94,8 +97,14 @@ async fn is_served(
 
 /// Runs `quorate get a` with the certificates in `dir`. Returns the value or the error.
 fn get(machine: &Machine, address: &str, dir: &str, timeout: &str) -> Result<String, String> {
+    get_as(machine, address, dir, timeout, "")
+}
+
+/// Like [`get`], as a user with the password `secret`. An empty name stands for no user.
+fn get_as(machine: &Machine, address: &str, dir: &str, timeout: &str, user: &str) -> Result<String, String> {
     let mut command =
         common::quorate(&[address.to_owned()], &["get", "a", "--timeout", timeout, "--certificates"]);
+    command.env("QUORATE_USER", user).env("QUORATE_PASSWORD", "secret");
     let (code, out, error) = common::run(command.arg(machine.path(dir)));
     if code == Some(0) { Ok(out.trim().to_owned()) } else { Err(error) }
 }
@@ -248,4 +257,90 @@ async fn members_make_their_own_certificates() {
         .await;
     let missing = get(&machine, &peers[1], "a.etcd/quorate-tls/peer", "60s").expect_err("no such key");
     assert!(missing.contains("no such key"), "{missing}");
+}
+
+/// Like [`get_as`], at the HTTP port. Returns the status; `None` if the connection is refused.
+async fn keys_page(machine: &Machine, address: &str, dir: &str, user: &str) -> Option<u16> {
+    let transport = client_transport(TcpTransport::shared(), &machine.path(dir)).expect("valid files");
+    let mut stream = transport.dial(address).await.ok()?;
+    let login = b64(format!("{user}:secret"));
+    let request = format!("GET /keys?prefix=61 HTTP/1.0\r\nAuthorization: Basic {login}\r\n\r\n");
+    stream.writer.write_all(request.as_bytes()).await.ok()?;
+    stream.writer.flush().await.ok()?;
+    let mut start = [0; 12];
+    stream.reader.read_exact(&mut start).await.ok()?;
+    String::from_utf8_lossy(&start[9..]).parse().ok()
+}
+
+#[tokio::test]
+async fn the_rules_for_the_certificates_of_clients_hold_at_the_peer_port_and_the_web_page() {
+    let machine = Machine::new();
+    let reserved = Reserved::addresses(7);
+    let [peer, secure, plain, web, second @ ..] = &reserved.addresses[..] else { unreachable!() };
+    let of_peers = Authority::new(&machine);
+    let of_clients = Authority::new(&machine);
+    let both = of_peers.issuer.pem() + &of_clients.issuer.pem();
+    machine.write("both.crt", &both);
+    // No member could be a client.
+    of_clients.issue("a", "a", "127.0.0.1", 1);
+    of_peers.issue("b", "b", "127.0.0.1,app.test", 2);
+    of_clients.issue("c", "c", "127.0.0.1", 3);
+    machine.write("b/ca.crt", &both);
+    of_clients.issue("app", "app", "app.test", 4);
+    of_clients.issue("old", "old", "app.test", 5);
+    of_clients.revoke(5);
+    let line = |name: &str, peer: &str, secure: &str, plain: &str| {
+        format!(
+            "--name {name} --listen-peer-urls https://{peer} --initial-advertise-peer-urls https://{peer} \
+             --listen-client-urls https://{secure},http://{plain} --election-timeout 300 --bcrypt-cost 4 \
+             --peer-cert-file {name}/peer.crt --peer-key-file {name}/peer.key --peer-trusted-ca-file both.crt \
+             --cert-file {name}/peer.crt --key-file {name}/peer.key --trusted-ca-file ca.crt \
+             --client-cert-allowed-hostname app.test --client-crl-file revoked.der"
+        )
+    };
+    machine.write("web.toml", format!("storage.segment_bytes = 4194304\nhttp.address = '{web}'\n"));
+    let first =
+        machine.start("a", &format!("{} QUORATE_ETCD_SETTINGS=web.toml", line("a", peer, secure, plain)));
+    let etcd = first.client(plain).await;
+    etcd.call("kv/put", put("a", "1")).await;
+    etcd.call("auth/user/add", json!({"name": "root", "password": "secret"})).await;
+    etcd.call("auth/user/grant", json!({"user": "root", "role": "root"})).await;
+
+    for (dir, user, answer, status) in [
+        ("app", "", Ok("1"), Some(200)),
+        ("old", "", Err("is revoked"), None),
+        ("old", "root", Err("is revoked"), None),
+        ("c", "", Err("none of the allowed hosts"), None),
+        ("c", "root", Err("none of the allowed hosts"), None),
+        ("b", "", Err("authentication required"), Some(401)),
+        ("b", "root", Ok("1"), Some(200)),
+    ] {
+        let found = get_as(&machine, peer, dir, "60s", user);
+        let is_right = match answer {
+            Ok(value) => found.as_deref() == Ok(value),
+            Err(reason) => found.as_ref().is_err_and(|error| error.contains(reason)),
+        };
+        assert!(is_right, "{dir} as {user:?}: {found:?}");
+        assert_eq!(keys_page(&machine, web, dir, user).await, status, "{dir} as {user:?}");
+    }
+    of_clients.revoke(4);
+    let is_revoked =
+        async || get(&machine, peer, "app", "60s").is_err_and(|error| error.contains("is revoked"));
+    wait_until("the new list is used", is_revoked).await;
+
+    for name in ["b", "c"] {
+        let member = json!({"peerURLs": [format!("https://{}", second[0])], "isLearner": true});
+        let added = etcd.call("cluster/member/add", member).await;
+        let line = format!(
+            "{} --initial-cluster-state existing --initial-cluster a=https://{peer},{name}=https://{}",
+            line(name, &second[0], &second[1], &second[2]),
+            second[0]
+        );
+        let mut member = machine.start(name, &line);
+        member.client(&second[2]).await.call("kv/put", put(name, "")).await;
+        let is_known = async || get_as(&machine, &second[0], "b", "60s", "root") == Ok("1".to_owned());
+        wait_until("the new member has the users", is_known).await;
+        etcd.call("cluster/member/remove", json!({"ID": added["member"]["ID"]})).await;
+        assert_eq!(member.exit_code().await, Some(0), "{}", member.log());
+    }
 }
