@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::time::timeout;
 
 use super::backlog::{Backlog, Ticket};
-use super::incoming::Incoming;
+use super::incoming::{Incoming, SKIP_TIMEOUT};
 use super::metrics::{Meter, PortMetrics};
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::framing::{self, Deframer};
@@ -45,9 +45,6 @@ const JOINED_BYTES: usize = 4 << 10;
 
 /// The time in which the request of a call must arrive, unless the call has a stream of them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long a refusal waits for the rest of its request.
-const SKIP_TIMEOUT: Duration = Duration::from_secs(1);
 
 const GONE: Status = Status::fixed(Code::Unavailable, "the client has disconnected");
 
@@ -151,7 +148,7 @@ impl Requests {
     }
 
     /// Reads the body of a call that is refused, and drops it. In HTTP/1, the connection would otherwise be closed, and
-    /// a client that is still sending would not learn that it must log in again.
+    /// a client that is still sending would not learn that it must log in again. In HTTP/2, the connection does this.
     pub(crate) async fn skip(&mut self) {
         let (body, mut left) = (&mut self.body, 2 * self.max_bytes);
         let read = async {

@@ -14,7 +14,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use hyper::Response;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, ORIGIN};
+use hyper::header::{AUTHORIZATION, HeaderName, ORIGIN};
 use hyper::http::request::Parts;
 use serde_json::json;
 use thiserror::Error;
@@ -288,8 +288,7 @@ impl EtcdPort {
             self.start(&head, body, peer, is_json)
                 .inspect_err(|status| self.metrics.refused(head.uri.path(), status))
         };
-        let media_type = head.headers.get(CONTENT_TYPE);
-        if media_type.is_some_and(|value| value.as_bytes().starts_with(grpc::MEDIA_TYPE.as_bytes())) {
+        if grpc::is_used(&head.headers) {
             return match start(false) {
                 Ok((method, running)) => grpc::respond(method, running).boxed_local(),
                 Err(status) => ready(grpc::refuse(&status)),

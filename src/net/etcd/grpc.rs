@@ -18,6 +18,11 @@ pub(super) const MEDIA_TYPE: &str = "application/grpc";
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
+/// Returns whether the headers are those of a request or a response in gRPC.
+pub(super) fn is_used(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(MEDIA_TYPE.as_bytes()))
+}
+
 pub(super) async fn respond(method: Method, mut running: Running) -> Response<Body> {
     // The client of a stream may wait for the headers before it sends a request. Other responses need only one write.
     let first = if method.is_stream() { None } else { running.next().await };

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::body::Body;
 use super::connection::{Fault, Io, Respond, Streams};
+use super::grpc;
 use super::incoming::{Inbox, Incoming};
 use super::stop::Stop;
 
@@ -81,7 +82,12 @@ pub(super) async fn serve(
             let inbox = Inbox::new(stream);
             let response = respond(head, Incoming::Http2(inbox.clone()));
             streams.spawn(async move {
-                let mut sending = pin!(send(response, reply));
+                let mut sending = pin!(async {
+                    send(response, reply, &inbox).await?;
+                    // Dropping a stream that is still open resets it, and some clients then discard its response.
+                    inbox.skip().await;
+                    Some(())
+                });
                 poll_fn(|cx| {
                     inbox.fill(cx);
                     sending.as_mut().poll(cx)
@@ -102,6 +108,7 @@ fn fault(error: h2::Error) -> Fault {
 async fn send(
     mut response: LocalBoxFuture<'static, Response<Body>>,
     mut reply: SendResponse<Bytes>,
+    inbox: &Inbox,
 ) -> Option<()> {
     let (mut stream, mut body) = {
         let response = poll_fn(|cx| match response.as_mut().poll(cx) {
@@ -112,6 +119,10 @@ async fn send(
         if let Some(reason) = head.extensions.remove::<Reason>() {
             reply.send_reset(reason);
             return None;
+        }
+        // After an error, curl stops sending without ending its request. Clients of gRPC may wait for a response first.
+        if matches!(body, Body::Whole(_)) && !grpc::is_used(&head.headers) {
+            inbox.skip().await;
         }
         if let Some(length) = body.size_hint().exact() {
             head.headers.insert(CONTENT_LENGTH, length.into());

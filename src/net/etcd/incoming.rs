@@ -1,16 +1,25 @@
 //! The body of a request.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use h2::RecvStream;
 use hyper::body::{Body, Frame};
+use tokio::time::timeout;
 
 /// The most that a call takes at once. Only then may its client send as much again.
 const PART_BYTES: usize = 64 << 10;
+
+/// How long a refusal waits for the rest of its request.
+pub(super) const SKIP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The most that it reads meanwhile in HTTP/2. That is enough for the largest request that a port may allow, in JSON.
+const SKIP_BYTES: usize = 16 << 20;
 
 pub(super) enum Incoming {
     Http1(hyper::body::Incoming),
@@ -61,6 +70,23 @@ impl Inbox {
                 reader.wake();
             }
         }
+    }
+
+    /// Drops what the client still sends, for a limited time and size. The caller must [`fill`](Self::fill) meanwhile.
+    pub(super) async fn skip(&self) {
+        if self.0.borrow().end.is_some() {
+            return;
+        }
+        let read = async {
+            let mut left = SKIP_BYTES;
+            while left > 0
+                && let Some(Ok(part)) = poll_fn(|cx| self.poll_take(cx)).await
+            {
+                left = left.saturating_sub(part.len());
+            }
+        };
+        // The timer is boxed, because the future of every call would otherwise have room for it.
+        let _ = Box::pin(timeout(SKIP_TIMEOUT, read)).await;
     }
 
     fn poll_take(&self, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Broken>>> {

@@ -335,3 +335,54 @@ async fn clients_of_etcd_leave_files_for_native_clients_and_refusals_are_logged(
     }
     assert!(cluster.log().matches("connections are in use").count() < 10, "{}", cluster.log());
 }
+
+/// Returns the headers of a call in JSON, like [`fields`].
+fn json_fields(path: &str, more: &[u8]) -> Vec<u8> {
+    [b"\x83\x86\x04", &[path.len() as u8][..], path.as_bytes(), b"\x01\x01a", more].concat()
+}
+
+#[tokio::test]
+async fn a_refusal_does_not_reset_a_call_whose_request_is_still_on_its_way() {
+    let (_cluster, etcd, port) = single_node("password_cost = 4").await;
+    super::logins::set_up(&etcd).await;
+    let mut client = Frames::connect(&port.of(1), 1 << 20).await;
+    let refused = [
+        json_fields("/v3/kv/put", b""),
+        json_fields("/v3/watch", b""),
+        json_fields("/v3/kv/none", b""),
+        json_fields("/v3/kv/put", b"\0\x06origin\x01a"),
+        json_fields("/v3/auth/authenticate", b""),
+        fields(RANGE, b"\x01\x01a"),
+        fields("/etcdserverpb.KV/None", b"\x01\x01a"),
+    ];
+    for (stream, headers) in (1..).step_by(2).zip(refused) {
+        let start = [encode(HEADERS, END_HEADERS, stream, &headers), encode(DATA, 0, stream, b"[[[[[")];
+        client.0.write_all(&start.concat()).await.expect("the connection is open");
+        let mut frames = Vec::new();
+        for is_complete in [false, true] {
+            if is_complete {
+                client.send(DATA, END_STREAM, stream, b"]").await;
+            }
+            // A reset would arrive before the answer to the second ping.
+            for _ in 0..2 {
+                client.send(PING, 0, 0, &[0; 8]).await;
+                while let Some(frame) = client.next().await.filter(|frame| frame.kind != PING) {
+                    frames.push(frame);
+                }
+            }
+        }
+        let is_last = |frame: &Frame| frame.stream == stream && frame.flags & END_STREAM != 0;
+        while !frames.iter().any(is_last) {
+            frames.push(client.next().await.expect("the connection is open"));
+        }
+        assert!(frames.iter().all(|frame| frame.kind != RESET), "{frames:?}");
+    }
+
+    // A request that never ends gets its refusal, too, and does not keep its stream.
+    let endless = 99;
+    client.send(HEADERS, END_HEADERS, endless, &json_fields("/v3/kv/put", b"")).await;
+    assert!(
+        String::from_utf8_lossy(&client.expect(DATA, endless).await.payload).contains("user name is empty")
+    );
+    assert_eq!(client.expect(RESET, endless).await.payload, [0; 4]);
+}
