@@ -128,6 +128,8 @@ async fn replay(name: &str, releases: Vec<PathBuf>) {
         for line in recording.steps.iter_mut().flat_map(|step| &mut step.output) {
             CORRECTIONS.iter().for_each(|(wrong, right)| *line = line.replace(wrong, right));
         }
+        // Releases answered `FailedPrecondition` with a status that etcd 3.6 does not use.
+        recording.steps.iter_mut().filter(|step| step.code == 412).for_each(|step| step.code = 400);
         if release.ends_with("5d6c033") && name == "etcd" {
             claim_repeated_locks(&mut recording.steps);
         }

@@ -18,8 +18,11 @@ pub(crate) trait Json: Default + PartialEq {
     fn write(&self, names: &[&str]) -> String;
 }
 
-/// The text of each field of a message, by its name.
-pub(crate) type Fields = BTreeMap<&'static str, String>;
+/// The number and the name of a field. etcd writes fields in the order of their numbers, and scripts rely on that.
+pub(crate) type Field = (u32, &'static str);
+
+/// The text of each field of a message.
+pub(crate) type Fields = BTreeMap<Field, String>;
 
 /// A message.
 pub(crate) trait Object {
@@ -28,7 +31,7 @@ pub(crate) trait Object {
 
 /// Returns the text of an object.
 pub(super) fn object(fields: Fields) -> String {
-    enclose('{', fields.into_iter().map(|(name, text)| ["\"", name, "\":", &text].concat()), '}')
+    enclose('{', fields.into_iter().map(|((_, name), text)| ["\"", name, "\":", &text].concat()), '}')
 }
 
 fn enclose(open: char, items: impl Iterator<Item = String>, close: char) -> String {
@@ -69,9 +72,9 @@ pub(super) fn read_field<T: Json>(
     }
 }
 
-pub(super) fn write_field<T: Json>(object: &mut Fields, name: &'static str, value: &T, names: &[&str]) {
+pub(super) fn write_field<T: Json>(object: &mut Fields, field: Field, value: &T, names: &[&str]) {
     if *value != T::default() {
-        object.insert(name, value.write(names));
+        object.insert(field, value.write(names));
     }
 }
 

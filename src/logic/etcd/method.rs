@@ -104,7 +104,8 @@ impl Method {
             ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|version| path.strip_prefix(version));
         let path = path.ok_or(Status::fixed(Code::NotFound, "not found; the API is below /v3/"))?;
         let found = METHODS.iter().find(|known| known.json.contains(&path)).map(|known| known.method);
-        found.ok_or(UNIMPLEMENTED)
+        let unknown = Status::fixed(Code::NotFound, "not found; etcd's API has no call with this path");
+        found.ok_or(if path == "maintenance/downgrade" { UNIMPLEMENTED } else { unknown })
     }
 
     /// Returns the path in gRPC.

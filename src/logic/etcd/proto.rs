@@ -40,7 +40,7 @@ macro_rules! messages {
                 let mut object = Fields::new();
                 $(write_field(
                     &mut object,
-                    [$($json,)? stringify!($field)][0],
+                    ($tag, [$($json,)? stringify!($field)][0]),
                     &self.$field,
                     &[$($(stringify!($value)),+)?],
                 );)*

@@ -26,19 +26,18 @@ pub(crate) enum Code {
 }
 
 impl Code {
-    /// Returns the HTTP status of a response in JSON.
+    /// Returns the HTTP status of a response in JSON, as in etcd 3.6.
     pub(crate) fn http(self) -> u16 {
         match self {
-            Code::InvalidArgument | Code::OutOfRange => 400,
+            Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
             Code::Unauthenticated => 401,
             Code::PermissionDenied => 403,
             Code::NotFound => 404,
-            Code::DeadlineExceeded => 408,
-            Code::FailedPrecondition => 412,
             Code::ResourceExhausted => 429,
             Code::Unknown | Code::Internal => 500,
             Code::Unimplemented => 501,
             Code::Unavailable => 503,
+            Code::DeadlineExceeded => 504,
         }
     }
 }

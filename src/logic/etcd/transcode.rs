@@ -2,12 +2,12 @@
 //! not block the thread.
 //!
 //! Any run of whole fields of a message is a message, too. The elements of its list continue the list so far, and its
-//! other fields are kept for the end.
+//! other fields are kept until their place in the text is reached.
 
 use bytes::{Buf, BytesMut};
 
 use super::framing::{PREFIX, next_field};
-use super::json::{Fields, object};
+use super::json::{Field, Fields, object};
 use super::method::Method;
 use super::status::{Code, Status};
 
@@ -28,8 +28,8 @@ pub(crate) struct Transcoder {
 struct Open {
     /// Its bytes that have not been converted.
     left: usize,
-    /// The name of the list that the text is within.
-    list: Option<&'static str>,
+    /// The list that the text is within.
+    list: Option<Field>,
     others: Fields,
 }
 
@@ -93,19 +93,30 @@ impl Transcoder {
 
 impl Open {
     fn append(&mut self, fields: Fields, text: &mut String) {
-        for (name, value) in fields {
+        for (field, value) in fields {
             if !value.starts_with('[') {
-                self.others.insert(name, value);
+                self.others.insert(field, value);
                 continue;
             }
-            match &self.list {
-                Some(list) if *list == name => text.push(','),
-                Some(_) => *text += &format!("],\"{name}\":["),
-                None => *text += &format!("\"{name}\":["),
+            if self.list == Some(field) {
+                text.push(',');
+            } else {
+                self.begin_list(field, text);
             }
             *text += &value[1..value.len() - 1];
-            self.list = Some(name);
         }
+    }
+
+    /// Writes the fields that precede a list, and its beginning.
+    fn begin_list(&mut self, list: Field, text: &mut String) {
+        if self.list.replace(list).is_some() {
+            *text += "],";
+        }
+        let later = self.others.split_off(&list);
+        for ((_, name), value) in std::mem::replace(&mut self.others, later) {
+            *text += &format!("\"{name}\":{value},");
+        }
+        *text += &format!("\"{}\":[", list.1);
     }
 }
 
@@ -146,12 +157,8 @@ mod tests {
                 text.extend(std::iter::from_fn(|| transcoder.pop().expect("no field is too large")));
                 assert!(transcoder.buffered() < 2 * PIECE_BYTES + value_bytes);
             }
-            let parse =
-                |text: &str| serde_json::from_str::<serde_json::Value>(text).expect("it is one object");
-            assert!(
-                parse(&text) == parse(&object(Method::Range.response_to_json(encoded.into()))),
-                "{records} records"
-            );
+            serde_json::from_str::<serde_json::Value>(&text).expect("it is one object");
+            assert!(text == object(Method::Range.response_to_json(encoded.into())), "{records} records");
         }
     }
 }

@@ -295,7 +295,10 @@ impl EtcdPort {
             };
         }
         if head.uri.path() == "/version" {
-            return ready(json::object(200, &json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})));
+            return ready(json::object(
+                200,
+                &[("etcdserver", json!(VERSION)), ("etcdcluster", json!(CLUSTER_VERSION))],
+            ));
         }
         health::respond(&self.service, &head).unwrap_or_else(|| match start(true) {
             Ok((method, running)) => json::respond(method, running).boxed_local(),
@@ -313,7 +316,7 @@ impl EtcdPort {
         let method =
             if is_json { Method::of_json(head.uri.path())? } else { Method::of_grpc(head.uri.path())? };
         if head.method != hyper::Method::POST {
-            return Err(Status::invalid("this call needs the method POST"));
+            return Err(Status::fixed(Code::Unimplemented, "this call needs the method POST"));
         }
         // Any web page can make the browser of a visitor post to a port on that machine.
         if head.headers.contains_key(ORIGIN) {

@@ -55,10 +55,16 @@ pub(super) fn respond(
     let service = service.clone();
     Some(Box::pin(async move {
         if needs_space && service.clone().is_full().await {
-            return json::object(503, &json!({"health": "false", "reason": "ALARM NOSPACE"}));
+            return health(Some("ALARM NOSPACE"));
         }
         run(service, checks, is_json, is_verbose).await
     }))
+}
+
+/// Returns the answer in JSON, with the reason if the probe has failed.
+fn health(failure: Option<&str>) -> Response<Body> {
+    let (status, is_healthy) = if failure.is_none() { (200, "true") } else { (503, "false") };
+    json::object(status, &[("health", json!(is_healthy)), ("reason", json!(failure.unwrap_or_default()))])
 }
 
 fn metrics_page(text: String) -> Response<Body> {
@@ -79,16 +85,17 @@ async fn run(
         let written = match read {
             Some(is_serializable) if !service.clone().is_healthy(is_serializable).await => {
                 let reason = if is_serializable { "the replica does not answer" } else { "no leader" };
-                failure = Some(reason);
+                failure = Some(if is_serializable { reason } else { "RAFT NO LEADER" });
                 writeln!(report, "[-]{name} failed: {reason}")
             }
             _ => writeln!(report, "[+]{name} ok"),
         };
         written.expect("a string grows");
     }
+    if is_json {
+        return health(failure);
+    }
     let (status, text) = match failure {
-        None if is_json => return json::object(200, &json!({"health": "true"})),
-        Some(reason) if is_json => return json::object(503, &json!({"health": "false", "reason": reason})),
         None if is_verbose => (hyper::StatusCode::OK, report + "ok\n"),
         None => (hyper::StatusCode::OK, "ok\n".to_owned()),
         Some(_) => (hyper::StatusCode::SERVICE_UNAVAILABLE, report),

@@ -74,11 +74,16 @@ fn last_line(Status { code, message }: &Status) -> Bytes {
 }
 
 pub(super) fn refuse(Status { code, message }: &Status) -> Response<Body> {
-    object(code.http(), &json!({"error": message, "message": message, "code": *code as u16}))
+    object(
+        code.http(),
+        &[("error", json!(message)), ("code", json!(*code as u16)), ("message", json!(message))],
+    )
 }
 
-pub(super) fn object(status: u16, value: &Value) -> Response<Body> {
-    response(status, Body::Whole(value.to_string().into()))
+/// Returns an object with the fields in this order. A [`Value`] would sort them by name.
+pub(super) fn object(status: u16, fields: &[(&str, Value)]) -> Response<Body> {
+    let fields: Vec<String> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+    response(status, Body::Whole(format!("{{{}}}", fields.join(",")).into()))
 }
 
 fn response(status: u16, body: Body) -> Response<Body> {

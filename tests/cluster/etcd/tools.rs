@@ -29,7 +29,7 @@ pub(super) async fn get(address: &str, path: &str) -> (u16, String) {
 
 #[tokio::test]
 async fn probes_tell_a_node_that_runs_from_one_that_has_a_leader() {
-    const HEALTHY: &str = r#"{"health":"true"}"#;
+    const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
     let port = Port::reserve();
     let mut cluster = Cluster::start_without_launcher(2, &port.config("")).await;
     let (etcd, address) = (Etcd::connect(&port.of(1)).await, port.of(1));
@@ -68,7 +68,57 @@ async fn probes_tell_a_node_that_runs_from_one_that_has_a_leader() {
     }
     for (path, _) in with_leader {
         let (status, body) = get(&address, path).await;
-        assert!(status == 503 && body.contains("no leader"), "{path}: {status} {body}");
+        let reason =
+            if path == "/health" { r#"{"health":"false","reason":"RAFT NO LEADER"}"# } else { "no leader" };
+        assert!(status == 503 && body.contains(reason), "{path}: {status} {body}");
+    }
+}
+
+#[tokio::test]
+async fn answers_in_json_have_the_statuses_and_the_order_of_etcd() {
+    let (_cluster, etcd, port) = single_node("").await;
+    let post = async |etcd: &Etcd, path: &str, request: Value| {
+        let response = etcd.post(&format!("/v3/{path}"), request.to_string()).await.expect("a response");
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.expect("a body").to_bytes();
+        (status, String::from_utf8_lossy(&body).into_owned())
+    };
+    let name = regex::Regex::new(r#""(\w+)":"#).expect("it is valid");
+    let names =
+        |text: &str| Vec::from_iter(name.captures_iter(text).map(|found| found[1].to_owned())).join(" ");
+    let lock = |lease| json!({"name": b64("lock"), "lease": lease});
+    for id in [1, 2] {
+        etcd.call("lease/grant", json!({"ID": id, "TTL": 600})).await;
+    }
+    etcd.call("lock/lock", lock(1)).await;
+    for (client, path, request, expected) in [
+        (&etcd, "kv/put", json!({}), 400),
+        (&etcd, "lease/grant", json!({"ID": 1, "TTL": 600}), 400),
+        (&etcd, "kv/compaction", json!({"revision": 1000}), 400),
+        (&etcd.with_header("origin", "a"), "kv/put", json!({}), 403),
+        (&etcd, "lease/revoke", json!({"ID": 3}), 404),
+        (&etcd, "kv/none", json!({}), 404),
+        (&etcd, "maintenance/downgrade", json!({}), 501),
+        (&etcd, "election/leader", json!({"name": b64("none")}), 500),
+        (&etcd.with_header("grpc-timeout", "50m"), "lock/lock", lock(2), 504),
+    ] {
+        let (status, body) = post(client, path, request).await;
+        assert_eq!((status, &*names(&body)), (expected, "error code message"), "{path}: {body}");
+    }
+    assert_eq!(get(&port.of(1), "/v3/kv/range").await.0, 501);
+    assert_eq!(names(&get(&port.of(1), "/version").await.1), "etcdserver etcdcluster");
+
+    // A long response is converted in pieces.
+    for length in [1, 400_000] {
+        for key in ["a", "b", "c"] {
+            etcd.call("kv/put", json!({"key": b64(key), "value": b64("x".repeat(length))})).await;
+        }
+        let (_, body) =
+            post(&etcd, "kv/range", json!({"key": b64("a"), "range_end": b64("d"), "limit": 2})).await;
+        let record = "key create_revision mod_revision version value";
+        // A node that has just started may not know its term.
+        let found = names(&body).replace("raft_term ", "");
+        assert_eq!(found, format!("header cluster_id member_id revision kvs {record} {record} more count"));
     }
 }
 
