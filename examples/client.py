@@ -13,8 +13,8 @@ Needs Python 3.9 and the package `msgpack`. Usage:
 Each request goes to the leader of the shard that has the key. Writes go through a session, so that a write that is
 sent again takes effect once.
 
-For a cluster with certificates, give the file ca.crt in --certificates or QUORATE_CERTIFICATES, and the token of a
-user in QUORATE_TOKEN.
+For a cluster with certificates, give the file ca.crt in --certificates or QUORATE_CERTIFICATES. To log in, set
+QUORATE_TOKEN, or QUORATE_USER and QUORATE_PASSWORD.
 """
 
 import argparse
@@ -41,6 +41,8 @@ SLOTS = 16384
 TAG = re.compile(rb"[^{]*{([^}]+)}")
 DEADLINE = 10.0  # seconds for a whole operation
 ATTEMPT_TIMEOUT = 1.0  # seconds for one answer
+LOGIN_TIMEOUT = 10.0  # seconds for the check of a password, which may wait for others
+PASSWORD_BYTES = 72  # of a password that count
 REJECTION_TIMEOUT = 0.5  # seconds for which a node may not know a new user
 WAIT_MS = 5000  # for which a poll for changes waits at the node
 HISTORY_LEVEL = 6  # the feature level of watches
@@ -62,6 +64,10 @@ class Maybe(Exception):
 
 class Rejected(ConnectionError):
     """The node and this client do not accept each other's credentials."""
+
+
+class NeedsToken(Rejected):
+    """The node has answered the hello with a fatal goodbye: it serves only users, and this client is none."""
 
 
 def slot(key):
@@ -86,6 +92,19 @@ def variant(value):
 def hello(cluster="", token=""):
     fields = {"version": VERSION, "cluster": cluster, "node": None, "store": 0}
     return {"Hello": {**fields, "token": token} if token else fields}
+
+
+def password_token(name, password):
+    return f"password:{name.hex()}:{password[:PASSWORD_BYTES].hex()}"
+
+
+def token_of_environment():
+    """The token, or else one for the name and the password, or else an empty one."""
+    token = os.environ.get("QUORATE_TOKEN", "").strip()
+    name, password = os.environb.get(b"QUORATE_USER"), os.environb.get(b"QUORATE_PASSWORD")
+    if token or not name or password is None:
+        return token
+    return password_token(name, password)
 
 
 def request(number, body, shard=1):
@@ -148,11 +167,12 @@ class Connection:
         try:
             if tls:
                 self.socket = tls.wrap_socket(self.socket, server_hostname=NODE_NAME)
-            # Without TLS, anyone on the network could read the token.
-            self.socket.sendall(encode(hello(cluster, token if tls else "")))
+            if token.startswith("password:"):
+                self.socket.settimeout(LOGIN_TIMEOUT)
+            self.socket.sendall(encode(hello(cluster, token)))
             name, self.welcome = variant(self.receive())
             if name == "Goodbye":
-                raise (Rejected if self.welcome.get("fatal") else ConnectionError)(self.welcome["reason"])
+                raise (NeedsToken if self.welcome.get("fatal") else ConnectionError)(self.welcome["reason"])
             if name != "Welcome":
                 raise ConnectionError(f"the node answered {name}: {self.welcome}")
             if self.welcome["shards"] == 0:
@@ -201,6 +221,16 @@ class Connection:
 
     def close(self):
         self.socket.close()
+
+
+def log_in(address, cluster, tls, token):
+    """Opens a connection. Without TLS, anyone on the network can read the token, so it is sent only if it is needed."""
+    if token and not tls:
+        try:
+            return Connection(address, cluster)
+        except NeedsToken:
+            pass
+    return Connection(address, cluster, tls, token)
 
 
 class Client:
@@ -284,7 +314,7 @@ class Client:
     def connect(self, address):
         if address not in self.connections:
             try:
-                self.connections[address] = Connection(address, self.cluster, self.tls, self.token)
+                self.connections[address] = log_in(address, self.cluster, self.tls, self.token)
             except Rejected as error:
                 self.rejected_since = self.rejected_since or time.monotonic()
                 if time.monotonic() - self.rejected_since > REJECTION_TIMEOUT:
@@ -485,7 +515,7 @@ def main():
     if options.command == "check":
         return check(options.page)
     try:
-        token = os.environ.get("QUORATE_TOKEN", "").strip()
+        token = token_of_environment()
         client = Client(options.nodes.split(","), options.cluster, options.timeout, options.certificates, token)
         if options.command == "put":
             print("version", client.put(options.key.encode(), options.value.encode()))

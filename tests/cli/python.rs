@@ -1,6 +1,6 @@
-//! Runs the Python client against a cluster with TLS, users and several shards.
+//! Runs the Python client against clusters with users: with TLS and several shards, and without TLS.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use quorate::logic::cluster::ClusterChange;
 
 use super::election::Running;
 use super::examples::python_client;
-use crate::common::{Certificates, Cluster, run};
+use crate::common::{Certificates, Cluster, quorate, run};
 
 #[tokio::test]
 async fn the_python_client_logs_in_and_watches() {
@@ -78,4 +78,37 @@ async fn the_python_client_logs_in_and_watches() {
     let mut rest = String::new();
     errors.read_to_string(&mut rest).expect("it is readable");
     assert!(watch.0.wait().expect("it ends").code() == Some(1) && rest.starts_with("refused: "), "{rest}");
+}
+
+#[test]
+fn the_python_client_logs_in_without_tls_with_a_token_or_a_password() {
+    let Some(python) = python_client() else { return };
+    let cluster = Cluster::start(1, "[etcd]\npassword_cost = 4\n");
+    let put = |variables: &[(&str, &str)]| {
+        let mut command = python();
+        command.args(["--nodes", &cluster.addresses[0], "--timeout", "60", "put", "app/a", "1"]);
+        let (code, _, stderr) = run(command.envs(variables.iter().copied()));
+        if code == Some(0) { Ok(()) } else { Err(stderr) }
+    };
+    assert_eq!(put(&[("QUORATE_TOKEN", "not needed yet")]), Ok(()));
+    let (code, token, stderr) =
+        run(&mut quorate(&cluster.addresses, &["user", "add", "app", "--write", "app/"]));
+    assert_eq!(code, Some(0), "{stderr}");
+    let password = "sésame: ouvre-toi";
+    let mut add = quorate(&cluster.addresses, &["user", "add", "root", "--admin", "--password"]);
+    let mut add = add.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("it starts");
+    writeln!(add.stdin.take().expect("piped"), "{password}").expect("written");
+    assert!(add.wait().expect("it ends").success());
+    assert_eq!(run(&mut quorate(&cluster.addresses, &["user", "logins", "on"])).0, Some(0));
+
+    assert_eq!(put(&[("QUORATE_TOKEN", &token)]), Ok(()));
+    assert_eq!(put(&[("QUORATE_USER", "root"), ("QUORATE_PASSWORD", password)]), Ok(()));
+    for (variables, reason) in [
+        (&[][..], "authentication required"),
+        (&[("QUORATE_TOKEN", "wrong")], "invalid token"),
+        (&[("QUORATE_USER", "root"), ("QUORATE_PASSWORD", "wrong")], "invalid token or password"),
+    ] {
+        let refusal = put(variables).expect_err("logins are on");
+        assert!(refusal.contains(reason), "{refusal}");
+    }
 }
