@@ -8,12 +8,14 @@
 //! To renew certificates, replace the files: they are reloaded at run time. A certificate that other nodes would reject
 //! does not replace the one in use (`chain`).
 
+mod address;
 pub(crate) mod admission;
 mod chain;
 mod peer;
 mod pem;
 mod port;
 mod problems;
+mod revocations;
 mod rules;
 
 use std::io;
@@ -186,6 +188,11 @@ impl Acceptor for TlsListener {
                 certificates.has_accepted.store(true, Ordering::Relaxed);
                 let chain = tls.get_ref().1.peer_certificates().map(<[_]>::to_vec).unwrap_or_default();
                 let security = loaded.nodes.identify(Some(&chain))?;
+                if matches!(&certificates.source, Source::Peer(files) if files.checks_addresses)
+                    && let (Some(certificate), Some(own)) = (chain.first(), &loaded.own)
+                {
+                    address::check(certificate, &remote, &own.verifiers.dialling(&own.chain)[0]).await?;
+                }
                 if let Some(port) = client_port {
                     port.admission(&chain).await.report();
                 }

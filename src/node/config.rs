@@ -33,7 +33,7 @@ use crate::logic::cluster::{Catalog, Description, Groups, Profile, founding_grou
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::raft;
-use crate::net::etcd::Entrance;
+use crate::net::etcd::{Entrance, HttpRules};
 use crate::net::tls::{PeerFiles, TlsRules};
 
 /// The built-in configuration: three nodes on this machine. `quorate up` uses it without `--config`.
@@ -198,6 +198,8 @@ pub struct EtcdConfig {
     pub snapshot_format: SnapshotFormat,
     #[serde(skip)]
     pub(crate) tls_rules: TlsRules,
+    #[serde(skip)]
+    pub(crate) http_rules: HttpRules,
     /// Whether the certificate of a client says nothing about its user.
     #[serde(skip)]
     pub(crate) ignores_common_names: bool,
@@ -457,14 +459,18 @@ impl Config {
     pub(crate) fn entrances(&self, id: NodeId, port: &EtcdPortConfig) -> Vec<(String, Entrance)> {
         let of_url = |url: &String, is_for_monitoring| {
             let address = without_scheme(url).replace(ID_PLACEHOLDER, &id.0.to_string());
-            (address, Entrance { has_tls: url.starts_with("https:"), is_for_monitoring })
+            let refuses_grpc = self.etcd.http_rules.urls_without_grpc.contains(url);
+            (address, Entrance { has_tls: url.starts_with("https:"), is_for_monitoring, refuses_grpc })
         };
         let is_first = !self.etcd.ports.iter().any(|further| further.name == port.name);
         let mut all: Vec<_> =
             self.etcd.listen_urls.iter().filter(|_| is_first).map(|url| of_url(url, false)).collect();
         if all.is_empty() {
             let has_tls = !self.etcd.certificate.as_os_str().is_empty();
-            all.push((port.address.clone(), Entrance { has_tls, is_for_monitoring: false }));
+            all.push((
+                port.address.clone(),
+                Entrance { has_tls, is_for_monitoring: false, refuses_grpc: false },
+            ));
         }
         all.extend(self.etcd.metrics_urls.iter().filter(|_| is_first).map(|url| of_url(url, true)));
         all

@@ -221,6 +221,7 @@ pub(super) fn supervisor(
     let port = EtcdPort::new(
         gateway.clone(),
         tls,
+        config.etcd.http_rules.clone(),
         net.handshake_timeout,
         max_request_bytes,
         shared.memory.clone(),

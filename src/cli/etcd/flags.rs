@@ -32,7 +32,8 @@ const FLAGS: &[(Treatment, &str)] = &[
         "cert-file key-file trusted-ca-file client-cert-auth? client-crl-file client-cert-allowed-hostname auto-tls?
          peer-cert-file peer-key-file peer-trusted-ca-file peer-client-cert-auth? peer-crl-file peer-auto-tls?
          peer-client-cert-file peer-client-key-file peer-cert-allowed-cn peer-cert-allowed-hostname
-         cipher-suites tls-min-version tls-max-version self-signed-cert-validity",
+         cipher-suites tls-min-version tls-max-version self-signed-cert-validity peer-skip-client-san-verification*?
+         enable-grpc-gateway? host-whitelist",
     ),
     // Storage.
     (
@@ -50,8 +51,7 @@ const FLAGS: &[(Treatment, &str)] = &[
         "heartbeat-interval initial-election-tick-advance? pre-vote? strict-reconfig-check? max-learners*
          raft-read-timeout raft-write-timeout downgrade-check-time* next-cluster-version-compatible? v2-deprecation
          grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout max-concurrent-streams
-         socket-reuse-address? socket-reuse-port? enable-grpc-gateway? client-cert-file client-key-file cors
-         host-whitelist peer-skip-client-san-verification*?",
+         socket-reuse-address? socket-reuse-port? client-cert-file client-key-file cors",
     ),
     // Monitoring.
     (

@@ -14,6 +14,8 @@ const PREFIX: &str = "ETCD_";
 
 struct Value {
     text: String,
+    /// The items, if a file has them as a list. Unlike those in `text`, they may contain commas.
+    items: Option<Vec<String>>,
     /// Where the user has written it, such as `--name` or `ETCD_NAME`.
     origin: String,
     treatment: Treatment,
@@ -65,7 +67,16 @@ impl Given {
     }
 
     pub(super) fn set(&mut self, flag: Flag, text: &str, origin: String) {
-        self.values.insert(flag.name, Value { text: text.to_owned(), origin, treatment: flag.treatment });
+        self.values.insert(
+            flag.name,
+            Value { text: text.to_owned(), items: None, origin, treatment: flag.treatment },
+        );
+    }
+
+    pub(super) fn set_list(&mut self, flag: Flag, items: &[&str], origin: String) {
+        let text = items.join(",");
+        let items = Some(items.iter().copied().map(str::to_owned).collect());
+        self.values.insert(flag.name, Value { text, items, origin, treatment: flag.treatment });
     }
 
     /// Adds the environment. If a file is named, its values replace all others.
@@ -122,7 +133,7 @@ impl Given {
 
     /// Notes or refuses the flags that are not honoured.
     pub(super) fn treat_others(&mut self, has_data: bool) -> Result<(), Failure> {
-        for Value { text, origin, treatment } in self.values.values() {
+        for Value { text, origin, treatment, .. } in self.values.values() {
             let is_off = ["", "simple"].contains(&text.as_str()) || parse_switch(text) == Some(false);
             match treatment {
                 Treatment::Honoured => {}
@@ -160,6 +171,27 @@ impl Given {
     pub(super) fn list(&self, flag: &str) -> Vec<String> {
         let items = self.text(flag).unwrap_or_default().split(',').map(str::trim);
         items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Returns a list of allowed names. It is empty, and so allows all, only if the flag has no value.
+    pub(super) fn allowed(&self, flag: &str) -> Result<Vec<String>, Failure> {
+        let items = self.values.get(flag).and_then(|value| value.items.clone());
+        let mut names = items.unwrap_or_else(|| self.list(flag));
+        names.retain(|name| !name.is_empty());
+        if names.is_empty() && self.text(flag).is_some() {
+            return Err(self.invalid(flag, "it allows no name; list the names, or remove it to allow all"));
+        }
+        Ok(names)
+    }
+
+    /// Whether a flag was given, perhaps with an empty value.
+    pub(super) fn is_set(&self, flag: &str) -> bool {
+        self.values.contains_key(flag)
+    }
+
+    /// Whether a switch was given with the value false.
+    pub(super) fn is_off(&self, flag: &str) -> Result<bool, Failure> {
+        Ok(self.text(flag).is_some() && !self.is_on(flag)?)
     }
 
     pub(super) fn is_on(&self, flag: &str) -> Result<bool, Failure> {

@@ -3,10 +3,11 @@
 //! * `flags.rs`: all flags of etcd, and what becomes of each. `given.rs`: reads their values from the command line and
 //!   the environment; `yaml.rs`: from a file.
 //! * `translate.rs`: turns them into the configuration of a node. `urls.rs`: its addresses and the other members.
-//!   `tls.rs`: its certificates. `log.rs`: where its log goes.
+//!   `tls.rs`: its certificates. `access.rs`: its other restrictions. `log.rs`: where its log goes.
 //!
 //! Scripts and service managers read the output and the exit code, so the rules for other commands do not apply.
 
+mod access;
 mod flags;
 mod given;
 mod log;
@@ -47,6 +48,9 @@ TLS for clients, and with the prefix peer- between members:
   --client-cert-allowed-hostname HOST,...   --peer-cert-allowed-hostname HOST,...   --peer-cert-allowed-cn NAME,...
   --client-crl-file FILE   --peer-crl-file FILE   --peer-client-cert-file PEM   --peer-client-key-file PEM
   --cipher-suites NAME,...   --tls-min-version TLS1.2   --tls-max-version TLS1.3   --self-signed-cert-validity 1
+
+Other restrictions:
+  --enable-grpc-gateway=false   --host-whitelist HOST,...   --peer-skip-client-san-verification=false
 
 Limits and log:
   --quota-backend-bytes N   --max-request-bytes 1572864   --max-txn-ops 128   --election-timeout 1000

@@ -144,13 +144,14 @@ impl Side {
             return Err(given.invalid(flag, problem));
         }
         let rules = TlsRules {
-            common_names: given.list(self.common_names),
-            hosts: given.list(self.hosts),
+            common_names: given.allowed(self.common_names)?,
+            hosts: given.allowed(self.hosts)?,
             revocation_list: given.text(&revocations).map(PathBuf::from),
             ..protocols.clone()
         };
         let client = if is_for_peers { self.pair(given, "client-")? } else { None };
-        Ok(Some(PeerFiles { certificate, key, client, authority, rules }))
+        let checks_addresses = is_for_peers && given.is_off("peer-skip-client-san-verification")?;
+        Ok(Some(PeerFiles { certificate, key, client, authority, rules, checks_addresses }))
     }
 
     fn automatic(

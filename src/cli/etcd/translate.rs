@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
+use super::access;
 use super::given::Given;
 use super::tls::{self, SelfSigned};
 use super::urls::{Url, Urls, texts_of};
@@ -50,6 +51,7 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     let own_dir = data_dir.join("quorate");
     let has_data = data_dir.join("member").exists() || RealFiles(own_dir.clone()).read_map()?.is_some();
     given.treat_others(has_data)?;
+    access::check_token_provider(given)?;
 
     let urls = Urls::read(given, &name)?;
     // The flags for the first start may be outdated or gone.
@@ -83,6 +85,7 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     config.cluster.join.clear();
     config.member.tls = peers;
     config.etcd.tls_rules = clients.map(|files| files.rules).unwrap_or_default();
+    config.etcd.http_rules = access::http_rules(given, &urls)?;
     config.etcd.ignores_common_names = !given.is_on("client-cert-auth")?;
     config.etcd.logins_end_trust = true;
     etcd::check(&config, NodeId(1))?;

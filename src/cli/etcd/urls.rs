@@ -115,6 +115,8 @@ fn listeners(given: &Given, flag: &str, urls: &[Url]) -> Result<Vec<Url>, Failur
 
 pub(super) struct Urls {
     pub(super) clients: Vec<Url>,
+    /// Those of `clients` that only `--listen-client-http-urls` asks for.
+    pub(super) without_grpc: Vec<Url>,
     pub(super) metrics: Vec<Url>,
     /// The first is the one at which other members most likely arrive. All have the same scheme.
     pub(super) peers: Vec<Url>,
@@ -151,6 +153,7 @@ impl Urls {
             };
             advertised_clients = for_clients.iter().map(reachable).collect();
         }
+        let for_grpc: Vec<Url> = for_clients.iter().cloned().map(Url::bound).collect();
         let for_clients = [for_clients, of_flag(given, "listen-client-http-urls", &[])?].concat();
         let exposed =
             for_clients.iter().chain(&for_peers).filter(|url| !url.has_tls && !is_loopback(&url.address()));
@@ -164,7 +167,9 @@ impl Urls {
         }
         let clients = listeners(given, "listen-client-urls", &for_clients)?;
         let metrics = listeners(given, "listen-metrics-urls", &of_flag(given, "listen-metrics-urls", &[])?)?;
-        Ok(Urls { clients, metrics, peers, advertised_clients, advertised_peers })
+        let lacks_grpc = |listener: &&Url| !for_grpc.iter().any(|url| listener.covers(url));
+        let without_grpc = clients.iter().filter(lacks_grpc).cloned().collect();
+        Ok(Urls { clients, without_grpc, metrics, peers, advertised_clients, advertised_peers })
     }
 
     /// Returns how a member without data finds its cluster.

@@ -27,19 +27,27 @@ const SECURITY: &[(&str, [&str; 2])] = &[
     ("auto-tls", ["auto-tls", "peer-auto-tls"]),
     ("allowed-cn", [CLIENT_NAMES, "peer-cert-allowed-cn"]),
     ("allowed-hostname", ["client-cert-allowed-hostname", "peer-cert-allowed-hostname"]),
-    ("skip-client-san-verification", ["peer-skip-client-san-verification"; 2]),
+    ("skip-client-san-verification", [CLIENT_ADDRESSES, "peer-skip-client-san-verification"]),
 ];
 const SECTIONS: [&str; 2] = ["client-transport-security", "peer-transport-security"];
 
 /// The common names that clients may have. Only the file can set them.
 pub(super) const CLIENT_NAMES: &str = "client-cert-allowed-cn";
 
+/// etcd reads this for clients, too, but never compares their addresses.
+const CLIENT_ADDRESSES: &str = "client-skip-client-san-verification";
+
+/// Fields of etcd's configuration that a file can set by their names in Go, with the flags for their revocation lists.
+/// No other key of a file sets those lists in etcd.
+const TLS_FIELDS: [(&str, &str); 2] =
+    [("clienttlsinfo", "client-crl-file"), ("peertlsinfo", "peer-crl-file")];
+
 /// Keys without a flag, which Quorate does not need.
 const IGNORED: [&str; 3] =
     ["socket-options", "grpc-additional-server-options", "experimental-snapshot-catch-up-entries"];
 
 enum Node {
-    /// Empty for null.
+    Null,
     Text(String),
     List(Vec<Rc<Node>>),
     Map(Vec<Entry>),
@@ -85,6 +93,15 @@ impl File<'_> {
             let endpoints = self.entries(entry)?.iter().find(|inner| inner.key == "endpoints");
             return endpoints.map_or(Ok(()), |endpoints| self.set("discovery-endpoints", endpoints));
         }
+        if let Some(side) = TLS_FIELDS.iter().position(|(field, _)| *field == key) {
+            return self.entries(entry)?.iter().try_for_each(|inner| self.tls_field(side, inner));
+        }
+        if key == "hostwhitelist" {
+            let origin = self.origin(entry);
+            return Err(Failure::usage(format!(
+                "{origin} is not supported: write `host-whitelist: HOST,...`"
+            )));
+        }
         let nested = |(inner, flags): &(&str, [&str; 2])| {
             Some(format!("write {inner} below {}", SECTIONS[flags.iter().position(|flag| *flag == key)?]))
         };
@@ -106,6 +123,7 @@ impl File<'_> {
 
     fn security(&mut self, side: usize, entry: &Entry) -> Result<(), Failure> {
         match SECURITY.iter().find(|(key, _)| *key == entry.key) {
+            Some((_, flags)) if flags[side] == CLIENT_ADDRESSES => {}
             Some((_, flags)) => return self.set(flags[side], entry),
             None => {
                 let keys: Vec<&str> = SECURITY.iter().map(|(key, _)| *key).collect();
@@ -113,6 +131,15 @@ impl File<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The other fields may restrict access, too, so none is ignored.
+    fn tls_field(&mut self, side: usize, entry: &Entry) -> Result<(), Failure> {
+        if entry.key == "crlfile" {
+            return self.set(TLS_FIELDS[side].1, entry);
+        }
+        let origin = self.origin(entry);
+        Err(Failure::usage(format!("{origin} is not supported: use the keys of {} instead", SECTIONS[side])))
     }
 
     /// etcd ignores unknown keys, so files that work with it have some.
@@ -125,6 +152,7 @@ impl File<'_> {
     fn entries<'e>(&self, entry: &'e Entry) -> Result<&'e [Entry], Failure> {
         match &*entry.value {
             Node::Map(entries) => Ok(entries),
+            Node::Null => Ok(&[]),
             Node::Text(text) if text.is_empty() => Ok(&[]),
             _ => Err(Failure::usage(format!("{}: expected indented lines with keys", self.origin(entry)))),
         }
@@ -132,7 +160,11 @@ impl File<'_> {
 
     fn set(&mut self, name: &str, entry: &Entry) -> Result<(), Failure> {
         fn text(node: &Node) -> Option<&str> {
-            if let Node::Text(text) = node { Some(text.trim()) } else { None }
+            match node {
+                Node::Null => Some(""),
+                Node::Text(text) => Some(text.trim()),
+                Node::List(_) | Node::Map(_) => None,
+            }
         }
         let items: Option<Vec<&str>> = match &*entry.value {
             Node::List(items) => items.iter().map(|item| text(item)).collect(),
@@ -142,14 +174,19 @@ impl File<'_> {
         let items =
             items.ok_or_else(|| Failure::usage(format!("{origin}: expected a value, but found keys")))?;
         let without_flag = Flag { name: CLIENT_NAMES, is_switch: false, treatment: Treatment::Honoured };
-        if items.iter().any(|item| !item.is_empty()) {
-            self.given.set(flags::find(name).unwrap_or(without_flag), &items.join(","), origin);
+        let flag = flags::find(name).unwrap_or(without_flag);
+        let has_value = items.iter().any(|item| !item.is_empty());
+        match &*entry.value {
+            Node::List(_) if has_value => self.given.set_list(flag, &items, origin),
+            // Only for this key does etcd tell an empty text from the default.
+            Node::Text(_) if has_value || name == "auth-token" => self.given.set(flag, items[0], origin),
+            _ => {}
         }
         Ok(())
     }
 }
 
-/// Returns the first document, as etcd does.
+/// Returns the first document. etcd ignores all others, whose restrictions would then be missing without notice.
 fn parse(text: &str) -> Result<Option<Rc<Node>>, String> {
     let is_damaged = |line: &str| line.chars().any(|c| c.is_control() && c != '\t');
     if let Some(position) = text.lines().position(is_damaged) {
@@ -164,6 +201,14 @@ fn parse(text: &str) -> Result<Option<Rc<Node>>, String> {
     let root = reader.node(0)?;
     // The parser notices only here if the document goes on after its value.
     reader.event()?;
+    while let Event::DocumentStart(_) = reader.event()? {
+        let problem = reader
+            .problem("a second document begins, which would be ignored; remove it, or the `---` before it");
+        if !matches!(reader.node(0)?.as_deref(), Some(Node::Null)) {
+            return Err(problem);
+        }
+        reader.event()?;
+    }
     Ok(root)
 }
 
@@ -218,8 +263,9 @@ impl<'t> Reader<'t> {
             }
             Event::Scalar(text, style, anchor, _) => {
                 self.count(text.len())?;
-                let is_null = style == ScalarStyle::Plain && ["~", "null", "Null", "NULL"].contains(&&*text);
-                (Node::Text(if is_null { String::new() } else { text.into_owned() }), anchor)
+                let is_null =
+                    style == ScalarStyle::Plain && ["", "~", "null", "Null", "NULL"].contains(&&*text);
+                (if is_null { Node::Null } else { Node::Text(text.into_owned()) }, anchor)
             }
             Event::SequenceStart(anchor, _) => {
                 let items = std::iter::from_fn(|| self.node(depth + 1).transpose());
@@ -240,7 +286,11 @@ impl<'t> Reader<'t> {
     fn entries(&mut self, depth: usize) -> Result<Vec<Entry>, String> {
         let (mut merged, mut own) = (Vec::new(), Vec::new());
         while let Some(key) = self.node(depth)? {
-            let Node::Text(key) = &*key else { return Err(self.problem("a key must be a word")) };
+            let key = match &*key {
+                Node::Null => "",
+                Node::Text(key) => key.as_str(),
+                Node::List(_) | Node::Map(_) => return Err(self.problem("a key must be a word")),
+            };
             let line = self.line;
             let value = self.node(depth)?.ok_or_else(|| self.problem("a key has no value"))?;
             if key != "<<" {

@@ -13,9 +13,9 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use hyper::Response;
 use hyper::header::{AUTHORIZATION, HeaderName, ORIGIN};
 use hyper::http::request::Parts;
+use hyper::{Response, StatusCode};
 use serde_json::json;
 use thiserror::Error;
 use tokio::io::{AsyncWriteExt, Join};
@@ -28,6 +28,7 @@ use super::corked::Corked;
 use super::incoming::Incoming;
 use super::metrics::{Meter, PortMetrics};
 use super::opening::Reader;
+use super::rules::HttpRules;
 use super::stop::Stop;
 use super::{grpc, health, http1, http2, json};
 use crate::logic::access::Token;
@@ -60,6 +61,7 @@ const HAS_LEADER_IN_JSON: HeaderName = HeaderName::from_static("grpc-metadata-ha
 pub(crate) struct EtcdPort {
     service: Arc<dyn Service>,
     tls: Option<Arc<PortTls>>,
+    rules: HttpRules,
     handshake_timeout: Duration,
     max_request_bytes: usize,
     memory: Arc<Memory>,
@@ -76,6 +78,7 @@ pub(crate) struct Entrance {
     pub(crate) has_tls: bool,
     /// Whether it serves only the probes and the metrics.
     pub(crate) is_for_monitoring: bool,
+    pub(crate) refuses_grpc: bool,
 }
 
 /// Both sides of a connection.
@@ -137,6 +140,7 @@ impl EtcdPort {
     pub(crate) fn new(
         service: Arc<dyn Service>,
         tls: Option<Arc<PortTls>>,
+        rules: HttpRules,
         handshake_timeout: Duration,
         max_request_bytes: usize,
         memory: Arc<Memory>,
@@ -145,6 +149,7 @@ impl EtcdPort {
         Arc::new(EtcdPort {
             service,
             tls,
+            rules,
             handshake_timeout,
             max_request_bytes,
             memory,
@@ -284,6 +289,13 @@ impl EtcdPort {
             let text = "this address serves only /livez, /readyz, /health and /metrics";
             return ready(json::refuse(&Status::fixed(Code::NotFound, text)));
         }
+        if !self.rules.allows_host(&head, peer.entrance) {
+            let text =
+                "the host of this request is not allowed; use https, or add the host to --host-whitelist";
+            let mut refusal = json::refuse(&Status::fixed(Code::PermissionDenied, text));
+            *refusal.status_mut() = StatusCode::MISDIRECTED_REQUEST;
+            return ready(refusal);
+        }
         let start = |is_json| {
             self.start(&head, body, peer, is_json)
                 .inspect_err(|status| self.metrics.refused(head.uri.path(), status))
@@ -313,6 +325,14 @@ impl EtcdPort {
         peer: &Peer,
         is_json: bool,
     ) -> Result<(Method, Running), Status> {
+        if is_json && self.rules.refuses_json {
+            let text = "calls in JSON are turned off by --enable-grpc-gateway=false; use gRPC";
+            return Err(Status::fixed(Code::NotFound, text));
+        }
+        if !is_json && peer.entrance.refuses_grpc {
+            let text = "this address serves no gRPC; use one of --listen-client-urls";
+            return Err(Status::fixed(Code::Unimplemented, text));
+        }
         let method =
             if is_json { Method::of_json(head.uri.path())? } else { Method::of_grpc(head.uri.path())? };
         if head.method != hyper::Method::POST {

@@ -5,6 +5,7 @@
 //!   `corked`: joins its writes. `http1`, `http2`: the two versions of HTTP. `stop`: ends connections in order.
 //! * `incoming`: the body of a request. `health`: the probes. `exposition`: the page `/metrics`.
 //! * `grpc`, `json`: the two protocols. `body`: the body of a response. `metrics`: counts the calls.
+//! * `rules`: the hosts and protocols that the operator allows.
 //! * `client`: the other direction, for the import from a real etcd.
 
 mod backlog;
@@ -22,6 +23,7 @@ mod incoming;
 mod json;
 mod metrics;
 mod opening;
+mod rules;
 mod stop;
 
 pub(crate) use self::call::{Call, Requests, Responses, Service};
@@ -29,3 +31,4 @@ pub(crate) use self::client::{Answers, EtcdClient};
 pub(crate) use self::connection::{Entrance, EtcdPort};
 pub(crate) use self::exposition::{Member, log_write_buckets};
 pub(crate) use self::metrics::{EtcdMetrics, PortMetrics};
+pub(crate) use self::rules::HttpRules;

@@ -56,6 +56,11 @@ impl Verifiers {
         Verifiers { filter: Some(filter), client_chain, ..self }
     }
 
+    /// Returns the chain with which a node dials that accepts connections with `chain`.
+    pub fn dialling<'a, 'b>(&'a self, chain: &'a [CertificateDer<'b>]) -> &'a [CertificateDer<'b>] {
+        self.client_chain.as_deref().unwrap_or(chain)
+    }
+
     fn check_peer(
         &self,
         filter: &Filter,
@@ -79,7 +84,7 @@ impl Verifiers {
             )) => {}
             Err(error) => return Err(explain(error)),
         }
-        let dialling = self.client_chain.as_deref().unwrap_or(chain);
+        let dialling = self.dialling(chain);
         self.of_clients.verify_client_cert(&dialling[0], &dialling[1..], time).map_err(explain)?;
         filter
             .check(chain)

@@ -29,10 +29,12 @@ pub(crate) struct PeerFiles {
     /// `None`: connections are encrypted, but neither side is verified.
     pub(crate) authority: Option<PathBuf>,
     pub(crate) rules: TlsRules,
+    /// Whether a connection must come from one of the hosts in its certificate.
+    pub(crate) checks_addresses: bool,
 }
 
 pub(super) fn load(peer: &PeerFiles) -> Result<Loaded, TlsError> {
-    let PeerFiles { certificate, key, client, authority, rules } = peer;
+    let PeerFiles { certificate, key, client, authority, rules, .. } = peer;
     let (client_certificate, client_key) =
         client.as_ref().map_or((certificate, key), |(own, key)| (own, key));
     // First, so that a change during the load is seen as one by the next.

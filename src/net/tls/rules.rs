@@ -1,18 +1,17 @@
 //! What an operator may demand of connections beyond a trusted authority: names, versions and cipher suites.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
-use x509_parser::{parse_x509_certificate, parse_x509_crl};
+use x509_parser::parse_x509_certificate;
 
-use super::pem::{decode, read_bytes};
-use super::{TlsError, unusable};
+use super::TlsError;
+use super::revocations::revoked;
 
 /// Only those with a suite in [`TlsRules::provider`] are used.
 pub(super) const VERSIONS: &[&SupportedProtocolVersion] = &[&version::TLS13, &version::TLS12];
@@ -53,20 +52,11 @@ impl TlsRules {
         Arc::new(provider)
     }
 
-    /// Reads the revocation list.
+    /// Reads the revocation lists.
     pub(super) fn filter(&self) -> Result<Filter, TlsError> {
         let revoked = self.revocation_list.as_deref().map(revoked).transpose()?.unwrap_or_default();
         Ok(Filter { rules: self.clone(), revoked })
     }
-}
-
-/// Returns the serial numbers in a list in PEM or DER. Like the authority, the file is trusted without a signature.
-fn revoked(path: &Path) -> Result<Vec<Vec<u8>>, TlsError> {
-    let bytes = read_bytes(path).map_err(|error| unusable(path, &error))?;
-    let of_pem = CertificateRevocationListDer::from_pem_slice(decode(&bytes).as_bytes());
-    let der = of_pem.unwrap_or_else(|_| bytes.into());
-    let (_, list) = parse_x509_crl(&der).map_err(|_| unusable(path, &"it contains no revocation list"))?;
-    Ok(list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec()).collect())
 }
 
 /// Selects among the certificates that an authority has signed.

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::client::{Etcd, number, put, range, with};
+use super::RANGE;
+use super::client::{Etcd, frame, number, put, range, with};
 use crate::common::namespaces::Namespaces;
 use crate::common::skip::skip_without;
 use crate::common::wait::{wait_for, wait_until, with_details};
@@ -167,6 +168,13 @@ fn what_cannot_be_honoured_is_refused_by_name() {
         ("--name a ETCD_NAME=b", "--name and ETCD_NAME are both set"),
         ("--force-new-cluster", "--force-new-cluster is not supported: to continue with this member alone"),
         ("ETCD_DISCOVERY_SRV=example.invalid", "ETCD_DISCOVERY_SRV is not supported"),
+        ("--enable-grpc-gateway=never", "--enable-grpc-gateway: \"never\" is neither"),
+        ("--host-whitelist ,", "--host-whitelist: it allows no name"),
+        ("--auth-token=", "--auth-token: with an empty value"),
+        (
+            "ETCD_AUTH_TOKEN=jwt,pub-key=k,sign-method=RS256",
+            "ETCD_AUTH_TOKEN: with an empty value, or `jwt` without",
+        ),
         ("--proxy on", "--proxy is not supported"),
         (
             "--listen-client-urls unix://socket:0",
@@ -222,6 +230,12 @@ fn a_damaged_file_is_refused() {
         ("name: &a [*a]", "within its own anchor"),
         ("name: a\nforce-new-cluster: yes", "force-new-cluster (etcd.yml, line 2) is not supported"),
         ("discovery-config:\n  endpoints: [a]", "endpoints (etcd.yml, line 2) is not supported"),
+        ("name: a\n---\n---\nhost-whitelist: a", "line 3: a second document begins"),
+        ("name: a\n...\nhost-whitelist: a", "a second document begins"),
+        ("name: a\n---\ndata-dir: '/var/li", "malformed YAML"),
+        ("auth-token: ''", "auth-token (etcd.yml, line 1): with an empty value"),
+        ("HostWhitelist:\n  a: {}", "hostwhitelist (etcd.yml, line 1) is not supported"),
+        ("PeerTLSInfo:\n  AllowedCN: a", "use the keys of peer-transport-security"),
         (&exploding, "with its aliases, it is larger than 1 MiB"),
         (&deep, "line 1"),
     ] {
@@ -264,6 +278,8 @@ client-transport-security: &security
   auto-tls: false
 peer-transport-security:
   <<: *security
+auth-token:
+---
 "
     );
     let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
@@ -317,6 +333,69 @@ peer-transport-security:
     http(peer, "GET /raft/stream/message/8e9e05c52164694d").await;
     member.logs("stop all members, swap the program").await;
     member.stop().await;
+}
+
+#[tokio::test]
+async fn flags_variables_and_files_restrict_hosts_and_protocols() {
+    let machine = Machine::new();
+    let reserved = Reserved::addresses(4);
+    let [peer, client, for_http, metrics] = &reserved.addresses[..] else { unreachable!() };
+    let status = async |address: &str, request: &str, headers: &str| {
+        let mut stream = TcpStream::connect(address).await.expect("it listens");
+        stream.write_all(format!("{request} HTTP/1.0\r\n{headers}\r\n").as_bytes()).await.expect("sent");
+        let mut start = [0; 12];
+        stream.read_exact(&mut start).await.expect("a response");
+        String::from_utf8_lossy(&start[9..]).parse::<u16>().expect("a status")
+    };
+    for (form, has_json) in [("flags", true), ("flags", false), ("variables", false), ("file", false)] {
+        let settings = [
+            ("listen-peer-urls", format!("http://{peer}")),
+            ("initial-advertise-peer-urls", format!("http://{peer}")),
+            ("listen-client-urls", format!("http://{}", client.replace("127.0.0.1", "localhost"))),
+            ("listen-client-http-urls", format!("http://{for_http}")),
+            ("listen-metrics-urls", format!("http://{metrics}")),
+            ("election-timeout", "100".to_owned()),
+            ("host-whitelist", "db.test,::1".to_owned()),
+            ("enable-grpc-gateway", has_json.to_string()),
+        ];
+        machine
+            .write("etcd.yml", settings.clone().map(|(flag, value)| format!("{flag}: {value}\n")).concat());
+        let words = settings.map(|(flag, value)| match form {
+            "flags" => format!("--{flag}={value}"),
+            "variables" => format!("ETCD_{}={value}", flag.to_uppercase().replace('-', "_")),
+            _ => "--config-file=etcd.yml".to_owned(),
+        });
+        let member = machine.start("one", &words.join(" "));
+        member.logs("node is up").await;
+        // This client names the host `localhost`.
+        let grpc = async |address| Etcd::connect(address).await.grpc(RANGE, frame(b"\x0a\x01k")).await;
+        wait_until("gRPC is served", async || grpc(client).await.is_ok()).await;
+        assert!(grpc(for_http).await.is_err_and(|(_, message)| message.contains("serves no gRPC")));
+        let in_json = Etcd::connect(client).await.post("/v3/lease/leases", "").await.expect("a response");
+        assert_eq!(in_json.status(), 421);
+        let of_call = if has_json { 200 } else { 404 };
+        for address in [client, for_http] {
+            for (request, headers, expected) in [
+                ("POST /v3/lease/leases", "Host: db.test:2379\r\n", of_call),
+                ("POST /v3beta/lease/leases", "Host: [::1]:2379\r\n", of_call),
+                ("GET /health", "Host: [::1]\r\n", 200),
+                ("GET /version", "Host: db.test\r\n", 200),
+                ("POST /v3/lease/leases", "Host: db.test.other.test\r\n", 421),
+                ("POST /v3/lease/leases", "", 421),
+                ("GET /metrics", "Host: other.test\r\n", 421),
+                ("GET http://other.test/health", "Host: db.test\r\n", 421),
+                (
+                    "POST /etcdserverpb.KV/Range",
+                    "Host: other.test\r\nContent-Type: application/grpc\r\n",
+                    421,
+                ),
+            ] {
+                assert_eq!(status(address, request, headers).await, expected, "{form}: {request} {headers}");
+            }
+        }
+        assert_eq!(status(metrics, "GET /health", "Host: other.test\r\n").await, 200);
+        assert!(!member.log().contains("ignores them"), "{}", member.log());
+    }
 }
 
 #[tokio::test]

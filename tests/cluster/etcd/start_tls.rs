@@ -51,6 +51,11 @@ impl Authority<'_> {
     }
 
     fn revoke(&self, serial: u64) {
+        self.machine.write("revoked.der", self.list(serial).der());
+    }
+
+    /// Returns a revocation list with one certificate.
+    fn list(&self, serial: u64) -> rcgen::CertificateRevocationList {
         let time = date_time_ymd(2020, 1, 1);
         let revoked = RevokedCertParams {
             serial_number: serial.into(),
@@ -66,7 +71,7 @@ impl Authority<'_> {
             revoked_certs: vec![revoked],
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        self.machine.write("revoked.der", params.signed_by(&self.issuer).expect("signed").der());
+        params.signed_by(&self.issuer).expect("signed")
     }
 }
 
@@ -342,5 +347,98 @@ async fn the_rules_for_the_certificates_of_clients_hold_at_the_peer_port_and_the
         wait_until("the new member has the users", is_known).await;
         etcd.call("cluster/member/remove", json!({"ID": added["member"]["ID"]})).await;
         assert_eq!(member.exit_code().await, Some(0), "{}", member.log());
+    }
+}
+
+#[tokio::test]
+async fn files_with_restrictions_are_read_to_their_end() {
+    let machine = Machine::new();
+    let reserved = Reserved::addresses(3);
+    let [peer, secure, plain] = &reserved.addresses[..] else { unreachable!() };
+    let other = Authority::new(&machine);
+    let authority = Authority::new(&machine);
+    machine.write("both.crt", other.issuer.pem() + &authority.issuer.pem());
+    for (serial, (dir, name)) in (1..).zip([("one", "a, b"), ("two", "a, b"), ("app", "a, b"), ("part", "a")])
+    {
+        authority.issue(dir, name, "localhost", serial);
+    }
+    let settings = format!(
+        "listen-peer-urls: http://{peer}
+initial-advertise-peer-urls: http://{peer}
+listen-client-urls: https://{secure},http://{plain}
+election-timeout: 100
+client-transport-security:
+  cert-file: app/peer.crt
+  key-file: app/peer.key
+  trusted-ca-file: both.crt
+  allowed-cn: ['a, b']
+  skip-client-san-verification: false
+ClientTLSInfo:
+  CRLFile: lists
+"
+    );
+    machine.write("etcd.yml", settings);
+    let der = [1, 2].map(|serial| authority.list(serial).der().to_vec());
+    let pem = [1, 2].map(|serial| authority.list(serial).pem().expect("text"));
+    let mut with_bad_entry = der[1].clone();
+    // The entry has the serial number 2, and then its time.
+    let entry = with_bad_entry.windows(4).position(|bytes| bytes == [2, 1, 2, 0x17]).expect("an entry");
+    with_bad_entry[entry] = 4;
+    for (contents, problem) in [
+        (Vec::new(), "no revocation list"),
+        ([&der[0][..], &der[1][..50]].concat(), "damaged or cut off"),
+        (with_bad_entry, "damaged or cut off"),
+        (format!("{}{}", pem[0], &pem[1][..100]).into_bytes(), "damaged or cut off"),
+        (format!("{}{}", &pem[0][..100], pem[1]).into_bytes(), "damaged or cut off"),
+        (format!("{}{}", pem[0], &pem[1][100..]).into_bytes(), "damaged or cut off"),
+        ([pem[0].as_bytes(), &der[1]].concat(), "both DER and PEM"),
+        ([&der[0], pem[1].as_bytes()].concat(), "both DER and PEM"),
+    ] {
+        machine.write("lists", contents);
+        machine.refuses("--config-file etcd.yml", problem);
+    }
+    for contents in [
+        der.concat(),
+        format!("# First\n{}# Second\n{}# End", pem[0], pem[1]).into_bytes(),
+        format!("{}{}", pem[0].trim_end(), pem[1].trim_end()).into_bytes(),
+    ] {
+        machine.write("lists", contents);
+        let member = machine.start("one", "--config-file etcd.yml");
+        member.client(plain).await;
+        member.logs("node is up").await;
+        for dir in ["one", "two", "app", "part"] {
+            assert_eq!(is_served(&machine, secure, "ca.crt", Some(dir), &TLS13).await, dir == "app", "{dir}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_peer_must_come_from_a_host_of_its_certificate_if_the_flag_says_so() {
+    let machine = Machine::new();
+    let reserved = Reserved::addresses(2);
+    let [peer, client] = &reserved.addresses[..] else { unreachable!() };
+    let authority = Authority::new(&machine);
+    for (serial, (dir, hosts)) in
+        (1..).zip([("own", "127.0.0.1"), ("here", "127.0.0.1"), ("named", "localhost"), ("far", "192.0.2.1")])
+    {
+        authority.issue(dir, dir, hosts, serial);
+    }
+    for is_skipped in [true, false] {
+        let line = format!(
+            "--listen-peer-urls https://{peer} --initial-advertise-peer-urls https://{peer} --election-timeout 100 \
+             --listen-client-urls http://{client} --peer-cert-file own/peer.crt --peer-key-file own/peer.key \
+             --peer-trusted-ca-file ca.crt --experimental-peer-skip-client-san-verification={is_skipped}"
+        );
+        let member = machine.start("one", &line);
+        member.client(client).await.call("kv/put", put("a", "1")).await;
+        for dir in ["here", "named"] {
+            assert_eq!(get(&machine, peer, dir, "60s"), Ok("1".to_owned()), "{dir}");
+        }
+        if is_skipped {
+            assert_eq!(get(&machine, peer, "far", "60s"), Ok("1".to_owned()));
+        } else {
+            assert!(get(&machine, peer, "far", "1s").is_err());
+            member.logs("is not valid for its address 127.0.0.1").await;
+        }
     }
 }

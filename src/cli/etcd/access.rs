@@ -1,0 +1,36 @@
+//! The flags that restrict access, apart from those for TLS.
+
+use super::given::Given;
+use super::urls::{Urls, texts_of};
+use crate::net::etcd::HttpRules;
+use crate::node::exit::Failure;
+
+pub(super) fn http_rules(given: &Given, urls: &Urls) -> Result<HttpRules, Failure> {
+    let mut hosts = given.allowed("host-whitelist")?;
+    if hosts.iter().any(|host| host == "*") {
+        hosts.clear();
+    }
+    Ok(HttpRules {
+        hosts,
+        refuses_json: given.is_off("enable-grpc-gateway")?,
+        urls_without_grpc: texts_of(&urls.without_grpc),
+    })
+}
+
+/// Refuses the values of `--auth-token` with which etcd accepts no password. Quorate would accept them.
+pub(super) fn check_token_provider(given: &Given) -> Result<(), Failure> {
+    const FLAG: &str = "auth-token";
+    let options = given.list(FLAG);
+    let has_key = |option: &String| option.strip_prefix("priv-key=").is_some_and(|file| !file.is_empty());
+    let issues_tokens = match options.first().map(String::as_str) {
+        None => !given.is_set(FLAG),
+        Some("jwt") => options.iter().any(has_key),
+        Some(_) => true,
+    };
+    if issues_tokens {
+        return Ok(());
+    }
+    let problem = "with an empty value, or `jwt` without `priv-key`, etcd lets no user log in with a password, which \
+                   Quorate cannot turn off; remove this setting, and add users with `etcdctl user add --no-password`";
+    Err(given.invalid(FLAG, problem))
+}
