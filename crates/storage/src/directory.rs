@@ -1,8 +1,8 @@
-//! Creating directories and replacing small files durably.
+//! Creating directories and private files, and replacing small files durably.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Creates a directory and its missing parents, and syncs the parent of each. The parent of an existing directory is
@@ -15,14 +15,30 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
     create_and_sync(path, &mut sync)
 }
 
-/// Replaces a file atomically and durably.
+/// Returns the options to write a file that only its owner can open, if they create it.
+///
+/// All files of a node are created like this. Most have hashes of passwords or secrets, and the directory may be one
+/// that an operator has created for all to read.
+#[doc(hidden)]
+pub fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true).mode(0o600);
+    options
+}
+
+/// Replaces a file atomically and durably. The new one is private.
 ///
 /// # Errors
 /// Any error of the operating system.
 #[doc(hidden)]
 pub fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
     let temporary = dir.join(temporary_name(name));
-    let mut file = File::create(&temporary)?;
+    // A file that a crash has left would keep its mode, and another user may have opened it.
+    match fs::remove_file(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = private_file().create_new(true).open(&temporary)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary, dir.join(name))?;

@@ -49,7 +49,7 @@ mod writer;
 
 pub use batch::{Batch, Load, Recovered, RecoveredShard};
 #[doc(hidden)]
-pub use directory::{create_durably, replace_file, temporary_name};
+pub use directory::{create_durably, private_file, replace_file, temporary_name};
 pub use disk::Disk;
 #[doc(hidden)]
 pub use error::REPLACE_NODE;

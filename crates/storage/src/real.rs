@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::directory::create_durably;
+use super::directory::{create_durably, private_file};
 use super::disk::Disk;
 use super::error::StorageError;
 use super::faults::DiskFaults;
@@ -81,10 +81,9 @@ impl RealDisk {
         };
         create_durably(&path).map_err(io("create"))?;
         let directory = File::open(&path).map_err(io("open"))?;
-        let lock = OpenOptions::new()
+        let lock = private_file()
             .create(true)
             .truncate(false)
-            .write(true)
             .open(path.join(LOCK_FILE))
             .map_err(io("create the lock file in"))?;
         match super::lock::lock(&lock) {
@@ -235,7 +234,7 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<()> {
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(self.path.join(name))?;
+        let file = private_file().read(true).create_new(true).open(self.path.join(name))?;
         self.files().insert(name.to_owned(), Open::new(file));
         Ok(())
     }

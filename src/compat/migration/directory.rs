@@ -21,7 +21,9 @@ use crate::compat::format1;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Restorer;
 use crate::logic::raft::entry::HardState;
-use crate::storage::{Batch, Log, LogOptions, RealDisk, SnapshotStore, create_durably, lock, replace_file};
+use crate::storage::{
+    Batch, Log, LogOptions, RealDisk, SnapshotStore, create_durably, lock, private_file, replace_file,
+};
 
 /// The format of a directory between steps 2 and 4.
 pub(super) const SWITCHING: i64 = 0;
@@ -189,7 +191,7 @@ impl Directory {
     }
 
     fn lock(&mut self) -> Result<(), Error> {
-        let file = File::options().create(true).truncate(false).write(true).open(self.path.join(LOCK_FILE));
+        let file = private_file().create(true).truncate(false).open(self.path.join(LOCK_FILE));
         let file = file.map_err(self.failed())?;
         lock(&file).map_err(|error| match error {
             TryLockError::WouldBlock => Error::Unavailable(format!(

@@ -235,6 +235,7 @@ impl Environment for OperatingSystem {
             tracing::warn!(target: LOG, "configuration: {warning}");
         }
         let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
+        data.make_private();
         // A node that has joined takes the number from the cluster.
         let (configured, is_founder) = (config.cluster.shards, config.cluster_node(id).is_some());
         if let Some(map) = data.files().read_map()?.filter(|map| is_founder && map.shards != configured) {

@@ -9,6 +9,7 @@
 //! log is missing, the node itself notices ([`RealFiles`]).
 
 mod files;
+mod modes;
 
 use std::fs::{self, File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
@@ -23,7 +24,7 @@ use crate::compat::migration;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::node::exit::{DAMAGED, Failure, OUTDATED, REMOVED, UNAVAILABLE};
-use crate::storage::{create_durably, replace_file, temporary_name};
+use crate::storage::{create_durably, private_file, replace_file, temporary_name};
 
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE};
@@ -253,6 +254,11 @@ impl DataDir {
         Ok(())
     }
 
+    /// Takes all permissions on the files of the node from other users. Earlier releases left them to the umask.
+    pub(crate) fn make_private(&self) {
+        modes::make_private(&self.path);
+    }
+
     /// The files of the node besides its log and snapshots.
     pub fn files(&self) -> RealFiles {
         RealFiles(self.path.clone())
@@ -275,7 +281,7 @@ fn delete(path: &Path) -> Result<(), Failure> {
 
 pub(crate) fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join(LOCK_FILE);
-    let file = File::options().create(true).truncate(false).write(true).open(&path);
+    let file = private_file().create(true).truncate(false).open(&path);
     let file = file.map_err(io_error("open", &path))?;
     match crate::storage::lock(&file) {
         Ok(()) => Ok(file),

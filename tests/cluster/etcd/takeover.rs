@@ -1,7 +1,8 @@
 //! The start on the files of etcd, with a log that is written here. `tests/interop` has those of a real etcd.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -209,4 +210,88 @@ fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written()
     let database = fs::File::open(member.path(DATABASE)).expect("a file");
     database.lock().expect("locked");
     check(&member, 3, "etcd still runs");
+}
+
+/// Returns all files below a directory.
+fn files_in(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
+}
+
+fn without_umask(command: &mut Command) -> &mut Command {
+    // SAFETY: between fork and exec only umask is called, which is async-signal-safe and allocates nothing.
+    unsafe {
+        command.pre_exec(|| {
+            libc::umask(0);
+            Ok(())
+        })
+    }
+}
+
+#[tokio::test]
+async fn all_that_a_node_and_the_commands_write_is_private_except_certificates() {
+    let member = Member::new(&[]);
+    let data = member.path("quorate");
+    let metrics = Reserved::addresses(1);
+    let set_mode =
+        |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("set");
+    fs::create_dir(&data).expect("a directory");
+    set_mode(&data, 0o777);
+    let start = async || {
+        let mut command = member.command();
+        command.args(["--auto-tls", "--listen-metrics-urls", &format!("https://{}", metrics.addresses[0])]);
+        let running = Running(without_umask(&mut command).stderr(Stdio::null()).spawn().expect("it starts"));
+        let etcd = Etcd::connect(&member.1.addresses[0]).await;
+        wait_until("the node serves", async || etcd.try_call("kv/put", put("a", "1")).await.is_ok()).await;
+        running
+    };
+    let run = |args: &[&str]| {
+        let mut command = common::quorate(&member.1.addresses[1..], args);
+        let (code, _, stderr) = common::run(without_umask(&mut command).current_dir(member.path("")));
+        assert_eq!(code, Some(0), "{args:?}: {stderr}");
+    };
+    let check = |expected: &[&str]| {
+        let mut files = files_in(&member.path(""));
+        files.retain(|file| !file.starts_with(member.path("member")));
+        for file in &files {
+            let mode = fs::metadata(file).expect("a file").permissions().mode() & 0o777;
+            let is_public = file.extension().is_some_and(|extension| extension == "crt");
+            assert_eq!(mode, if is_public { 0o644 } else { 0o600 }, "{} has {mode:o}", file.display());
+        }
+        for end in expected {
+            assert!(files.iter().any(|file| file.to_string_lossy().ends_with(end)), "no {end} in {files:?}");
+        }
+    };
+
+    let running = start().await;
+    member.write("backup", b"an earlier one");
+    run(&["user", "add", "app", "--write", "app/", "--timeout", "60s"]);
+    run(&["backup", "backup", "--timeout", "60s"]);
+    run(&["cert", "certificates"]);
+    drop(running);
+    check(&[
+        "cluster-map",
+        "takeover",
+        "identity.toml",
+        ".wal",
+        ".snap",
+        "backup",
+        "self-signed.key",
+        "ca.key",
+    ]);
+
+    // Earlier releases left the modes to the umask, also that of a temporary file.
+    member.write("quorate/cluster-map.tmp", b"");
+    member.write("quorate/takeover.tmp", b"");
+    files_in(&data).iter().for_each(|file| set_mode(file, 0o666));
+    member.write("quorate/of-the-operator.crt", b"");
+    set_mode(&data.join("of-the-operator.crt"), 0o644);
+    drop(start().await);
+    check(&["takeover.tmp"]);
+
+    member.write("quorate/cluster-map.tmp", b"");
+    set_mode(&data.join("cluster-map.tmp"), 0o666);
+    run(&["check", "quorate"]);
+    run(&["shard", "recover", "--data", "quorate", "--yes"]);
+    check(&["cluster-map"]);
 }
