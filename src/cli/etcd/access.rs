@@ -2,6 +2,7 @@
 
 use super::given::Given;
 use super::urls::{Urls, texts_of};
+use crate::logic::notation::parse_ms;
 use crate::net::etcd::HttpRules;
 use crate::node::exit::Failure;
 
@@ -15,6 +16,20 @@ pub(super) fn http_rules(given: &Given, urls: &Urls) -> Result<HttpRules, Failur
         refuses_json: given.is_off("enable-grpc-gateway")?,
         urls_without_grpc: texts_of(&urls.without_grpc),
     })
+}
+
+/// Returns the flag that limits the life of a token, and that time in milliseconds.
+pub(super) fn token_ttl(given: &Given) -> Result<Option<(&'static str, i64)>, Failure> {
+    let options = given.list("auth-token");
+    if let Some(text) = options.iter().find_map(|option| option.strip_prefix("ttl=")) {
+        let ms = parse_ms(text).map_err(|problem| given.invalid("auth-token", problem))?;
+        return Ok(Some(("auth-token", i64::try_from(ms).unwrap_or(i64::MAX))));
+    }
+    match given.number("auth-token-ttl")? {
+        None | Some(0) => Ok(None),
+        Some(..0) => Err(given.invalid("auth-token-ttl", "it must not be negative")),
+        Some(seconds) => Ok(Some(("auth-token-ttl", seconds.saturating_mul(1000)))),
+    }
 }
 
 /// Refuses the values of `--auth-token` with which etcd accepts no password. Quorate would accept them.

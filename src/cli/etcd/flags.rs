@@ -24,7 +24,7 @@ const FLAGS: &[(Treatment, &str)] = &[
         "help? h? version? config-file name data-dir wal-dir listen-peer-urls listen-client-urls
          listen-client-http-urls listen-metrics-urls initial-advertise-peer-urls advertise-client-urls initial-cluster
          initial-cluster-state initial-cluster-token election-timeout quota-backend-bytes max-request-bytes max-txn-ops
-         bcrypt-cost auto-compaction-mode auto-compaction-retention watch-progress-notify-interval*
+         bcrypt-cost auth-token-ttl auto-compaction-mode auto-compaction-retention watch-progress-notify-interval*
          log-level log-outputs log-output log-format debug?",
     ),
     (
@@ -76,8 +76,8 @@ const FLAGS: &[(Treatment, &str)] = &[
         "enable-v2? experimental-enable-v2v3",
     ),
     (
-        Missing("Quorate's tokens do not expire; to end those of a user, set its password again"),
-        "auth-token auth-token-ttl",
+        Missing("Quorate signs its own tokens, which are not JWTs; only the option ttl has an effect"),
+        "auth-token",
     ),
     (Missing("Quorate does not rotate its log; use logrotate with copytruncate"), "enable-log-rotation?"),
     (

@@ -174,6 +174,9 @@ impl Settings<'_> {
             None | Some(..4 | 32..) => {}
             Some(cost) => self.set("etcd.password_cost", "bcrypt-cost", cost),
         }
+        if let Some((flag, ttl_ms)) = access::token_ttl(self.given)? {
+            self.set_within_range("etcd.token_ttl_ms", flag, ttl_ms);
+        }
         let flag = "watch-progress-notify-interval";
         if let Some(interval @ 1..) = self.given.milliseconds(flag)? {
             self.set_within_range("etcd.progress_interval_ms", flag, interval);

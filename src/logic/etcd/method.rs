@@ -134,9 +134,7 @@ impl Method {
         match self {
             Authenticate => Need::Nothing,
             Status | MemberList | Alarm => Need::Status,
-            // Each of its watchers is refused by itself.
-            Watch => Need::Status,
-            Range | RangeStream | Put | DeleteRange | Txn => Need::Keys,
+            Range | RangeStream | Put | DeleteRange | Txn | Watch => Need::Keys,
             LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases => Need::Keys,
             Lock | Unlock | Campaign | Proclaim | Leader | Observe | Resign => Need::Keys,
             // Each user may read its own.
@@ -155,7 +153,7 @@ impl Method {
     /// Whether the call gets the revision for its header from a request to the store.
     pub(crate) fn asks_store(self) -> bool {
         let is_of_users = matches!(self, Method::UserGet | Method::RoleGet);
-        (matches!(self.need(), Need::Keys) && !is_of_users) || matches!(self, Method::Watch | Method::Compact)
+        (matches!(self.need(), Need::Keys) && !is_of_users) || self == Method::Compact
     }
 
     pub(crate) fn all() -> impl Iterator<Item = Method> {

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use quorate::logic::access::{AccountChange, PasswordHash, Permission, Token};
-use quorate::logic::cluster::{CATALOG_KEY, MAP_KEY};
+use quorate::logic::access::{Access, AccountChange, PasswordHash, Permission, Token, User};
+use quorate::logic::cluster::{CATALOG_KEY, ClusterChange, MAP_KEY};
 use quorate::logic::features::{RIGHTS, TRANSACTIONS};
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Command, Op, Range};
@@ -20,10 +20,10 @@ use super::import::{self, succeed};
 use super::logins::{DENIED, NO_USER, OPS, QUICK, assert_protected, log_in, native, password, set_up, token};
 use super::members::{self, Member};
 use super::ports::two_ports;
-use super::security::add_user;
+use super::start::Machine;
 use super::{Port, single_node};
-use crate::common::wait::wait_until;
-use crate::common::{self, Cluster};
+use crate::common::wait::{wait_for, wait_until};
+use crate::common::{self, Cluster, Reserved};
 use crate::raw_connection::{RawConnection, SHARD, encode};
 
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
@@ -138,7 +138,7 @@ async fn a_change_that_a_shard_has_not_confirmed_names_it_and_holds_when_it_is_b
     let mut cluster = Cluster::start_sharded(2, &[1, 2], "").await;
     let first = cluster.client().await;
     let admin = native(&cluster, add_admin(&first).await).await;
-    let user = add_user(&first, "app", 2, &[], &[""]).await;
+    let user = add_user(&first, "app", &[""]).await;
     first.turn_logins_on().await.expect("they are on");
     let map = admin.cluster().await.expect("the map");
     let system: Vec<NodeId> = map.replicas(map.system_shard()).collect();
@@ -147,8 +147,9 @@ async fn a_change_that_a_shard_has_not_confirmed_names_it_and_holds_when_it_is_b
     let node = map.replicas(shard).next().expect("its node");
     cluster.kill_node(node);
 
-    add_user(&admin, "late", 3, &[], &[]).await;
+    add_user(&admin, "late", &[]).await;
     let refusal = admin.change_accounts(AccountChange::RemoveUser { user: "app".to_owned() }).await;
+    assert!(matches!(refusal, Err(Error::Timeout { maybe: true, .. })), "{refusal:?}");
     let refusal = refusal.expect_err("the shard may be serving elsewhere").to_string();
     assert!(
         refusal.contains("is stored") && refusal.contains(&format!("confirmed it: {}.", shard.0)),
@@ -162,9 +163,18 @@ async fn a_change_that_a_shard_has_not_confirmed_names_it_and_holds_when_it_is_b
     .await;
 }
 
+/// Adds a user with a token that may write these prefixes.
+async fn add_user(client: &Client, name: &str, write: &[&str]) -> Token {
+    let token = Token::from(format!("token of {name}").as_str());
+    let access = Access { write: write.iter().map(ToString::to_string).collect(), ..Access::default() };
+    let user = User { token: token.digest(), access };
+    client.change_cluster(ClusterChange::AddUser { name: name.to_owned(), user }).await.expect("added");
+    token
+}
+
 /// Adds `root` with a token.
 async fn add_admin(client: &Client) -> Token {
-    let token = add_user(client, "root", 1, &[], &[]).await;
+    let token = add_user(client, "root", &[]).await;
     let grant = AccountChange::GrantRole { user: "root".to_owned(), role: "root".to_owned() };
     client.change_accounts(grant).await.expect("granted");
     token
@@ -264,13 +274,19 @@ async fn the_secret_of_tokens_is_random_and_in_no_backup_log_or_answer() {
 
 #[tokio::test]
 async fn a_token_expires_is_no_password_and_its_streams_go_on() {
-    let (cluster, etcd, _port) = single_node(&format!("{QUICK}token_ttl_ms = 3000")).await;
+    let (cluster, etcd, _port) = single_node(&format!("{QUICK}token_ttl_ms = 2000")).await;
     set_up(&etcd).await;
-    let first = token(&etcd, OPS).await;
+    // On a busy machine, a token may expire before it is used.
+    let (first, mut stream) = wait_for("a stream", async || {
+        let token = token(&etcd, OPS).await;
+        let request = [json!({"create_request": range("a", "")})];
+        let mut stream = etcd.with_header("token", &token).stream("watch", &request).await;
+        stream.next().await.ok().map(|_| (token, stream))
+    })
+    .await;
     let as_password = etcd.try_call("auth/authenticate", json!({"name": OPS, "password": first})).await;
     assert!(as_password.is_err_and(|error| error.contains("authentication failed")));
     let ops = etcd.with_header("token", &first);
-    let mut stream = ops.watch(range("a", "")).await;
     let is_expired = async || ops.try_call("kv/range", range("a", "")).await == Err(INVALID_TOKEN.to_owned());
     wait_until("the token expires", is_expired).await;
     let at_main_port = native(&cluster, first.as_str().into()).await.get("a").await;
@@ -330,7 +346,7 @@ async fn a_role_takes_its_locks_in_every_shard_and_a_prefix_reaches_no_port() {
     let cluster = Cluster::start_sharded(4, &[1], &two_ports(&ports[0], &ports[1])).await;
     let admin = cluster.client().await;
     add_admin(&admin).await;
-    let with_prefix = add_user(&admin, "prefix", 2, &[], &["ev"]).await;
+    let with_prefix = add_user(&admin, "prefix", &["ev"]).await;
     let hash = bcrypt::hash_with_salt("pw", 4, [1; 16]).expect("hashed").to_string();
     let permission = Permission { read: true, write: true, key: "app/".into(), range_end: "app0".into() };
     for change in [
@@ -420,4 +436,25 @@ async fn the_log_says_who_has_changed_users_and_who_has_failed_to_log_in() {
     }
     let log = cluster.log();
     assert!(!log.contains("sesame") && !log.contains("$2") && !log.contains(&token[..64]), "{log}");
+}
+
+#[tokio::test]
+async fn both_flags_of_etcd_let_tokens_expire() {
+    let expire = async |flags: &str| {
+        let machine = Machine::new();
+        let reserved = Reserved::addresses(2);
+        let [client, peer] = [0, 1].map(|number| &reserved.addresses[number]);
+        let line = format!(
+            "--listen-client-urls http://{client} --advertise-client-urls http://{client} --listen-peer-urls \
+             http://{peer} --initial-advertise-peer-urls http://{peer} --bcrypt-cost 4 {flags}"
+        );
+        let member = machine.start("default", &line);
+        let etcd = member.client(client).await;
+        set_up(&etcd).await;
+        let ops = log_in(&etcd, OPS).await;
+        let is_expired =
+            async || ops.try_call("kv/range", range("a", "")).await == Err(INVALID_TOKEN.to_owned());
+        wait_until(flags, is_expired).await;
+    };
+    join(expire("--auth-token-ttl 1"), expire("--auth-token jwt,priv-key=key,ttl=1s")).await;
 }

@@ -55,7 +55,15 @@ const CALLS: [(&str, &str); 26] = [
 const SECRET: &[u8] = b"\x0a\x06secret";
 
 async fn assert_all_calls_fail(etcd: &Etcd, message: &str) {
+    assert_calls_fail_except(etcd, message, &[]).await;
+}
+
+async fn assert_calls_fail_except(etcd: &Etcd, message: &str, allowed: &[&str]) {
     for (json, grpc) in CALLS {
+        if allowed.contains(&json) {
+            etcd.call(json, json!({})).await;
+            continue;
+        }
         assert_eq!(etcd.try_call(json, range("secret", "")).await, Err(message.to_owned()), "{json}");
         assert_eq!(etcd.grpc(grpc, frame(SECRET)).await.expect_err(grpc).1, message, "{grpc}");
     }
@@ -246,9 +254,9 @@ async fn a_user_has_its_permissions_and_its_leases_at_every_node() {
         reader.call("kv/txn", json!({"success": [{"request_range": range("shared/", "shared0")}]})).await;
         assert_eq!(reader.try_call("lease/grant", json!({"TTL": 5})).await, Err(DENIED.to_owned()));
 
-        // A certificate without a user gives nothing, not even that for the name of the nodes.
+        // A certificate without a user gives only what a check of health needs, even that for the name of the nodes.
         let unknown = authority.client(&address, quorate::net::tls::NODE_NAME).await;
-        assert_all_calls_fail(&unknown, DENIED).await;
+        assert_calls_fail_except(&unknown, DENIED, &["maintenance/status", "maintenance/alarm"]).await;
         // The name of a user counts only in a certificate of the authority.
         let forger = Authority::new();
         assert!(authority.connect(&address, Some((&forger, "rival")), &TLS13).await.is_none());

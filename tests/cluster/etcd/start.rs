@@ -272,7 +272,7 @@ snapshot-count: 10000
 proxy: 'off'
 log-outputs: [stderr, own.log]
 log-levle: debug
-auth-token-ttl: 60
+enable-log-rotation: true
 client-transport-security: &security
   cert-file: ~
   auto-tls: false
@@ -292,7 +292,7 @@ auth-token:
         json!([["one", [format!("http://{peer}")], [format!("http://{by_name}")]]])
     );
     for note in [
-        "auth-token-ttl (etcd.yml, line 19) is ignored: Quorate's tokens do not expire",
+        "enable-log-rotation (etcd.yml, line 19) is ignored: Quorate does not rotate its log",
         "only etcd.yml counts, and not --name, ETCD_DATA_DIR",
         "log-levle (etcd.yml, line 18) is ignored, as in etcd; did you mean log-level?",
         "max-request-bytes (etcd.yml, line 12) is out of the range of etcd.max_request_bytes, which is set to 8388608",
