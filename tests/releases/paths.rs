@@ -5,5 +5,9 @@
 mod release_5d6c033;
 
 #[rustfmt::skip]
+#[path = "64dbc58/paths.rs"]
+mod release_64dbc58;
+
+#[rustfmt::skip]
 #[path = "d425237/paths.rs"]
 mod release_d425237;

@@ -71,6 +71,8 @@ struct Step {
 enum Action {
     /// Starts all nodes.
     Start,
+    /// Starts the next node with a line of the shell that ends in `exec`.
+    Spawn(String),
     /// Kills all nodes.
     Kill,
     Shell(String),
@@ -78,6 +80,8 @@ enum Action {
         addresses: Vec<String>,
         path: String,
         token: String,
+        /// A name and a password in Base64, which replace the token.
+        basic: Option<String>,
     },
     /// Calls etcd's API in JSON. The output has the first messages of the answer.
     Post {
@@ -85,6 +89,8 @@ enum Action {
         path: String,
         body: String,
         lines: usize,
+        /// The request for `Authenticate` whose token the call has.
+        login: Option<String>,
     },
     /// Sends frames, which are hexadecimal. Without a request, the output is the answer to the hello.
     Send {
@@ -116,9 +122,19 @@ pub async fn replay_all(name: &str) {
 
 /// Repeats a recording that the releases have from feature level 6 on.
 pub async fn replay_from_level_6(name: &str) {
-    let later: Vec<_> = releases().into_iter().filter(|release| !release.ends_with("d425237")).collect();
-    assert!(!later.is_empty(), "no release has feature level 6");
-    replay(name, later).await;
+    replay(name, releases_except(&["d425237"])).await;
+}
+
+/// Repeats a recording that the releases have from feature level 8 on.
+pub async fn replay_from_level_8(name: &str) {
+    replay(name, releases_except(&["d425237", "5d6c033"])).await;
+}
+
+fn releases_except(earlier: &[&str]) -> Vec<PathBuf> {
+    let mut later = releases();
+    later.retain(|release| !earlier.iter().any(|name| release.ends_with(name)));
+    assert!(!later.is_empty(), "no release is later than {earlier:?}");
+    later
 }
 
 async fn replay(name: &str, releases: Vec<PathBuf>) {
@@ -234,18 +250,27 @@ impl<'a> Replay<'a> {
     async fn run(&mut self, action: &Action) -> io::Result<Outcome> {
         match action {
             Action::Start => self.start().map(|()| Outcome::default()),
+            Action::Spawn(line) => self.spawn("sh", &["-c", line]).map(|()| Outcome::default()),
             Action::Kill => self.kill().map(|()| Outcome::default()),
             Action::Shell(line) => self.shell(line).await,
-            Action::Get { addresses, path, token } => {
+            Action::Get { addresses, path, token, basic } => {
+                let authorization = basic
+                    .as_ref()
+                    .map_or_else(|| format!("Bearer {token}"), |basic| format!("Basic {basic}"));
                 let mut outcome = Outcome::default();
                 for address in addresses {
-                    let (code, body) = self.get(address, path, token).await?;
+                    let (code, body) = self.get(address, path, &authorization).await?;
                     outcome.code = outcome.code.max(code);
                     outcome.output += &body;
                 }
                 Ok(outcome)
             }
-            Action::Post { address, path, body, lines } => self.post(address, path, body, *lines).await,
+            Action::Post { address, path, body, lines, login: None } => {
+                self.post(address, path, body, *lines, None).await
+            }
+            Action::Post { address, path, body, lines, login: Some(login) } => {
+                self.post_as(login, address, path, body, *lines).await
+            }
             Action::Send { hello, request } => self.send(&from_hex(hello), &from_hex(request)).await,
         }
     }
@@ -267,12 +292,18 @@ impl<'a> Replay<'a> {
 
     fn start(&mut self) -> io::Result<()> {
         for node in 1..=self.recording.addresses.len() {
-            let log = self.dir.path().join(format!("n{node}.log"));
-            let mut command = self.command("quorate");
-            command.args(["node", "--id", &node.to_string(), "--config", "cluster.toml", "--data", "data"]);
-            command.stdout(Stdio::null()).stderr(File::options().create(true).append(true).open(log)?);
-            self.nodes.push(command.spawn()?);
+            let id = node.to_string();
+            self.spawn("quorate", &["node", "--id", &id, "--config", "cluster.toml", "--data", "data"])?;
         }
+        Ok(())
+    }
+
+    /// Starts the process of the next node.
+    fn spawn(&mut self, program: &str, args: &[&str]) -> io::Result<()> {
+        let log = self.dir.path().join(format!("n{}.log", self.nodes.len() + 1));
+        let log = File::options().create(true).append(true).open(log)?;
+        let node = self.command(program).args(args).stdout(Stdio::null()).stderr(log).spawn()?;
+        self.nodes.push(node);
         Ok(())
     }
 
@@ -312,8 +343,8 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns the status and the body of an HTTP response. The body of an event stream is its first event.
-    async fn get(&self, address: &str, path: &str, token: &str) -> io::Result<(i32, String)> {
-        let request = format!("GET {path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n");
+    async fn get(&self, address: &str, path: &str, authorization: &str) -> io::Result<(i32, String)> {
+        let request = format!("GET {path} HTTP/1.0\r\nAuthorization: {authorization}\r\n\r\n");
         let mut response = self.request(address, &request).await?;
         let mut body = String::new();
         while let Some(line) = response.lines.next_line().await? {
@@ -325,9 +356,39 @@ impl<'a> Replay<'a> {
         Ok((response.code, body))
     }
 
+    /// Logs in and makes the call. Like etcd's clients, it logs in again if the token is refused: a cluster may end all
+    /// tokens when it raises its feature level.
+    async fn post_as(
+        &self,
+        login: &str,
+        address: &str,
+        path: &str,
+        body: &str,
+        count: usize,
+    ) -> io::Result<Outcome> {
+        let attempt = async || {
+            let answer = self.post(address, "/v3/auth/authenticate", login, 1, None).await?.output;
+            let parsed: Value = serde_json::from_str(&answer)?;
+            let token = parsed["token"].as_str();
+            let token = token.ok_or_else(|| io::Error::other(format!("the login has failed: {answer}")))?;
+            self.post(address, path, body, count, Some(token)).await
+        };
+        let outcome = attempt().await?;
+        if outcome.output.contains("invalid auth token") { attempt().await } else { Ok(outcome) }
+    }
+
     /// Reads `count` messages of the answer. Each event counts as one, because a node may group them at will.
-    async fn post(&self, address: &str, path: &str, body: &str, count: usize) -> io::Result<Outcome> {
-        let request = format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    async fn post(
+        &self,
+        address: &str,
+        path: &str,
+        body: &str,
+        count: usize,
+        token: Option<&str>,
+    ) -> io::Result<Outcome> {
+        let authorization = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
+        let request =
+            format!("POST {path} HTTP/1.0\r\n{authorization}Content-Length: {}\r\n\r\n{body}", body.len());
         let mut response = self.request(address, &request).await?;
         let mut messages = Vec::new();
         while messages.len() < count

@@ -1,6 +1,7 @@
 """Records a release for the tests in tests/releases, or runs the releases beside the present program.
 
-See "Keep releases working" in docs/testing.md. Needs Python 3.11, git and the package msgpack.
+See "Keep releases working" in docs/testing.md. Needs Python 3.11, git and the package msgpack. `record` also
+needs `etcd`.
 """
 
 import argparse
@@ -17,7 +18,9 @@ import commands
 import etcd
 import fixtures
 import jobs
+import logins
 import paths
+import takeover
 import tour
 from cluster import Failure
 from recording import write_json
@@ -40,6 +43,8 @@ def record(commit: str, binary: Path | None) -> None:
         fixtures.record_all(program, directory)
         etcd.record_ports(program, directory)
         jobs.record_waiting_jobs(program, directory)
+        logins.record_logins(program, directory)
+        takeover.record_takeover(program, directory)
         tour.record_tour(program, directory, with_json)
         tour.record_wire(program, directory)
         earlier = [name for name in recorded() if build.position(name) < build.position(commit)]

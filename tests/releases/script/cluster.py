@@ -55,6 +55,11 @@ class Program:
         """Whether it has the history, the etcd port and the options of jobs that came with them."""
         return "[etcd]" in (self.source / "config/reference.toml").read_text()
 
+    @property
+    def has_logins(self) -> bool:
+        """Whether it has passwords, roles and logins."""
+        return "password_cost" in (self.source / "config/reference.toml").read_text()
+
 
 class Cluster:
     """The directory, configuration and processes of a cluster. Use it in a `with` statement.
@@ -106,11 +111,18 @@ class Cluster:
         self._reserved.append(reserved)
         return f"127.0.0.1:{reserved.getsockname()[1]}"
 
-    def add_etcd_port(self, name: str) -> list[str]:
+    def add_etcd_port(self, name: str, settings: str = "") -> list[str]:
         """Adds a port for clients of etcd to the configuration. Returns its address on each node."""
+        return self._add_port("etcd", f'name = "{name}"\n{settings}')
+
+    def add_http_port(self) -> list[str]:
+        """Adds the port for monitoring to the configuration. Returns its address on each node."""
+        return self._add_port("http", "")
+
+    def _add_port(self, section: str, settings: str) -> list[str]:
         port = self._reserve_address().partition(":")[2]
         with self.config.open("a") as config:
-            config.write(f'[etcd]\naddress = "127.0.0.{{id}}:{port}"\nname = "{name}"\n')
+            config.write(f'[{section}]\naddress = "127.0.0.{{id}}:{port}"\n{settings}')
         return [f"127.0.0.{node}:{port}" for node in self.nodes]
 
     def data_dir(self, node: int) -> Path:
@@ -119,13 +131,16 @@ class Cluster:
     def start(self, program: Program, *nodes: int, options: Sequence[str] = ()) -> None:
         """Starts these nodes, or all. Does not wait for them."""
         for node in nodes or self.nodes:
-            assert node not in self._processes, f"n{node} is already running"
             command = [str(program.binary), "node", "--id", str(node), "--config", "cluster.toml", "--data", "data"]
-            command += options
-            with (self.directory / f"n{node}.log").open("ab") as log:
-                self._processes[node] = subprocess.Popen(
-                    command, cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
-                )
+            self.start_command(node, [*command, *options])
+
+    def start_command(self, node: int, command: Sequence[str]) -> None:
+        """Starts any program as this node."""
+        assert node not in self._processes, f"n{node} is already running"
+        with (self.directory / f"n{node}.log").open("ab") as log:
+            self._processes[node] = subprocess.Popen(
+                command, cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
 
     def kill(self, *nodes: int) -> None:
         """Sends SIGKILL to these nodes, or to all that run, and waits until they are gone."""

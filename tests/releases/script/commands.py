@@ -70,7 +70,8 @@ def describe(program: Program, words: list[str]) -> list[dict[str, Any]]:
     text = help_text(program, words)
     assert text, f"{words} has a help"
     accepted, notes, earlier = list(HIDDEN.get(" ".join(words), [])), {}, list[str]()
-    for match, block in entries(text):
+    # `etcd` parses its own flags, and would take `--help` for a value and start. `takeover.py` records them.
+    for match, block in entries(text) if words != ["etcd"] else []:
         short, long, name = match.groups()
         if long in ("--help", "--version") and not name:
             continue

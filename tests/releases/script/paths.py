@@ -14,19 +14,21 @@ from workspace import Item, join
 
 # The crates that programs depend on. They reach the others of the workspace through these.
 LIBRARIES = ("quorate", "actix_supervision")
-# Enums that docs/wire.md declares open, or their modules: requests, commands, errors and replies may get new variants.
-OPEN = (
-    "quorate::logic::cluster::ClusterChange",
-    "quorate::logic::kv::op::",
-    "quorate::logic::kv::reply::",
-    "quorate::messages::admin::",
-    "quorate::messages::client::",
-    "quorate::messages::mapreduce::",
-    "quorate::messages::wire::",
-    "quorate_logic::cluster::ClusterChange",
-    "quorate_logic::kv::op::",
-    "quorate_logic::kv::reply::",
-)
+# The enums that docs/wire.md declares open: packets, requests, commands, errors and replies, and the parts of these.
+# Every other enum is matched without a wildcard, unless it is `non_exhaustive`.
+OPEN = {
+    f"{module}::{name}"
+    for module, names in {
+        "quorate::messages::admin": "AdminRequest AdminReply Chaos",
+        "quorate::messages::client": "RequestBody Consistency Answer ServerError",
+        "quorate::messages::mapreduce": "MapReduceRequest MapReduceReply TaskInput",
+        "quorate::messages::wire": "Packet",
+        "quorate_logic::cluster": "ClusterChange",
+        "quorate_logic::kv::op": "Command Op Lifetime Relation Target",
+        "quorate_logic::kv::reply": "OpResult KvError",
+    }.items()
+    for name in names.split()
+}
 # Rustdoc names foreign items by their private modules. Most are public in the first module of that path.
 FLAT_CRATES = {"actix", "actix_rt", "bytes", "fastrand", "prometheus", "serde", "serde_json", "tracing"}
 PUBLIC_MODULES = {"atomic", "mpsc", "oneshot", "watch", "de", "ser"}
@@ -236,8 +238,10 @@ class Generator:
         else:
             variants = map(self.item, inner["variants"])
             arms = [self.fields(f"{path}::{v['name']}", v["inner"]["variant"]["kind"], True) for v in variants]
-            is_open = "::".join(self.definitions[str(item["id"])]["path"]).startswith(OPEN)
-            arms += [("_", "")] * (is_open or not is_closed or inner["has_stripped_variants"])
+            if not is_closed or "::".join(self.definitions[str(item["id"])]["path"]) in OPEN:
+                arms.append(("_", ""))
+            elif inner["has_stripped_variants"]:
+                raise Failure(f"{path} has hidden variants, but is not an open enum")
         body = "".join(f"\n    {pattern} => {{ {statements} }}" for pattern, statements in arms)
         yield self.function([inner["generics"]], [f"x: &{this}"], f"match x {{{body}\n}}")
         for each in implementations:

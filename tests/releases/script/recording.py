@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import gzip
 import http.client
@@ -16,7 +17,7 @@ import struct
 import tarfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import msgpack
 
@@ -34,6 +35,22 @@ SERVER_NAME = "node.quorate.internal"
 # Linux picks free ones, and each recording has its own loopback address.
 GUARD_PORT, NODE_PORTS, HTTP_PORTS = 22100, 22100, 22200
 RETRIED = ("NotLeader", "Busy", "Unknown", "NoSuchShard")
+
+
+class Login(NamedTuple):
+    """A user with a password. A recording has no token of a login, because an upgrade may end it."""
+
+    name: str
+    password: str
+
+    @property
+    def variables(self) -> dict[str, str]:
+        return {"QUORATE_USER": self.name, "QUORATE_PASSWORD": self.password}
+
+    @property
+    def basic(self) -> str:
+        """The credentials for HTTP's basic authentication."""
+        return base64.b64encode(f"{self.name}:{self.password}".encode()).decode()
 
 
 def list_all(options: str = "") -> str:
@@ -76,6 +93,16 @@ class Recording:
         self._add({"action": "start"}, "nothing", 0, "", wait=False)
         self.shell("quorate status", "nothing", wait=True)
 
+    def start_member(self, node: int, line: str) -> None:
+        """Starts a node with a line of the shell that ends in `exec`. Does not wait for it."""
+        self.cluster.start_command(node, ["sh", "-c", line])
+        self._add({"action": {"spawn": line}}, "nothing", 0, "", wait=False)
+
+    def use_login(self, login: Login) -> None:
+        """Makes commands run as this user. A test does so from the first step on."""
+        self.environment |= login.variables
+        self.cluster.environment |= login.variables
+
     def kill(self) -> None:
         self.cluster.kill()
         self.cluster.kill_clients()
@@ -102,7 +129,14 @@ class Recording:
         return json.loads(lines[-1]) if lines else None
 
     def get(
-        self, path: str, compare: Compare, code: int = 200, token: str = "", port: int = HTTP_PORTS + 1, only: str = ""
+        self,
+        path: str,
+        compare: Compare,
+        code: int = 200,
+        token: str = "",
+        port: int = HTTP_PORTS + 1,
+        only: str = "",
+        login: Login | None = None,
     ) -> None:
         """Requests a path from a port of n1. Metrics differ between nodes, so all are asked for them.
 
@@ -110,10 +144,11 @@ class Recording:
         """
         ports = [HTTP_PORTS + node for node in self.cluster.nodes] if compare == "metrics" else [port]
         addresses = [f"{self.host}:{each}" for each in ports]
+        authorization = f"Basic {login.basic}" if login else f"Bearer {token}"
         lines: list[str] = []
         for address in addresses:
             with self._connect(address) as stream:
-                stream.sendall(f"GET {path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n".encode())
+                stream.sendall(f"GET {path} HTTP/1.0\r\nAuthorization: {authorization}\r\n\r\n".encode())
                 response = http.client.HTTPResponse(stream)
                 response.begin()
                 expect(response.status, code, f"status of {path}")
@@ -125,6 +160,8 @@ class Recording:
             lines = [line for line in lines if only in line and not line.startswith("# HELP")]
             lines = list({line.split("{")[0].rsplit(" ", 1)[0]: line for line in lines}.values())
         action = {"get": {"addresses": addresses, "path": path, "token": token}}
+        if login:
+            action["get"]["basic"] = login.basic
         self._add({"action": action}, compare, code, "\n".join(lines), wait=True)
 
     def post(
@@ -136,9 +173,13 @@ class Recording:
         code: int = 200,
         wait: bool = False,
         without: str = "",
+        login: Login | None = None,
     ) -> Any:
-        """Makes a call of etcd's API, and returns its answer. With "values", the field `without` may change."""
-        return self.stream(port, path, request, 1, compare, code, wait, without)[0]
+        """Makes a call of etcd's API, and returns its answer.
+
+        With "values", the field `without` may change, such as `TTL` or `header.revision`.
+        """
+        return self.stream(port, path, request, 1, compare, code, wait, without, login)[0]
 
     def stream(
         self,
@@ -150,6 +191,7 @@ class Recording:
         code: int = 200,
         wait: bool = False,
         without: str = "",
+        login: Login | None = None,
     ) -> list[Any]:
         """Returns the first messages of a call. Each event counts as one, because a node may group them at will."""
         address = f"{self.host}:{port}"
@@ -158,15 +200,8 @@ class Recording:
 
         def attempt() -> list[Any] | None:
             try:
-                with self._connect(address) as stream:
-                    stream.sendall(f"POST {path} HTTP/1.0\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
-                    response = http.client.HTTPResponse(stream)
-                    response.begin()
-                    messages: list[Any] = []
-                    while len(messages) < lines:
-                        message = json.loads(response.readline())
-                        messages += message.get("result", {}).get("events", [message])
-                expect(response.status, code, f"status of {path} {body} ({messages})")
+                status, messages = self._call(address, path, body, lines, self._log_in(address, login) if login else "")
+                expect(status, code, f"status of {path} {body} ({messages})")
             except (ConnectionRefusedError, Failure):
                 if wait:
                     return None
@@ -175,8 +210,13 @@ class Recording:
 
         messages = wait_for(f"an answer to {path}", attempt)
         if without:
-            del messages[0][without], messages[0]["header"]["raft_term"]
+            first = messages[0].get("result", messages[0])
+            parent, _, name = without.rpartition(".")
+            first["header"].pop("raft_term", None)
+            del (first[parent] if parent else first)[name]
         action = {"post": {"address": address, "path": path, "body": body, "lines": lines}}
+        if login:
+            action["post"]["login"] = json.dumps(login._asdict())
         output = "\n".join(json.dumps(message, separators=(",", ":")) for message in messages)
         self._add({"action": action}, compare, code, output, wait)
         return messages
@@ -204,6 +244,23 @@ class Recording:
         action = {"send": {"hello": hello.hex(), "request": request.hex()}}
         self._add({"action": action}, compare, 0, json.dumps(packet, separators=(",", ":")), wait)
         return packet
+
+    def _call(self, address: str, path: str, body: str, lines: int, token: str = "") -> tuple[int, list[Any]]:
+        headers = f"Content-Length: {len(body)}\r\n" + (f"Authorization: {token}\r\n" if token else "")
+        with self._connect(address) as stream:
+            stream.sendall(f"POST {path} HTTP/1.0\r\n{headers}\r\n{body}".encode())
+            response = http.client.HTTPResponse(stream)
+            response.begin()
+            messages: list[Any] = []
+            while len(messages) < lines:
+                message = json.loads(response.readline())
+                messages += message.get("result", {}).get("events", [message])
+        return response.status, messages
+
+    def _log_in(self, address: str, login: Login) -> str:
+        status, [answer] = self._call(address, "/v3/auth/authenticate", json.dumps(login._asdict()), 1)
+        expect(status, 200, f"status of the login of {login.name} ({answer})")
+        return str(answer["token"])
 
     def _connect(self, address: str) -> socket.socket:
         host, port = address.split(":")

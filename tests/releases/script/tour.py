@@ -118,6 +118,7 @@ def administration(r: Recording) -> None:
     r.shell("quorate user list | grep -q bob", wait=True)
     r.quorate("user list", "types", wait=True)
     r.quorate("user remove ann")
+    accounts(r)
     r.quorate("leader transfer --to 2 --shard 1", "types", wait=True)
     for fault in ["hang node/admin 1ms", "link-delay 2 0ms", "link-drop 2 0", "disk-delay 0ms", "disk-hang 1ms"]:
         r.quorate(f"chaos {fault} --node 1")
@@ -135,6 +136,29 @@ def administration(r: Recording) -> None:
         r.quorate(f"{words} --wait", "types")
     r.shell("test -e data/node-3/removed", wait=True)
     r.quorate("chaos disk-fail --node 1", "nothing")
+
+
+def accounts(r: Recording) -> None:
+    r.shell(f"echo toor | quorate user add root --admin --password --json {TIMEOUT}")
+    r.quorate("user add cy --no-password")
+    r.shell(f"echo secret | quorate user passwd bob --json {TIMEOUT}")
+    for words in [
+        "role add app",
+        "role grant app readwrite app/ --prefix",
+        "role grant app read a --end m",
+        "role grant app write 00ff --hex",
+        "user grant cy app",
+        "role list",
+        "user list",
+        "user revoke cy app",
+        "role revoke app app/ --prefix",
+        "role remove app",
+        "user logins",
+        "user logins on",
+    ]:
+        r.quorate(words)
+    r.shell(f"QUORATE_USER=root QUORATE_PASSWORD=toor quorate user logins off --json {TIMEOUT}")
+    r.quorate("user logins", wait=True)
 
 
 def fails(r: Recording, line: str, code: int, wait: bool = False) -> None:
