@@ -5,6 +5,7 @@ import json
 import sys
 from contextlib import nullcontext
 
+import beside_logins
 from cluster import DEADLINE_S, SMALL_FILES, Cluster, Program, expect, wait_for
 from etcd_load import EtcdLoad
 from load import Load
@@ -29,6 +30,8 @@ def check(old: Program, new: Program) -> None:
             print(f"ok: clients of {clients.name} with nodes of {nodes.name}, shards: {shards}", flush=True)
         writes = upgrade_under_load(old, new, shards)
         print(f"ok: rolling upgrade from {old.name} during {writes}, shards: {shards}", flush=True)
+    if old.has_logins:
+        beside_logins.check(old, new)
 
 
 def expect_output(cluster: Cluster, program: Program, command: str, expected: str, stdin: str = "") -> None:
