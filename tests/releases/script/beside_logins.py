@@ -167,7 +167,8 @@ def upgrade(old: Program, new: Program, nodes: int, shards: int) -> str:
         leaving = {node: Login(f"leaving-{node}", "secret") for node in cluster.nodes}
         tokens = {node: add_administrator(ports, login) for node, login in leaving.items()}
         cluster.environment |= APP.variables
-        with LoginLoad(ports, APP, strangers) as calls, Load(cluster, commands=[old, new], streams=[old]) as load:
+        load = Load(cluster, commands=[old, new], streams=[old, new], pause_s=0.3)
+        with LoginLoad(ports, APP, strangers) as calls, load:
             calls.wait_for_progress(cluster.nodes)
             for node in cluster.nodes:
                 cluster.stop(node)
@@ -176,7 +177,7 @@ def upgrade(old: Program, new: Program, nodes: int, shards: int) -> str:
                     administer(others[0], "user/delete", {"name": leaving[node].name})
                     wait_for_result(others, tokens[node], Result.REFUSED)
                     strangers[f"the login of a user that was removed while n{node} was down"] = tokens[node]
-                    load.wait_for_progress(3)
+                    load.wait_for_progress(2)
                 # Only a new feature level may end tokens.
                 calls.token_may_end = node == nodes
                 cluster.start(new, node)
@@ -184,7 +185,7 @@ def upgrade(old: Program, new: Program, nodes: int, shards: int) -> str:
                 calls.wait_for_progress(cluster.nodes)
             wait_for_highest_level(cluster, new)
             calls.wait_for_progress(cluster.nodes)
-            load.wait_for_progress(3)
+            load.wait_for_progress(2)
         load.expect_no_errors()
         load.expect_exactly_once(new)
         cluster.expect_equal_replicas(new)

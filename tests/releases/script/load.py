@@ -17,6 +17,7 @@ class Load:
 
     Each program of `commands` runs one `append` after the other, each with a new connection and session. Each of
     `streams` runs a single `batch --no-atomic`, whose sessions last to the end, with many writes in flight.
+    `pause_s` slows down both kinds.
     """
 
     def __init__(
@@ -25,12 +26,14 @@ class Load:
         commands: Sequence[Program],
         streams: Sequence[Program] = (),
         timeout_s: int = DEADLINE_S,
+        pause_s: float = 0,
     ) -> None:
         self.errors: list[str] = []
         self.acknowledged: list[tuple[str, str]] = []
         self._sent: set[tuple[str, str]] = set()
         self._cluster = cluster
         self._timeout = f"{timeout_s}s"
+        self._pause_s = pause_s
         self._numbers = itertools.count()
         self._progress = [0] * len(commands)
         self._stop = threading.Event()
@@ -64,7 +67,7 @@ class Load:
         return write
 
     def _run_commands(self, writer: int, program: Program) -> None:
-        while not self._stop.is_set():
+        while not self._stop.wait(self._pause_s):
             key, word = self._next_write()
             done = self._cluster.attempt(program, "append", key, f"{word},", "--timeout", self._timeout)
             if done.returncode == 0:
@@ -77,7 +80,7 @@ class Load:
         process = self._cluster.spawn(program, f"stream-{writer}", "batch", "--no-atomic", "--timeout", self._timeout)
         assert process.stdin, "the input is a pipe"
         writes: list[tuple[str, str]] = []
-        while not self._stop.is_set():
+        while not self._stop.wait(self._pause_s):
             writes += (more := [self._next_write() for _ in range(10)])
             process.stdin.write("".join(f"append {key} {word},\n" for key, word in more).encode())
             time.sleep(0.05)

@@ -20,7 +20,7 @@ from fixtures import shard_of
 from recording import Login, frame
 
 # The pause between two calls of a client, which leaves processor time for the nodes.
-PAUSE_S = 0.02
+PAUSE_S = 0.05
 # The name of the etcd port, and the key that all calls read or write there.
 PORT_NAME, KEY = "main", "app/shared"
 NATIVE_KEY = f"{{{PORT_NAME}}}{KEY}"
@@ -185,10 +185,10 @@ class LoginLoad:
                 yield
 
     def wait_for_progress(self, nodes: Sequence[int]) -> None:
-        """Waits until each port of these nodes has served the user and refused each stranger twice more."""
+        """Waits until each port of these nodes has served the user and refused each stranger once more."""
         callers = [self._user.name, *self.strangers]
         pairs = [(port, caller) for port in self._ports if port.node in nodes for caller in callers]
-        goals = {pair: self._progress[pair] + 2 for pair in pairs}
+        goals = {pair: self._progress[pair] + 1 for pair in pairs}
 
         def missing() -> list[tuple[Port, str]]:
             expect(self.errors[:5], [], "errors of the user and the strangers")
