@@ -1,9 +1,13 @@
-"""Sends the same random requests to Quorate and to etcd 3.4, and compares all answers and events.
+"""Sends the same random requests to Quorate and to etcd 3.4 or 3.6, and compares all answers and events.
+
+Revisions are compared exactly, from a new store on, through changes of members, users and roles, and a restart.
 
 Exceptions, with their reasons:
 
 1. Headers are compared only by their revision: IDs and terms belong to a cluster. So do the IDs of leases that a
-   server chooses, so the test chooses them; and the time that a lease has left depends on the clock.
+   server chooses, so the test chooses them; and the time that a lease has left depends on the clock. Of the
+   answers about members and their status, only errors and revisions are compared. Where etcd leaves out the
+   revision, a read after the call shows it. The status 412 of etcd 3.4 stands for 400, which 3.6 answers instead.
 2. A sort target with a limit always has an order. Without one, etcd sorts only the first `limit + 1` keys.
 3. Enumerations have valid values, and operations of a transaction are not empty: etcd 3.4 crashes or guesses.
 4. If a put or an executed branch has several faults (missing keys or leases, unavailable revisions), either may be
@@ -21,8 +25,7 @@ Exceptions, with their reasons:
 
 The second half draws users, roles and logins, and requests under them. Its further exceptions:
 
-10. Revisions are not compared, because each change of a user advances Quorate's. Nor are tokens. They are not used
-    after `auth disable`, which invalidates only etcd's.
+10. Tokens are not compared. They are not used after `auth disable`, which invalidates only etcd's.
 11. Where etcd 3.4 checks less than 3.6, nothing is drawn: nested transactions, `prev_kv` and leases of puts in
     transactions, compactions, leases without a login, and reads and renewals of leases other than by root. Neither are
     permissions without keys, which 3.6 refuses, or the permissions of the role root, which 3.6 shows as all keys.
@@ -72,7 +75,7 @@ def normalize(value: Any) -> Any:
         return [normalize(element) for element in value]
     if not isinstance(value, dict):
         return value
-    if "error" in value:
+    if "code" in value and "message" in value:
         return {"error": value["message"], "code": value["code"]}
     value = {name: field.get("revision") if name == "header" else normalize(field) for name, field in value.items()}
     if "grantedTTL" in value:
@@ -87,6 +90,8 @@ class Server:
         self.addresses = addresses
         self.connections = [http.client.HTTPConnection(address, timeout=60) for address in addresses]
         self.tokens = {"forger": "guess.1"}
+        # The ID of the learner that was added last.
+        self.learner = ""
 
     def headers(self, user: str) -> dict[str, str]:
         return {"Authorization": self.tokens[user]} if user else {}
@@ -96,6 +101,12 @@ class Server:
         connection.request("POST", f"/v3/{path}", json.dumps(request), self.headers(user))
         response = connection.getresponse()
         return {"status": response.status, **normalize(json.load(response))}
+
+
+class Etcd(Server):
+    def call(self, turn: int, path: str, request: Json, user: str = "") -> Json:
+        answer = super().call(turn, path, request, user)
+        return answer | {"status": 400} if answer["status"] == 412 else answer
 
 
 class Watcher:
@@ -209,6 +220,7 @@ class Generator:
             (2, "lease/timetolive", lambda: lease | self.some(0.7, keys=True)),
             (0.5, "lease/leases", dict),
             (1, "watch", self.watch),
+            (0.5, "members", dict),
         ]
         _, path, make = self.random.choices(choices, [weight for weight, _, _ in choices])[0]
         return path, make()
@@ -241,16 +253,16 @@ def puts_and_deletes_a_key(request: Json) -> bool:
 
 
 class Comparison:
-    def __init__(self, etcd: Server, quorate: Server, seed: int) -> None:
-        self.etcd, self.quorate, self.generator, self.seed = etcd, quorate, Generator(seed), seed
+    def __init__(self, etcd: Server, quorate: Server, cluster: Cluster, generator: Generator) -> None:
+        self.etcd, self.quorate, self.cluster, self.generator = etcd, quorate, cluster, generator
         self.counts: Counter[str] = Counter()
         # Each with its request, and the revision whose events are not compared.
         self.watchers: list[tuple[Watcher, Watcher, Json, int]] = []
 
     def require_equal(self, what: object, of_etcd: object, of_quorate: object) -> None:
         if of_etcd != of_quorate:
-            number = self.counts["requests"]
-            raise Failure(f"--seed {self.seed}, request {number}: {what}\n   etcd: {of_etcd}\nQuorate: {of_quorate}")
+            seed, number = self.cluster.context.seed, self.counts["requests"]
+            raise Failure(f"--seed {seed}, request {number}: {what}\n   etcd: {of_etcd}\nQuorate: {of_quorate}")
 
     def call(self, path: str, request: Json) -> Json:
         self.counts["requests"] += 1
@@ -264,6 +276,41 @@ class Comparison:
             self.require_equal(f"{path} {json.dumps(request)}", wanted, found)
         self.generator.revision = int(wanted.get("header") or self.generator.revision)
         return wanted
+
+    def compare_revision(self, what: str, user: str = "") -> None:
+        """Compares the current revision at each node, as a read and as the status show it."""
+        for turn in range(len(self.quorate.addresses)):
+            for path, request in (("kv/range", {"key": encode(b"a")}), ("maintenance/status", {})):
+                wanted, found = (it.call(turn, path, request, user)["header"] for it in (self.etcd, self.quorate))
+                self.require_equal(f"the revision of {path} {what}", wanted, found)
+
+    def change_members(self, user: str = "", admin: str = "") -> None:
+        """Adds a learner that never starts, or removes it."""
+        self.counts["requests"] += 1
+        path = "cluster/member/remove" if self.etcd.learner else "cluster/member/add"
+        addition = {"peerURLs": [f"http://127.0.0.1:{self.cluster.context.port()}"], "isLearner": True}
+        answers = []
+        for server in (self.etcd, self.quorate):
+            request = {"ID": server.learner} if server.learner else addition
+            answer = server.call(self.counts["requests"], path, request, user)
+            if "error" not in answer:
+                server.learner = answer["member"]["ID"] if "member" in answer else ""
+            answers.append(answer)
+        fields = ["status", "code", "error", *(["header"] if answers[0].get("header") else [])]
+        self.require_equal(f"as {user!r}: {path}", *({name: it.get(name) for name in fields} for it in answers))
+        self.counts["changes of members"] += "error" not in answers[0]
+        self.compare_revision(f"after {path}", admin)
+
+    def restart_node(self) -> None:
+        node = self.generator.random.choice(self.cluster.NODES)
+        self.cluster.kill(node)
+        self.cluster.restart(node)
+        self.cluster.wait_until_ready()
+        for address in self.quorate.addresses:
+            wait_for("a node", lambda: get_json(f"http://{address}/v3/kv/range", {"key": "AA=="}))  # noqa: B023
+        for connection in self.quorate.connections:
+            connection.close()
+        self.compare_revision("after a restart")
 
     def watch(self, request: Json) -> None:
         self.counts["requests"] += 1
@@ -310,6 +357,8 @@ class Comparison:
         path, request = self.generator.request()
         if path == "watch":
             self.watch(request)
+        elif path == "members":
+            self.change_members()
         elif path == "kv/compaction":
             # Otherwise it would depend on timing which watchers are canceled.
             self.compare_all_events()
@@ -324,19 +373,7 @@ class Comparison:
             self.call(path, request)
 
 
-def without_revisions(value: Any) -> Any:
-    if isinstance(value, list):
-        return [without_revisions(element) for element in value]
-    if not isinstance(value, dict):
-        return value
-    revisions = ("header", "create_revision", "mod_revision")
-    return {name: without_revisions(field) for name, field in value.items() if name not in revisions}
-
-
 class LoginGenerator(Generator):
-    def any_revision(self) -> int:
-        return 0
-
     def keys(self, range_probability: float) -> Json:
         keys = super().keys(range_probability)
         first, end = (base64.b64decode(keys.get(name, "")) for name in ("key", "range_end"))
@@ -383,9 +420,11 @@ class LoginGenerator(Generator):
 
 
 class LoginComparison(Comparison):
-    def __init__(self, etcd: Server, quorate: Server, cluster: Cluster, seed: int) -> None:
-        super().__init__(etcd, quorate, seed)
-        self.cluster, self.draws, self.is_enabled = cluster, LoginGenerator(seed), False
+    def __init__(self, first: Comparison) -> None:
+        """Continues on the stores of the first half."""
+        self.draws, self.is_enabled = LoginGenerator(first.cluster.context.seed), False
+        self.draws.revision, self.draws.compacted = first.generator.revision, first.generator.compacted
+        super().__init__(first.etcd, first.quorate, first.cluster, self.draws)
         self.passwords: dict[str, str] = {}
         # The users whose tokens are valid.
         self.valid: set[str] = set()
@@ -394,7 +433,7 @@ class LoginComparison(Comparison):
         self.counts["requests"] += 1
         answers = []
         for server in (self.etcd, self.quorate):
-            answer = without_revisions(server.call(self.counts["requests"], path, request, user))
+            answer = server.call(self.counts["requests"], path, request, user)
             if "token" in answer:
                 server.tokens[request["name"]] = answer.pop("token")
             answers.append(answer)
@@ -405,6 +444,7 @@ class LoginComparison(Comparison):
         is_invalid = errors[0].endswith(FAULTS_OF_A_REQUEST) and errors[1].endswith(FAULTS_OF_A_CLIENT)
         if not is_invalid and not all(error.endswith(FAULTS_OF_A_BRANCH) for error in errors):
             self.require_equal(f"as {user!r}: {path} {json.dumps(request)}", wanted, found)
+        self.draws.revision = int(wanted.get("header") or self.draws.revision)
         return dict(wanted)
 
     def log_in(self, name: str, password: str) -> None:
@@ -415,6 +455,7 @@ class LoginComparison(Comparison):
         path, request = self.draws.of_accounts()
         if "error" in self.call_as(user, path, request):
             return
+        self.counts["changes of users and roles"] += not path.endswith(("/get", "/list"))
         if path in ("auth/user/add", "auth/user/changepw", "auth/user/delete"):
             self.passwords[request["name"]] = request.get("password", "")
             self.valid.discard(request["name"])
@@ -451,6 +492,8 @@ class LoginComparison(Comparison):
         elif path == "watch":
             is_checked = user in self.valid and request.get("range_end") != encode(b"\0")
             self.watch_as(user if is_checked else admin, request)
+        elif path == "members":
+            self.change_members(admin if draws.chance(0.7) else user, admin)
         elif path == "kv/compaction" or (path == "kv/txn" and puts_and_deletes_a_key(request)):
             pass
         elif path == "kv/txn" and not any(request.values()):
@@ -463,7 +506,7 @@ class LoginComparison(Comparison):
 
     def watch_as(self, user: str, request: Json) -> None:
         watchers = [Watcher(it.addresses[-1], request, it.headers(user)) for it in (self.etcd, self.quorate)]
-        self.require_equal(f"as {user!r}: watch {request}", *(without_revisions(it.created) for it in watchers))
+        self.require_equal(f"as {user!r}: watch {request}", *(it.created for it in watchers))
         for watcher in watchers:
             watcher.connection.close()
 
@@ -475,17 +518,20 @@ def run(context: Context) -> str:
     options += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
     options += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
     context.start("etcd", [program, *options, "--bcrypt-cost=4"])
-    cluster = Cluster(context, etcd="password_cost = 4\n")
+    # Nodes with names announce them when they start.
+    cluster = Cluster(context, etcd='password_cost = 4\n[member]\nname = "member-{id}"\n')
     wait_for("etcd", lambda: get_json(f"{url}/health")["health"] == "true")
-    comparison = Comparison(Server(address), Server(*cluster.etcd.values()), context.seed)
+    comparison = Comparison(Etcd(address), Server(*cluster.etcd.values()), cluster, Generator(context.seed))
     try:
+        comparison.compare_revision("in a new store")
         while comparison.counts["requests"] < context.requests:
             comparison.step()
         comparison.compare_all_events()
         while comparison.watchers:
             comparison.close(0)
+        comparison.restart_node()
         counts = comparison.counts
-        comparison = LoginComparison(comparison.etcd, comparison.quorate, cluster, context.seed)
+        comparison = LoginComparison(comparison)
         while comparison.counts["requests"] < context.requests // 2:
             comparison.step()
     except (OSError, http.client.HTTPException) as error:

@@ -33,6 +33,7 @@ def keys(context: Context, cluster: Cluster, ctl: Etcdctl) -> None:
     ctl.check("put a 1", "OK")
     expect(cluster.quorate("get", "a").strip(), "1", "quorate get a")
     first = json.loads(ctl("get a -w json")[0])["header"]["revision"]
+    expect(first, 2, "the revision of the first put")
     context.start("watch", [*ctl.command, "watch", "--prefix", "a", "--prev-kv", f"--rev={first}"])
     cluster.quorate("put", "a", "2")
     ctl.check("put ab 3", "OK")

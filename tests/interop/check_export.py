@@ -46,8 +46,7 @@ def first_response(url: str, revision: int) -> Any:
 
 def check_keys(member: Restored, wanted: dict[str, Any], revision: int, is_etcd: bool) -> None:
     expect_same(contents(member.address), wanted, f"after the restore (seed {member.context.seed})")
-    found = int(header(member.address)["revision"])
-    expect(found if is_etcd else min(found, revision), revision, "the revision")
+    expect(int(header(member.address)["revision"]), revision, "the revision")
     expect("has been compacted" in member.ctl(f"get large --rev={revision - 1}", code=1), True, "a read of the past")
     expect(first_response(member.url, revision - 1).get("canceled"), True, "a watch from the past")
     if is_etcd:
@@ -121,6 +120,7 @@ def run(context: Context) -> str:
     refusal = execute(etcdctl(context, url, "--user=app:other", "snapshot", "save", f"{plain}.denied"), code=5)
     expect("permission denied" in refusal, True, "the refusal of a snapshot")
     protected, protected_revision = save(context, url, "protected.db", ROOT)
+    expect(protected_revision, revision, "the revision after changes of users")
     wanted_accounts = accounts(context, url)
     stop(cluster)
 
@@ -128,7 +128,7 @@ def run(context: Context) -> str:
     programs: dict[str, Command] = {"etcd": etcd, "quorate": [context.binary, "etcd"]}
     for name, program in programs.items():
         member = Restored(context, f"empty-{name}", empty, program)
-        expect(contents(member.address), {}, "an empty store")
+        expect((contents(member.address), header(member.address)["revision"]), ({}, "1"), "an empty store")
         context.kill(member.process)
         member = Restored(context, f"plain-{name}", plain, program)
         check_keys(member, wanted, revision, is_etcd=program is etcd)
@@ -137,7 +137,7 @@ def run(context: Context) -> str:
         member = Restored(context, f"protected-{name}", protected, program)
         check_logins(member, wanted_accounts)
         found = json.loads(member.ctl(f"{ROOT} get --prefix many/ --limit=1 -w json"))
-        expect(found["header"]["revision"] >= protected_revision, True, "the revision with users")
+        expect(found["header"]["revision"], revision, "the revision with users")
         context.kill(member.process)
     other = Cluster(context, "other")
     other.quorate("restore", protected, "--timeout", "60s")

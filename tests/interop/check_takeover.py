@@ -133,10 +133,10 @@ class Api:
         self.call("auth/user/grant", {"user": name, "role": name})
 
     def contents(self) -> dict[str, Any]:
-        """Returns all that a takeover keeps, but the revision."""
+        """Returns all that a takeover keeps."""
         keys = self.must("kv/range", ALL)
         found = {f"key {kv['key']}": kv for kv in keys.get("kvs", [])}
-        found["cluster"] = keys["header"]["cluster_id"]
+        found["cluster"], found["revision"] = keys["header"]["cluster_id"], keys["header"]["revision"]
         for lease in self.must("lease/leases", {}).get("leases", []):
             state = self.must("lease/timetolive", lease | {"keys": True})
             found[f"lease {lease['ID']}"] = (state["grantedTTL"], sorted(state.get("keys", [])))
@@ -231,6 +231,7 @@ def clean_stop(members: Members, draw: random.Random) -> dict[str, Any]:
     expect_same(root.contents(), wanted, "after a clean stop")
     check_logins(urls[2], "alice")
     changed = root.call("kv/put", {"key": b64("later")})["header"]["revision"]
+    expect(int(changed), revision + 1, "the revision of the first change")
     with root.open("watch", {"create_request": ALL | {"start_revision": revision + 1}}) as watch:
         event = next(it for it in (json.loads(line)["result"] for line in watch) if not it.get("created"))
     expect(event.get("events", [{}])[0].get("kv", {}).get("mod_revision"), changed, f"the event in {event}")
@@ -332,8 +333,14 @@ def run(context: Context) -> str:
         for key, revision in acknowledged.items():
             kv = found.get(f"key {key}", {})
             expect((kv.get("mod_revision"), kv.get("value") == key * 300), (revision, True), "an acknowledged write")
-        found = {name: it for name, it in found.items() if not name.startswith(f"key {b64('/load/')}")}
-        expect_same(found, wanted, f"after kill -9 (seed {context.seed})")
+        load = {name for name in found if name.startswith(f"key {b64('/load/')}")}
+        # Each write of the load has created one key.
+        revised = wanted | {"revision": str(int(wanted["revision"]) + len(load))}
+        expect_same(
+            {name: it for name, it in found.items() if name not in load},
+            revised,
+            f"after kill -9 (seed {context.seed})",
+        )
     check_logins(members.clients[1], "bob")
     return f"a clean stop, a late member, a restore, kill -9 after {len(acknowledged)} writes, an interrupted swap"
 
