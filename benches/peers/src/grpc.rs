@@ -1,6 +1,7 @@
 //! A client of gRPC, which is HTTP/2 with a five-byte prefix per message. Each call uses its own HTTP/2 stream.
 
 use std::future::poll_fn;
+use std::sync::LazyLock;
 
 use anyhow::Context as _;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -20,6 +21,10 @@ const CONNECTION_WINDOW: u32 = 64 << 20;
 const WRITE_BYTES: usize = 32 << 10;
 /// The size of the prefix of a message: a compression flag and the length.
 const PREFIX: usize = 5;
+
+/// The token of a login, from the environment variable `ETCD_TOKEN`.
+static TOKEN: LazyLock<Option<HeaderValue>> =
+    LazyLock::new(|| std::env::var("ETCD_TOKEN").ok().filter(|token| !token.is_empty())?.try_into().ok());
 
 pub fn uri(endpoint: &str, path: &str) -> anyhow::Result<Uri> {
     Ok(Uri::builder().scheme("http").authority(endpoint).path_and_query(path).build()?)
@@ -81,6 +86,9 @@ impl Connection {
         let headers = request.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(TE, HeaderValue::from_static("trailers"));
+        if let Some(token) = &*TOKEN {
+            headers.insert(const { HeaderName::from_static("token") }, token.clone());
+        }
         if self.has_deadlines && is_last {
             headers
                 .insert(const { HeaderName::from_static("grpc-timeout") }, HeaderValue::from_static("10S"));
