@@ -222,8 +222,8 @@ impl<'a> Gate<'a> {
         }
         let grounds = self.outbound.grounds().expect("a gate has grounds");
         let refusal = match admit(request, &grounds.principal, &self.rights) {
-            // The store would only send it back.
-            Ok(()) if grounds.are_outdated() && self.uses_keys(request) => {
+            // This node knows that it lacks a change of rights.
+            Ok(()) if grounds.are_outdated() && !self.asks_for_status(request) => {
                 return Err(Rejection::Answer(ServerError::rights_have_changed()));
             }
             Ok(()) => return Ok(()),
@@ -254,8 +254,8 @@ impl<'a> Gate<'a> {
         Err(Rejection::Answer(refusal.into()))
     }
 
-    fn uses_keys(&self, request: &Request) -> bool {
-        matches!(need_of(&request.body, &self.rights), Need::Op(_) | Need::Command(_) | Need::Jobs)
+    fn asks_for_status(&self, request: &Request) -> bool {
+        matches!(need_of(&request.body, &self.rights), Need::Status | Need::Map)
     }
 }
 

@@ -15,7 +15,7 @@ use quorate::logic::raft::membership::Membership;
 use quorate::logic::raft::message::{AppendOutcome, Births, Chunk, Envelope, Message};
 use quorate::messages::admin::*;
 use quorate::messages::client::*;
-use quorate::messages::wire::{Hello, Packet, Welcome};
+use quorate::messages::wire::{Hello, Packet, Visitor, Welcome};
 
 fn blob(rng: &mut Rng) -> Bytes {
     let length = if rng.u8(0..8) == 0 { rng.usize(0..70_000) } else { rng.usize(0..40) };
@@ -216,6 +216,7 @@ pub fn command(rng: &mut Rng) -> Command {
         9 => Command::LimitHistory { bytes: number(rng) },
         10 => Command::Load { attempt: number(rng), step: Box::new(load_step(rng)) },
         11 if rng.bool() => Command::UseLevel { level: number(rng) as u32, closed: rng.bool() },
+        11 if rng.bool() => Command::RequireRights { map: number(rng) },
         11 => Command::RenewMany { leases: list(rng, lease) },
         _ => Command::Do(op(rng)),
     }
@@ -397,6 +398,7 @@ pub fn packet(rng: &mut Rng) -> Packet {
         9 => Packet::Nodes(list(rng, |rng| (NodeId(number(rng)), text(rng)))),
         10 => Packet::Founding(number(rng)),
         11 => Packet::Map(Box::new(map(rng))),
+        12 if rng.bool() => Packet::Within { map: number(rng), visitor: some(rng, |_| Visitor::Certified) },
         12 => Packet::Cancel(number(rng)),
         _ => Packet::Raft(Envelope {
             shard: shard(rng),

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use super::host_state::{HostState, Presence};
 use crate::actors::common::background::Background;
 use crate::compat;
-use crate::logic::cluster::{ClusterMap, Groups, Member};
+use crate::logic::cluster::{ClusterMap, Groups, Member, system_shard};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::raft::entry::Incarnation;
 use crate::logic::raft::message::Envelope;
@@ -248,6 +248,10 @@ impl Host {
     fn delete(&mut self, shard: ShardId, birth: LogPosition, ctx: &mut Context<Self>) {
         let incarnation = Incarnation { birth, removed: true };
         self.spec.host_state.set(shard, Presence::Deleting, incarnation);
+        if shard == system_shard(self.spec.router.me().shards) {
+            // Its log will not be applied any further.
+            self.spec.router.set_replaying(false);
+        }
         let spec = self.spec.clone();
         let gone = async move {
             let stopped = spec.replicas.inner().stop_child(replica_name(shard)).await;

@@ -42,6 +42,8 @@ impl Client<'_> {
             return Err(OLDER_NODE);
         }
         self.change_catalog(CatalogChange::Account(change)).await?;
+        // The header must cover the writes that other nodes have acknowledged.
+        self.gateway.catch_up().await;
         Ok(Done { header: self.gateway.last_header() })
     }
 

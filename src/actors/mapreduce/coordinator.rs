@@ -199,6 +199,8 @@ impl Handler<Incoming> for CoordinatorActor {
             // All requests are idempotent, so a client whose request is dropped can repeat it.
             let caller = Caller::new(ask.reply, ask.request.id, Kind::Read);
             match ask.request.body {
+                // This node may have learned of a change of rights when it became the leader.
+                _ if caller.is_outdated() => caller.answer(Err(ServerError::rights_have_changed())),
                 RequestBody::MapReduce(
                     request @ (MapReduceRequest::Upload { .. } | MapReduceRequest::Download { .. }),
                 ) => self.transfer_chunk(caller, request, ctx),

@@ -138,7 +138,7 @@ async fn a_single_member_goes_on_after_its_last_entry_until_the_files_of_etcd_ch
     let header = ["cluster_id", "member_id"].map(|name| number(&found["header"][name]));
     assert_eq!(header, [0xc1, 0xa1]);
     assert_eq!(number(&etcd.call("lease/timetolive", json!({"ID": 11})).await["grantedTTL"]), 900);
-    assert!(number(&etcd.call("kv/put", put("~new", "1")).await["header"]["revision"]) > 53);
+    assert_eq!(number(&etcd.call("kv/put", put("~new", "1")).await["header"]["revision"]), 54);
     drop(running);
 
     member.write(DATABASE, &[&SNAPSHOT[..SNAPSHOT.len() - 32], &[0; PAGE]].concat());

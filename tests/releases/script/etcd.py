@@ -169,7 +169,7 @@ def errors(r: Recording) -> None:
         ("kv/txn", {"success": [{"request_put": put("k", "value")}] * 2}, 400),
         ("kv/txn", {"success": [{"request_range": {"key": "aw=="}}] * 129}, 400),
         ("kv/compaction", {"revision": 1}, 400),
-        ("lease/grant", {"ID": LEASES["log"], "TTL": HOUR_S}, 412),
+        ("lease/grant", {"ID": LEASES["log"], "TTL": HOUR_S}, 400),
         ("lease/revoke", {"ID": 1}, 404),
         ("election/leader", {"name": encode("none")}, 500),
     ]

@@ -6,6 +6,7 @@ mod load;
 mod model;
 mod reads;
 mod restrictions;
+mod rights;
 mod selections;
 mod sessions;
 mod time;
