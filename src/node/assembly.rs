@@ -151,6 +151,10 @@ impl Node {
         let public_registry = compat::supervision::Registry::wrap(&registry);
         let watchdog = environment.start_watchdog(&config, &public_registry).map_err(no_thread)?;
         let router = router(&config, id, store, map, files.read_catalog()?);
+        #[cfg(feature = "simulation")]
+        if environment.has_virtual_time() {
+            router.passwords.run_inline();
+        }
         let host_state = host_state(&config, &router, &recovered)?;
         let clock = environment.clock();
         let thread = |name| environment.background(name).map_err(no_thread);

@@ -18,7 +18,7 @@ use crate::actors::common::background::{Background, Job, perform};
 use crate::actors::common::clock::{NodeClock, Skew, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
@@ -56,6 +56,7 @@ pub struct Machine {
 #[derive(Default)]
 pub struct SimFiles {
     map: Mutex<Option<Arc<ClusterMap>>>,
+    catalog: Mutex<Catalog>,
     has_log: AtomicBool,
 }
 
@@ -111,6 +112,7 @@ impl Machine {
         self.store.set(self.random.borrow_mut().u64(1..));
         self.files.has_log.store(false, Ordering::Relaxed);
         self.files.set_map(None);
+        *self.files.catalog.lock() = Catalog::default();
     }
 
     /// Handles a power failure: any part of the unsynced data may be lost.
@@ -156,6 +158,10 @@ impl Environment for Machine {
             Ok(DiskSpace { free, stored: log.used_bytes() + snapshots.used_bytes(), nodes: 1 })
         };
         Resources { disk: Arc::new(disk), ..Resources::unlimited() }
+    }
+
+    fn has_virtual_time(&self) -> bool {
+        true
     }
 
     fn disks(&self, _: &Config, _: NodeId) -> Result<Disks, StorageError> {
@@ -204,6 +210,15 @@ impl NodeFiles for SimFiles {
     fn write_map(&self, map: &ClusterMap) -> Result<(), Failure> {
         self.set_map(Some(map.clone()));
         Ok(())
+    }
+
+    fn read_catalog(&self) -> Result<Catalog, Failure> {
+        Ok(self.catalog.lock().clone())
+    }
+
+    fn write_map_and_catalog(&self, map: &ClusterMap, catalog: &Catalog) -> Result<(), Failure> {
+        *self.catalog.lock() = catalog.clone();
+        self.write_map(map)
     }
 
     fn has_log(&self) -> Result<bool, Failure> {

@@ -71,6 +71,12 @@ pub trait Environment {
         1
     }
 
+    /// Whether time is virtual. It does not wait for another thread, so the node must hash passwords on its own.
+    #[doc(hidden)]
+    fn has_virtual_time(&self) -> bool {
+        false
+    }
+
     /// Opens the disks of the log and of the snapshots.
     ///
     /// # Errors
