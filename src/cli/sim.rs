@@ -14,7 +14,7 @@ use super::output;
 use super::progress::Progress;
 use super::text::parse_duration;
 use crate::node::exit::{self, Failure};
-use crate::sim::{Faults, Outcome, RunPlan, run, timeline};
+use crate::sim::{Faults, Outcome, RunPlan, Scenario, timeline};
 
 /// The number of failing seeds that are listed. Further ones are only counted.
 const MAX_LISTED: usize = 20;
@@ -33,6 +33,7 @@ const MAX_LISTED: usize = 20;
   quorate sim --seeds 0..100 --twice              check that each seed always gives the same run
   quorate sim --seed 7 --nodes 5 --faults all --duration 10m
   quorate sim --seeds 0..200 --nodes 3 --faults power,torn,partition
+  quorate sim --seeds 0..200 --scenario rights    change users, roles and logins
 
 Faults: all (each seed chooses some of them), none, or a list of crash, power, torn, panic, hang, freeze, partition,
 one-way, slow-link, loss, duplicate, reorder, reset, slow-disk, full-disk, disk-error, bit-flip, clock-leap,
@@ -44,8 +45,13 @@ pub(super) struct Args {
     /// Run all seeds from A up to, but not including, B
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
     seeds: Option<Range<u64>>,
-    /// Number of nodes; at least six are used if there are several shards
+    /// What to simulate
+    #[arg(long, value_name = "NAME", default_value = "store")]
+    scenario: Scenario,
+    /// Number of nodes; at least six are used if there are several shards. The scenario rights uses 3 by default, and
+    /// some of its seeds use one node, or a second replica group
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(2..=15))]
+    #[arg(default_value_if("scenario", "rights", "3"))]
     nodes: u64,
     /// Number of shards; several belong to two replica groups [default: 1 to 4, chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
@@ -56,8 +62,9 @@ pub(super) struct Args {
     /// Faults to inject: all, none, or a comma-separated list
     #[arg(long, value_name = "KINDS", default_value = "all")]
     faults: Faults,
-    /// How long to inject faults, in virtual time
+    /// How long to inject faults, in virtual time. The scenario rights uses 4s by default
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_duration)]
+    #[arg(default_value_if("scenario", "rights", "4s"))]
     duration: Duration,
     /// Number of runs at a time [default: the number of processors]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=256))]
@@ -136,10 +143,15 @@ impl Args {
         RunPlan { seed, nodes, shards, faults, duration, clients, timeline }
     }
 
+    /// Returns the command that reproduces a run.
+    fn command(&self, seed: u64) -> String {
+        self.scenario.command(&self.plan(seed, false))
+    }
+
     /// Returns the totals and a summary.
     fn run_one(&self) -> Result<(Totals, String), Failure> {
         let plan = self.plan(self.seed, self.timeline || self.html.is_some());
-        let outcome = run(&plan);
+        let outcome = self.scenario.run(&plan);
         if let Some(file) = &self.html {
             write_page(file, &plan, &outcome)?;
         }
@@ -158,7 +170,7 @@ impl Args {
         if !self.twice {
             return None;
         }
-        let again = run(&RunPlan { timeline: false, ..plan.clone() });
+        let again = self.scenario.run(&RunPlan { timeline: false, ..plan.clone() });
         let same = (again.hash, again.steps, again.time) == (outcome.hash, outcome.steps, outcome.time);
         (!same)
             .then(|| format!("two runs of this seed differ: {:016x} and {:016x}", outcome.hash, again.hash))
@@ -169,7 +181,7 @@ impl Args {
         let totals = self.run_all(seeds);
         if let (Some(file), Some(seed)) = (&self.html, totals.failed.keys().next()) {
             let plan = self.plan(*seed, true);
-            write_page(file, &plan, &run(&plan))?;
+            write_page(file, &plan, &self.scenario.run(&plan))?;
         }
         let Totals { runs, faults, acknowledged, calls, transactions, steps, kinds, failed, .. } = &totals;
         let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
@@ -198,12 +210,12 @@ impl Args {
                             return;
                         }
                         let plan = self.plan(seed, false);
-                        let outcome = run(&plan);
+                        let outcome = self.scenario.run(&plan);
                         let failure = self.failure(&plan, &outcome);
                         let mut totals = totals.lock();
                         if failure.is_some() && totals.failed.len() < MAX_LISTED && !self.json {
                             // Long simulations can take hours, so failures are reported immediately.
-                            progress.print(&format!("seed {seed} failed: {} --timeline", plan.command()));
+                            progress.print(&format!("seed {seed} failed: {} --timeline", self.command(seed)));
                         }
                         totals.add(&outcome, failure);
                         let message = format!("{} runs, {} failed", totals.runs, totals.failed.len());
@@ -224,7 +236,7 @@ impl Args {
                 &format!("\n{virtual_s:.0} s of virtual time in {wall_s:.1} s, {factor:.0} times real time");
         }
         for (seed, why) in totals.failed.iter().take(MAX_LISTED) {
-            let command = self.plan(*seed, false).command();
+            let command = self.command(*seed);
             text += &format!("\nseed {seed}: {why}\n  REPRODUCE WITH: {command} --timeline");
         }
         if totals.failed.len() > MAX_LISTED {
@@ -234,9 +246,10 @@ impl Args {
     }
 
     fn value(&self, totals: &Totals, wall_s: f64) -> Value {
-        let failed = totals.failed.iter().map(
-            |(seed, why)| json!({"seed": seed, "why": why, "command": self.plan(*seed, false).command()}),
-        );
+        let failed = totals
+            .failed
+            .iter()
+            .map(|(seed, why)| json!({"seed": seed, "why": why, "command": self.command(*seed)}));
         json!({
             "runs": totals.runs,
             "failed": failed.collect::<Vec<_>>(),

@@ -49,7 +49,7 @@ pub(super) fn keyspace(config: &Config) -> Keyspace {
     Keyspace::new(&config.etcd.name, Sharding::new(config.cluster.shards))
 }
 
-fn address(node: NodeId) -> String {
+pub(super) fn address(node: NodeId) -> String {
     format!("{node}:2379")
 }
 

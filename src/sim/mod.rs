@@ -37,6 +37,7 @@
 //!   must see. `transactors`: clients of transactions over several shards. `ledger`: the rules of these.
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
+//! * `rights`: a run in which users, roles and logins change. `scenario`: selects the kind of run.
 //!
 //! Invariants:
 //! 1. The same seed gives the same run, with the same hash, in any process.
@@ -59,7 +60,9 @@ mod oracle;
 pub mod panics;
 mod past;
 pub mod process;
+mod rights;
 mod run;
+mod scenario;
 pub mod shard_view;
 pub mod timeline;
 pub mod trace;
@@ -76,6 +79,8 @@ pub use cluster::{Cluster, ClusterOptions};
 pub use faults::{Fault, Faults};
 pub use nemesis::Nemesis;
 pub use run::{Outcome, RunPlan, run};
+#[doc(hidden)]
+pub use scenario::Scenario;
 pub use watch::{Violation, Watch};
 
 /// Runs a scenario in virtual time: whenever no task can run, the clock jumps to the next timer. Returns the result

@@ -2,11 +2,9 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
-use actix_supervision::panic_text;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -18,6 +16,7 @@ use super::liveness::{check_service, check_under_commands};
 use super::nemesis::{LONGEST_HANG, Nemesis};
 use super::panics::PanicCollector;
 use super::past::PastClient;
+use super::scenario::Scenario;
 use super::shard_view::Replica;
 use super::simulate;
 use super::trace::Line;
@@ -117,19 +116,18 @@ pub struct Outcome {
     pub kinds: Vec<Fault>,
     /// The timeline, if it was recorded.
     pub timeline: Vec<Line>,
+    /// What the run has simulated.
+    #[doc(hidden)]
+    pub scenario: Scenario,
 }
 
 /// Executes a run. A panic of the simulation itself is reported as a violation, so that it is noticed among thousands
 /// of runs.
 pub fn run(plan: &RunPlan) -> Outcome {
-    catch_unwind(AssertUnwindSafe(|| simulate_run(plan))).unwrap_or_else(|panic| {
-        let (rule, what) = ("the simulation completes".to_owned(), panic_text(&*panic));
-        let violations = vec![Violation { at: Duration::ZERO, rule, what }];
-        Outcome { seed: plan.seed, violations, ..Outcome::default() }
-    })
+    Scenario::Store.run(plan)
 }
 
-fn simulate_run(plan: &RunPlan) -> Outcome {
+pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
     let panics = PanicCollector::start();
     simulate(async || {
         let mut random = fastrand::Rng::with_seed(plan.seed);
@@ -160,6 +158,7 @@ fn simulate_run(plan: &RunPlan) -> Outcome {
             faults: nemesis.injected(),
             kinds,
             timeline: watch.take_timeline(),
+            scenario: Scenario::Store,
         };
         for node in cluster.nodes() {
             cluster.crash(node);

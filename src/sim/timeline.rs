@@ -10,7 +10,7 @@ pub use html::page;
 
 /// Returns the timeline as text: the command that reproduces the run, one line per event, and a summary.
 pub fn text(plan: &RunPlan, outcome: &Outcome) -> String {
-    let mut out = format!("{}\n\n", plan.command());
+    let mut out = format!("{}\n\n", outcome.scenario.command(plan));
     for line in &outcome.timeline {
         // Writing to a string cannot fail.
         let _ = writeln!(

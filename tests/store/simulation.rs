@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use quorate::ClientOptions;
 use quorate::logic::kv::op::{Lifetime, Range};
-use quorate::sim::{Cluster, ClusterOptions, Fault, Faults, Outcome, RunPlan, run, simulate, timeline};
+use quorate::sim::{
+    Cluster, ClusterOptions, Fault, Faults, Outcome, RunPlan, Scenario, run, simulate, timeline,
+};
 
 /// Runs a cluster whose leader loses power while a client writes. Returns the hash and the number of steps of the run.
 fn run_power_failure(seed: u64) -> (u64, u64) {
@@ -139,9 +141,14 @@ fn seeds() -> u64 {
 /// # Panics
 /// If the run violates an invariant, with the command that repeats it.
 fn run_checked(plan: &RunPlan) -> Outcome {
-    let outcome = run(plan);
+    run_scenario(Scenario::Store, plan)
+}
+
+/// Like [`run_checked`], for any scenario.
+fn run_scenario(scenario: Scenario, plan: &RunPlan) -> Outcome {
+    let outcome = scenario.run(plan);
     let violations: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
-    let command = plan.command();
+    let command = scenario.command(plan);
     assert!(violations.is_empty(), "{}\nREPRODUCE WITH: {command} --timeline", violations.join("\n"));
     outcome
 }
@@ -310,5 +317,32 @@ fn clients_of_etcd_give_up_and_retry_safely() {
             clients: 6,
             ..RunPlan::new(seed)
         });
+    }
+}
+
+fn rights_plan(seed: u64) -> RunPlan {
+    RunPlan { nodes: 3, duration: Duration::from_secs(4), ..RunPlan::new(seed) }
+}
+
+#[test]
+fn rights_hold_from_the_acknowledgement_of_their_change() {
+    let runs = 4 * seeds();
+    let outcomes: Vec<Outcome> =
+        (0..runs).map(|seed| run_scenario(Scenario::Rights, &rights_plan(seed))).collect();
+    let served: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - served;
+    // A cluster that serves no client would keep the rule, too.
+    assert!(served > 10 * runs && refused > 10 * runs, "{served} calls served, {refused} refused");
+}
+
+/// Secrets, the times in tokens and the revisions after a restore differ between two runs, and must not influence them.
+#[test]
+fn the_same_seed_gives_the_same_changes_of_rights() {
+    for plan in (0..8).map(rights_plan) {
+        let fingerprint = || {
+            let outcome = Scenario::Rights.run(&plan);
+            (outcome.hash, outcome.steps, outcome.calls, outcome.time)
+        };
+        assert_eq!(fingerprint(), fingerprint(), "{}", Scenario::Rights.command(&plan));
     }
 }

@@ -148,6 +148,12 @@ impl EtcdClient {
         })
     }
 
+    /// Sends this token with the following calls.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn set_token(&self, token: &str) {
+        token.clone_into(&mut self.token.borrow_mut());
+    }
+
     async fn authenticate(&self) -> Result<(), Status> {
         let Some(login) = &self.login else { return Ok(()) };
         match self.call_once::<AuthenticateResponse>(Method::Authenticate, login).await {

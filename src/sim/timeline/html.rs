@@ -24,7 +24,7 @@ pub fn page(plan: &RunPlan, outcome: &Outcome) -> String {
         title = escape(&format!("Seed {}", plan.seed)),
         class = if good { "good" } else { "bad" },
         summary = escape(&summary(outcome)).replace('\n', "<br>"),
-        command = escape(&plan.command()),
+        command = escape(&outcome.scenario.command(plan)),
         kinds = escape(&kinds),
         picture = Picture::new(outcome).draw(),
         rows = rows(&outcome.timeline),

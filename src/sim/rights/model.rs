@@ -1,0 +1,157 @@
+//! Who may do what, as the manual says it. The model shares no code with the decisions of the nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::messages::client::Consistency;
+
+/// The name of a user or a role.
+pub(super) type Name = &'static str;
+
+/// The role of administrators, and the user that logins need.
+pub(super) const ROOT: Name = "root";
+
+/// A prefix of keys. Permissions concern whole directories.
+pub(super) type Directory = &'static str;
+
+/// The directory whose keys are spread over all shards. The others belong to the etcd port.
+pub(super) const SPREAD: Directory = "c/";
+pub(super) const DIRECTORIES: [Directory; 3] = ["a/", "b/", SPREAD];
+
+/// What a user proves its name with. No number is used twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Secret {
+    /// A password, or the token that a login has returned for it.
+    Password(usize),
+    Token(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Credential {
+    pub(super) user: Name,
+    pub(super) secret: Secret,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Access {
+    Read,
+    Write,
+    ReadWrite,
+}
+
+/// What a client asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Request {
+    LogIn,
+    Read(Directory, Consistency),
+    Watch(Directory, Consistency),
+    Put(Directory),
+    Txn {
+        read: Option<Directory>,
+        write: Option<Directory>,
+    },
+    /// Adds a user without a password or permissions, which the model can ignore.
+    AddUser,
+}
+
+/// A change of users, roles or logins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Logins(bool),
+    /// Only a user with a token has a directory of its own, which it may read and write.
+    AddUser(Credential, Option<Directory>),
+    RemoveUser(Name),
+    SetPassword(Credential),
+    GrantRole {
+        user: Name,
+        role: Name,
+    },
+    RevokeRole {
+        user: Name,
+        role: Name,
+    },
+    AddRole(Name),
+    RemoveRole(Name),
+    Grant {
+        role: Name,
+        directory: Directory,
+        access: Access,
+    },
+    Revoke {
+        role: Name,
+        directory: Directory,
+    },
+}
+
+/// The users and roles of a cluster at one time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rights {
+    pub(super) has_logins: bool,
+    users: BTreeMap<Name, User>,
+    roles: BTreeMap<Name, BTreeMap<Directory, Access>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct User {
+    secret: Secret,
+    directory: Option<Directory>,
+    roles: BTreeSet<Name>,
+}
+
+impl Rights {
+    /// Returns the rights after a change; `None` if the cluster refuses the change.
+    pub(super) fn after(&self, change: Change) -> Option<Rights> {
+        let mut next = self.clone();
+        let Rights { has_logins, users, roles } = &mut next;
+        let is_possible = match change {
+            Change::Logins(are_on) => {
+                *has_logins = are_on;
+                true
+            }
+            Change::AddUser(Credential { user, secret }, directory) => {
+                users.insert(user, User { secret, directory, roles: BTreeSet::new() }).is_none()
+            }
+            Change::RemoveUser(user) => users.remove(user).is_some(),
+            Change::SetPassword(Credential { user, secret }) => {
+                users.get_mut(user)?.secret = secret;
+                true
+            }
+            Change::GrantRole { user, role } => {
+                users.get_mut(user)?.roles.insert(role);
+                role == ROOT || roles.contains_key(role)
+            }
+            Change::RevokeRole { user, role } => users.get_mut(user)?.roles.remove(role),
+            Change::AddRole(role) => roles.insert(role, BTreeMap::new()).is_none(),
+            Change::RemoveRole(role) => {
+                users.values_mut().for_each(|user| user.roles.retain(|held| *held != role));
+                roles.remove(role).is_some()
+            }
+            Change::Grant { role, directory, access } => {
+                roles.get_mut(role)?.insert(directory, access);
+                true
+            }
+            Change::Revoke { role, directory } => roles.get_mut(role)?.remove(directory).is_some(),
+        };
+        is_possible.then_some(next)
+    }
+
+    pub(super) fn allows(&self, credential: Option<Credential>, request: Request) -> bool {
+        let user = credential.and_then(|it| self.users.get(it.user).filter(|user| user.secret == it.secret));
+        let is_admin = !self.has_logins || user.is_some_and(|user| user.roles.contains(ROOT));
+        let may =
+            |access, directory| is_admin || user.is_some_and(|user| self.permits(user, access, directory));
+        match request {
+            Request::LogIn => user.is_some(),
+            Request::Read(directory, _) | Request::Watch(directory, _) => may(Access::Read, directory),
+            Request::Put(directory) => may(Access::Write, directory),
+            Request::Txn { read, write } => {
+                read.is_none_or(|it| may(Access::Read, it)) && write.is_none_or(|it| may(Access::Write, it))
+            }
+            Request::AddUser => is_admin,
+        }
+    }
+
+    fn permits(&self, user: &User, access: Access, directory: Directory) -> bool {
+        let mut granted = user.roles.iter().filter_map(|role| self.roles.get(role)?.get(directory));
+        user.directory == Some(directory) || granted.any(|it| [access, Access::ReadWrite].contains(it))
+    }
+}

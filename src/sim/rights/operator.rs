@@ -1,0 +1,298 @@
+//! The operator: an administrator that changes users, roles and logins, one at a time, and writes the keys that the
+//! clients read.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::history::Epoch;
+use super::model::{Access, Change, Credential, DIRECTORIES, Directory, Name, ROOT, SPREAD, Secret};
+use super::ports::{self, end_of, password_of, token_of};
+use super::{Shared, callers};
+use crate::client::Client;
+use crate::logic::access::{self, AccountChange, PASSWORD_COSTS, Permission, Token, User};
+use crate::logic::cluster::{CatalogChange, ClusterChange};
+use crate::logic::etcd::accounts::hash_password;
+use crate::logic::etcd::method::Method;
+use crate::logic::etcd::proto::{
+    self, Done, Empty, GrantPermissionRequest, NameRequest, PasswordRequest, RevokePermissionRequest,
+    RevokeRoleRequest, RoleRequest, UserAddRequest, UserRoleRequest,
+};
+use crate::logic::etcd::status::Status;
+use crate::net::etcd::EtcdClient;
+use crate::sim::trace::{Kind, Who};
+
+/// No change concerns this user, so the operator is never locked out.
+const OPERATOR: Credential = Credential { user: ROOT, secret: Secret::Token(0) };
+const USERS: [Name; 3] = ["ann", "bob", "eve"];
+const ROLES: [Name; 2] = ["red", "blue"];
+
+/// The timeout of an attempt.
+const PATIENCE: Duration = Duration::from_secs(4);
+const MAX_ATTEMPTS: usize = 3;
+
+/// Each change with an unknown outcome may double the possible states, so the changes end after this many.
+const MAX_UNKNOWN: usize = 6;
+
+/// The number of random changes from which the next one is chosen.
+const CANDIDATES: usize = 24;
+
+pub(super) fn token() -> Token {
+    token_of(OPERATOR)
+}
+
+pub(super) async fn client(shared: &Shared) -> Client {
+    let client = shared.cluster.client("operator", |options| {
+        options.token = token();
+        options.stateless = true;
+        options.deadline = Some(PATIENCE);
+        options.attempt_timeout = Duration::from_secs(1);
+    });
+    client.await.expect("a client with addresses starts")
+}
+
+/// Adds the first users, roles and keys.
+pub(super) async fn set_up(shared: &Shared, has_logins: bool) -> Result<(), String> {
+    let client = client(shared).await;
+    let user = |user, secret| Change::AddUser(Credential { user, secret }, None);
+    let mut changes = vec![
+        Change::AddUser(OPERATOR, None),
+        Change::GrantRole { user: ROOT, role: ROOT },
+        user(USERS[0], shared.choose(&[Secret::Password(1), Secret::Token(1)])),
+        Change::GrantRole { user: USERS[0], role: ROOT },
+        user(USERS[1], shared.choose(&[Secret::Password(2), Secret::Token(2)])),
+        Change::AddRole(ROLES[0]),
+        Change::Grant { role: ROLES[0], directory: shared.choose(&DIRECTORIES), access: Access::ReadWrite },
+        Change::GrantRole { user: USERS[1], role: ROLES[0] },
+    ];
+    changes.extend(has_logins.then_some(Change::Logins(true)));
+    for change in changes {
+        let made = make_at_native_port(shared, &client, change).await;
+        made.map_err(|error| format!("{change:?} fails without faults: {error}"))?;
+    }
+    publish(shared, &client).await;
+    Ok(())
+}
+
+/// Returns a change that is possible whatever has become of the earlier ones. Most changes take rights away.
+pub(super) fn draw(shared: &Shared) -> Option<Change> {
+    let history = shared.history.borrow();
+    if history.unknown() >= MAX_UNKNOWN {
+        return None;
+    }
+    let states = history.possible();
+    if states.iter().all(|rights| !rights.has_logins) && shared.chance(0.8) {
+        return Some(Change::Logins(true));
+    }
+    let is_useful = |change: &Change| {
+        states.iter().all(|rights| rights.after(*change).is_some())
+            && states.iter().any(|rights| rights.after(*change).as_ref() != Some(rights))
+    };
+    let candidates: Vec<Change> = (0..CANDIDATES).map(|_| draw_any(shared)).filter(is_useful).collect();
+    let takes_rights = shared.chance(0.6);
+    let preferred = candidates.iter().find(|it| takes_rights && !callers::losses(shared, **it).is_empty());
+    preferred.or(candidates.first()).copied()
+}
+
+fn draw_any(shared: &Shared) -> Change {
+    let user = shared.choose(&USERS);
+    let role = shared.choose(&ROLES);
+    let held = shared.choose(&[role, role, ROOT]);
+    let directory = shared.choose(&DIRECTORIES);
+    let access = shared.choose(&[Access::Read, Access::Write, Access::ReadWrite]);
+    let number = shared.credentials.borrow().len();
+    let password = Credential { user, secret: Secret::Password(number) };
+    shared.choose(&[
+        Change::Logins(shared.chance(0.5)),
+        Change::AddUser(password, None),
+        Change::AddUser(Credential { user, secret: Secret::Token(number) }, Some(directory)),
+        Change::RemoveUser(user),
+        Change::SetPassword(password),
+        Change::GrantRole { user, role: held },
+        Change::RevokeRole { user, role: held },
+        Change::RevokeRole { user, role: ROOT },
+        Change::AddRole(role),
+        Change::RemoveRole(role),
+        Change::Grant { role, directory, access },
+        Change::Revoke { role, directory },
+    ])
+}
+
+/// Makes a change at the etcd port of a random node, or at the native port.
+pub(super) async fn make(shared: &Shared, client: &Client, change: Change) -> Result<(), String> {
+    let is_native_only = matches!(
+        change,
+        Change::AddUser(Credential { secret: Secret::Token(_), .. }, _)
+            | Change::Grant { directory: SPREAD, .. }
+            | Change::Revoke { directory: SPREAD, .. }
+    );
+    if !is_native_only && shared.chance(0.4) {
+        let node = shared.choose(&shared.cluster.nodes());
+        // Nothing is sent without a connection, so the outcome is known.
+        if let Ok(Ok(connection)) = timeout(PATIENCE, ports::dial_etcd(shared, "operator", node)).await {
+            connection.set_token(token().expose());
+            let call = async {
+                let answer = timeout(PATIENCE, call_etcd(&connection, change)).await;
+                answer.map_err(|_| "given up".to_owned())?.map_err(|status| status.message.to_string())
+            };
+            if record(shared, change, &format!("the etcd port of {node}"), call).await.is_ok() {
+                return Ok(());
+            }
+        }
+    }
+    make_at_native_port(shared, client, change).await
+}
+
+async fn make_at_native_port(shared: &Shared, client: &Client, change: Change) -> Result<(), String> {
+    let port = "the native port";
+    if let Change::AddUser(credential @ Credential { user, secret: Secret::Token(_) }, directory) = change {
+        let prefix = directory.map(|it| String::from_utf8_lossy(&shared.key(it, "")).into_owned());
+        let access = access::Access { write: prefix.into_iter().collect(), ..Default::default() };
+        let added = User { token: token_of(credential).digest(), access };
+        let call = client.change_cluster(ClusterChange::AddUser { name: user.to_owned(), user: added });
+        return record(shared, change, port, async { call.await.map(drop).map_err(|it| it.to_string()) })
+            .await;
+    }
+    // The attempts have the same ID, so together they are one change.
+    let id = shared.cluster.random().max(1);
+    let account = CatalogChange::Account(account_change(shared, change));
+    let call = async {
+        let mut attempts = 1;
+        loop {
+            match client.change_catalog(id, account.clone()).await {
+                Ok(_) => return Ok(()),
+                Err(error) if attempts == MAX_ATTEMPTS => return Err(error.to_string()),
+                Err(_) => attempts += 1,
+            }
+            sleep(shared.time(&[200])).await;
+        }
+    };
+    record(shared, change, port, call).await
+}
+
+/// Awaits the call that makes a change, and records it in the history. Any error leaves the outcome unknown.
+async fn record(
+    shared: &Shared,
+    change: Change,
+    port: &str,
+    call: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
+    if let Change::AddUser(credential, _) | Change::SetPassword(credential) = change
+        && !shared.credentials.borrow().contains(&credential)
+    {
+        shared.credentials.borrow_mut().push(credential);
+    }
+    let began = Instant::now();
+    let controller = super::outages::controller(&shared.cluster);
+    shared.history.borrow_mut().send(change);
+    let outcome = call.await;
+    let text = format!("{change:?} at {port}, {} ms", began.elapsed().as_millis());
+    let watch = shared.cluster.watch();
+    match &outcome {
+        Ok(()) => {
+            let informed = shared.outages.connected(&shared.cluster, controller, began);
+            let mut history = shared.history.borrow_mut();
+            history.acknowledge();
+            informed.iter().for_each(|node| history.inform(*node));
+            watch.note(
+                Who::World,
+                Kind::Call,
+                format!("{text}: epoch {}, known to {informed:?}", history.now()),
+            );
+        }
+        Err(error) => watch.note(Who::World, Kind::Failed, format!("{text}: {error}")),
+    }
+    outcome
+}
+
+fn account_change(shared: &Shared, change: Change) -> AccountChange {
+    let hash = |credential| {
+        let salt = u128::from(shared.cluster.random()).to_le_bytes();
+        hash_password(&password_of(credential), *PASSWORD_COSTS.start(), &salt)
+    };
+    let range = |directory| {
+        let key = shared.key(directory, "");
+        (key.clone(), end_of(&key))
+    };
+    match change {
+        Change::Logins(true) => AccountChange::Enable,
+        Change::Logins(false) => AccountChange::Disable,
+        Change::AddUser(it, _) => AccountChange::AddUser { user: it.user.into(), password: Some(hash(it)) },
+        Change::RemoveUser(user) => AccountChange::RemoveUser { user: user.into() },
+        Change::SetPassword(it) => AccountChange::SetPassword { user: it.user.into(), password: hash(it) },
+        Change::GrantRole { user, role } => AccountChange::GrantRole { user: user.into(), role: role.into() },
+        Change::RevokeRole { user, role } => {
+            AccountChange::RevokeRole { user: user.into(), role: role.into() }
+        }
+        Change::AddRole(role) => AccountChange::AddRole { role: role.into() },
+        Change::RemoveRole(role) => AccountChange::RemoveRole { role: role.into() },
+        Change::Grant { role, directory, access } => {
+            let (key, range_end) = range(directory);
+            let permission =
+                Permission { read: access != Access::Write, write: access != Access::Read, key, range_end };
+            AccountChange::Grant { role: role.into(), permission }
+        }
+        Change::Revoke { role, directory } => {
+            let (key, range_end) = range(directory);
+            AccountChange::Revoke { role: role.into(), key, range_end }
+        }
+    }
+}
+
+async fn call_etcd(etcd: &EtcdClient, change: Change) -> Result<(), Status> {
+    let end = |directory: Directory| end_of(directory.as_bytes());
+    let _: Done = match change {
+        Change::Logins(true) => etcd.call(Method::AuthEnable, &Empty {}).await?,
+        Change::Logins(false) => etcd.call(Method::AuthDisable, &Empty {}).await?,
+        Change::AddUser(it, _) => {
+            let request =
+                UserAddRequest { name: it.user.into(), password: password_of(it), ..Default::default() };
+            etcd.call(Method::UserAdd, &request).await?
+        }
+        Change::RemoveUser(user) => etcd.call(Method::UserDelete, &NameRequest { name: user.into() }).await?,
+        Change::SetPassword(it) => {
+            let request =
+                PasswordRequest { name: it.user.into(), password: password_of(it), ..Default::default() };
+            etcd.call(Method::UserChangePassword, &request).await?
+        }
+        Change::GrantRole { user, role } => {
+            etcd.call(Method::UserGrantRole, &UserRoleRequest { user: user.into(), role: role.into() })
+                .await?
+        }
+        Change::RevokeRole { user, role } => {
+            etcd.call(Method::UserRevokeRole, &RevokeRoleRequest { name: user.into(), role: role.into() })
+                .await?
+        }
+        Change::AddRole(role) => etcd.call(Method::RoleAdd, &NameRequest { name: role.into() }).await?,
+        Change::RemoveRole(role) => etcd.call(Method::RoleDelete, &RoleRequest { role: role.into() }).await?,
+        Change::Grant { role, directory, access } => {
+            // The variants have the order of etcd's numbers.
+            let perm =
+                proto::Permission { kind: access as i32, key: directory.into(), range_end: end(directory) };
+            let request = GrantPermissionRequest { name: role.into(), perm: Some(perm) };
+            etcd.call(Method::RoleGrantPermission, &request).await?
+        }
+        Change::Revoke { role, directory } => {
+            let request = RevokePermissionRequest {
+                role: role.into(),
+                key: directory.into(),
+                range_end: end(directory),
+            };
+            etcd.call(Method::RoleRevokePermission, &request).await?
+        }
+    };
+    Ok(())
+}
+
+/// Writes the present epoch to the keys that the clients read. So an answer shows which changes preceded its data.
+pub(super) async fn publish(shared: &Shared, client: &Client) {
+    let now = shared.history.borrow().now();
+    publish_as(shared, client, now).await;
+}
+
+pub(super) async fn publish_as(shared: &Shared, client: &Client, epoch: Epoch) {
+    let keys = DIRECTORIES.into_iter().flat_map(|directory| ports::news(shared, directory));
+    // A put that fails only leaves an older value.
+    join_all(keys.map(|key| client.put(key, epoch.to_string()))).await;
+}

@@ -1,0 +1,329 @@
+//! Sends the requests of the model to the native port, the etcd port and the HTTP port.
+//!
+//! Reads concern the keys `news*` of a directory, which the operator writes. Each write has keys of its own, `write-ID*`,
+//! and each new user the name `write-ID`, so that an audit can tell which call they come from.
+
+use std::error::Error;
+use std::rc::Rc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::sleep;
+
+use super::Shared;
+use super::history::Epoch;
+use super::model::{Credential, Directory, Request, SPREAD, Secret};
+use crate::client::{Client, Consistency, Op, OpResult, Range, Txn, WatchOptions};
+use crate::logic::access::{AccountChange, Token};
+use crate::logic::etcd::method::Method;
+use crate::logic::etcd::proto::{
+    AuthenticateRequest, AuthenticateResponse, Done, KeyValue, PutRequest, RangeRequest, RangeResponse,
+    RequestOp, TxnRequest, TxnResponse, UserAddOptions, UserAddRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
+};
+use crate::logic::etcd::status::Status;
+use crate::logic::hex;
+use crate::logic::ids::NodeId;
+use crate::net::etcd::EtcdClient;
+use crate::sim::{cluster, etcd};
+
+pub(super) const HTTP_PORT: u16 = 80;
+
+const NEWS: &str = "news";
+pub(super) const WRITE: &str = "write-";
+
+/// The number of keys that a transaction writes. In [`SPREAD`], they are mostly in several shards.
+const TXN_KEYS: usize = 3;
+
+/// The pause between two attempts to connect. It is short, so that calls arrive while a node is still starting.
+const REDIAL: Duration = Duration::from_millis(10);
+
+/// Called for each answer that serves a request, with the epoch of its newest value.
+type Served<'a> = &'a mut dyn FnMut(Option<Epoch>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Port {
+    Native,
+    Etcd,
+    Http,
+}
+
+impl Port {
+    pub(super) fn serves(self, shared: &Shared, request: Request) -> bool {
+        match (self, request) {
+            (Port::Native, _) => request != Request::LogIn,
+            (Port::Http, _) => {
+                shared.has_http && matches!(request, Request::Read(_, Consistency::Linearizable))
+            }
+            (Port::Etcd, Request::LogIn | Request::AddUser) => true,
+            (Port::Etcd, Request::Read(directory, _) | Request::Put(directory)) => directory != SPREAD,
+            // A watch of etcd follows the replica of its node, however old that is.
+            (Port::Etcd, Request::Watch(directory, it)) => directory != SPREAD && it == Consistency::Stale,
+            (Port::Etcd, Request::Txn { read, write }) => ![read, write].contains(&Some(SPREAD)),
+        }
+    }
+}
+
+pub(super) fn password_of(credential: Credential) -> String {
+    let (Secret::Password(number) | Secret::Token(number)) = credential.secret;
+    format!("secret-{number}")
+}
+
+/// Returns what a native client presents.
+pub(super) fn token_of(credential: Credential) -> Token {
+    let secret = password_of(credential);
+    match credential.secret {
+        Secret::Password(_) => Token::of_password(credential.user, secret.as_bytes()),
+        Secret::Token(_) => Token::from(&*secret),
+    }
+}
+
+/// Returns the end of the range of the keys with a prefix.
+pub(super) fn end_of(prefix: &[u8]) -> Bytes {
+    Range::prefix(prefix).end
+}
+
+/// Returns the keys in the store that the reads of a directory return.
+pub(super) fn news(shared: &Shared, directory: Directory) -> impl Iterator<Item = Bytes> {
+    let count = if directory == SPREAD { TXN_KEYS } else { 1 };
+    (0..count).map(move |number| shared.key(directory, &format!("{NEWS}{number}")))
+}
+
+fn newest<V: AsRef<[u8]>>(values: impl IntoIterator<Item = V>) -> Option<Epoch> {
+    let epoch = |value: V| String::from_utf8_lossy(value.as_ref()).parse().expect("a value is an epoch");
+    values.into_iter().map(epoch).max()
+}
+
+pub(super) async fn dial_etcd(shared: &Shared, host: &str, node: NodeId) -> Result<EtcdClient, Status> {
+    EtcdClient::dial(&*shared.cluster.network().host(host), &etcd::address(node)).await
+}
+
+/// The connection of a client. It stays open between calls, so that it outlives changes.
+pub(super) struct Connection {
+    shared: Rc<Shared>,
+    host: String,
+    pub(super) port: Port,
+    pub(super) node: NodeId,
+    pub(super) token: Token,
+    native: Option<Client>,
+    etcd: Option<EtcdClient>,
+}
+
+impl Connection {
+    pub(super) fn new(
+        shared: Rc<Shared>,
+        host: String,
+        port: Port,
+        node: NodeId,
+        token: Token,
+    ) -> Connection {
+        Connection { shared, host, port, node, token, native: None, etcd: None }
+    }
+
+    /// Whether the client has a password that this port takes only in a login.
+    pub(super) fn needs_login(&self) -> bool {
+        self.port == Port::Etcd && self.token.password().is_some()
+    }
+
+    /// Sends a request. A watch ends only with an error.
+    pub(super) async fn send(&mut self, request: Request, id: u64, served: Served<'_>) -> Result<(), String> {
+        let name = format!("{WRITE}{id}");
+        match self.port {
+            Port::Native => self.send_native(request, name, served).await.map_err(|error| error.to_string()),
+            Port::Etcd => self.send_etcd(request, name, served).await.map_err(|it| it.message.to_string()),
+            Port::Http => self.send_http(request, served).await.map_err(|error| error.to_string()),
+        }
+    }
+
+    async fn native(&mut self) -> Result<Client, Box<dyn Error>> {
+        if let Some(client) = &self.native {
+            return Ok(client.clone());
+        }
+        let client = self.shared.cluster.client(&self.host, |options| {
+            options.endpoints = vec![cluster::address(self.node)];
+            options.token = self.token.clone();
+            options.stateless = self.shared.chance(0.5);
+        });
+        let client = client.await?;
+        Ok(self.native.insert(client).clone())
+    }
+
+    async fn send_native(
+        &mut self,
+        request: Request,
+        name: String,
+        served: Served<'_>,
+    ) -> Result<(), Box<dyn Error>> {
+        let client = self.native().await?;
+        let shared = &self.shared;
+        let reader = |consistency| match consistency {
+            Consistency::Stale => client.reading_from(self.node),
+            _ => client.with_consistency(consistency),
+        };
+        let range = |directory| Range::prefix(shared.key(directory, NEWS));
+        match request {
+            Request::LogIn => unreachable!("a native client logs in when it connects"),
+            Request::Read(directory, consistency) => {
+                let page = reader(consistency).range(range(directory)).await?;
+                served(newest(page.records.iter().map(|record| &record.value)));
+            }
+            Request::Watch(directory, consistency) => {
+                let mut watch = reader(consistency).watch(WatchOptions::from(range(directory))).await?;
+                served(None);
+                while let Some(batch) = watch.next().await {
+                    served(newest(batch?.events.iter().map(|event| &event.record.value)));
+                }
+            }
+            Request::Put(directory) => {
+                client.put(shared.key(directory, &name), "").await?;
+                served(None);
+            }
+            Request::Txn { read, write } => {
+                let gets = read.into_iter().flat_map(|it| news(shared, it)).map(|key| Op::Get { key });
+                let put = |directory, number| Op::put(shared.key(directory, &format!("{name}.{number}")), "");
+                let puts = write.into_iter().flat_map(|it| (0..TXN_KEYS).map(move |number| put(it, number)));
+                let txn = Txn { compare: Vec::new(), then: gets.chain(puts).collect(), or_else: Vec::new() };
+                let (_, results) = client.txn(txn).await?;
+                served(newest(results.into_iter().filter_map(value_of)));
+            }
+            Request::AddUser => {
+                client.change_accounts(AccountChange::AddUser { user: name, password: None }).await?;
+                served(None);
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_etcd(&mut self, request: Request, name: String, served: Served<'_>) -> Result<(), Status> {
+        // A call that fails or is given up closes the connection. If it only reset its stream, the run would depend on
+        // the real time, by which the HTTP/2 library forgets such streams.
+        let etcd = loop {
+            match self.etcd.take() {
+                Some(etcd) => break etcd,
+                None => self.etcd = dial_etcd(&self.shared, &self.host, self.node).await.ok(),
+            }
+            if self.etcd.is_none() {
+                sleep(REDIAL).await;
+            }
+        };
+        if !self.needs_login() {
+            etcd.set_token(self.token.expose());
+        }
+        if request == Request::LogIn {
+            self.log_in(&etcd, served).await?;
+        } else {
+            call_etcd(&etcd, request, name, served).await?;
+        }
+        self.etcd = Some(etcd);
+        Ok(())
+    }
+
+    async fn log_in(&mut self, etcd: &EtcdClient, served: Served<'_>) -> Result<(), Status> {
+        let (name, password) = self.token.password().expect("only a client with a password logs in");
+        let request = AuthenticateRequest { name, password: String::from_utf8_lossy(&password).into_owned() };
+        match etcd.call::<AuthenticateResponse>(Method::Authenticate, &request).await {
+            Ok(response) => {
+                self.token = Token::from(&*response.token);
+                served(None);
+                Ok(())
+            }
+            // As etcd's clients do, it goes on without a token.
+            Err(status) if status == Status::AUTH_NOT_ENABLED => Ok(()),
+            Err(status) => Err(status),
+        }
+    }
+
+    async fn send_http(&self, request: Request, served: Served<'_>) -> Result<(), Box<dyn Error>> {
+        let Request::Read(directory, _) = request else { unreachable!("the HTTP port only lists keys") };
+        let authorization = match self.token.password() {
+            Some((name, password)) => {
+                let pair = [name.as_bytes(), b":", &password].concat();
+                format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(pair))
+            }
+            None if self.token.is_empty() => String::new(),
+            None => format!("Authorization: Bearer {}\r\n", self.token.expose()),
+        };
+        let prefix = hex::write(&self.shared.key(directory, NEWS));
+        let head = format!(
+            "GET /keys?prefix={prefix} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{authorization}\r\n"
+        );
+        let transport = self.shared.cluster.network().host(&self.host);
+        let mut stream = loop {
+            if let Ok(stream) = transport.dial(&format!("{}:{HTTP_PORT}", self.node)).await {
+                break stream;
+            }
+            sleep(REDIAL).await;
+        };
+        stream.writer.write_all(head.as_bytes()).await?;
+        let mut response = String::new();
+        stream.reader.read_to_string(&mut response).await?;
+        let Some((_, body)) =
+            response.split_once("\r\n\r\n").filter(|_| response.starts_with("HTTP/1.1 200"))
+        else {
+            return Err(response.lines().next().unwrap_or("no response").into());
+        };
+        let listing: serde_json::Value = serde_json::from_str(body)?;
+        let keys = listing["keys"].as_array().ok_or("the response has no keys")?;
+        served(newest(keys.iter().filter_map(|key| key["value"].as_str())));
+        Ok(())
+    }
+}
+
+fn value_of(result: OpResult) -> Option<Bytes> {
+    if let OpResult::Record(record) = result { record.map(|record| record.value) } else { None }
+}
+
+async fn call_etcd(
+    etcd: &EtcdClient,
+    request: Request,
+    name: String,
+    served: Served<'_>,
+) -> Result<(), Status> {
+    let range = |directory| {
+        let key = Bytes::from(format!("{directory}{NEWS}"));
+        RangeRequest { range_end: end_of(&key), key, ..Default::default() }
+    };
+    let put = |directory| PutRequest { key: format!("{directory}{name}").into(), ..Default::default() };
+    let newest_of = |kvs: Vec<KeyValue>| newest(kvs.into_iter().map(|kv| kv.value));
+    match request {
+        Request::LogIn => unreachable!("the connection logs in"),
+        Request::Read(directory, consistency) => {
+            let request =
+                RangeRequest { serializable: consistency == Consistency::Stale, ..range(directory) };
+            served(newest_of(etcd.call::<RangeResponse>(Method::Range, &request).await?.kvs));
+        }
+        Request::Watch(directory, _) => {
+            let RangeRequest { key, range_end, .. } = range(directory);
+            let create = WatchCreateRequest { key, range_end, ..Default::default() };
+            let request = WatchRequest { create_request: Some(create), ..Default::default() };
+            let mut answers = etcd.stream(Method::Watch, &request).await?;
+            while let Some(response) = answers.next::<WatchResponse>().await?.filter(|it| !it.canceled) {
+                served(newest_of(response.events.into_iter().filter_map(|event| event.kv).collect()));
+            }
+            return Err(Status::invalid("the watch is cancelled".to_owned()));
+        }
+        Request::Put(directory) => {
+            etcd.call::<Done>(Method::Put, &put(directory)).await?;
+            served(None);
+        }
+        Request::Txn { read, write } => {
+            let read = read.map(|it| RequestOp { request_range: Some(range(it)), ..Default::default() });
+            let write = write.map(|it| RequestOp { request_put: Some(put(it)), ..Default::default() });
+            let request =
+                TxnRequest { success: read.into_iter().chain(write).collect(), ..Default::default() };
+            let responses = etcd.call::<TxnResponse>(Method::Txn, &request).await?.responses;
+            let ranges = responses.into_iter().filter_map(|response| response.response_range);
+            served(newest_of(ranges.flat_map(|range| range.kvs).collect()));
+        }
+        Request::AddUser => {
+            let options = Some(UserAddOptions { no_password: true });
+            etcd.call::<Done>(Method::UserAdd, &UserAddRequest { name, options, ..Default::default() })
+                .await?;
+            served(None);
+        }
+    }
+    Ok(())
+}

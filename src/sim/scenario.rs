@@ -1,0 +1,45 @@
+//! The kinds of runs.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use actix_supervision::panic_text;
+use clap::ValueEnum;
+
+use super::rights;
+use super::run::{Outcome, RunPlan, simulate_run};
+use super::watch::Violation;
+
+/// What a run simulates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[non_exhaustive]
+pub enum Scenario {
+    /// Clients use keys, transactions, leases, locks and watches
+    #[default]
+    Store,
+    /// Users, roles and logins change, and clients keep using their old credentials
+    Rights,
+}
+
+impl Scenario {
+    /// Executes a run; see [`run`](super::run()).
+    pub fn run(self, plan: &RunPlan) -> Outcome {
+        let simulate = || match self {
+            Scenario::Store => simulate_run(plan),
+            Scenario::Rights => rights::simulate_run(plan),
+        };
+        catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {
+            let rule = "the simulation completes".to_owned();
+            let violations = vec![Violation { at: Duration::ZERO, rule, what: panic_text(&*panic) }];
+            Outcome { seed: plan.seed, violations, scenario: self, ..Outcome::default() }
+        })
+    }
+
+    /// Returns the command that reproduces a run.
+    pub fn command(self, plan: &RunPlan) -> String {
+        match self {
+            Scenario::Store => plan.command(),
+            Scenario::Rights => format!("{} --scenario rights", plan.command()),
+        }
+    }
+}
