@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::client::{Compare, Lifetime, NodeId, Op, Range, ShardId, Sharding, Txn};
-use quorate::logic::features::{REPLICAS, TRANSACTIONS};
+use quorate::logic::features::{NEWEST, REPLICAS};
 use quorate::messages::admin::ShardStatus;
 use quorate::{Client, ClientOptions, Error};
 
@@ -274,7 +274,7 @@ async fn transactions_across_shards_wait_for_the_upgrade_of_the_last_node() {
     }
     cluster.wait_for("the first transaction", async || client.batch(incr_all(&keys)).await.ok()).await;
     assert_eq!(numbers(&client, &keys).await, [1, 1]);
-    assert_eq!(client.cluster_at(u64::MAX).await.expect("the cluster answers").level, TRANSACTIONS);
+    assert_eq!(client.cluster_at(u64::MAX).await.expect("the cluster answers").level, NEWEST);
     let (code, _, stderr) = run(&cluster, &backup);
     assert_eq!((code, &*stderr), (Some(0), ""));
 }

@@ -255,12 +255,18 @@ fn the_database_of_a_member_and_its_authentication_are_imported_with_warnings() 
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("db");
     std::fs::write(&file, database).expect("written");
-    let imported = succeed(&Cluster::start(1, ""), &["import", "--from-etcd", text(&file)]);
-    let warnings = imported["warnings"].to_string();
-    assert!(
-        warnings.contains("etcdctl snapshot save") && warnings.contains("quorate user add"),
-        "{warnings}"
-    );
+    let cluster = Cluster::start(1, "");
+    let import = ["import", "--from-etcd", text(&file)];
+    // The database has no user root, so logins cannot be turned on, and the keys must not be served without them.
+    let (code, _, error) = run(&cluster, &[&import[..], &["--timeout", "60s"]].concat());
+    assert!(code == Some(1) && error.contains("quorate user add root"), "{code:?} {error}");
+    assert_eq!(run(&cluster, &["get", "any", "--timeout", "300ms"]).0, Some(3));
+    assert_eq!(succeed(&cluster, &["user", "list"]), json!({}), "the temporary administrator is gone");
+    succeed(&cluster, &["user", "add", "root", "--admin"]);
+    let warnings = succeed(&cluster, &import)["warnings"].to_string();
+    assert!(warnings.contains("etcdctl snapshot save"), "{warnings}");
+    let (code, _, error) = run(&cluster, &["get", "any", "--timeout", "60s"]);
+    assert!(code == Some(1) && error.contains("authentication required"), "{code:?} {error}");
 }
 
 #[test]

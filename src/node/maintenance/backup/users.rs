@@ -86,7 +86,7 @@ pub(in crate::node::maintenance) async fn merge(
 /// Runs `open`, which makes keys readable, after it has turned logins on if the source `has_logins`.
 ///
 /// That may end the rights of `client`, and it need not know a password of the source. So `open` gets a client for an
-/// administrator that exists only for this time. If this is interrupted, that user stays, but nobody has its token.
+/// administrator that exists only for this time. If this is interrupted, that user stays, but its token is lost.
 pub(in crate::node::maintenance) async fn behind_logins<T, E: From<ClerkError>>(
     client: &Client,
     has_logins: bool,
@@ -104,11 +104,18 @@ pub(in crate::node::maintenance) async fn behind_logins<T, E: From<ClerkError>>(
         let opened = open(client).await?;
         return Ok(client.turn_logins_on().await.map(|()| opened)?);
     }
+    let Roster { mut users, mut accounts } = client.roster(false).await?;
     // If they are on already, an interrupted attempt may not have brought that into force at every shard.
-    if client.roster(false).await?.accounts.is_enabled {
-        client.change_accounts(AccountChange::Enable).await.map_err(stays_closed)?;
+    if accounts.is_enabled {
+        client.change_accounts(AccountChange::Enable).await?;
         return open(client).await;
     }
+    // Without root, the temporary user could be the last administrator, which cannot be removed.
+    accounts.apply(&mut users, &AccountChange::Enable).map_err(|error| {
+        ClerkError::Invalid(format!(
+            "cannot turn logins on, as the source had them, so no key is served: {error}"
+        ))
+    })?;
     let token = Token::new(random_secret());
     let user = User { token: token.digest(), access: Access { admin: true, ..Access::default() } };
     let name = format!("restore-{}", &user.token[..8]);
@@ -116,7 +123,7 @@ pub(in crate::node::maintenance) async fn behind_logins<T, E: From<ClerkError>>(
     let admin = client.with_token(token).await?;
     let opened = match admin.change_accounts(AccountChange::Enable).await {
         Ok(()) => open(&admin).await,
-        Err(error) => Err(stays_closed(error).into()),
+        Err(error) => Err(error.into()),
     };
     if let Err(error) = admin.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await {
         warnings.push(format!(
@@ -124,15 +131,6 @@ pub(in crate::node::maintenance) async fn behind_logins<T, E: From<ClerkError>>(
         ));
     }
     opened
-}
-
-fn stays_closed(error: ClerkError) -> ClerkError {
-    match error {
-        ClerkError::Invalid(text) => ClerkError::Invalid(format!(
-            "cannot turn logins on, as the source had them, so no key is served: {text}"
-        )),
-        error => error,
-    }
 }
 
 /// Returns the name that a saved user has or gets in the cluster, or `None` if an operator has replaced the user.
