@@ -144,11 +144,20 @@ impl Rights {
             (Principal::Newcomer, Need::Map | Need::Join) => return Ok(()),
             (Principal::Anonymous | Principal::Newcomer, _) => return Err(Denial::NoLogin),
             (Principal::Unlisted, _) => return allow_if(matches!(need, Need::Status), "use keys"),
-            (Principal::Certified, _) => {
-                let is_of_users =
-                    matches!(need, Need::Join | Need::Account(_) | Need::Role(_) | Need::Administer);
-                return allow_if(!is_of_users, ADMINISTER);
+            (Principal::Certified, Need::Jobs) => return allow_if(false, "run jobs"),
+            (Principal::Certified, Need::Join | Need::Account(_) | Need::Role(_) | Need::Administer) => {
+                return allow_if(false, ADMINISTER);
             }
+            (
+                Principal::Certified,
+                Need::Map
+                | Need::Status
+                | Need::Keys
+                | Need::Op(_)
+                | Need::Command(_)
+                | Need::Maintenance
+                | Need::Operate,
+            ) => return Ok(()),
             (Principal::User(login), _) => (login, self.permissions(login).ok_or(Denial::LoginEnded)?),
         };
         match need {
