@@ -36,7 +36,7 @@ use self::model::{Credential, Directory, SPREAD};
 use self::outages::Outages;
 use super::cluster::{Cluster, ClusterOptions};
 use super::faults::{Fault, Faults};
-use super::nemesis::{LONGEST_HANG, Nemesis};
+use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan};
 use super::scenario::Scenario;
@@ -44,6 +44,7 @@ use super::{etcd, simulate};
 use crate::logic::access::{PASSWORD_COSTS, Token};
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::ids::GroupId;
+use crate::logic::kv::Sharding;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 
 const RULE: &str = "rights";
@@ -65,6 +66,7 @@ struct Shared {
     cluster: Cluster,
     /// The keys of the etcd port.
     keys: Keyspace,
+    sharding: Sharding,
     has_http: bool,
     random: RefCell<fastrand::Rng>,
     history: RefCell<History>,
@@ -77,6 +79,7 @@ struct Shared {
     unconfirmed: RefCell<BTreeMap<u64, Claim>>,
     calls: Cell<u64>,
     acknowledged: Cell<u64>,
+    /// The number of transactions over several shards that have committed.
     transactions: Cell<u64>,
 }
 
@@ -106,10 +109,12 @@ impl Signal {
 impl Shared {
     fn start(options: ClusterOptions, aimed: Vec<Fault>, has_other_faults: bool) -> Rc<Shared> {
         let keys = etcd::keyspace(&options.config);
+        let sharding = Sharding::new(options.config.cluster.shards);
         let has_http = !options.config.http.address.is_empty();
         let cluster = Cluster::start(options);
         Rc::new(Shared {
             keys,
+            sharding,
             has_http,
             random: RefCell::new(fastrand::Rng::with_seed(cluster.random())),
             history: RefCell::default(),
@@ -236,7 +241,7 @@ async fn execute(
     shared.cluster.wait_for_leader(RECOVERY).await?;
     match backup {
         Some(backup) => backup?.restore(shared, plan.clients).await?,
-        None => operator::set_up(shared, shared.chance(0.5)).await?,
+        None => operator::set_up(shared, shared.chance(0.2)).await?,
     }
     let end = Instant::now() + plan.duration;
     let rounds = async {
@@ -251,9 +256,6 @@ async fn execute(
     tasks.into_iter().try_for_each(|ended| ended.map_err(|error| error.to_string()))?;
     if shared.cluster.watch().is_violated() {
         return Ok(());
-    }
-    if nemesis.injects(Fault::Hang) {
-        sleep(LONGEST_HANG).await;
     }
     audit::check_recovery(shared).await
 }

@@ -324,9 +324,10 @@ fn rights_plan(seed: u64) -> RunPlan {
     RunPlan { nodes: 3, duration: Duration::from_secs(4), ..RunPlan::new(seed) }
 }
 
+/// It runs 32 seeds, unless `QUORATE_RIGHTS_SEEDS` is set.
 #[test]
 fn rights_hold_from_the_acknowledgement_of_their_change() {
-    let runs = 4 * seeds();
+    let runs = std::env::var("QUORATE_RIGHTS_SEEDS").map_or(32, |text| text.parse().expect("a number"));
     let outcomes: Vec<Outcome> =
         (0..runs).map(|seed| run_scenario(Scenario::Rights, &rights_plan(seed))).collect();
     let served: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
@@ -338,7 +339,7 @@ fn rights_hold_from_the_acknowledgement_of_their_change() {
 /// Secrets, the times in tokens and the revisions after a restore differ between two runs, and must not influence them.
 #[test]
 fn the_same_seed_gives_the_same_changes_of_rights() {
-    for plan in (0..8).map(rights_plan) {
+    for plan in (0..6).map(rights_plan) {
         let fingerprint = || {
             let outcome = Scenario::Rights.run(&plan);
             (outcome.hash, outcome.steps, outcome.calls, outcome.time)

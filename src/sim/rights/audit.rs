@@ -13,9 +13,10 @@ use super::{RECOVERY, Shared, operator};
 use crate::client::{Client, Consistency, Range};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
+use crate::sim::nemesis::LONGEST_HANG;
 
-/// How long a node may take after the last fault until it knows all changes.
-const CATCHING_UP: Duration = Duration::from_secs(3);
+/// How long a node may take after the last fault until it knows all changes. One of its actors may still hang.
+const CATCHING_UP: Duration = LONGEST_HANG.saturating_add(Duration::from_secs(3));
 
 /// The timeout of a call, and the pause before the next attempt.
 const PATIENCE: Duration = Duration::from_secs(3);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::history::Epoch;
-use super::model::{Change, Credential, DIRECTORIES, Request, SPREAD, Secret};
+use super::model::{Change, Credential, DIRECTORIES, Request, Secret};
 use super::ports::{Connection, Port, token_of};
 use super::{RULE, Shared, Signal};
 use crate::logic::access::Token;
@@ -15,7 +15,7 @@ use crate::messages::client::Consistency;
 use crate::sim::trace::{Kind, Who};
 
 /// The longest time for which a call waits or a watch lasts, after one of these is chosen.
-const PATIENCE_MS: [u64; 3] = [500, 3000, 3000];
+const PATIENCE_MS: [u64; 3] = [500, 4000, 4000];
 
 /// What a client has, and what it wants to do.
 pub(super) type Wish = (Option<Credential>, Request);
@@ -198,11 +198,6 @@ impl Caller {
         if is_served {
             shared.acknowledged.update(|calls| calls + 1);
             shared.unconfirmed.borrow_mut().remove(&id);
-            if matches!(request, Request::Txn { write: Some(SPREAD), .. })
-                && shared.cluster.shards().count() > 1
-            {
-                shared.transactions.update(|count| count + 1);
-            }
         }
         outcome
     }

@@ -91,7 +91,7 @@ pub(super) async fn inject(shared: Rc<Shared>, victim: NodeId, changed: Signal) 
     }
     let has_partitions = outages.kinds.contains(&Fault::Partition);
     let kind =
-        if has_partitions && shared.chance(0.3) { Fault::Partition } else { shared.choose(&outages.kinds) };
+        if has_partitions && shared.chance(0.5) { Fault::Partition } else { shared.choose(&outages.kinds) };
     let is_partition = kind == Fault::Partition;
     let mut nodes = shared.cluster.nodes();
     let share = if is_partition { shared.choose(&[0.0, 0.0, 0.4]) } else { shared.choose(&[0.0, 1.0]) };

@@ -3,6 +3,7 @@
 //! Reads concern the keys `news*` of a directory, which the operator writes. Each write has keys of its own, `write-ID*`,
 //! and each new user the name `write-ID`, so that an audit can tell which call they come from.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::rc::Rc;
 use std::time::Duration;
@@ -186,7 +187,10 @@ impl Connection {
                 let put = |directory, number| Op::put(shared.key(directory, &format!("{name}.{number}")), "");
                 let puts = write.into_iter().flat_map(|it| (0..TXN_KEYS).map(move |number| put(it, number)));
                 let txn = Txn { compare: Vec::new(), then: gets.chain(puts).collect(), or_else: Vec::new() };
+                let shards: BTreeSet<_> =
+                    txn.then.iter().map(|op| shared.sharding.shard_of(op.key())).collect();
                 let (_, results) = client.txn(txn).await?;
+                shared.transactions.update(|count| count + u64::from(shards.len() > 1));
                 served(newest(results.into_iter().filter_map(value_of)));
             }
             Request::AddUser => {
