@@ -48,6 +48,7 @@ const PAGES: Suite = suite("pages", "quorate", "client::pages");
 const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
 const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
 const ETCD: Suite = suite("simulated clients of etcd", "store", "simulation::clients_of_etcd");
+const RIGHTS: Suite = suite("simulated changes of rights", "store", "simulation::rights_hold");
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
 const RESERVATIONS: Suite = suite("failures in transactions", "store", "transactions::");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
@@ -78,6 +79,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::LatePrepareReserves, &[TRANSACTIONS, RESERVATIONS]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
+    (Mutant::ServesBeforeReplay, &[RIGHTS]),
     (Mutant::LeavesQueueForOthers, &[ETCD]),
     (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
 ];
@@ -113,6 +115,7 @@ fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Opt
         .env("QUORATE_MUTANT", mutant)
         .env("QUORATE_LAB_SEEDS", "2")
         .env("QUORATE_RAFT_SCHEDULES", "2000")
+        .env("QUORATE_RIGHTS_SEEDS", "300")
         .env("QUORATE_HISTORIES", "3000")
         .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
         .env("RUST_TEST_THREADS", "1")
