@@ -177,6 +177,7 @@ fn changes_reserved(request: &Request) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::logic::access::{Access, User};
 
     fn put(shard: ShardId, key: &str) -> Request {
         Request {
@@ -186,27 +187,27 @@ mod tests {
         }
     }
 
-    /// Returns the user to whose leases the request of `ann` is limited.
-    fn admit_ann(request: Request, access: &Access) -> Result<Option<Arc<str>>, Refusal> {
-        admit(request, Some(Principal { name: &"ann".into(), access }))
-            .map(|admitted| admitted.into_parts().1)
+    fn admit_ann(mut request: Request, access: &Access) -> Result<(), Refusal> {
+        let user = User { token: "digest".to_owned(), access: access.clone() };
+        let rights = Rights::default().with_users(&[("ann".to_owned(), user)].into());
+        admit(&mut request, &Principal::User(rights.user("ann").expect("the user").clone()), &rights)
     }
 
     #[test]
     fn a_user_is_admitted_only_to_the_own_keys() {
         let access = Access { write: ["a/".to_owned()].into(), ..Access::default() };
-        assert_eq!(admit_ann(put(ShardId(1), "a/1"), &access), Ok(Some("ann".into())));
-        let denied = Refusal::Denied { user: "ann".into(), what: "write \"b/1\"".to_owned() };
-        assert_eq!(admit_ann(put(ShardId(1), "b/1"), &access), Err(denied));
+        assert_eq!(admit_ann(put(ShardId(1), "a/1"), &access), Ok(()));
+        let denied = admit_ann(put(ShardId(1), "b/1"), &access).expect_err("it is not its key");
+        assert_eq!(denied.to_string(), "the user ann may not write \"b/1\"");
     }
 
     #[test]
     fn not_even_an_administrator_writes_the_data_of_the_cluster() {
         let admin = Access { admin: true, ..Access::default() };
-        assert_eq!(admit_ann(put(ShardId(1), "b/1"), &admin), Ok(None));
-        for request in [put(ShardId(1), &format!("{RESERVED_KEYS}map")), put(ShardId::SYSTEM, "b/1")] {
+        assert_eq!(admit_ann(put(ShardId(1), "b/1"), &admin), Ok(()));
+        for mut request in [put(ShardId(1), &format!("{RESERVED_KEYS}map")), put(ShardId::SYSTEM, "b/1")] {
             assert_eq!(admit_ann(request.clone(), &admin), Err(Refusal::ReservedKeys));
-            assert_eq!(admit(request, None).err(), Some(Refusal::ReservedKeys));
+            assert_eq!(admit(&mut request, &Principal::Node, &Rights::default()), Err(Refusal::ReservedKeys));
         }
     }
 }

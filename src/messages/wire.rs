@@ -67,8 +67,8 @@ pub enum Packet {
     /// From a client within a node to a node that supports feature level 9. It holds for the requests that follow.
     #[doc(hidden)]
     Within {
-        /// The number of the cluster map that the client's node has. Reads are not answered while it lacks a change of
-        /// rights, because that node decides what it passes on.
+        /// The number of the cluster map that the client's node has. While it lacks a change of rights, the client is
+        /// not served with the rights of a node, because that node decides what it passes on.
         map: u64,
         /// The client of an etcd port for which the requests are made, unless that is a user.
         #[serde(default)]

@@ -30,7 +30,6 @@ pub struct Gate<'a> {
     /// What a client within a node has said: the map of its node, and for whom it asks.
     within: Option<(u64, Option<Visitor>)>,
     changes: watch::Receiver<Arc<Rights>>,
-    rights: Arc<Rights>,
     /// The name for [`Responder::user`].
     limited_to: Option<Arc<str>>,
     /// Whether the client has asked for a change of the catalog.
@@ -56,8 +55,8 @@ impl<'a> Gate<'a> {
         max_in_flight: usize,
         log: &'a LogLimiter,
     ) -> Self {
-        let mut changes = router.follow_rights();
-        let rights = changes.borrow_and_update().clone();
+        let changes = router.follow_rights();
+        let rights = router.rights();
         // A user without an entry was removed a moment ago: the first request fails.
         let login = user
             .map(|name| rights.user(&name).cloned().unwrap_or(Login { name: name.into(), seal: "".into() }));
@@ -68,7 +67,6 @@ impl<'a> Gate<'a> {
             standing: Standing::Known,
             within: None,
             changes,
-            rights,
             limited_to: None,
             has_asked_for_change: Arc::default(),
             log,
@@ -84,22 +82,31 @@ impl<'a> Gate<'a> {
     pub(super) fn identified(mut self, login: Option<Login>, standing: Standing) -> Self {
         self.login = login;
         self.standing = standing;
-        self.refresh();
+        let rights = self.changes.borrow_and_update().clone();
+        self.refresh(&rights);
         self
     }
 
-    /// Takes the newest rights as the grounds for the following requests.
-    fn refresh(&mut self) {
-        self.rights = self.changes.borrow_and_update().clone();
+    /// Returns the newest rights, after making them the grounds for the following requests.
+    fn newest_rights(&mut self) -> Arc<Rights> {
+        let newest = self.changes.borrow_and_update();
+        let has_changed = newest.has_changed();
+        let rights = Arc::clone(&newest);
+        drop(newest);
+        if has_changed {
+            self.refresh(&rights);
+        }
+        rights
+    }
+
+    fn refresh(&mut self, rights: &Rights) {
         let principal = self.principal();
-        let is_unlimited = self.rights.decide(&principal, Need::Operate).is_ok();
+        let is_unlimited = rights.decide(&principal, Need::Operate).is_ok();
         // No user has the empty name, so the answers show nothing that only users may see.
         let name = principal.login().map_or_else(|| "".into(), |login| login.name.clone());
         self.limited_to = if is_unlimited { None } else { Some(name) };
-        // No change of users concerns a node.
-        let here = if principal == Principal::Node { u64::MAX } else { self.rights.number() };
-        let map = self.within.map_or(here, |(there, _)| here.min(there));
-        self.outbound = self.outbound.on_grounds(self.router.grounds(principal, map));
+        let grounds = self.router.grounds(principal, rights, self.within.map(|(map, _)| map));
+        self.outbound = self.outbound.on_grounds(grounds);
     }
 
     fn principal(&self) -> Principal {
@@ -120,18 +127,16 @@ impl<'a> Gate<'a> {
     /// # Errors
     /// When the other side violates the protocol; the text says how. The connection must be closed.
     pub fn receive(&mut self, packets: Vec<Packet>) -> Result<(), String> {
-        if self.changes.has_changed().expect("the router holds the sender") {
-            self.refresh();
-        }
+        let rights = self.newest_rights();
         let mut envelopes = Vec::new();
         let mut asks = Vec::with_capacity(if self.peer == Peer::Client { packets.len() } else { 0 });
         for packet in packets {
             match packet {
                 Packet::Raft(envelope) => envelopes.push(self.check_envelope(envelope)?),
-                Packet::Request(request) => asks.extend(self.admit(request)?),
+                Packet::Request(request) => asks.extend(self.admit(request, &rights)?),
                 Packet::Within { map, visitor } => {
                     self.within = Some((map, visitor));
-                    self.refresh();
+                    self.refresh(&rights);
                 }
                 Packet::Cancel(id) => {
                     self.last_cancelled = self.last_cancelled.max(Some(id));
@@ -175,12 +180,12 @@ impl<'a> Gate<'a> {
     ///
     /// # Errors
     /// If the client must connect again, with credentials that are valid.
-    fn admit(&mut self, mut request: Request) -> Result<Option<Ask>, String> {
+    fn admit(&mut self, mut request: Request, rights: &Rights) -> Result<Option<Ask>, String> {
         let id = request.id;
         if Some(id) <= self.last_cancelled {
             self.outbound.reuse(id);
         }
-        let error = match self.check(&mut request) {
+        let error = match self.check(&mut request, rights) {
             Ok(()) => {
                 if matches!(request.body, RequestBody::Admin(AdminRequest::ChangeCatalog { .. })) {
                     self.has_asked_for_change.store(true, Ordering::Relaxed);
@@ -200,7 +205,7 @@ impl<'a> Gate<'a> {
         Ok(None)
     }
 
-    fn check(&self, request: &mut Request) -> Result<(), Rejection> {
+    fn check(&self, request: &mut Request, rights: &Rights) -> Result<(), Rejection> {
         let command =
             if let RequestBody::Write { command, .. } = &request.body { Some(command) } else { None };
         let step = command.and_then(Command::step);
@@ -221,9 +226,9 @@ impl<'a> Gate<'a> {
             return Err(Rejection::Answer(Refusal::RequireRights.into()));
         }
         let grounds = self.outbound.grounds().expect("a gate has grounds");
-        let refusal = match admit(request, &grounds.principal, &self.rights) {
+        let refusal = match admit(request, &grounds.principal, rights) {
             // This node knows that it lacks a change of rights.
-            Ok(()) if grounds.are_outdated() && !self.asks_for_status(request) => {
+            Ok(()) if grounds.are_outdated() && !asks_for_status(request, rights) => {
                 return Err(Rejection::Answer(ServerError::rights_have_changed()));
             }
             Ok(()) => return Ok(()),
@@ -243,8 +248,11 @@ impl<'a> Gate<'a> {
             Denial::LoginEnded if !is_gateway => return Err(Rejection::Close(refusal.to_string())),
             Denial::NoLogin | Denial::LoginEnded | Denial::Lacks(_) => {}
         }
-        let is_behind = self.within.is_some_and(|(there, _)| there > self.rights.number());
-        if grounds.are_outdated() || is_behind {
+        // This node may lack a grant that the client's node has. And that node can explain a denial only if it has the
+        // change that causes it.
+        let here = rights.number();
+        let there = self.within.map_or(here, |(there, _)| there);
+        if there > here || there < self.router.required_map() {
             return Err(Rejection::Answer(ServerError::rights_have_changed()));
         }
         if let Some(repeats) = self.log.admit(&refusal.to_string()) {
@@ -253,10 +261,10 @@ impl<'a> Gate<'a> {
         }
         Err(Rejection::Answer(refusal.into()))
     }
+}
 
-    fn asks_for_status(&self, request: &Request) -> bool {
-        matches!(need_of(&request.body, &self.rights), Need::Status | Need::Map)
-    }
+fn asks_for_status(request: &Request, rights: &Rights) -> bool {
+    matches!(need_of(&request.body, rights), Need::Status | Need::Map)
 }
 
 /// What becomes of a request that is not admitted.

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 
 use super::Router;
-use crate::logic::access::{Login, Principal, Rights, Token, Users};
+use crate::logic::access::{Login, Need, Permissions, Principal, Rights, Token, Users};
 
 /// What a node knows of rights.
 #[derive(Default)]
@@ -29,13 +29,28 @@ pub(crate) struct Grounds {
     pub(crate) principal: Principal,
     /// The number of the cluster map that has allowed them.
     pub(crate) map: u64,
+    /// What that map gives the principal, if it is a user. An idle connection must not keep all users of an old map.
+    permissions: Option<Permissions>,
     required: Arc<AtomicU64>,
+    newest: watch::Receiver<Arc<Rights>>,
 }
 
 impl Grounds {
-    /// Whether rights have changed since, so that the requests must be judged again.
+    /// Whether the requests must be judged again, because the rights of their principal may have changed since.
     pub(crate) fn are_outdated(&self) -> bool {
-        self.map < self.required.load(Ordering::Acquire) && !mutant!(IgnoresRightsNumber)
+        let required = self.required.load(Ordering::Acquire);
+        if self.map >= required || mutant!(IgnoresRightsNumber) {
+            return false;
+        }
+        // A series of changes to other users must not keep sending a long read back.
+        let newest = self.newest.borrow();
+        let is_unchanged = match &self.principal {
+            // The node of this client decides what it passes on, so it must have the change itself.
+            Principal::Node => false,
+            Principal::User(login) => newest.permissions(login) == self.permissions.as_ref(),
+            other => newest.decide(other, Need::Keys).is_ok(),
+        };
+        newest.number() < required || !is_unchanged
     }
 }
 
@@ -114,8 +129,19 @@ impl Router {
         self.wait_until(|| Some(self.rights()).filter(|rights| rights.number() >= required)).await
     }
 
-    pub(in crate::net) fn grounds(&self, principal: Principal, map: u64) -> Arc<Grounds> {
-        Arc::new(Grounds { principal, map, required: self.access.required.clone() })
+    /// Returns the grounds for requests that these rights allow. `relay_map` is the map of the client's own node, if it
+    /// is within one.
+    pub(in crate::net) fn grounds(
+        &self,
+        principal: Principal,
+        rights: &Rights,
+        relay_map: Option<u64>,
+    ) -> Arc<Grounds> {
+        // No change of users concerns a node itself.
+        let map = if principal == Principal::Node { relay_map.unwrap_or(u64::MAX) } else { rights.number() };
+        let permissions = principal.login().and_then(|login| rights.permissions(login)).cloned();
+        let required = self.access.required.clone();
+        Arc::new(Grounds { principal, map, permissions, required, newest: self.follow_rights() })
     }
 
     /// Returns whether logins are on; `None` while this node cannot tell, because it has just joined or started.

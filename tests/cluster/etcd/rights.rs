@@ -8,7 +8,7 @@ use quorate::logic::access::{Access, AccountChange, PasswordHash, Permission, To
 use quorate::logic::cluster::{CATALOG_KEY, ClusterChange, MAP_KEY};
 use quorate::logic::features::{RIGHTS, TRANSACTIONS};
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{Command, Op, Range};
+use quorate::logic::kv::op::{Changes, Command, Op, Range};
 use quorate::messages::client::{Consistency, Request, RequestBody, ServerError};
 use quorate::messages::wire::{Hello, Packet, Visitor};
 use quorate::net::handshake::client_hello;
@@ -130,6 +130,31 @@ async fn the_leader_serves_no_gateway_that_lacks_a_change_and_lends_no_visitor_i
         assert!(matches!(ask(before.number, None).await, Err(ServerError::Busy { .. })));
         assert!(matches!(ask(now, Some(Visitor::Anonymous)).await, Err(ServerError::PermissionDenied(_))));
         ask(now, None).await.expect("the gateway itself may");
+    }
+}
+
+#[tokio::test]
+async fn a_read_that_waits_is_sent_back_only_if_the_rights_of_its_user_have_changed() {
+    let (cluster, etcd, _port) = single_node(QUICK).await;
+    set_up(&etcd).await;
+    let admin = log_in(&etcd, "root").await;
+    let hello = Hello { token: token(&etcd, OPS).await.as_str().into(), ..client_hello("") };
+    let (mut ops, _) = RawConnection::connect(&cluster.addresses[0], hello).await;
+    let read = |id, op, wait_ms| {
+        let body = RequestBody::Read { op, consistency: Consistency::Stale, wait_ms };
+        Request { id, shard: SHARD, body }
+    };
+    admin.call("auth/user/add", json!({"name": "other", "password": "x"})).await;
+    for (user, is_served) in [("other", true), (OPS, false)] {
+        let after = revision(&admin.call("kv/range", range("a", "")).await) as u64;
+        let poll = read(1, Op::Changes(Box::new(Changes::of(&Range::prefix("a"), after))), 10_000);
+        ops.send(&encode(&Packet::Request(poll))).await;
+        // Its answer shows that the poll has passed the gate.
+        ops.call(read(2, Op::Get { key: "a".into() }, 0)).await.expect("read");
+        admin.call("auth/user/delete", json!({"name": user})).await;
+        admin.call("kv/put", put("a", user)).await;
+        let Some(Packet::Response(response)) = ops.next_reply().await else { panic!("the poll is answered") };
+        assert_eq!(response.result.is_ok(), is_served, "{user}: {response:?}");
     }
 }
 
