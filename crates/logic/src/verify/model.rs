@@ -32,6 +32,9 @@ pub struct Model {
     pub written: Vec<Bytes>,
     /// The shard that a moment names, with the newest revision of `past`.
     pub shard: ShardId,
+    /// The revision of changes to the cluster's own keys, if they take no new one.
+    #[doc(hidden)]
+    pub reserved_revision: Option<Revision>,
 }
 
 impl Model {
@@ -134,9 +137,13 @@ impl Model {
             }
         };
         let version = old.map_or(0, |record| record.version) + 1;
-        let created = old.map_or(self.revision, |record| record.created);
         let key = op.key().clone();
-        let record = Record { key: key.clone(), value, version, created, modified: self.revision, lifetime };
+        let modified = match self.reserved_revision {
+            Some(revision) if is_reserved(&key) => revision,
+            _ => self.revision,
+        };
+        let created = old.map_or(modified, |record| record.created);
+        let record = Record { key: key.clone(), value, version, created, modified, lifetime };
         let result = match op {
             Op::Incr { .. } => OpResult::Record(Some(self.for_reply(&record))),
             _ => OpResult::Version(version),

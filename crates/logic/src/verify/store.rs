@@ -112,13 +112,7 @@ impl StoreModel {
     /// Ends a revision in which these keys were changed, if there are any.
     fn commit(&mut self, mut keys: Vec<Bytes>) {
         if self.level >= RIGHTS {
-            for key in keys.extract_if(.., |key| is_reserved(key)) {
-                let Model { revision, records, .. } = &mut self.model;
-                if let Some(record) = records.get_mut(&key) {
-                    record.created = record.created.min(*revision);
-                    record.modified = *revision;
-                }
-            }
+            keys.retain(|key| !is_reserved(key));
         }
         if self.last_lease.is_none() || keys.is_empty() {
             return;
@@ -376,6 +370,7 @@ impl StoreModel {
     /// Executes an operation or a transaction, in a new revision if it changes keys.
     fn write(&mut self, command: &Command) -> Outcome {
         let next = u64::from(self.last_lease.is_some());
+        self.model.reserved_revision = (self.level >= RIGHTS).then_some(self.model.revision);
         self.model.revision += next;
         let outcome = self.model.execute(command);
         self.model.revision -= next;
