@@ -103,14 +103,24 @@ impl RawConnection {
         }
     }
 
+    /// Returns the next response. It skips the addresses of the nodes, which a client gets with each new cluster map.
+    pub async fn next_response(&mut self) -> Response {
+        loop {
+            match self.next_reply().await {
+                Some(Packet::Response(response)) => return response,
+                Some(Packet::Nodes(_)) => {}
+                other => panic!("expected a response: {other:?}"),
+            }
+        }
+    }
+
     /// Sends a request and returns its result.
     pub async fn call(&mut self, request: Request) -> Result<Answer, ServerError> {
         let id = request.id;
         self.send(&encode(&Packet::Request(request))).await;
-        match self.next_reply().await {
-            Some(Packet::Response(response)) if response.id == id => response.result,
-            other => panic!("no response to request {id}: {other:?}"),
-        }
+        let response = self.next_response().await;
+        assert_eq!(response.id, id, "{response:?}");
+        response.result
     }
 
     /// Waits until the node closes the connection, and returns the reason if it gives one.

@@ -450,7 +450,8 @@ impl Task {
                     if mutant!(OverwritesConfigurations) { self.newest().await?.1 } else { version };
                 match self.store.change((newest_key(), version), record(&newest, &next)).await {
                     Ok(()) => {
-                        tracing::info!(target: LOG, number = next.map.number, by = %self.by, ?change, "cluster map changed")
+                        let number = next.map.number;
+                        tracing::info!(target: LOG, number, by = %self.by, ?change, "cluster map changed");
                     }
                     Err(StoreError::Outdated) => continue,
                     Err(StoreError::Refused(error)) => return Err(ServerError::Refused(error)),

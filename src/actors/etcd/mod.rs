@@ -80,7 +80,7 @@ const RANGES_BYTES: usize = 16 << 20;
 /// How long a call waits for a clerk before it has it started again. Its supervisor may have restarted meanwhile.
 const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The clerks of a gateway. Each acts as one principal, so the node that serves a request decides whether it is allowed.
+/// The clerks of a gateway. Each acts as one principal, so the node that serves a request decides on it.
 pub(crate) trait Clerks: Send + Sync {
     /// Returns the clerk for a principal. It may not be running.
     fn get(&self, principal: &Principal) -> Port<Invoke>;

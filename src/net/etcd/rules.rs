@@ -1,4 +1,4 @@
-//! What an operator may demand of requests, whoever sends them.
+//! Restrictions that an operator puts on the requests of all clients.
 
 use hyper::Version;
 use hyper::header::HOST;

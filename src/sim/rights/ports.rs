@@ -1,7 +1,7 @@
 //! Sends the requests of the model to the native port, the etcd port and the HTTP port.
 //!
-//! Reads concern the keys `news*` of a directory, which the operator writes. Each write has keys of its own, `write-ID*`,
-//! and each new user the name `write-ID`, so that an audit can tell which call they come from.
+//! Reads concern the keys `news*` of a directory, which the operator writes. Each write has keys of its own,
+//! `write-ID*`, and each new user the name `write-ID`, so that an audit can tell which call they come from.
 
 use std::collections::BTreeSet;
 use std::error::Error;

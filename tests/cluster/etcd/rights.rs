@@ -153,7 +153,7 @@ async fn a_read_that_waits_is_sent_back_only_if_the_rights_of_its_user_have_chan
         ops.call(read(2, Op::Get { key: "a".into() }, 0)).await.expect("read");
         admin.call("auth/user/delete", json!({"name": user})).await;
         admin.call("kv/put", put("a", user)).await;
-        let Some(Packet::Response(response)) = ops.next_reply().await else { panic!("the poll is answered") };
+        let response = ops.next_response().await;
         assert_eq!(response.result.is_ok(), is_served, "{user}: {response:?}");
     }
 }
