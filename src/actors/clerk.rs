@@ -281,9 +281,10 @@ impl ClerkActor {
         let settings = self.settings.clone();
         let clerk = ctx.address();
         let node = self.node.clone().filter(|_| settings.clerk.endpoints.first() == Some(&address));
+        let relay = self.relay.as_ref().map(|(router, _)| router.clone());
         let task = tokio::task::spawn_local(async move {
             let tell = |update| clerk.do_send(FromLink { endpoint, number, update });
-            tell(run_link(&settings, &address, node, tell).await);
+            tell(run_link(&settings, &address, node, relay, tell).await);
         });
         self.links
             .insert(endpoint, Link { number, outbound: None, knows_rights: false, told_map: None, task });
@@ -318,6 +319,7 @@ async fn run_link(
     settings: &ClerkSettings,
     address: &str,
     node: Option<Arc<Router>>,
+    relay: Option<Arc<Router>>,
     tell: impl Fn(LinkUpdate),
 ) -> LinkUpdate {
     let hello = Hello { token: settings.token.clone(), ..client_hello(&settings.clerk.cluster) };
@@ -343,6 +345,9 @@ async fn run_link(
             Err(error) => return LinkUpdate::Down { reason: error.to_string(), is_rejection: true },
         },
         None => match dial(&*settings.transport, address, &hello, None, &settings.net).await {
+            Ok((_, welcome)) if relay.is_some_and(|router| !router.is_of_own_cluster(&welcome)) => {
+                format!("the node at {address} is not known to belong to the cluster of this node")
+            }
             Ok((connection, welcome)) => {
                 tell(LinkUpdate::Up(welcome, outbound.clone()));
                 connection.run(&outbound, &LinkFaults::new(0), sink).await.to_string()

@@ -108,6 +108,19 @@ impl OpenError {
         (discriminant(self), refusal, frame, is_foreign)
     }
 
+    /// Whether a node or a member of etcd has answered at the address, although no connection came of it.
+    pub(crate) fn is_answer(&self) -> bool {
+        match self {
+            OpenError::Refused(_) | OpenError::MustStop { .. } | OpenError::Goodbye { .. } => true,
+            OpenError::NeedsTls => true,
+            OpenError::Broken(error) => error.kind() == io::ErrorKind::Unsupported,
+            OpenError::Unreachable(_)
+            | OpenError::TimedOut { .. }
+            | OpenError::Tls(_)
+            | OpenError::Codec(_) => false,
+        }
+    }
+
     /// Returns whether the certificates or the token of a client do not fit the node, so that retrying does not help.
     pub(crate) fn is_rejection(&self) -> bool {
         match self {

@@ -93,13 +93,15 @@ pub struct Host {
     saved: u64,
     /// The number of periodic checks in a row at which a majority of the founders has agreed.
     majority_checks: u32,
+    /// What the log has last said about the creation of the cluster.
+    founding_note: Option<String>,
 }
 
 impl Host {
     /// Creates a host that continues the work of the previous one after a restart.
     pub fn new(spec: HostSpec) -> Self {
         let saved = spec.router.saved_map();
-        Host { spec, is_joining: false, saved, majority_checks: 0 }
+        Host { spec, is_joining: false, saved, majority_checks: 0, founding_note: None }
     }
 
     /// Tells the other founders which nodes this one is connected to, and creates the cluster once all of them are
@@ -108,6 +110,10 @@ impl Host {
         let Some(founding) = self.spec.host_state.founding().filter(|_| !self.is_joining) else {
             return;
         };
+        if !self.spec.host_state.may_found(&founding) {
+            // Without the digest of this node, the others do not count it for their majority.
+            return self.spec.router.announce_founders(0);
+        }
         self.spec.router.announce_founders(founding.digest());
         // The wait gives the other founders the time to object: they may belong to a cluster that exists already.
         let majority = founding.agreed_by_majority().filter(|_| self.majority_checks > 1);
@@ -121,6 +127,17 @@ impl Host {
             let map = ClusterMap::initial(&me.cluster, me.shards, me.level, founders, groups);
             self.join(map, ctx);
         }
+    }
+
+    /// Logs why a majority of the founders does not create the cluster, whenever that changes.
+    fn report_founding(&mut self) {
+        let note = self.spec.host_state.stranger_note();
+        if note != self.founding_note
+            && let Some(note) = &note
+        {
+            tracing::warn!(target: LOG, "this node {note}");
+        }
+        self.founding_note = note;
     }
 
     /// Joins the cluster with its first map. The map must be on disk before the node votes or acknowledges anything.
@@ -326,6 +343,7 @@ impl Actor for Host {
         ctx.run_interval(TICK, |host, ctx| {
             let majority = host.spec.host_state.founding().and_then(|founding| founding.agreed_by_majority());
             host.majority_checks = majority.map_or(0, |_| host.majority_checks + 1);
+            host.report_founding();
             host.reconcile(ctx);
         });
     }

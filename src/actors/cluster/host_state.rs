@@ -29,6 +29,15 @@ pub enum Presence {
     Absent,
 }
 
+/// What a founder has found at the address of another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Finding {
+    /// That founder, or nothing.
+    Harmless,
+    /// A program that refuses this node. It may have the data of the cluster that this node has lost.
+    Stranger,
+}
+
 /// The replicas of a node, and what it has heard about its cluster. It is shared with other components and outlives the
 /// host, so that nothing is lost while the host restarts.
 #[derive(Debug, Default)]
@@ -36,6 +45,8 @@ pub struct HostState {
     replicas: Mutex<BTreeMap<ShardId, (Presence, Incarnation)>>,
     /// `None`: the cluster exists.
     founding: Mutex<Option<Founding>>,
+    /// What was found at the addresses of the other founders.
+    findings: Mutex<BTreeMap<NodeId, Finding>>,
     /// The newest map that other nodes have sent and the host has not processed.
     received_map: Mutex<Option<ClusterMap>>,
     watches: Mutex<BTreeMap<ShardId, Arc<WatchCounts>>>,
@@ -65,6 +76,9 @@ impl HostState {
     /// Records an event on the link to a node. Returns whether the host should act on it immediately.
     pub fn handle_link_event(&self, node: NodeId, event: LinkEvent) -> bool {
         let mut founding = self.founding.lock();
+        if founding.is_some() {
+            self.note_finding(node, &event);
+        }
         match event {
             LinkEvent::Up { store, .. } => {
                 founding.as_mut().map(|founding| founding.connected(node, store)).is_some()
@@ -87,6 +101,24 @@ impl HostState {
                 true
             }
         }
+    }
+
+    fn note_finding(&self, node: NodeId, event: &LinkEvent) {
+        let mut findings = self.findings.lock();
+        let finding = match event {
+            LinkEvent::Up { .. } => Finding::Harmless,
+            LinkEvent::Failed { reason } if reason.is_answer() => Finding::Stranger,
+            // A cluster that has stopped still exists.
+            LinkEvent::Failed { .. } => findings.get(&node).copied().unwrap_or(Finding::Harmless),
+            LinkEvent::Down { .. } | LinkEvent::Packets(_) => return,
+        };
+        findings.insert(node, finding);
+    }
+
+    /// Whether the absent founders have all been looked for, and no other cluster was found in their place.
+    pub(super) fn may_found(&self, founding: &Founding) -> bool {
+        let findings = self.findings.lock();
+        founding.missing().iter().all(|node| findings.get(node) == Some(&Finding::Harmless))
     }
 
     /// Returns whether this node has a replica of the shard.
@@ -120,6 +152,9 @@ impl HostState {
 
     /// Returns a note for the operator, without the subject: why the cluster does not exist yet.
     pub fn note(&self) -> Option<String> {
+        if let Some(note) = self.stranger_note() {
+            return Some(note);
+        }
         let founding = self.founding.lock();
         let founding = founding.as_ref()?;
         if founding.has_conflict() {
@@ -131,6 +166,17 @@ impl HostState {
             let needed = if founding.catalog().is_some() { "most" } else { "all" };
             format!("waits for {names}: {needed} configured nodes must be running to create the cluster")
         })
+    }
+
+    /// Like [`note`](Self::note), if the reason is another cluster at the address of a founder.
+    pub(super) fn stranger_note(&self) -> Option<String> {
+        self.founding.lock().as_ref()?.catalog()?;
+        let findings = self.findings.lock();
+        let (node, _) = findings.iter().find(|(_, finding)| **finding == Finding::Stranger)?;
+        Some(format!(
+            "creates no cluster, because another one has answered at the address of {node}. If this member has lost \
+             its data, remove it from that cluster, and add it again"
+        ))
     }
 
     pub(super) fn set(&self, shard: ShardId, presence: Presence, incarnation: Incarnation) {

@@ -8,7 +8,7 @@ use tokio::sync::{Notify, watch};
 use super::Router;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::features::{FIRST, Level};
-use crate::messages::wire::Packet;
+use crate::messages::wire::{Packet, Welcome};
 use crate::net::handshake::Peer;
 use crate::net::wait::wait_until;
 
@@ -158,7 +158,50 @@ impl Router {
         }
     }
 
+    /// Whether the node that has sent a welcome belongs to the cluster of this one. Its name does not show that: a
+    /// recovery keeps the name, and so does a cluster that is created again with the same settings.
+    pub(crate) fn is_of_own_cluster(&self, welcome: &Welcome) -> bool {
+        let Some(map) = self.map() else { return true };
+        let is_known = match map.nodes.get(&welcome.node).map(|member| member.store) {
+            _ if welcome.node == self.me.node => welcome.store == self.me.store,
+            // A founder enters its directory into the map only after its start.
+            Some(0) => self.connected().contains(&welcome.node),
+            store => store == Some(welcome.store),
+        };
+        is_known && welcome.recovery == map.recovery
+    }
+
     pub(super) fn is_founding(&self) -> bool {
         matches!(*self.cluster.announcements.borrow(), Announcement::Founding(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::cluster::Member;
+    use crate::logic::ids::{GroupId, NodeId};
+    use crate::net::handshake::Identity;
+
+    #[test]
+    fn the_name_of_a_cluster_does_not_make_a_node_a_member() {
+        let identity = |node, store| Identity {
+            cluster: "test".to_owned(),
+            node: NodeId(node),
+            store,
+            shards: 1,
+            level: FIRST,
+        };
+        let router = Router::new(identity(1, 11), [(NodeId(2), "two:1".to_owned())]);
+        let member =
+            |(node, store)| (NodeId(node), Member { address: format!("n{node}:1"), store, removed: false });
+        let nodes = [(1, 11), (2, 22), (3, 0)].map(member).into();
+        router.adopt(ClusterMap::initial("test", 1, FIRST, nodes, [(GroupId(1), [NodeId(1)].into())].into()));
+        let welcome = |node, store| identity(node, store).welcome(Vec::new());
+        assert!(router.is_of_own_cluster(&welcome(1, 11)) && router.is_of_own_cluster(&welcome(2, 22)));
+        let recovered = Welcome { recovery: 5, ..welcome(2, 22) };
+        for stranger in [welcome(1, 99), welcome(2, 99), welcome(3, 33), welcome(4, 44), recovered] {
+            assert!(!router.is_of_own_cluster(&stranger), "{stranger:?}");
+        }
     }
 }
