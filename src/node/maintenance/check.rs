@@ -10,10 +10,11 @@ use crate::actors::shard::restore::restore;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::Machine;
 use crate::logic::kv::op::LogCommand;
 use crate::logic::raft::entry::Payload;
 use crate::logic::raft::membership::Membership;
-use crate::node::exit::{DAMAGED, Failure};
+use crate::node::exit::{DAMAGED, Failure, REFUSED};
 use crate::node::machine::disk::storage_failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DataDir, check_unused};
@@ -78,6 +79,34 @@ impl NodeData {
         check_replicas(map.as_ref(), &recovered)?;
         Ok(NodeData { node, map, recovered, log, dir })
     }
+
+    /// Returns the store of a shard after the last entry of its log. The commit index on disk lags behind the
+    /// acknowledged writes, so entries after it take effect, too.
+    ///
+    /// # Errors
+    /// If the node has no such replica, or its snapshot or an entry cannot be read.
+    pub(in crate::node) fn replay(&self, shard: ShardId) -> Result<Machine, Failure> {
+        let found = self.recovered.shards.get(&shard);
+        let Some(found) = found.filter(|it| !it.incarnation.removed && it.last().index > 0) else {
+            return Err(Failure::new(REFUSED, format!("{} has no replica; choose another node", self.node)));
+        };
+        let disk = RealDisk::open(self.dir.files().0.join("snapshots")).map_err(storage_failure)?;
+        let store = SnapshotStore::open(Arc::new(disk), None).map_err(storage_failure)?;
+        let state = restore(shard, &store, found.snapshot.as_ref(), Membership::default())
+            .map_err(|error| Failure::new(DAMAGED, error.to_string()))?;
+        let mut machine = state.machine;
+        for entry in found.entries.iter().filter(|entry| entry.index > state.last.index) {
+            let Payload::Command(bytes) = &entry.payload else {
+                machine.skip(entry.index);
+                continue;
+            };
+            let command = LogCommand::decode(bytes)
+                .map_err(|error| Failure::new(DAMAGED, unreadable_entry(entry.index, &error)))?;
+            // A command that fails is a part of the history like any other.
+            let _ = machine.apply(entry.index, command);
+        }
+        Ok(machine)
+    }
 }
 
 /// Checks that a program with feature level `supported` can run node `me` of the cluster.
@@ -124,6 +153,12 @@ pub fn check(path: &Path) -> Result<Checked, Failure> {
     Ok(Checked { node: data.node, notes: data.recovered.notes, replicas })
 }
 
+fn unreadable_entry(index: u64, error: &dyn std::fmt::Display) -> String {
+    format!(
+        "the log entry {index} cannot be read by this version: {error}. Use the version that the other nodes run"
+    )
+}
+
 fn check_replica(shard: ShardId, found: &RecoveredShard, store: &SnapshotStore) -> CheckedReplica {
     let restored = restore(shard, store, found.snapshot.as_ref(), Membership::default());
     let unreadable = found.entries.iter().find_map(|entry| match &entry.payload {
@@ -133,9 +168,7 @@ fn check_replica(shard: ShardId, found: &RecoveredShard, store: &SnapshotStore) 
     let keys = restored.as_ref().map_or(0, |state| state.machine.stats().keys);
     let problem = match (restored, unreadable) {
         (Err(error), _) => Some(error.to_string()),
-        (Ok(_), Some((index, error))) => Some(format!(
-            "the log entry {index} cannot be read by this version: {error}. Use the version that the other nodes run"
-        )),
+        (Ok(_), Some((index, error))) => Some(unreadable_entry(index, &error)),
         (Ok(_), None) => None,
     };
     CheckedReplica { shard, keys, entries: found.entries.len(), problem }

@@ -17,7 +17,7 @@ use super::check::NodeData;
 use crate::logic::cluster::{ClusterMap, ReplicaGroup};
 use crate::logic::features::REVISIONS;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
-use crate::logic::kv::op::{Command, LogCommand};
+use crate::logic::kv::op::{Command, LogCommand, Revision};
 use crate::logic::raft::entry::{Entry, HardState, Payload};
 use crate::logic::raft::membership::Membership;
 use crate::node::exit::{Failure, REFUSED};
@@ -26,6 +26,28 @@ use crate::storage::{Batch, RecoveredShard};
 
 /// A node that does not accept a connection within this time counts as lost.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Lua's JSON keeps 14 digits, so some clients of etcd cannot watch from this revision on.
+const LEAST_LONG_REVISION: Revision = 100_000_000_000_000;
+
+/// More revisions than a replica can have missed in a day.
+const MISSED_REVISIONS: Revision = 100_000_000_000;
+
+/// The start of the year 2026, in microseconds since 1970.
+const EPOCH_US: u64 = 1_767_225_600_000_000;
+
+/// Returns a revision above all that the lost nodes have issued. `known` is the highest of this node, and
+/// `last_recovery_us` is the time of the last recovery, or 0.
+///
+/// The result is far ahead of `known`, and ahead of a clock that counts 100,000 revisions per second. It is too low
+/// only if the cluster has outrun that clock, and this node has also missed [`MISSED_REVISIONS`].
+fn revision_after(known: Revision, last_recovery_us: u64, now_us: u64) -> Revision {
+    let clock = |time_us: u64| time_us.saturating_sub(EPOCH_US) / 10;
+    let revision = known.saturating_add(MISSED_REVISIONS).max(clock(now_us));
+    // Restores, and recoveries by earlier releases, continue at the time in microseconds.
+    let has_missed_recovery = known < clock(last_recovery_us);
+    if revision >= LEAST_LONG_REVISION || has_missed_recovery { revision.max(now_us) } else { revision }
+}
 
 /// The data directory of a stopped node. It is locked until this value is dropped.
 pub struct Recovery {
@@ -113,9 +135,17 @@ impl Recovery {
             ));
         }
         // Two recoveries differ in their time.
-        let map = self.map.recover(me, unused_revision());
+        let now_us = unused_revision();
+        let map = self.map.recover(me, now_us);
+        let mut known = 0;
+        for id in shards.keys() {
+            let machine = self.data.replay(*id)?;
+            // Leases and transactions are numbered on from the last raise, too, with at most one for each entry.
+            known = known.max(machine.stats().revision.saturating_add(machine.applied()));
+        }
+        let revision = revision_after(known, self.map.recovery, now_us);
         let batches: Vec<Batch> =
-            shards.iter().map(|(id, shard)| self.batch(*id, shard, map.number)).collect();
+            shards.iter().map(|(id, shard)| self.batch(*id, shard, map.number, revision)).collect();
         // The map comes first: if a crash interrupts this, the node cannot commit anything. With only the log, it would
         // serve clients, and the other nodes would not stop.
         self.data.dir.files().write_map(&map)?;
@@ -126,7 +156,7 @@ impl Recovery {
     }
 
     /// Returns the changes that make this node the only voter of a shard.
-    fn batch(&self, id: ShardId, shard: &RecoveredShard, placement: u64) -> Batch {
+    fn batch(&self, id: ShardId, shard: &RecoveredShard, placement: u64, revision: Revision) -> Batch {
         let birth = Some(shard.incarnation.birth).filter(|birth| *birth != LogPosition::default());
         let membership = Membership {
             voters: [self.node()].into(),
@@ -138,7 +168,7 @@ impl Recovery {
         let term = shard.hard_state.term.max(shard.last().term) + 1;
         let mut payloads = vec![Payload::Membership(membership)];
         if self.map.level >= REVISIONS {
-            let command = Command::RaiseRevision { to: unused_revision() };
+            let command = Command::RaiseRevision { to: revision };
             let command = LogCommand::new(0, None, command);
             payloads.push(Payload::Command(command.encode()));
         }
@@ -148,5 +178,31 @@ impl Recovery {
             entries: entries.map(|(index, payload)| Entry { index, term, payload }).collect(),
             ..Batch::new(id)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const YEAR_US: u64 = 365 * 86_400 * 1_000_000;
+    const NOW_US: u64 = EPOCH_US + YEAR_US;
+
+    #[test]
+    fn revisions_stay_short_and_rise_through_many_recoveries() {
+        let (mut known, mut last_us) = (7, 0);
+        for now_us in (1..=500).map(|round| NOW_US + round * YEAR_US / 100) {
+            let revision = revision_after(known, last_us, now_us);
+            assert!(revision >= known + MISSED_REVISIONS && revision < LEAST_LONG_REVISION, "{revision}");
+            (known, last_us) = (revision, now_us);
+        }
+    }
+
+    #[test]
+    fn a_cluster_that_may_have_long_revisions_stays_above_them() {
+        let earlier_us = NOW_US - YEAR_US / 2;
+        assert_eq!(revision_after(earlier_us + 9, 0, NOW_US), NOW_US);
+        assert_eq!(revision_after(7, earlier_us, NOW_US), NOW_US);
+        assert!(revision_after(NOW_US, 0, 0) > NOW_US, "the clock is not set");
     }
 }
