@@ -29,6 +29,14 @@ groups:
         annotations:
           summary: Shard {{ $labels.shard }} of {{ or $labels.cluster $labels.namespace $labels.job }} has no leader
           description: Its keys cannot be read or written. At least half of its replicas are down or unreachable.
+      - alert: QuorateNoFailureTolerated
+        # One or two replicas never tolerate a failure.
+        expr: quorate_shard_tolerated_failures == 0 and quorate_shard_members > 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The next failure of a replica stops the shard that {{ $labels.instance }} leads
+          description: A replica is down, cannot be reached by the leader, or has not received the data yet.
       - alert: QuorateStoreNearlyFull
         expr: quorate_shard_store_bytes / quorate_shard_store_limit_bytes > 0.8
         for: 5m

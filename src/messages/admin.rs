@@ -276,6 +276,9 @@ pub struct ShardStatus {
     /// On the leader: the peers that do not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<NodeId>,
+    /// On the leader: how many more voters can fail before the shard loses its majority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tolerated_failures: Option<u32>,
     /// Held locks by name; the list is truncated if there are very many.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub locks: BTreeMap<String, HeldLock>,

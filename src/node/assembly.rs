@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 
-use self::handover::{hand_over, wait_for_leaders};
+use self::handover::{hand_over, wait_until_ready};
 use self::server::{Server, probe, reason_to_stop};
 use self::shard::Shard;
 use self::shared::Shared;
@@ -232,9 +232,20 @@ impl Node {
         self.shared.link_faults.clone()
     }
 
-    /// Waits until the cluster exists, and each replica of this node knows a leader.
-    pub(crate) fn has_leaders(&self) -> impl Future<Output = ()> + use<> {
-        wait_for_leaders(self.shards.clone(), self.shared.router.clone())
+    /// Waits until the cluster exists, and each replica of this node knows a leader and has caught up.
+    pub(crate) fn ready(&self) -> impl Future<Output = ()> + use<> {
+        let (shards, router) = (self.shards.clone(), self.shared.router.clone());
+        let serves_etcd = !self.etcd_ports.is_empty();
+        async move {
+            wait_until_ready(shards, router.clone()).await;
+            // Start scripts for etcd wait for these words.
+            if serves_etcd {
+                if !router.connected().iter().all(|node| *node == router.me().node) {
+                    tracing::info!("established TCP streaming connection with remote peer");
+                }
+                tracing::info!("ready to serve client requests");
+            }
+        }
     }
 
     /// Waits until the node fails: because of its disk, or because its actors failed too often.

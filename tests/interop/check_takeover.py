@@ -92,10 +92,24 @@ class Members:
         for member in MEMBERS:
             shutil.rmtree(self.directory(member) / "quorate")
 
-    def files_of_etcd(self) -> dict[Path, tuple[int, int]]:
+    def files_of_etcd(self) -> dict[str, tuple[int, int]]:
         files = [file for member in MEMBERS for file in self.directory(member).rglob("*")]
-        files = [file for file in files if {"member", "elsewhere"} & set(file.parts)]
-        return {file: (file.stat().st_size, file.stat().st_ctime_ns) for file in files}
+        files = [file for file in files if file.is_file() and {"member", "elsewhere"} & set(file.parts)]
+        return {str(it).removesuffix(".outdated"): (it.stat().st_size, it.stat().st_mtime_ns) for it in files}
+
+    def task(self, member: int, *words: str) -> str:
+        return execute([self.context.binary, "etcd", *words, *self.flags(member)], cwd=self.context.directory)
+
+    def expect_fence(self, member: int) -> None:
+        """Checks that etcd ends with an error instead of serving."""
+        process = self.context.start(f"etcd-{member}", [self.context.etcd_program("etcd"), *self.flags(member)])
+        expect(process.wait(DEADLINE_S) != 0, True, "the failure of etcd on a directory of Quorate")
+
+    def remove_fences(self) -> None:
+        for member in MEMBERS:
+            (self.directory(member) / "proxy").unlink()
+            snap = self.directory(member) / "member/snap"
+            (snap / "db.outdated").rename(snap / "db")
 
 
 class Api:
@@ -219,6 +233,8 @@ def clean_stop(members: Members, draw: random.Random) -> dict[str, Any]:
     execute(etcdctl(context, urls[1], "--user=root:toor", "snapshot", "save", f"{context.directory}/data/saved"))
     revision = root.revision()
     members.expect_refusal(1, 3, "etcd still runs")
+    for source in ([], [f"{context.directory}/data/saved"]):
+        expect(f"at revision {revision}," in members.task(2, "dry-run", *source), True, "the report of a dry run")
     members.stop()
     files = members.files_of_etcd()
 
@@ -242,7 +258,31 @@ def clean_stop(members: Members, draw: random.Random) -> dict[str, Any]:
     expect_same(Api(urls[3], "root").contents(), later, "at a late member")
     members.kill([1, 3])
     expect(members.files_of_etcd(), files, "the files of etcd")
+    way_back(members, later)
     return wanted
+
+
+def without_members(contents: dict[str, Any]) -> dict[str, Any]:
+    return {name: found for name, found in contents.items() if not name.startswith("member")}
+
+
+def way_back(members: Members, wanted: dict[str, Any]) -> None:
+    """etcd does not start on the directories of the stopped members, but on what one of them exports."""
+    context = members.context
+    for member in MEMBERS:
+        members.expect_fence(member)
+        members.task(member, "clean-up")
+        members.expect_fence(member)
+    expect(members.files_of_etcd(), {}, "the files of etcd after the clean-up")
+    exported = f"{context.directory}/data/exported"
+    members.task(1, "export", exported)
+    for member in MEMBERS:
+        shutil.rmtree(members.directory(member))
+        execute([context.etcd_program("etcdctl"), "snapshot", "restore", exported, *members.identity(member)])
+    members.start_etcd()
+    found = Api(members.clients[1], "root").contents()
+    expect_same(without_members(found), without_members(wanted), "after the way back")
+    members.kill()
 
 
 def restored(members: Members, wanted: dict[str, Any]) -> None:
@@ -259,17 +299,15 @@ def restored(members: Members, wanted: dict[str, Any]) -> None:
         whole.rename(file)
     expect((members.directory(1) / "quorate").exists(), False, "a directory after the refusals")
     members.start_quorate()
-
-    def without_members(contents: dict[str, Any]) -> dict[str, Any]:
-        return {name: found for name, found in contents.items() if not name.startswith("member")}
-
-    expect_same(without_members(Api(members.clients[2], "root").contents()), without_members(wanted), "after a restore")
+    for url in members.clients.values():
+        expect_same(without_members(Api(url, "root").contents()), without_members(wanted), "after a restore")
     members.kill()
 
 
 def crash(members: Members, draw: random.Random) -> tuple[dict[str, Any], dict[str, str]]:
     """Kills etcd under load. Returns the contents before the load, and the revisions of its acknowledged writes."""
     urls = members.clients
+    members.remove_fences()
     members.start_etcd(*LAZY)
     root = Api(urls[1], "root")
     members.expect_refusal(1, 65, "has changed or appeared")
@@ -342,7 +380,7 @@ def run(context: Context) -> str:
             f"after kill -9 (seed {context.seed})",
         )
     check_logins(members.clients[1], "bob")
-    return f"a clean stop, a late member, a restore, kill -9 after {len(acknowledged)} writes, an interrupted swap"
+    return f"a clean stop, the way back, a restore, kill -9 after {len(acknowledged)} writes, an interrupted swap"
 
 
 def run_kubernetes(context: Context) -> str:
@@ -410,6 +448,7 @@ def run_kubernetes(context: Context) -> str:
     expect(len(check(wanted, "after a clean stop")), len(wanted), "the number of all objects")
 
     members.forget_quorate()
+    members.remove_fences()
     members.start_etcd(*LAZY)
     api, numbers, before = (
         ApiServer(context, "apiserver-etcd", endpoints),

@@ -10,7 +10,7 @@ use crate::logic::etcd::proto::{AlarmMember, AlarmRequest, AlarmResponse};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
 use crate::messages::admin::ShardStatus;
-use crate::messages::shard::ObservePeer;
+use crate::messages::shard::{ObservePeer, ReplicaStatus};
 
 /// The actions of a request, and the kind of the alarm.
 const GET: i32 = 0;
@@ -22,11 +22,15 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Gateway {
     /// Returns what the Raft peer of this node knows; `None` if there is none, or it does not answer.
-    pub(super) async fn local_status(&self) -> Option<ShardStatus> {
+    pub(super) async fn local_replica(&self) -> Option<ReplicaStatus> {
         if !self.spec.peer.is_up() {
             return None;
         }
-        Some(self.spec.peer.ask(ObservePeer, TIMEOUT).await.ok()?.status)
+        self.spec.peer.ask(ObservePeer, TIMEOUT).await.ok()
+    }
+
+    pub(super) async fn local_status(&self) -> Option<ShardStatus> {
+        Some(self.local_replica().await?.status)
     }
 
     /// Whether this member has the alarm.

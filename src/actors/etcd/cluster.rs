@@ -1,5 +1,6 @@
 //! The state of this node, and the leader of its shard.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_supervision::AskError;
@@ -15,7 +16,7 @@ use crate::logic::etcd::VERSION;
 use crate::logic::etcd::proto::{
     Done, HashKvResponse, HashResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
 };
-use crate::logic::etcd::status::Status;
+use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Revision, Select};
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
@@ -24,6 +25,11 @@ use crate::messages::shard::ObservePeer;
 
 /// How often a node without a replica, which hears of no election, asks whether the new leader has taken over.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
+
+const NO_COPY: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "this member has no copy of the data to serve yet; if that lasts, check that the leader can reach its peer URL",
+);
 
 impl Client<'_> {
     /// Returns whether this node answers, and its replica if it has one. That needs neither a leader nor data: a node
@@ -39,6 +45,9 @@ impl Client<'_> {
         let (catalog, me) = (self.gateway.spec.router.catalog(), self.gateway.spec.router.me().node);
         let mut errors =
             Vec::from_iter(shard.leader.is_none().then(|| Status::NO_LEADER.message.to_string()));
+        if shard.applied == 0 {
+            errors.push(NO_COPY.message.to_string());
+        }
         if self.gateway.has_no_space().await {
             // As etcd prints the alarm, with the space at the end.
             errors.push(format!("memberID:{} alarm:NOSPACE ", catalog.member_id(me)));
@@ -55,14 +64,17 @@ impl Client<'_> {
             raft_applied_index: shard.applied,
             errors,
             db_size_in_use: db_size,
-            is_learner: catalog.learners().contains(&me),
+            is_learner: self.gateway.is_learner_itself().await,
             db_size_quota: shard.limit.map_or(0, |limit| i64::try_from(limit.bytes).unwrap_or(i64::MAX)),
         })
     }
 
-    /// Returns the status of the replica on this node, or else of another one.
+    /// Returns the status of the replica on this node. Only a node that is meant to have none asks another.
     async fn nearest_status(self) -> Result<ShardStatus, Status> {
         let mut shard = self.shard_status(self.gateway.spec.router.me().node).await?;
+        if self.gateway.should_have_replica() {
+            return Ok(shard.unwrap_or_default());
+        }
         if let (None, Some(map)) = (&shard, self.gateway.spec.router.map()) {
             for node in map.replicas(self.keys.shard) {
                 if shard.is_none() {
@@ -118,7 +130,16 @@ impl Client<'_> {
     /// Returns a checksum of all records at a revision, for comparing the nodes with each other.
     pub(super) async fn hash(self, request: RevisionRequest) -> Result<HashKvResponse, Status> {
         let all = Select { at: request.revision.max(0) as Revision, ..self.keys.all().into() };
-        let mut pages = Pages::new(self, Op::Select(Box::new(all)), true);
+        let all = Op::Select(Box::new(all));
+        let mut pages = if self.gateway.should_have_replica() {
+            let has_caught_up = self.gateway.reaches(self.gateway.revision.load(Ordering::Relaxed)).await;
+            if !has_caught_up && self.gateway.own().nearest_status().await?.oldest_revision == 0 {
+                return Err(NO_COPY);
+            }
+            Pages::of_own_replica(self, all)
+        } else {
+            Pages::new(self, all, true)
+        };
         let mut hasher = crc32fast::Hasher::new();
         let mut current = None;
         while let Some((page, revision)) = pages.next().await? {

@@ -1,6 +1,7 @@
 //! Reads that a node also serves without a majority, from what its replica has.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -20,8 +21,21 @@ impl Client<'_> {
     pub(super) async fn read_newest(self, op: Op) -> Result<Reply, Status> {
         match self.read_while_led(op.clone()).await {
             Some(outcome) => outcome,
-            None => self.read_stale(op).await,
+            None => Box::pin(self.read_without_leader(op)).await,
         }
+    }
+
+    /// The leader may be unable to reach the replica, and still acknowledge the writes that this node forwards.
+    async fn read_without_leader(self, op: Op) -> Result<Reply, Status> {
+        let shown = self.gateway.revision.load(Ordering::Relaxed);
+        let stale = self.read_stale(op.clone()).await;
+        if stale.as_ref().is_ok_and(|reply| reply.revision < shown) {
+            let read = Action::Read { op, consistency: Consistency::Linearizable, wait_ms: 0, node: None };
+            if let Ok(Ok(reply)) = timeout(PATIENCE, self.execute(read)).await {
+                return Ok(reply);
+            }
+        }
+        stale
     }
 
     /// Executes a linearizable read. Returns `None` if this node has a replica, and that knows no leader.

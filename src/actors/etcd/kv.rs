@@ -31,13 +31,20 @@ pub(super) struct Pages<'a> {
     is_remote: bool,
     /// Whether that replica also answers without a leader, even if it lacks the revision.
     is_local: bool,
+    /// Whether no other replica may answer.
+    is_own: bool,
 }
 
 impl<'a> Pages<'a> {
     /// While there is a leader, a local read sees at least the changes that the gateway has already shown to a client.
     pub(super) fn new(client: Client<'a>, first: Op, is_local: bool) -> Self {
         let local_from = is_local.then(|| client.gateway.revision.load(Ordering::Relaxed));
-        Pages { client, next: Some(first), local_from, is_remote: false, is_local }
+        Pages { client, next: Some(first), local_from, is_remote: false, is_local, is_own: false }
+    }
+
+    /// Reads what the replica of this node has, however old that is.
+    pub(super) fn of_own_replica(client: Client<'a>, first: Op) -> Self {
+        Pages { is_own: true, ..Pages::new(client, first, false) }
     }
 
     /// Returns the next page, with the current revision.
@@ -50,6 +57,7 @@ impl<'a> Pages<'a> {
         self.is_remote |= self.local_from.is_some() && local.is_none();
         let Reply { revision, result } = match local {
             Some(reply) => reply,
+            None if self.is_own => Box::pin(self.client.read_stale(range::one_page(&op))).await?,
             None if self.is_local => Box::pin(self.client.read_newest(range::one_page(&op))).await?,
             None => self.client.read(range::one_page(&op)).await?,
         };

@@ -16,8 +16,8 @@ use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
 use crate::messages::client::Answer;
 use crate::net::tls::random_secret;
 
-/// How long a promotion waits for the member to vote. kubeadm gives the whole call two seconds.
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a promotion waits for the member to catch up, and then to vote. kubeadm gives the whole call two seconds.
+const PROMOTION_TIMEOUT: Duration = Duration::from_millis(900);
 /// How often it asks the member.
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -93,7 +93,14 @@ impl Client<'_> {
             self.gateway.own().configure(AdminRequest::ClusterAt { number: u64::MAX }).await?;
             self.verify()?;
         }
-        Ok(self.member_list())
+        let membership = self.gateway.membership().await;
+        let mut list = self.member_list();
+        for member in &mut list.members {
+            if let Some(node) = self.node_of(member.id) {
+                member.is_learner = self.gateway.is_learner(node, membership.as_ref());
+            }
+        }
+        Ok(list)
     }
 
     /// Lists the members for a client that has not logged in. Patroni chooses the node for its login from their URLs.
@@ -132,7 +139,7 @@ impl Client<'_> {
         let learners = self.gateway.spec.router.catalog().learners();
         let learner = self.node_of(request.id).filter(|node| learners.contains(node));
         if let Some(node) = learner
-            && timeout(PROMOTION_TIMEOUT, self.has_caught_up(node)).await != Ok(true)
+            && timeout(PROMOTION_TIMEOUT, self.wait_for_log(node)).await.is_err()
         {
             return Err(MemberError::LearnerNotReady.into());
         }
@@ -142,6 +149,13 @@ impl Client<'_> {
             let _ = timeout(PROMOTION_TIMEOUT, self.wait_for_vote(node)).await;
         }
         Ok(self.member_list())
+    }
+
+    /// A learner that has just reported its start may not be known to the links of this node yet.
+    async fn wait_for_log(self, node: NodeId) {
+        while !self.has_caught_up(node).await {
+            sleep(PROMOTION_INTERVAL).await;
+        }
     }
 
     /// Whether a node has nine tenths of the committed log, as etcd requires.

@@ -8,7 +8,8 @@
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
 //! `alarms`, `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is
 //! restored. `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
-//! `accounts` has the calls for users and roles, and `logins` finds out who a client is.
+//! `accounts` has the calls for users and roles, and `logins` finds out who a client is. `readiness` knows what this
+//! member has itself.
 
 mod accounts;
 mod alarms;
@@ -22,6 +23,7 @@ mod lease;
 mod logins;
 mod members;
 mod monitor;
+mod readiness;
 mod restores;
 mod snapshot;
 mod subscriber;
@@ -67,7 +69,7 @@ use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::shard::{Freeze, ObservePeer};
 use crate::net::budget::Memory;
-use crate::net::etcd::{Call, Member, PortMetrics, Requests, Responses, Service};
+use crate::net::etcd::{Call, Check, Member, PortMetrics, Requests, Responses, Service, Unhealthy};
 use crate::net::router::Router;
 use crate::net::wait::Unfinished;
 
@@ -298,6 +300,7 @@ impl Service for Gateway {
             };
             let member = Member {
                 has_leader,
+                is_learner: self.is_learner_itself().await,
                 leader_changes: self.findings.leader_changes(),
                 replica,
                 log_writes: &spec.log_writes,
@@ -309,13 +312,8 @@ impl Service for Gateway {
         })
     }
 
-    fn is_healthy(self: Arc<Self>, is_serializable: bool) -> LocalBoxFuture<'static, bool> {
-        Box::pin(async move {
-            if is_serializable {
-                return self.own().is_alive().await;
-            }
-            !self.findings.is_leaderless() && self.own().revision().await.is_ok()
-        })
+    fn probe(self: Arc<Self>, check: Check) -> LocalBoxFuture<'static, Result<(), Unhealthy>> {
+        Box::pin(async move { self.check(check).await })
     }
 }
 

@@ -25,7 +25,7 @@ const FLAGS: &[(Treatment, &str)] = &[
          listen-client-http-urls listen-metrics-urls initial-advertise-peer-urls advertise-client-urls initial-cluster
          initial-cluster-state initial-cluster-token election-timeout quota-backend-bytes max-request-bytes max-txn-ops
          bcrypt-cost auth-token-ttl auto-compaction-mode auto-compaction-retention watch-progress-notify-interval*
-         log-level log-outputs log-output log-format debug?",
+         log-level log-outputs log-output log-format debug? force-new-cluster?",
     ),
     (
         Honoured,
@@ -80,14 +80,6 @@ const FLAGS: &[(Treatment, &str)] = &[
         "auth-token",
     ),
     (Missing("Quorate does not rotate its log; use logrotate with copytruncate"), "enable-log-rotation?"),
-    (
-        Refused(
-            "to continue with this member alone, stop all members, run `quorate shard recover --data \
-             DATA-DIR/quorate`, and start it without this flag. If Quorate has not run on this directory yet, start \
-             etcd with the flag first",
-        ),
-        "force-new-cluster?",
-    ),
     (Refused("Quorate has no proxy mode; give the clients the URLs of the members"), "proxy"),
     (Discovery, "discovery discovery-srv discovery-endpoints"),
 ];

@@ -133,6 +133,7 @@ impl Given {
 
     /// Notes or refuses the flags that are not honoured.
     pub(super) fn treat_others(&mut self, has_data: bool) -> Result<(), Failure> {
+        let mut refusals = Vec::new();
         for Value { text, origin, treatment, .. } in self.values.values() {
             let is_off = ["", "simple"].contains(&text.as_str()) || parse_switch(text) == Some(false);
             match treatment {
@@ -141,17 +142,17 @@ impl Given {
                     self.warnings.push(format!("{origin} is ignored: {what}"))
                 }
                 Treatment::Refused(remedy) if !is_off => {
-                    return Err(Failure::usage(format!("{origin} is not supported: {remedy}")));
+                    refusals.push(format!("{origin} is not supported: {remedy}"));
                 }
                 Treatment::Discovery if !is_off && !has_data => {
-                    return Err(Failure::usage(format!(
+                    refusals.push(format!(
                         "{origin} is not supported: list the members of a new cluster in --initial-cluster"
-                    )));
+                    ));
                 }
                 _ => self.ignored.push(origin.clone()),
             }
         }
-        Ok(())
+        if refusals.is_empty() { Ok(()) } else { Err(Failure::usage(refusals.join("\n"))) }
     }
 
     /// Returns where a flag was set, or else its name.

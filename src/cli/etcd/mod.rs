@@ -4,13 +4,16 @@
 //!   the environment; `yaml.rs`: from a file.
 //! * `translate.rs`: turns them into the configuration of a node. `urls.rs`: its addresses and the other members.
 //!   `tls.rs`: its certificates. `access.rs`: its other restrictions. `log.rs`: where its log goes.
+//! * `tasks.rs`: what an operator does before and after a swap. `dry_run.rs`: the first of these.
 //!
 //! Scripts and service managers read the output and the exit code, so the rules for other commands do not apply.
 
 mod access;
+mod dry_run;
 mod flags;
 mod given;
 mod log;
+mod tasks;
 mod tls;
 mod translate;
 mod urls;
@@ -20,12 +23,14 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use self::given::Given;
-use self::translate::Member;
+use self::tasks::Task;
+use self::translate::{Member, Places};
 use super::output::print;
 use crate::logic::etcd::VERSION;
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::takeover;
+use crate::node::maintenance::force;
+use crate::node::maintenance::takeover::{self, Fence};
 use crate::node::process::member::run_member;
 use crate::node::{etcd, security};
 
@@ -37,11 +42,17 @@ const REPLACE: &str = "With etcd's tools, replace this member like this: `etcdct
                        directory, `etcdctl member add`, and start it with --initial-cluster-state=existing";
 
 const HELP: &str = "\
+Instead of running a member, with the same flags:
+  dry-run [SNAPSHOT]   says what a takeover would refuse, ignore and need; etcd may be running
+  clean-up             deletes the files of etcd that Quorate has taken over
+  export FILE          writes the data of a stopped member as a snapshot for etcdutl
+
 Member:
   --name default   --data-dir NAME.etcd   --wal-dir DIR   --config-file YAML   --version
   --listen-client-urls http://localhost:2379   --advertise-client-urls URL,...   --listen-client-http-urls URL,...
   --listen-peer-urls http://localhost:2380   --initial-advertise-peer-urls URL,...   --listen-metrics-urls URL,...
   --initial-cluster NAME=URL,...   --initial-cluster-state new|existing   --initial-cluster-token etcd-cluster
+  --force-new-cluster
 
 TLS for clients, and with the prefix peer- between members:
   --cert-file PEM   --key-file PEM   --trusted-ca-file PEM   --client-cert-auth   --auto-tls
@@ -74,7 +85,7 @@ Examples:
 ///
 /// A link to this program with the name `etcd` does the same.
 #[derive(Debug, clap::Args)]
-#[command(override_usage = "quorate etcd [FLAG]...", after_help = HELP)]
+#[command(override_usage = "quorate etcd [dry-run [SNAPSHOT] | clean-up | export FILE] [FLAG]...", after_help = HELP)]
 pub(super) struct Args {
     /// What follows `etcd`
     #[arg(value_name = "FLAG", allow_hyphen_values = true, trailing_var_arg = true)]
@@ -92,8 +103,8 @@ pub(super) fn complete(
 
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
-        let print_text = |text: &str| print(false, text, &serde_json::Value::Null);
-        let mut given = Given::of_words(&self.words)?;
+        let (task, flags) = Task::split(&self.words)?;
+        let mut given = Given::of_words(flags)?;
         if given.is_on("help")? || given.is_on("h")? {
             return print_text(&format!("Usage: etcd [FLAG]...\n\n{HELP}"));
         }
@@ -102,6 +113,9 @@ impl Args {
             return print_text(&format!("etcd Version: {VERSION}\nQuorate Version: {own}"));
         }
         given.complete(std::env::vars_os())?;
+        if let Some(task) = task {
+            return task.run(given);
+        }
         let member = translate::translate(&mut given)?;
         log::init(&given, &member.config.log)?;
         for warning in &given.warnings {
@@ -115,19 +129,30 @@ impl Args {
         }
         match serve(member) {
             // As with etcd, so that a service manager neither restarts the member nor reports a failure.
-            Err(Failure { code: exit::REMOVED | exit::INTERRUPTED, message }) => tracing::warn!("{message}"),
+            Err(Failure { code: exit::INTERRUPTED, message }) => tracing::warn!("{message}"),
+            // Start scripts for etcd look for the first words.
+            Err(Failure { code: exit::REMOVED, message }) => {
+                tracing::warn!("the member has been permanently removed from the cluster: {message}");
+            }
             ended => ended?,
         }
         Ok(exit::OK)
     }
 }
 
-fn serve(Member { config, bootstrap, self_signed, data_dir, wal_dir }: Member) -> Result<(), Failure> {
+fn print_text(text: &str) -> Result<u8, Failure> {
+    print(false, text, &serde_json::Value::Null)
+}
+
+fn serve(Member { config, bootstrap, self_signed, places }: Member) -> Result<(), Failure> {
+    let Places { data_dir, wal_dir, own_dir } = places;
     self_signed.iter().try_for_each(tls::SelfSigned::create)?;
     // A member that cannot serve must not take part in the start of a cluster.
     etcd::check_certificates(&config)?;
     let transport = security::peer_transport(TcpTransport::shared(), &config)?;
     takeover::prepare(&config, &bootstrap, &data_dir, wal_dir.as_deref(), &transport)?;
+    let _fence = Fence::raise(&data_dir, wal_dir.as_deref(), &own_dir);
+    force::apply(bootstrap.forces_new_cluster, &data_dir, &own_dir)?;
     run_member(config, &bootstrap).map_err(|Failure { code, message }| match code {
         exit::DAMAGED => Failure::new(code, format!("{message}. {REPLACE}")),
         _ => Failure::new(code, message),

@@ -27,9 +27,34 @@ pub(super) struct Member {
     pub(super) config: Config,
     pub(super) bootstrap: Bootstrap,
     pub(super) self_signed: Vec<SelfSigned>,
-    /// etcd's data directory, in which that of the node is.
+    pub(super) places: Places,
+}
+
+/// The directories of a member.
+pub(super) struct Places {
+    /// etcd's data directory.
     pub(super) data_dir: PathBuf,
     pub(super) wal_dir: Option<PathBuf>,
+    /// The data directory of the node, which is in that of etcd.
+    pub(super) own_dir: PathBuf,
+}
+
+impl Places {
+    pub(super) fn of(given: &Given) -> Result<Places, Failure> {
+        let data_dir =
+            given.text("data-dir").map_or_else(|| format!("{}.etcd", name_of(given)), str::to_owned);
+        if data_dir.contains(ID_PLACEHOLDER) {
+            return Err(given.invalid("data-dir", format!("it must not contain {ID_PLACEHOLDER}")));
+        }
+        // As in etcd, `~` is then an ordinary name.
+        let data_dir = std::path::absolute(data_dir).map_err(|error| given.invalid("data-dir", error))?;
+        let wal_dir = given.text("wal-dir").map(PathBuf::from);
+        Ok(Places { own_dir: data_dir.join("quorate"), data_dir, wal_dir })
+    }
+}
+
+fn name_of(given: &Given) -> &str {
+    given.text("name").unwrap_or("default")
 }
 
 /// The keys of the configuration, each with the flag that it comes from.
@@ -41,32 +66,28 @@ struct Settings<'a> {
 
 /// Changes no file.
 pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
-    let name = given.text("name").unwrap_or("default").to_owned();
-    let data_dir = given.text("data-dir").map_or_else(|| format!("{name}.etcd"), str::to_owned);
-    if data_dir.contains(ID_PLACEHOLDER) {
-        return Err(given.invalid("data-dir", format!("it must not contain {ID_PLACEHOLDER}")));
-    }
-    // As in etcd, `~` is then an ordinary name.
-    let data_dir = std::path::absolute(data_dir).map_err(|error| given.invalid("data-dir", error))?;
-    let own_dir = data_dir.join("quorate");
+    let name = name_of(given).to_owned();
+    let places = Places::of(given)?;
+    let Places { data_dir, own_dir, .. } = &places;
     let has_data = data_dir.join("member").exists() || RealFiles(own_dir.clone()).read_map()?.is_some();
     given.treat_others(has_data)?;
     access::check_token_provider(given)?;
 
     let urls = Urls::read(given, &name)?;
     // The flags for the first start may be outdated or gone.
-    let bootstrap = match urls.bootstrap(given, &name) {
+    let mut bootstrap = match urls.bootstrap(given, &name) {
         Err(_) if has_data => Bootstrap::default(),
         bootstrap => bootstrap?,
     };
+    bootstrap.forces_new_cluster = given.is_on("force-new-cluster")?;
     let (protocols, mut self_signed) = (tls::protocols(given)?, Vec::new());
     let for_clients = [&urls.clients[..], &urls.metrics].concat();
-    let clients = tls::CLIENTS.files(given, &for_clients, &protocols, &data_dir, &mut self_signed)?;
-    let peers = tls::PEERS.files(given, &urls.peers, &protocols, &data_dir, &mut self_signed)?;
+    let clients = tls::CLIENTS.files(given, &for_clients, &protocols, data_dir, &mut self_signed)?;
+    let peers = tls::PEERS.files(given, &urls.peers, &protocols, data_dir, &mut self_signed)?;
 
     let mut settings = Settings { given, table: further_settings()?, flags: BTreeMap::new() };
     settings.set("member.name", "name", name);
-    settings.set_path("node.data_dir", "data-dir", &own_dir);
+    settings.set_path("node.data_dir", "data-dir", own_dir);
     settings.addresses(&urls);
     let (section, key) = settings.section("etcd.snapshot_format");
     section.entry(key).or_insert("etcd".into());
@@ -89,7 +110,7 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     config.etcd.ignores_common_names = !given.is_on("client-cert-auth")?;
     config.etcd.logins_end_trust = true;
     etcd::check(&config, NodeId(1))?;
-    Ok(Member { config, bootstrap, self_signed, data_dir, wal_dir: given.text("wal-dir").map(PathBuf::from) })
+    Ok(Member { config, bootstrap, self_signed, places })
 }
 
 fn further_settings() -> Result<Table, Failure> {

@@ -40,7 +40,9 @@ impl Url {
             }
             _ => return Err(format!("{text:?} must begin with http:// or https://")),
         };
-        let invalid = || format!("{text:?} must have a host and a port, and no path, such as {CLIENT_URL}");
+        let invalid = || {
+            format!("{text:?} must have a host and a port from 1 to 65535, and no path, such as {CLIENT_URL}")
+        };
         let address = parse_endpoint(text).map_err(|_| invalid())?;
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
         Ok(Url { has_tls, host: host.to_owned(), port: port.to_owned() })
@@ -207,7 +209,7 @@ impl Urls {
         }
         let token = given.text("initial-cluster-token").unwrap_or("etcd-cluster").to_owned();
         let members = members.into_iter().map(|(name, urls)| (name, texts_of(&urls))).collect();
-        Ok(Bootstrap { token, members, cluster_exists })
+        Ok(Bootstrap { token, members, cluster_exists, ..Bootstrap::default() })
     }
 }
 

@@ -16,6 +16,7 @@ use prost::Message;
 use tokio::time::timeout;
 
 use super::backlog::{Backlog, Ticket};
+use super::health::{Check, Unhealthy};
 use super::incoming::{Incoming, SKIP_TIMEOUT};
 use super::metrics::{Meter, PortMetrics};
 use crate::logic::etcd::auth::Credentials;
@@ -52,8 +53,8 @@ const GONE: Status = Status::fixed(Code::Unavailable, "the client has disconnect
 pub(crate) trait Service: Send + Sync {
     fn call(self: Arc<Self>, call: Call) -> LocalBoxFuture<'static, Result<(), Status>>;
 
-    /// Returns whether the node can serve a serializable read, or else a linearizable one.
-    fn is_healthy(self: Arc<Self>, is_serializable: bool) -> LocalBoxFuture<'static, bool>;
+    /// Runs one check of a probe.
+    fn probe(self: Arc<Self>, check: Check) -> LocalBoxFuture<'static, Result<(), Unhealthy>>;
 
     /// Returns whether the node has the alarm of a full store.
     fn is_full(self: Arc<Self>) -> LocalBoxFuture<'static, bool>;

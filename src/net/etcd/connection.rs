@@ -25,12 +25,13 @@ use super::backlog::Backlog;
 use super::body::Body;
 use super::call::{Call, Requests, Running, Service};
 use super::corked::Corked;
+use super::health::Check;
 use super::incoming::Incoming;
 use super::metrics::{Meter, PortMetrics};
 use super::opening::Reader;
 use super::rules::HttpRules;
 use super::stop::Stop;
-use super::{grpc, health, http1, http2, json};
+use super::{grpc, grpc_health, health, http1, http2, json};
 use crate::logic::access::Token;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::method::Method;
@@ -223,7 +224,8 @@ impl EtcdPort {
         }
         // A client of gRPC uses its other nodes until this one has answered the preface.
         if reader.is_http2() && !self.has_started.load(Ordering::Relaxed) {
-            let _ = timeout_at(self.started_at + START_TIMEOUT, self.service.clone().is_healthy(false)).await;
+            let _ =
+                timeout_at(self.started_at + START_TIMEOUT, self.service.clone().probe(Check::Leader)).await;
             self.has_started.store(true, Ordering::Relaxed);
         }
         Ok((reader, Corked::new(stream.writer), common_name))
@@ -295,6 +297,10 @@ impl EtcdPort {
             let mut refusal = json::refuse(&Status::fixed(Code::PermissionDenied, text));
             *refusal.status_mut() = StatusCode::MISDIRECTED_REQUEST;
             return ready(refusal);
+        }
+        if head.uri.path() == grpc_health::PATH && grpc::is_used(&head.headers) && !peer.entrance.refuses_grpc
+        {
+            return grpc_health::respond(self.service.clone(), body).boxed_local();
         }
         let start = |is_json| {
             self.start(&head, body, peer, is_json)
@@ -369,15 +375,18 @@ impl EtcdPort {
         time_limit: Option<Duration>,
         remote: Rc<str>,
     ) -> Result<(), Status> {
+        let expired = Status::fixed(Code::DeadlineExceeded, "context deadline exceeded");
+        // The client has given up before it sent the call, and may send it again.
+        if time_limit == Some(Duration::ZERO) {
+            return Err(expired);
+        }
         let is_endless = !method.has_time_limit() && !method.is_download();
         let late = async { sleep(time_limit.unwrap_or_default()).await };
         let result = tokio::select! {
             biased;
             () = self.stop.begun(), if is_endless => Err(Status::STOPPED),
             result = work => result,
-            () = late, if time_limit.is_some() => {
-                Err(Status::fixed(Code::DeadlineExceeded, "context deadline exceeded"))
-            }
+            () = late, if time_limit.is_some() => Err(expired),
         };
         if let Err(status) = &result
             && [Status::AUTH_FAILED, Status::INVALID_TOKEN].contains(status)

@@ -7,8 +7,8 @@ use prometheus::Histogram;
 use prometheus::core::Metric;
 
 use super::metrics::{CODES, MethodMetrics, PortMetrics};
-use crate::logic::etcd::VERSION;
 use crate::logic::etcd::method::Method;
+use crate::logic::etcd::{CLUSTER_VERSION, VERSION};
 use crate::messages::admin::ShardStatus;
 use crate::net::router::Router;
 use crate::net::traffic::{BUCKETS, FIRST_BUCKET, Traffic};
@@ -21,6 +21,7 @@ pub(crate) fn log_write_buckets() -> Vec<f64> {
 /// What the gateway knows about its member.
 pub(crate) struct Member<'a> {
     pub(crate) has_leader: bool,
+    pub(crate) is_learner: bool,
     pub(crate) leader_changes: u64,
     /// `None` if the node has no replica of the port's shard, or that does not answer.
     pub(crate) replica: Option<ShardStatus>,
@@ -47,6 +48,8 @@ impl Member<'_> {
         let leads = self.replica.as_ref().is_some_and(ShardStatus::is_leader);
         page.gauge("etcd_server_version", "The version of etcd that the port reports, as a label.")
             .sample(&format!("server_version=\"{VERSION}\""), 1);
+        page.gauge("etcd_cluster_version", "The same without the patch level, as a label.")
+            .sample(&format!("cluster_version=\"{}\"", CLUSTER_VERSION.trim_end_matches(".0")), 1);
         if self.router.map().is_some() && !catalog.is_awaited {
             page.gauge("etcd_server_id", "The ID of this member, as a label.")
                 .sample(&format!("server_id=\"{:x}\"", catalog.member_id(me)), 1);
@@ -54,8 +57,7 @@ impl Member<'_> {
         page.gauge("etcd_server_has_leader", "1 if this member knows a leader.")
             .one(u8::from(self.has_leader));
         page.gauge("etcd_server_is_leader", "1 if this member leads.").one(u8::from(leads));
-        page.gauge("etcd_server_is_learner", "1 if this member is a learner.")
-            .one(u8::from(catalog.learners().contains(&me)));
+        page.gauge("etcd_server_is_learner", "1 if this member is a learner.").one(u8::from(self.is_learner));
         page.counter("etcd_server_proposals_failed_total", "Changes for which the store gave no result.")
             .one(load(&self.port.failed_changes));
         if let Some(replica) = &self.replica {
@@ -65,6 +67,15 @@ impl Member<'_> {
             )
             .one(self.leader_changes);
             page.gauge("etcd_server_proposals_committed_total", "The commit index.").one(replica.commit);
+            page.gauge("etcd_server_proposals_pending", "Log entries that are not known to be committed.")
+                .one(replica.last.saturating_sub(replica.commit));
+            page.gauge("quorate_shard_members", "Replicas of the shard, also those without a vote.")
+                .one(replica.members.len() as u64);
+            if let Some(tolerated) = replica.tolerated_failures {
+                let help =
+                    "On the leader: how many more voters can fail before the shard loses its majority.";
+                page.gauge("quorate_shard_tolerated_failures", help).one(tolerated);
+            }
             for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
                 page.gauge(name, "Bytes of the store that count for its limit.").one(replica.bytes);
             }

@@ -40,6 +40,11 @@ pub(super) async fn respond(method: Method, mut running: Running) -> Response<Bo
     response(HeaderMap::new(), Body::of(frames))
 }
 
+/// Returns the successful response with this framed message.
+pub(super) fn reply(framed: Bytes) -> Response<Body> {
+    response(HeaderMap::new(), Body::of(stream::iter([Frame::data(framed), Frame::trailers(trailers(None))])))
+}
+
 /// Returns the response that has only a status.
 pub(super) fn refuse(status: &Status) -> Response<Body> {
     let mut response = response(trailers(Some(status)), Body::Whole(Bytes::new()));

@@ -14,14 +14,43 @@ use super::body::Body;
 use super::call::Service;
 use super::json;
 
-/// The name of a check, and whether it makes a serializable or a linearizable read.
-type Check = (&'static str, Option<bool>);
+/// What a probe asks of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Check {
+    /// It responds.
+    Alive,
+    /// A linearizable read succeeds.
+    Leader,
+    /// Its own replica has the revision of such a read, too.
+    Copy,
+    /// It counts for the majority.
+    Voter,
+}
 
-const SERIALIZABLE: Check = ("serializable_read", Some(true));
-const LINEARIZABLE: Check = ("linearizable_read", Some(false));
+/// Why a check has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unhealthy {
+    #[error("the replica does not answer")]
+    Silent,
+    #[error("no leader")]
+    NoLeader,
+    #[error(
+        "this member lacks the current data; if that lasts, check that the leader can reach its peer URL"
+    )]
+    Behind,
+    #[error("this member is a learner, or has not caught up yet")]
+    Learner,
+}
 
-/// Two checks always pass: a node with damaged data stops, and learners serve every call.
-const READY: &[Check] = &[("data_corruption", None), SERIALIZABLE, LINEARIZABLE, ("non_learner", None)];
+/// etcd's name of a check; `None` for one that always passes.
+type Named = (&'static str, Option<Check>);
+
+const SERIALIZABLE: Named = ("serializable_read", Some(Check::Alive));
+const LINEARIZABLE: Named = ("linearizable_read", Some(Check::Copy));
+
+/// A node with damaged data stops, so the first check always passes.
+const READY: &[Named] =
+    &[("data_corruption", None), SERIALIZABLE, LINEARIZABLE, ("non_learner", Some(Check::Voter))];
 
 /// Returns `None` if the request is neither a probe nor for the metrics.
 pub(super) fn respond(
@@ -42,7 +71,7 @@ pub(super) fn respond(
     };
     let is_excluded =
         |name| probe != "health" && query().any(|pair| pair.strip_prefix("exclude=") == Some(name));
-    let checks: Vec<Check> = match only {
+    let checks: Vec<Named> = match only {
         Some(only) => vec![*all.iter().find(|(name, _)| *name == only)?],
         None => all.iter().copied().filter(|(name, _)| !is_excluded(*name)).collect(),
     };
@@ -75,25 +104,31 @@ fn metrics_page(text: String) -> Response<Body> {
 
 async fn run(
     service: Arc<dyn Service>,
-    checks: Vec<Check>,
+    checks: Vec<Named>,
     is_json: bool,
     is_verbose: bool,
 ) -> Response<Body> {
     let mut report = String::new();
     let mut failure = None;
-    for (name, read) in checks {
-        let written = match read {
-            Some(is_serializable) if !service.clone().is_healthy(is_serializable).await => {
-                let reason = if is_serializable { "the replica does not answer" } else { "no leader" };
-                failure = Some(if is_serializable { reason } else { "RAFT NO LEADER" });
+    for (name, check) in checks {
+        let result = match check {
+            Some(check) => service.clone().probe(check).await,
+            None => Ok(()),
+        };
+        let written = match result {
+            Ok(()) => writeln!(report, "[+]{name} ok"),
+            Err(reason) => {
+                failure.get_or_insert(match reason {
+                    Unhealthy::NoLeader => "RAFT NO LEADER".to_owned(),
+                    _ => reason.to_string(),
+                });
                 writeln!(report, "[-]{name} failed: {reason}")
             }
-            _ => writeln!(report, "[+]{name} ok"),
         };
         written.expect("a string grows");
     }
     if is_json {
-        return health(failure);
+        return health(failure.as_deref());
     }
     let (status, text) = match failure {
         None if is_verbose => (hyper::StatusCode::OK, report + "ok\n"),

@@ -1,5 +1,5 @@
-//! Hands over leadership before a node stops, so that clients do not notice the stop, and waits for leaders after
-//! it has started.
+//! Hands over leadership before a node stops, so that clients do not notice the stop, and waits until the node
+//! is ready after it has started.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::actors::cluster::admin::ShardPorts;
 use crate::logic::ids::{NodeId, ShardId};
-use crate::messages::shard::{ObservePeer, PeerMessage, ReplicaStatus};
+use crate::messages::shard::{Freeze, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::router::Router;
 
 /// The log target, which users filter by.
@@ -22,16 +22,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often they are polled after the start, which may wait long for other nodes.
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Returns when the cluster exists, and each replica that the map gives this node has known a leader.
-pub(super) async fn wait_for_leaders(shards: Vec<ShardPorts>, router: Arc<Router>) {
-    router.wait_until(|| router.map()).await;
+/// Returns when the cluster exists, and each replica that this node is meant to have has known a leader and caught up.
+pub(super) async fn wait_until_ready(shards: Vec<ShardPorts>, router: Arc<Router>) {
+    router.wait_until(|| router.map().filter(|_| !router.catalog().is_awaited)).await;
     for shard in shards {
-        while router.map().is_some_and(|map| map.replicas(shard.shard).any(|node| node == router.me().node))
-            && !shard.peer.ask(ObservePeer, TIMEOUT).await.is_ok_and(|peer| peer.status.leader.is_some())
-        {
+        while !is_ready(&shard, &router).await {
             sleep(START_INTERVAL).await;
         }
     }
+}
+
+async fn is_ready(shard: &ShardPorts, router: &Router) -> bool {
+    let me = router.me().node;
+    let should_vote = router.map().is_some_and(|map| map.replicas(shard.shard).any(|node| node == me));
+    if !should_vote && !router.catalog().learners().contains(&me) {
+        return true;
+    }
+    let Ok(ReplicaStatus { status, membership }) = shard.peer.ask(ObservePeer, TIMEOUT).await else {
+        return false;
+    };
+    // A new replica finds itself among the members only when it has the log up to its own addition.
+    let is_member = if should_vote { membership.voters.contains(&me) } else { status.members.contains(&me) };
+    status.leader.is_some()
+        && is_member
+        && shard.freeze.ask(Freeze, TIMEOUT).await.is_ok_and(|store| store.revision() > 0)
 }
 
 /// Hands over all shards that this node leads, and returns when other nodes lead them. Skips shards that would lack a

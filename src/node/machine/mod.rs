@@ -11,5 +11,5 @@ pub mod environment;
 pub mod identity;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod resources;
-pub(super) mod sizing;
+pub(crate) mod sizing;
 pub(super) mod threads;

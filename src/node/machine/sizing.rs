@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::resources::{DiskSpace, Resources};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
-use crate::logic::capacity::{self, Allowance, CapacityPlan, Sizes, Stored};
+use crate::logic::capacity::{self, Allowance, CapacityPlan, Sizes, StoreLimit, Stored};
 use crate::net::budget::Memory;
 use crate::net::listener::Slots;
 use crate::node::config::{Config, settings};
@@ -61,6 +61,11 @@ impl Sizing {
         Ok(Sizing { notes, connections, plan, most_disk, disk_bytes, free_bytes: space.free, resources })
     }
 
+    /// Returns the limit of the only store of a node, if that has this size.
+    pub(crate) fn store_limit(&self, bytes: u64) -> StoreLimit {
+        self.plan.allowance(self.disk_bytes, Stored { shard: bytes, node: bytes }).store
+    }
+
     /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.
     pub(crate) fn memory(&self, config: &Config, resident: Arc<AtomicU64>) -> Arc<Memory> {
         let plan = self.plan;
@@ -105,6 +110,22 @@ impl Sizing {
             allowance
         })
     }
+}
+
+/// Returns the least memory and the least disk, in steps of 64 MiB, with which a store of this size is not near its
+/// limit.
+pub(crate) fn needs(config: &Config, peers: usize, bytes: u64) -> (u64, u64) {
+    const STEP: u64 = 64 << 20;
+    const PLENTY: u64 = 1 << 42;
+    let sizes = Sizes { max_store_bytes: PLENTY, ..sizes(config) };
+    let suffice = |memory_bytes, disk_bytes| {
+        let resources = capacity::Resources { disk_bytes, memory_bytes, open_files: u64::MAX };
+        let plan = CapacityPlan::new(sizes, 1, peers, resources);
+        !plan.allowance(disk_bytes, Stored { shard: bytes, node: bytes }).store.is_near(bytes)
+    };
+    let steps = || (1..PLENTY / STEP).map(|count| count * STEP);
+    let memory = steps().find(|memory| suffice(*memory, PLENTY)).unwrap_or(PLENTY);
+    (memory, steps().find(|disk| suffice(memory, *disk)).unwrap_or(PLENTY))
 }
 
 /// The result of the last check.

@@ -1,8 +1,10 @@
 //! The tools that keep the data of a cluster safe: backup and restore, the import and the takeover from etcd, the
-//! check of a data directory, and recovery.
+//! export for etcd, the check of a data directory, and recovery, also by etcd's `--force-new-cluster`.
 
 pub mod backup;
 pub mod check;
+pub(crate) mod export;
+pub(crate) mod force;
 pub mod import;
 pub mod recover;
 pub(crate) mod takeover;

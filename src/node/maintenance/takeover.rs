@@ -6,13 +6,18 @@
 //!    has a copy of the same data in its `directory`.
 //! 3. These nodes start as founders with that snapshot. All others start as founders with an empty replica, which
 //!    cannot win an election, and get the data from the leader.
+//! 4. A `fence` keeps etcd from starting again.
+//!
+//! A `forecast` does only the first step.
 
 mod agreement;
 mod data;
 mod directory;
 mod entries;
 mod exchange;
+mod fence;
 mod files;
+mod forecast;
 mod members;
 mod participant;
 mod replay;
@@ -24,7 +29,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use self::directory::Directory;
+pub(crate) use self::fence::{Fence, clean_up};
 use self::files::Files;
+pub(crate) use self::forecast::Forecast;
 use crate::logic::cluster::address_of;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
@@ -34,6 +41,10 @@ use crate::node::process::run::stop_signal;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::takeover";
+
+/// The refusal of `--force-new-cluster` on the files of etcd.
+pub(crate) const FORCED_TOO_EARLY: &str = "--force-new-cluster needs a directory that Quorate has taken over. To \
+    continue with this member alone, start etcd with the flag, stop it, and start this program without the flag";
 
 /// Makes `node.data_dir` the data directory of a node, with the data of the etcd in `data_dir`. Waits for the other
 /// members as long as that takes. Does nothing if `data_dir` has no files of etcd, or if this was done before.
@@ -50,8 +61,11 @@ pub(crate) fn prepare(
 ) -> Result<(), Failure> {
     let files = Files::find(data_dir, wal_dir);
     let Some(files) = directory::still_to_take_over(&config.node.data_dir, files)? else {
-        return Ok(());
+        return directory::finish_if_interrupted(&config.node.data_dir);
     };
+    if bootstrap.forces_new_cluster {
+        return Err(Failure::usage(FORCED_TOO_EARLY));
+    }
     let _lock = files.lock()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(no_thread)?;
     let outcome = runtime.block_on(async {

@@ -12,7 +12,7 @@ use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DataDir, RealFiles};
 
-/// How a node without data finds its cluster. It has no effect on later starts.
+/// How a node finds its cluster. The list of members has no effect once the node has data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bootstrap {
     /// Tells new clusters with the same members apart.
@@ -21,6 +21,8 @@ pub(crate) struct Bootstrap {
     pub(crate) members: BTreeMap<String, Vec<String>>,
     /// Whether the node was added to a running cluster. Otherwise these members create one.
     pub(crate) cluster_exists: bool,
+    /// Whether the member should continue alone with the data that it has.
+    pub(crate) forces_new_cluster: bool,
 }
 
 /// Runs the node that owns `node.data_dir`. If that has no cluster yet, first creates or joins one. The values of
@@ -31,11 +33,13 @@ pub(crate) struct Bootstrap {
 pub(crate) fn run_member(mut config: Config, bootstrap: &Bootstrap) -> Result<(), Failure> {
     (config.cluster.nodes, config.cluster.join, config.node.address) = Default::default();
     let dir = config.node.data_dir.clone();
-    if let Some((cluster, node)) = DataDir::owner(&dir)?
-        && RealFiles(dir).read_map()?.is_some()
-    {
-        config.cluster.id = cluster;
-        return run(&config, node);
+    if let Some((cluster, node)) = DataDir::owner(&dir)? {
+        if RealFiles(dir.clone()).read_map()?.is_some() {
+            config.cluster.id = cluster;
+            return run(&config, node);
+        }
+        // A removed member has no map either, and this says so.
+        drop(DataDir::open(&dir, &cluster, node)?);
     }
     let founders = bootstrap.founders()?;
     let name = &config.member.name;

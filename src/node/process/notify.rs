@@ -10,14 +10,14 @@ const LOG: &str = "quorate::node::notify";
 /// The environment variable with the socket of the service manager.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// If a service manager has asked for it, waits for `ready` and reports that. Never returns.
+/// Waits for `ready`, and reports that if a service manager has asked for it. Never returns.
 pub(super) async fn report_when(ready: impl Future<Output = ()>) -> std::convert::Infallible {
-    if let Some(socket) = std::env::var_os(SOCKET_VARIABLE).filter(|socket| !socket.is_empty()) {
-        ready.await;
-        if let Err(error) = send(&socket, b"READY=1") {
-            let socket = socket.display();
-            tracing::warn!(target: LOG, %socket, %error, "cannot notify the service manager; check {SOCKET_VARIABLE}");
-        }
+    ready.await;
+    if let Some(socket) = std::env::var_os(SOCKET_VARIABLE).filter(|socket| !socket.is_empty())
+        && let Err(error) = send(&socket, b"READY=1")
+    {
+        let socket = socket.display();
+        tracing::warn!(target: LOG, %socket, %error, "cannot notify the service manager; check {SOCKET_VARIABLE}");
     }
     std::future::pending().await
 }

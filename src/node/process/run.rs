@@ -101,7 +101,7 @@ pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
         };
         drop(starting);
         tracing::info!(target: LOG, node = id.0, version = env!("CARGO_PKG_VERSION"), "node is up");
-        let ready = notify::report_when(node.has_leaders());
+        let ready = notify::report_when(node.ready());
         let (outcome, is_down) = tokio::select! {
             never = ready => match never {},
             failure = node.failed() => match failure.code {

@@ -22,13 +22,15 @@ pub(super) struct Member {
     peer: String,
     dir: TempDir,
     process: Option<Child>,
+    /// Further flags, which replace earlier ones.
+    pub(super) flags: Vec<String>,
 }
 
 impl Member {
     pub(super) fn new(name: &'static str) -> Member {
         let reserved = Reserved::addresses(3);
         let (peer, dir) = (reserved.addresses[1].clone(), tempfile::tempdir().expect("a directory"));
-        Member { name, reserved, peer, dir, process: None }
+        Member { name, reserved, peer, dir, process: None, flags: Vec::new() }
     }
 
     pub(super) fn peer_url(&self) -> String {
@@ -39,7 +41,22 @@ impl Member {
         format!("http://{}", self.reserved.addresses[0])
     }
 
-    fn data(&self) -> PathBuf {
+    pub(super) fn client_address(&self) -> &str {
+        &self.reserved.addresses[0]
+    }
+
+    /// Makes the next start listen at another address than the peer URL, as if a firewall blocked that.
+    pub(super) fn block_peer_url(&mut self) {
+        self.flags.push(format!("--listen-peer-urls=http://{}", self.reserved.addresses[2]));
+    }
+
+    pub(super) async fn logs(&self, text: &str) {
+        let path = self.dir.path().join("log");
+        let has_text = async || std::fs::read_to_string(&path).is_ok_and(|log| log.contains(text));
+        wait_until(with_details(text, || self.log()), has_text).await;
+    }
+
+    pub(super) fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
@@ -64,6 +81,7 @@ impl Member {
         ] {
             command.arg(format!("--{flag}={value}"));
         }
+        command.args(&self.flags);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a log"));
         self.process = Some(command.spawn().expect("the binary starts"));
     }
@@ -92,7 +110,7 @@ impl Member {
     }
 
     /// A replica that catches up passes through the earlier memberships, so the role alone says nothing.
-    async fn wait_for_vote(&self, members: usize) {
+    pub(super) async fn wait_for_vote(&self, members: usize) {
         self.wait_for_replica(|replica, node| {
             let is_member = replica.members.len() == members && replica.members.contains(&node);
             is_member && replica.learners.is_empty() && !replica.is_changing
@@ -100,7 +118,7 @@ impl Member {
         .await;
     }
 
-    async fn exit(&mut self) -> String {
+    pub(super) async fn exit(&mut self) -> String {
         let process = self.process.as_mut().expect("it was started");
         wait_for("the exit", async || process.try_wait().expect("the process can be polled")).await;
         self.log()
@@ -126,14 +144,14 @@ pub(super) async fn add(etcd: &Etcd, member: &Member, is_learner: bool) -> Value
     etcd.call("cluster/member/add", request).await["member"]["ID"].clone()
 }
 
-async fn list(etcd: &Etcd) -> Vec<Value> {
+pub(super) async fn list(etcd: &Etcd) -> Vec<Value> {
     let response = etcd.call("cluster/member/list", json!({"linearizable": true})).await;
     let mut members = response["members"].as_array().expect("a cluster has members").clone();
     members.sort_by_key(|member| member["name"].to_string());
     members
 }
 
-async fn id_of(etcd: &Etcd) -> Value {
+pub(super) async fn id_of(etcd: &Etcd) -> Value {
     etcd.call("maintenance/status", json!({})).await["header"]["member_id"].clone()
 }
 
@@ -186,7 +204,8 @@ async fn a_cluster_grows_from_one_member_and_shrinks_without_a_failed_request() 
     three.start(&[&one, &two], "existing");
     three.wait_for_vote(3).await;
     let started = json!({"ID": voter, "name": "three", "peerURLs": [three.peer_url()], "clientURLs": [three.client_url()]});
-    assert_eq!(list(&two.etcd().await).await[1], started);
+    let second = two.etcd().await;
+    wait_until("another follower knows of the vote", async || list(&second).await[1] == started).await;
 
     for (member, id) in [(&mut three, voter), (&mut two, learner)] {
         etcd.call("maintenance/transfer-leadership", json!({"targetID": id})).await;

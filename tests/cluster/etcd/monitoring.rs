@@ -14,7 +14,7 @@ use crate::common::Cluster;
 use crate::common::wait::wait_until;
 
 /// Returns the value of each series.
-async fn metrics(address: &str) -> BTreeMap<String, f64> {
+pub(super) async fn metrics(address: &str) -> BTreeMap<String, f64> {
     let (status, page) = get(address, "/metrics").await;
     assert!(status == 200 && !page.contains("secret"), "{page}");
     let samples = page.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
@@ -57,6 +57,8 @@ async fn the_metrics_of_etcd_follow_the_calls_the_peers_and_the_leader() {
     for (series, value) in [
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_proposals_failed_total", 0.0),
+        ("etcd_cluster_version{cluster_version=\"3.5\"}", 1.0),
+        ("quorate_shard_members", 2.0),
         (&format!("etcd_server_id{{server_id=\"{me}\"}}"), 1.0),
         (&handled("OK", "KV", "Put", "unary"), 1.0),
         (&handled("Unavailable", "Watch", "Watch", "bidi_stream"), 0.0),
@@ -66,6 +68,7 @@ async fn the_metrics_of_etcd_follow_the_calls_the_peers_and_the_leader() {
     }
     for (series, least) in [
         ("etcd_server_leader_changes_seen_total", 1.0),
+        ("etcd_server_proposals_pending", 0.0),
         ("etcd_mvcc_db_total_size_in_bytes", 5000.0),
         ("etcd_server_quota_backend_bytes", 1e6),
         ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"}", 1.0),

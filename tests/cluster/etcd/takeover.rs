@@ -97,9 +97,14 @@ impl Member {
     }
 
     fn command(&self) -> Command {
+        self.task(&[])
+    }
+
+    /// Returns the command with these words before its flags.
+    fn task(&self, words: &[&str]) -> Command {
         let [client, peer] = [0, 1].map(|number| format!("http://{}", self.1.addresses[number]));
         let mut command = Command::new(common::binary());
-        command.args(["etcd", "--name", "one", "--data-dir"]).arg(self.0.path());
+        command.arg("etcd").args(words).args(["--name", "one", "--data-dir"]).arg(self.0.path());
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         command
@@ -110,6 +115,17 @@ impl Member {
         let address = &self.1.addresses[0];
         wait_until("the node listens", async || std::net::TcpStream::connect(address).is_ok()).await;
         (running, Etcd::connect(address).await)
+    }
+
+    /// Runs a task, and checks its exit code and its output.
+    fn says(&self, task: &[&str], expected_code: i32, words: &str) -> String {
+        let (code, stdout, stderr) = common::run(&mut self.task(task));
+        let output = stdout + &stderr;
+        assert!(
+            code == Some(expected_code) && output.contains(words),
+            "{task:?}, {words}: {code:?} {output}"
+        );
+        output
     }
 
     fn is_refused(&self, expected_code: i32, words: &str) {
@@ -196,6 +212,10 @@ fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written()
     ];
     let check = |member: &Member, code, words| {
         member.is_refused(code, words);
+        // A dry run does not mind that etcd runs.
+        if code != 3 {
+            member.says(&["dry-run"], code, words);
+        }
         assert!(!member.path("quorate").exists(), "{words}");
     };
     for (file, damage, words) in cases {
@@ -210,6 +230,50 @@ fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written()
     let database = fs::File::open(member.path(DATABASE)).expect("a file");
     database.lock().expect("locked");
     check(&member, 3, "etcd still runs");
+}
+
+#[tokio::test]
+async fn a_swap_is_tried_made_cleaned_up_and_undone_with_the_flags_of_etcd() {
+    let member = Member::new(&[put_request("~only in the log", 0)]);
+    let untouched = files_in(&member.path(""));
+    let database = fs::File::open(member.path(DATABASE)).expect("a file");
+    database.lock().expect("locked");
+    let report = member.says(&["dry-run", "--snapshot-count=9"], 0, "Quorate can take over");
+    for words in ["ignored: --snapshot-count", "at revision 51", "of memory, and", "limit of the store here"]
+    {
+        assert!(report.contains(words), "{words}: {report}");
+    }
+    drop(database);
+    let report = member.says(&["dry-run", "--proxy=on", "--listen-metrics-urls=x"], 2, "refused: --proxy");
+    assert!(report.contains("at revision 51") && report.contains("cannot take over"), "{report}");
+    member.says(&["dry-run", "--force-new-cluster"], 2, "start etcd with the flag");
+    member.says(&["--force-new-cluster"], 2, "start etcd with the flag");
+    member.says(&["clean-up"], 1, "nothing is deleted");
+    assert_eq!(files_in(&member.path("")), untouched);
+
+    let (running, etcd) = member.start().await;
+    etcd.call("kv/put", put("~new", "1")).await;
+    assert!(member.path("proxy").is_file() && !member.path(DATABASE).exists());
+    let saved = member.path("back.db");
+    let saved = saved.to_str().expect("text");
+    member.says(&["export", saved], 3, "in use by another process");
+    member.says(&["clean-up"], 0, "deleted the files of etcd");
+    member.says(&["clean-up"], 0, "found no files of etcd");
+    assert!(member.path("proxy").is_file() && !member.path("member").exists());
+    drop(running);
+
+    member.says(&["export", saved], 0, "at revision 52");
+    member.says(&["export", saved], 2, "exists");
+    member.says(&["dry-run", saved], 0, "at revision 52");
+    let (_running, etcd) = member.start().await;
+    assert_eq!(etcd.keys(range("~", "~~")).await, ["~new", "~only in the log"]);
+}
+
+#[test]
+fn a_dry_run_refuses_a_store_that_would_be_full() {
+    let large = |key: &str| nested(4, &[nested(1, key.as_bytes()), nested(2, &vec![7; 1 << 20])].concat());
+    let member = Member::new(&[large("a"), large("b")]);
+    member.says(&["dry-run", "--quota-backend-bytes=1048576"], 1, "refused: the store would be full");
 }
 
 /// Returns all files below a directory.

@@ -38,7 +38,8 @@ impl RaftPeer {
                     || status.membership.learners != lasting
                     || !status.is_membership_committed,
                 is_membership_committed: status.is_membership_committed,
-                unreachable: status.peers.iter().map(|peer| peer.node).filter(is_unreachable).collect(),
+                unreachable: status.peers.iter().map(|peer| peer.node).filter(&is_unreachable).collect(),
+                tolerated_failures: tolerated_failures(&status, &is_unreachable),
                 learners: lasting.into_iter().collect(),
                 // The applier reports the rest.
                 ..ShardStatus::default()
@@ -58,6 +59,25 @@ impl RaftPeer {
             _ => None,
         }
     }
+}
+
+/// Returns `None` unless the replica leads. A voter counts if it answers and follows the log.
+fn tolerated_failures(status: &raft::Status, is_unreachable: &dyn Fn(&NodeId) -> bool) -> Option<u32> {
+    if status.role != Role::Leader {
+        return None;
+    }
+    let follows = |peer: &&raft::PeerStatus| {
+        peer.matched > 0 && !matches!(peer.mode, PeerMode::Snapshot { .. }) && !is_unreachable(&peer.node)
+    };
+    let working: Vec<NodeId> =
+        status.peers.iter().filter(follows).map(|peer| peer.node).chain([status.id]).collect();
+    // During a change, both the old and the new voters need a majority.
+    let groups = [&status.membership.voters, &status.membership.outgoing];
+    let spare = groups.into_iter().filter(|voters| !voters.is_empty()).map(|voters| {
+        let count = working.iter().filter(|node| voters.contains(node)).count();
+        count.saturating_sub(voters.len() / 2 + 1) as u32
+    });
+    spare.min()
 }
 
 fn role_of(status: &raft::Status) -> ReplicaRole {

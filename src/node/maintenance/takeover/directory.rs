@@ -80,7 +80,7 @@ impl State {
     }
 }
 
-/// Returns the files of etcd, unless the node can start without them.
+/// Returns the files of etcd, unless the node can start without them. Changes nothing.
 ///
 /// # Errors
 /// If etcd's files and the directory of the node may each have writes that the other lacks.
@@ -113,9 +113,17 @@ pub(super) fn still_to_take_over(dir: &Path, files: Option<Files>) -> Result<Opt
             Err(Failure::new(DAMAGED, text))
         }
         // If the identity is lost, the node reports that.
-        Some(state) if state.is_done => Ok(None),
-        Some(state) if has_owner => state.finish(dir).map(|()| None),
+        Some(state) if state.is_done || has_owner => Ok(None),
         _ => Ok(Some(files)),
+    }
+}
+
+/// Does the last step for a directory that has its identity.
+pub(super) fn finish_if_interrupted(dir: &Path) -> Result<(), Failure> {
+    // Once etcd's files are gone, a damaged state does not matter.
+    match State::read(dir) {
+        Ok(Some(state)) if !state.is_done => state.finish(dir),
+        _ => Ok(()),
     }
 }
 

@@ -1,10 +1,11 @@
-//! Reads the files of a member of etcd, and never changes them.
+//! Reads the files of a member of etcd, and never changes their contents.
 //!
 //! | file in `member/` | contents |
 //! |---|---|
 //! | `wal/*.wal` | the log. It says which snapshots count |
 //! | `snap/TERM-INDEX.snap` | the members as of that entry |
 //! | `snap/db` | all else, as of its *consistent index*, which lags behind the acknowledged writes |
+//! | `snap/db.outdated` | its name after the takeover, so that no tool and no runbook takes it for a backup |
 //! | `snap/INDEX.snap.db` | a database from the leader, which has not replaced `db` yet |
 
 use std::fs::{self, File, TryLockError};
@@ -18,13 +19,16 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::data::Data;
 use super::entries::{CHANGE_OF_MEMBERS, Entry, NORMAL, Request, UNREADABLE, field};
-use super::members::{self, Members};
+use super::members::{self, Member, Members};
 use super::replay::Store;
 use super::wal::{Wal, sequence_of};
 use crate::logic::ids::LogPosition;
 use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
 use crate::node::maintenance::import::Snapshot;
 use crate::node::maintenance::import::bolt::{Error, damaged};
+
+const DATABASE: &str = "snap/db";
+const OUTDATED_DATABASE: &str = "snap/db.outdated";
 
 const MAX_SNAPSHOT_BYTES: u64 = 64 << 20;
 /// The start of a database, which has the numbers of its last two transactions with any size of pages.
@@ -152,7 +156,20 @@ impl Files {
     }
 
     fn database(&self) -> PathBuf {
-        self.member.join("snap/db")
+        let (current, outdated) = (self.member.join(DATABASE), self.member.join(OUTDATED_DATABASE));
+        if current.symlink_metadata().is_err() && outdated.exists() { outdated } else { current }
+    }
+
+    /// Renames the database. That keeps the fingerprint.
+    pub(super) fn mark_outdated(&self) -> io::Result<()> {
+        let current = self.member.join(DATABASE);
+        if current.exists() { fs::rename(current, self.member.join(OUTDATED_DATABASE)) } else { Ok(()) }
+    }
+
+    /// Whether etcd runs on these files.
+    pub(super) fn is_in_use(&self) -> bool {
+        let database = open(&self.database());
+        database.is_ok_and(|(file, _)| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
     /// Returns a number that changes when etcd runs or a snapshot is restored; 0 if the database cannot be read.
@@ -308,6 +325,21 @@ impl Files {
             Failure::new(DAMAGED, text)
         })
     }
+}
+
+/// Converts a file of `etcdctl snapshot save`. A restore replaces the members, so they are left out.
+pub(super) fn read_saved(path: &Path) -> Result<Data, Failure> {
+    let (file, _) = open(path).map_err(|error| match error {
+        Error::Io(error) => Failure::usage(format!("cannot read {}: {error}", path.display())),
+        error => error.into(),
+    })?;
+    let mut members = Members::default();
+    let store = load(&mut Snapshot::open(file)?, &mut members)?;
+    members
+        .by_id
+        .insert(1, Member { peer_urls: vec!["http://localhost:2380".to_owned()], ..Member::default() });
+    Data::convert(&Wal::default(), LogPosition::default(), 0, &members, store)
+        .map_err(|problem| Failure::new(DAMAGED, format!("cannot take over from etcd: {problem}")))
 }
 
 /// Returns the state that a database has.

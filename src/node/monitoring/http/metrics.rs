@@ -141,6 +141,18 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
         shards.iter().filter_map(|shard| Some((vec![shard.shard.0.to_string()], shard.limit?.bytes as f64)));
     let help = "Maximum bytes of keys and values in the store on this node.";
     metrics.gauge("quorate_shard_store_limit_bytes", help, &["shard"], limits);
+    let tolerated = shards
+        .iter()
+        .filter_map(|shard| Some((vec![shard.shard.0.to_string()], f64::from(shard.tolerated_failures?))));
+    let help = "On the leader: how many more voters can fail before the shard loses its majority.";
+    metrics.gauge("quorate_shard_tolerated_failures", help, &["shard"], tolerated);
+    let members = shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.members.len() as f64));
+    metrics.gauge(
+        "quorate_shard_members",
+        "Replicas of the shard, also those without a vote.",
+        &["shard"],
+        members,
+    );
     let committed = shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.commit));
     let help = "Committed log entries, which is the commit index.";
     metrics.counter("quorate_shard_committed_entries_total", help, &["shard"], committed);

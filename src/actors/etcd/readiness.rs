@@ -1,0 +1,85 @@
+//! What this member has itself. It forwards calls to the leader, so a call that succeeds says nothing about that.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::Gateway;
+use crate::logic::ids::NodeId;
+use crate::logic::kv::op::Revision;
+use crate::logic::raft::membership::Membership;
+use crate::net::etcd::{Check, Unhealthy};
+
+/// How long the replica may take to apply what the leader has committed.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often it is asked meanwhile.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Gateway {
+    /// Whether the cluster map makes a node a voter of the port's shard. It votes only when it has caught up.
+    fn should_vote(&self, node: NodeId) -> bool {
+        let map = self.spec.router.map();
+        map.is_some_and(|map| map.replicas(self.spec.keys.shard).any(|replica| replica == node))
+    }
+
+    /// Whether this node is meant to have a replica of the port's shard. Otherwise it only forwards calls.
+    pub(super) fn should_have_replica(&self) -> bool {
+        let me = self.spec.router.me().node;
+        self.should_vote(me) || self.spec.router.catalog().learners().contains(&me)
+    }
+
+    /// Returns the members according to the replica on this node.
+    pub(super) async fn membership(&self) -> Option<Membership> {
+        Some(self.local_replica().await?.membership)
+    }
+
+    /// Whether a node was added as a learner, or is not yet the voter that it is meant to be.
+    pub(super) fn is_learner(&self, node: NodeId, membership: Option<&Membership>) -> bool {
+        if !self.should_vote(node) {
+            return self.spec.router.catalog().learners().contains(&node);
+        }
+        let me = self.spec.router.me().node;
+        match membership {
+            Some(membership) if membership.voters.contains(&me) => !membership.voters.contains(&node),
+            // A replica that catches up has outdated members, so it knows only about itself.
+            _ => node == me,
+        }
+    }
+
+    pub(super) async fn is_learner_itself(&self) -> bool {
+        self.is_learner(self.spec.router.me().node, self.membership().await.as_ref())
+    }
+
+    /// Waits a limited time until the replica on this node has a revision. Returns whether it has.
+    pub(super) async fn reaches(&self, revision: Revision) -> bool {
+        let wait = async {
+            while !self.spec.peer.is_up() || self.own().local_revision().await < Some(revision) {
+                sleep(CATCH_UP_INTERVAL).await;
+            }
+        };
+        timeout(CATCH_UP_TIMEOUT, wait).await.is_ok()
+    }
+
+    pub(super) async fn check(&self, check: Check) -> Result<(), Unhealthy> {
+        match check {
+            Check::Alive if !self.own().is_alive().await => Err(Unhealthy::Silent),
+            Check::Voter if self.is_learner_itself().await => Err(Unhealthy::Learner),
+            Check::Alive | Check::Voter => Ok(()),
+            Check::Leader => self.leader_revision().await.map(drop),
+            Check::Copy => {
+                let revision = self.leader_revision().await?;
+                if self.should_have_replica() && !self.reaches(revision).await {
+                    return Err(Unhealthy::Behind);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn leader_revision(&self) -> Result<Revision, Unhealthy> {
+        if self.findings.is_leaderless() {
+            return Err(Unhealthy::NoLeader);
+        }
+        self.own().revision().await.map_err(|_| Unhealthy::NoLeader)
+    }
+}

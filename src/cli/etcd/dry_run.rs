@@ -1,0 +1,82 @@
+//! `etcd dry-run`: says what a start with these settings would do, and changes nothing.
+
+use std::path::Path;
+
+use super::given::Given;
+use super::translate::{Member, Places, translate};
+use crate::cli::text::counted;
+use crate::logic::capacity::size_text;
+use crate::logic::ids::NodeId;
+use crate::net::transport::TcpTransport;
+use crate::node::config::ClusterNode;
+use crate::node::exit::{Failure, REFUSED};
+use crate::node::machine::resources::Resources;
+use crate::node::machine::sizing::{Sizing, needs};
+use crate::node::maintenance::takeover::{FORCED_TOO_EARLY, Forecast};
+use crate::node::{etcd, security};
+
+/// What a dry run has found.
+#[derive(Default)]
+pub(super) struct Report {
+    pub(super) lines: Vec<String>,
+    pub(super) refusals: Vec<Failure>,
+}
+
+impl Report {
+    /// Records a refusal, so that the other checks still run.
+    fn unless_refused<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
+        result.map_err(|refusal| self.refusals.push(refusal)).ok()
+    }
+}
+
+/// Checks the settings, and the data in `snapshot` or else in the data directory.
+pub(super) fn run(mut given: Given, snapshot: Option<&Path>) -> Result<Report, Failure> {
+    let Places { data_dir, wal_dir, own_dir } = Places::of(&given)?;
+    let mut report = Report::default();
+    let member = report.unless_refused(translate(&mut given));
+    report.lines.extend(given.ignored.iter().map(|origin| format!("ignored: {origin}")));
+    report.lines.extend(given.warnings.iter().map(|warning| format!("warning: {warning}")));
+    // Self-signed certificates exist only after the first start.
+    if let Some(member) = member.as_ref().filter(|member| member.self_signed.is_empty()) {
+        report.unless_refused(etcd::check_certificates(&member.config));
+        report.unless_refused(security::peer_transport(TcpTransport::shared(), &member.config));
+    }
+    let forecast = match snapshot {
+        Some(file) => Forecast::of_snapshot(file).map(Some),
+        None => Forecast::of_member(&data_dir, wal_dir.as_deref(), &own_dir),
+    };
+    let Some(forecast) = report.unless_refused(forecast) else { return Ok(report) };
+    let Some(Forecast { keys, bytes, revision, warnings }) = forecast else {
+        let text = format!("{} has no files of etcd that are still to be taken over", data_dir.display());
+        report.refusals.push(Failure::new(REFUSED, text));
+        return Ok(report);
+    };
+    report.lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+    report.lines.push(format!("data: {} at revision {revision}, {}", counted(keys, "key"), size_text(bytes)));
+    if let Some(member) = member {
+        if member.bootstrap.forces_new_cluster {
+            report.refusals.push(Failure::usage(FORCED_TOO_EARLY));
+        }
+        let fits = check_space(member, bytes, &mut report.lines);
+        report.unless_refused(fits);
+    }
+    Ok(report)
+}
+
+fn check_space(member: Member, bytes: u64, lines: &mut Vec<String>) -> Result<(), Failure> {
+    const NODE: NodeId = NodeId(1);
+    let Member { mut config, bootstrap, places, .. } = member;
+    let (memory, disk) = needs(&config, bootstrap.members.len().saturating_sub(1), bytes);
+    lines.push(format!("needs: {} of memory, and {} of free disk", size_text(memory), size_text(disk)));
+    config.cluster.nodes = vec![ClusterNode { id: NODE, ..ClusterNode::default() }];
+    let existing = places.data_dir.ancestors().find(|dir| dir.exists());
+    config.node.data_dir = existing.expect("the path is absolute").to_owned();
+    let resources = Resources::of_machine(&config, NODE);
+    let limit = Sizing::new(&mut config, resources)?.store_limit(bytes);
+    lines.push(format!("limit of the store here: {}", size_text(limit.bytes)));
+    if bytes < limit.bytes {
+        return Ok(());
+    }
+    let text = format!("the store would be full, and refuse writes; {}", limit.remedy(NODE));
+    Err(Failure::new(REFUSED, text))
+}

@@ -1,0 +1,64 @@
+//! The tasks around a swap. Each is a word before etcd's flags, so that it finds the files as the member does.
+
+use std::path::{Path, PathBuf};
+
+use super::given::Given;
+use super::translate::Places;
+use super::{dry_run, print_text};
+use crate::node::exit::Failure;
+use crate::node::maintenance::{export, takeover};
+
+pub(super) enum Task {
+    /// With a snapshot to check instead of the data directory.
+    DryRun(Option<PathBuf>),
+    CleanUp,
+    Export(PathBuf),
+}
+
+impl Task {
+    /// Returns the task that the first words name, and the flags after them.
+    pub(super) fn split(words: &[String]) -> Result<(Option<Task>, &[String]), Failure> {
+        let file = words.get(1).filter(|word| !word.starts_with('-')).map(PathBuf::from);
+        let (task, length) = match (words.first().map(String::as_str), file) {
+            (Some("dry-run"), None) => (Task::DryRun(None), 1),
+            (Some("dry-run"), file) => (Task::DryRun(file), 2),
+            (Some("clean-up"), _) => (Task::CleanUp, 1),
+            (Some("export"), Some(file)) => (Task::Export(file), 2),
+            (Some("export"), None) => {
+                return Err(Failure::usage("name the file to write: etcd export FILE --data-dir DIR"));
+            }
+            _ => return Ok((None, words)),
+        };
+        Ok((Some(task), &words[length..]))
+    }
+
+    pub(super) fn run(self, given: Given) -> Result<u8, Failure> {
+        let Places { data_dir, wal_dir, own_dir } = Places::of(&given)?;
+        match self {
+            Task::DryRun(snapshot) => report(given, snapshot.as_deref()),
+            Task::CleanUp => {
+                let had_files = takeover::clean_up(&data_dir, wal_dir.as_deref(), &own_dir)?;
+                let done = if had_files { "deleted the" } else { "found no" };
+                print_text(&format!("{done} files of etcd in {}", data_dir.display()))
+            }
+            Task::Export(file) => {
+                let revision = export::export(&own_dir, &file)?;
+                print_text(&format!(
+                    "wrote {} at revision {revision}. If members differ, restore the file with the highest revision",
+                    file.display()
+                ))
+            }
+        }
+    }
+}
+
+/// Prints what a dry run finds. The exit code is that of the first refusal.
+fn report(given: Given, snapshot: Option<&Path>) -> Result<u8, Failure> {
+    let dry_run::Report { mut lines, refusals } = dry_run::run(given, snapshot)?;
+    let reasons = refusals.iter().flat_map(|refusal| refusal.message.lines());
+    lines.extend(reasons.map(|reason| format!("refused: {reason}")));
+    let outcome = if refusals.is_empty() { "can" } else { "cannot" };
+    lines.push(format!("Quorate {outcome} take over. Nothing was changed."));
+    let success = print_text(&lines.join("\n"))?;
+    Ok(refusals.first().map_or(success, |refusal| refusal.code))
+}

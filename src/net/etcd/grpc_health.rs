@@ -1,0 +1,82 @@
+//! `Check` of gRPC's health service, which the probes of Kubernetes and load balancers call.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Response;
+use hyper::body::Body as _;
+use prost::Message;
+use tokio::time::timeout;
+
+use super::body::Body;
+use super::call::Service;
+use super::grpc;
+use super::health::Check;
+use super::incoming::Incoming;
+use crate::logic::etcd::framing::{self, Deframer};
+use crate::logic::etcd::status::{Code, Status};
+
+pub(super) const PATH: &str = "/grpc.health.v1.Health/Check";
+
+/// The limits of a request, which has only a name.
+const MAX_REQUEST_BYTES: usize = 256;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The values of [`CheckResponse::status`].
+const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
+
+#[derive(Clone, PartialEq, Message)]
+struct CheckRequest {
+    #[prost(string, tag = 1)]
+    service: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct CheckResponse {
+    #[prost(int32, tag = 1)]
+    status: i32,
+}
+
+pub(super) async fn respond(service: Arc<dyn Service>, body: Incoming) -> Response<Body> {
+    match answer(service, body).await {
+        Ok(framed) => grpc::reply(framed),
+        Err(status) => grpc::refuse(&status),
+    }
+}
+
+async fn answer(service: Arc<dyn Service>, body: Incoming) -> Result<Bytes, Status> {
+    let late = Status::fixed(Code::DeadlineExceeded, "the request did not arrive in time");
+    let request = timeout(REQUEST_TIMEOUT, read(body)).await.map_err(|_| late)??;
+    let checks = match request.service.as_str() {
+        // As in etcd, the server as a whole needs no leader, so that a probe of liveness may use it.
+        "" | "livez" => &[Check::Alive][..],
+        "readyz" => &[Check::Voter, Check::Copy],
+        _ => return Err(Status::fixed(Code::NotFound, "unknown service; use livez or readyz")),
+    };
+    let mut status = SERVING;
+    for check in checks {
+        if service.clone().probe(*check).await.is_err() {
+            status = NOT_SERVING;
+            break;
+        }
+    }
+    let message = CheckResponse { status }.encode_to_vec();
+    Ok([&framing::prefix(message.len())?[..], &message].concat().into())
+}
+
+async fn read(mut body: Incoming) -> Result<CheckRequest, Status> {
+    let mut deframer = Deframer::grpc(MAX_REQUEST_BYTES);
+    loop {
+        if let Some(message) = deframer.pop()? {
+            return Ok(CheckRequest::decode(message)?);
+        }
+        let Some(Ok(frame)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await else {
+            return Err(Status::invalid("this call takes exactly one request"));
+        };
+        deframer.push(&frame.into_data().unwrap_or_default());
+    }
+}

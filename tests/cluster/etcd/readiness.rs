@@ -1,0 +1,150 @@
+//! What members say about themselves, while the leader can or cannot reach them.
+
+use serde_json::json;
+
+use super::client::{frame, number, put, range, text, with};
+use super::members::{Member, add, id_of, list};
+use super::monitoring::metrics;
+use super::tools::get;
+use crate::common::wait::wait_until;
+
+const READY: &str = "ready to serve client requests";
+
+/// The answers of gRPC's health service, and its code for an unknown name.
+const SERVING: u8 = 1;
+const NOT_SERVING: u8 = 2;
+const NOT_FOUND: &str = "5";
+
+/// Waits until one of the members leads, and reports this number of failures.
+async fn tolerates(members: &[&Member], failures: f64) {
+    wait_until("the leader reports the failures", async || {
+        for member in members {
+            if metrics(member.client_address()).await.get("quorate_shard_tolerated_failures")
+                == Some(&failures)
+            {
+                return true;
+            }
+        }
+        false
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_member_without_a_copy_is_neither_ready_nor_a_voter() {
+    let [mut one, mut two] = ["one", "two"].map(Member::new);
+    one.start(&[], "new");
+    let first = one.etcd().await;
+    first.call("kv/put", put("kept", "")).await;
+    add(&first, &two, false).await;
+    two.block_peer_url();
+    two.start(&[&one], "existing");
+    let second = two.etcd().await;
+
+    let address = two.client_address().to_owned();
+    let (ready, health, hash) = tokio::join!(
+        get(&address, "/readyz"),
+        get(&address, "/health"),
+        second.try_call("maintenance/hashkv", json!({}))
+    );
+    assert!(ready.0 == 503 && ready.1.contains("[-]linearizable_read") && ready.1.contains("[-]non_learner"));
+    assert!(health.0 == 503 && health.1.contains("lacks the current data"), "{health:?}");
+    assert!(hash.as_ref().is_err_and(|error| error.contains("no copy")), "{hash:?}");
+    assert_eq!(get(&address, "/livez").await.0, 200);
+    for (etcd, service, expected) in [
+        (&first, "readyz", Ok(SERVING)),
+        (&second, "readyz", Ok(NOT_SERVING)),
+        (&second, "", Ok(SERVING)),
+        (&second, "other", Err(NOT_FOUND.to_owned())),
+    ] {
+        let request = frame(&[&[0x0a, service.len() as u8], service.as_bytes()].concat());
+        let answer = etcd.grpc("/grpc.health.v1.Health/Check", request).await;
+        assert_eq!(answer.map(|framed| framed[6]).map_err(|(code, _)| code), expected, "{service}");
+    }
+    let status = second.call("maintenance/status", json!({})).await;
+    assert!(
+        status["raftAppliedIndex"].is_null() && status["errors"].to_string().contains("no copy"),
+        "{status}"
+    );
+    assert_eq!(status["isLearner"], true);
+    for etcd in [&first, &second] {
+        let members = list(etcd).await;
+        assert!(members[0]["isLearner"].is_null() && members[1]["isLearner"] == true, "{members:?}");
+    }
+
+    two.kill();
+    two.flags.clear();
+    two.start(&[&one], "existing");
+    two.logs(READY).await;
+    assert_eq!(get(&address, "/readyz").await.0, 200);
+    assert!(list(&first).await[1]["isLearner"].is_null());
+    let hash = two.etcd().await.call("maintenance/hashkv", json!({})).await;
+    assert_eq!(hash["hash"], first.call("maintenance/hashkv", json!({})).await["hash"]);
+}
+
+#[tokio::test]
+async fn a_voter_that_the_leader_cannot_reach_uses_up_the_margin_but_reads_its_own_writes() {
+    let [mut one, mut two, mut three] = ["one", "two", "three"].map(Member::new);
+    one.start(&[&two, &three], "new");
+    two.start(&[&one, &three], "new");
+    three.start(&[&one, &two], "new");
+    for member in [&one, &two, &three] {
+        member.logs(READY).await;
+        member.logs("established TCP streaming connection with remote peer").await;
+    }
+    three.etcd().await.call("kv/put", put("key", "old")).await;
+    tolerates(&[&one, &two, &three], 1.0).await;
+
+    three.kill();
+    three.block_peer_url();
+    three.start(&[&one, &two], "new");
+    tolerates(&[&one, &two], 0.0).await;
+    let third = three.etcd().await;
+    let hurried = third.with_header("grpc-metadata-hasleader", "true");
+    wait_until("the replica knows that it has no leader", async || {
+        hurried.try_call("kv/range", range("key", "")).await.is_err()
+    })
+    .await;
+    let revision = number(&third.call("kv/put", put("key", "new")).await["header"]["revision"]);
+    let read = third.call("kv/range", with(range("key", ""), json!({"serializable": true}))).await;
+    assert_eq!(text(&read["kvs"][0]["value"]), "new");
+    // Without a leader, a restarted replica does not learn which entries of its log are committed.
+    match third.try_call("maintenance/hashkv", json!({})).await {
+        Ok(hash) => assert!(number(&hash["hash_revision"]) < revision, "{hash}"),
+        Err(error) => assert!(error.contains("no copy"), "{error}"),
+    }
+    assert_eq!(get(three.client_address(), "/readyz").await.0, 503);
+}
+
+#[tokio::test]
+async fn a_learner_reports_its_start_when_it_can_be_promoted_and_says_when_it_was_removed() {
+    let [mut one, mut two] = ["one", "two"].map(Member::new);
+    one.start(&[], "new");
+    let first = one.etcd().await;
+    first.call("kv/put", put("kept", "")).await;
+    add(&first, &two, true).await;
+    two.start(&[&one], "existing");
+    two.logs(READY).await;
+    let id = id_of(&two.etcd().await).await;
+    assert_eq!(get(two.client_address(), "/readyz/non_learner").await.0, 503);
+    assert_eq!(get(two.client_address(), "/health").await.0, 200);
+    first.call("cluster/member/promote", json!({"ID": id})).await;
+
+    first.call("cluster/member/remove", json!({"ID": id})).await;
+    two.exit().await;
+    two.start(&[&one], "new");
+    let log = two.exit().await;
+    let last = log.lines().last().expect("a line");
+    assert!(last.contains("the member has been permanently removed from the cluster"), "{log}");
+    assert!(!log.contains("cluster.id"), "{log}");
+}
+
+#[tokio::test]
+async fn a_put_whose_time_is_over_when_it_arrives_is_not_executed() {
+    let (_cluster, etcd, _port) = super::single_node("").await;
+    etcd.call("kv/put", put("key", "in time")).await;
+    let late = etcd.with_header("grpc-timeout", "0n").try_call("kv/put", put("key", "late")).await;
+    assert_eq!(late, Err("context deadline exceeded".to_owned()));
+    etcd.call("kv/put", put("key", "in time")).await;
+    assert_eq!(number(&etcd.call("kv/range", range("key", "")).await["kvs"][0]["version"]), 2);
+}
