@@ -49,6 +49,7 @@ const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_co
 const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
 const ETCD: Suite = suite("simulated clients of etcd", "store", "simulation::clients_of_etcd");
 const RIGHTS: Suite = suite("simulated changes of rights", "store", "simulation::rights_hold");
+const OPERATIONS: Suite = suite("simulated changes of members", "store", "simulation::members_keep");
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
 const RESERVATIONS: Suite = suite("failures in transactions", "store", "transactions::");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
@@ -80,6 +81,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
     (Mutant::ServesBeforeReplay, &[RIGHTS]),
+    (Mutant::ReadyWithoutCopy, &[OPERATIONS]),
     (Mutant::LeavesQueueForOthers, &[ETCD]),
     (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
 ];
@@ -116,6 +118,7 @@ fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Opt
         .env("QUORATE_LAB_SEEDS", "2")
         .env("QUORATE_RAFT_SCHEDULES", "2000")
         .env("QUORATE_RIGHTS_SEEDS", "300")
+        .env("QUORATE_MEMBERS_SEEDS", "300")
         .env("QUORATE_HISTORIES", "3000")
         .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
         .env("RUST_TEST_THREADS", "1")

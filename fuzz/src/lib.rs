@@ -23,7 +23,7 @@ use quorate::storage::{Disk, Log, LogOptions, SimDisk, SnapshotStore};
 pub type Body = fn(&[u8]);
 
 /// All bodies, by the names of their targets.
-pub const BODIES: [(&str, Body); 16] = [
+pub const BODIES: [(&str, Body); 18] = [
     ("stream", stream),
     ("packet", packet),
     ("command", command),
@@ -40,6 +40,8 @@ pub const BODIES: [(&str, Body); 16] = [
     ("etcd_json", etcd_json),
     ("etcd_opening", etcd_opening),
     ("etcd_snapshot", etcd_snapshot),
+    ("etcd_log", etcd_log),
+    ("etcd_yaml", etcd_yaml),
 ];
 
 /// Largest frame of [`stream`]; the limit is the receiver's choice.
@@ -209,6 +211,39 @@ pub fn etcd_snapshot(data: &[u8]) {
         if let Err(failure) = quorate::node::import::verify_snapshot(std::io::Cursor::new(file)) {
             assert!(!failure.message.starts_with("cannot read"), "it reads outside the file: {failure}");
         }
+    }
+    quorate::node::takeover_fuzz::database(&padded);
+}
+
+/// A segment of etcd's log, as it is, and as the data of records with valid checksums.
+pub fn etcd_log(data: &[u8]) {
+    quorate::node::takeover_fuzz::log(data);
+    quorate::node::takeover_fuzz::log(&etcd_segment(data));
+}
+
+/// Returns a segment of etcd's log. In `records`, each has a byte for its kind, one for its length, and its data.
+pub fn etcd_segment(mut records: &[u8]) -> Vec<u8> {
+    use prost::encoding::{bytes, int64, uint32};
+    let mut segment = Vec::new();
+    let mut checksum = 0;
+    while let [kind, length, rest @ ..] = records {
+        let data;
+        (data, records) = rest.split_at(rest.len().min(usize::from(*length)));
+        checksum = crc32c::crc32c_append(checksum, data);
+        let mut record = Vec::new();
+        int64::encode(1, &i64::from(*kind), &mut record);
+        uint32::encode(2, &checksum, &mut record);
+        bytes::encode(3, &data.to_vec(), &mut record);
+        segment.extend((record.len() as u64).to_le_bytes());
+        segment.extend(record);
+    }
+    segment
+}
+
+/// A configuration file of etcd.
+pub fn etcd_yaml(data: &[u8]) {
+    if let Err(failure) = quorate::cli::check_etcd_file(&String::from_utf8_lossy(data)) {
+        assert!(!failure.message.is_empty(), "a refusal says why");
     }
 }
 

@@ -76,6 +76,8 @@ use crate::node::exit::{self, Failure};
 use crate::node::process::logging;
 
 pub use batch::parse as parse_batch;
+#[doc(hidden)]
+pub use etcd::check_file as check_etcd_file;
 
 /// Printed instead of the help when there are no arguments.
 const INTRODUCTION: &str = "\

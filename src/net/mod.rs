@@ -11,7 +11,7 @@
 //! * [`handshake`]: the rules for accepting a peer, as pure functions; [`opening`] performs the handshake on a stream.
 //!   `standing`: who may connect while logins are on. `passwords`: checks them on a thread of their own.
 //! * [`transport`]: the byte streams: TCP, or the in-memory network of [`memory`] for tests and simulations. [`tls`]
-//!   wraps either.
+//!   wraps either. `unix`: the sockets for local clients of etcd. `peer_urls`: dials a member as its URLs say.
 //! * `outbound`: [`Outbound`], the bounded send queue of a connection; `writer` drains it in batches.
 //! * [`connection`]: reads, writes and sends keep-alives, as one future; [`faults`] injects faults into it.
 //!   `traffic` measures those with other nodes.
@@ -63,6 +63,7 @@ mod outbound;
 #[cfg(feature = "server")]
 pub(crate) mod passwords;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
+pub(crate) mod peer_urls;
 pub mod router;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod serve;
@@ -72,6 +73,7 @@ pub mod tls;
 mod traffic;
 pub(crate) mod translator;
 pub mod transport;
+pub(crate) mod unix;
 pub(crate) mod wait;
 mod writer;
 

@@ -14,6 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
+use super::unix;
+
 /// How long an address of a name may stay silent before the next one is tried, too. RFC 8305 recommends it.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
@@ -24,7 +26,7 @@ const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(3);
 
 /// The number of connections that may wait to be accepted. After a restart, all clients come at once.
-const BACKLOG: i32 = 4096;
+pub(super) const BACKLOG: i32 = 4096;
 
 /// A boxed future, which keeps [`Transport`] usable as a trait object.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -143,6 +145,9 @@ impl Transport for TcpTransport {
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
         Box::pin(async move {
+            if let Some(path) = address.strip_prefix(unix::PREFIX) {
+                return unix::bind(path).await;
+            }
             let listener = TcpListener::bind(&*resolve(address).await?).await?;
             SockRef::from(&listener).listen(BACKLOG)?;
             let local = listener.local_addr()?.to_string();
@@ -161,12 +166,17 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Connects to the first address that answers. An outdated one that drops packets must not use up the caller's time.
 async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    first_to_connect(addresses.iter().copied().map(TcpStream::connect).collect()).await
+}
+
+/// Starts the attempts in turn, and returns the first connection. An outdated address that drops packets must not use
+/// up the caller's time.
+pub(super) async fn first_to_connect<T>(all: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
     let mut attempts = FuturesUnordered::new();
     let mut failure = io::Error::new(io::ErrorKind::AddrNotAvailable, "the name has no address");
-    for address in addresses {
-        attempts.push(TcpStream::connect(*address));
+    for attempt in all {
+        attempts.push(attempt);
         match timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {
             Ok(Some(Ok(stream))) => return Ok(stream),
             Ok(Some(Err(error))) => failure = error,

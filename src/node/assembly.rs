@@ -54,6 +54,7 @@ use crate::net::faults::LinkFaults;
 use crate::net::handshake::Identity;
 use crate::net::link::{ExitDetector, Link, LinkEvent};
 use crate::net::opening::OpenError;
+use crate::net::peer_urls::PeerUrls;
 use crate::net::router::{Router, Service};
 use crate::net::transport::Transport;
 use crate::storage::{Recovered, is_full};
@@ -160,7 +161,13 @@ impl Node {
         let thread = |name| environment.background(name).map_err(no_thread);
         let disk_watch = thread("disk-use")?;
         let listen = config.listen_address(id).unwrap_or_else(|| address.clone());
-        let transport = listen::with_loopback(environment.transport(), &address, &listen);
+        let transport = Arc::new(PeerUrls {
+            own: environment.transport(),
+            other: security::other_scheme(environment.plain_transport(), &config),
+            router: router.clone(),
+            founders: config.member.founders.clone(),
+        });
+        let transport = listen::with_loopback(transport, &address, &listen);
         let processors = environment.processors(&config, id);
         let resident = Arc::default();
         let shared = Arc::new(Shared {

@@ -132,6 +132,9 @@ pub struct MemberConfig {
     /// The certificates of etcd, instead of `security.certificates`.
     #[serde(skip)]
     pub(crate) tls: Option<PeerFiles>,
+    /// The same for a member whose own peer URLs have no TLS.
+    #[serde(skip)]
+    pub(crate) tls_to_dial: Option<PeerFiles>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -196,6 +199,8 @@ pub struct EtcdConfig {
     pub keep_revisions: u64,
     #[serde(default)]
     pub snapshot_format: SnapshotFormat,
+    #[serde(default)]
+    pub reported_version: String,
     #[serde(skip)]
     pub(crate) tls_rules: TlsRules,
     #[serde(skip)]
@@ -451,16 +456,24 @@ impl Config {
     /// Returns the address at which a node serves etcd's API, or `None` if it does not.
     pub(crate) fn etcd_address(&self, id: NodeId) -> Option<String> {
         let id = if self.etcd.has_usual_ports && id == NodeId(1) { String::new() } else { id.0.to_string() };
-        let address = self.etcd.listen_urls.first().map_or(&*self.etcd.address, |url| without_scheme(url));
+        let address =
+            self.etcd.listen_urls.first().map_or_else(|| self.etcd.address.clone(), |url| address_of(url));
         (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id))
     }
 
     /// Returns the addresses of an etcd port, each with what it serves.
     pub(crate) fn entrances(&self, id: NodeId, port: &EtcdPortConfig) -> Vec<(String, Entrance)> {
         let of_url = |url: &String, is_for_monitoring| {
-            let address = without_scheme(url).replace(ID_PLACEHOLDER, &id.0.to_string());
+            let address = address_of(url).replace(ID_PLACEHOLDER, &id.0.to_string());
             let refuses_grpc = self.etcd.http_rules.urls_without_grpc.contains(url);
-            (address, Entrance { has_tls: url.starts_with("https:"), is_for_monitoring, refuses_grpc })
+            (
+                address,
+                Entrance {
+                    has_tls: url.starts_with("https:") || url.starts_with("unixs:"),
+                    is_for_monitoring,
+                    refuses_grpc,
+                },
+            )
         };
         let is_first = !self.etcd.ports.iter().any(|further| further.name == port.name);
         let mut all: Vec<_> =
@@ -536,8 +549,13 @@ impl Config {
     }
 }
 
-fn without_scheme(url: &str) -> &str {
-    url.split_once("://").map_or(url, |(_, address)| address)
+/// Returns what a listener binds for a URL.
+fn address_of(url: &str) -> String {
+    match url.split_once("://") {
+        Some(("unix" | "unixs", path)) => format!("{}{path}", crate::net::unix::PREFIX),
+        Some((_, address)) => address.to_owned(),
+        None => url.to_owned(),
+    }
 }
 
 #[cfg(test)]

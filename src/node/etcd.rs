@@ -24,11 +24,13 @@ use crate::actors::shard::watch_server::WatchServer;
 use crate::logic::etcd::auth::Policy;
 use crate::logic::etcd::compaction::Retention;
 use crate::logic::etcd::keyspace::Keyspace;
+use crate::logic::etcd::reported_version;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::net::etcd::EtcdPort;
 use crate::net::tls::{PortFiles, PortTls};
 use crate::net::transport::Transport;
+use crate::net::unix;
 
 fn is_set(path: &Path) -> bool {
     !path.as_os_str().is_empty()
@@ -213,6 +215,7 @@ pub(super) fn supervisor(
         client_url: Box::new(move |node, address| client_url(&of_urls, &name, node, node == me, address)),
         description: config.description(me, shared.router.me().store),
         is_further_port: is_further,
+        version: reported_version(&config.etcd.reported_version).to_owned(),
         watchers: shared.etcd_metrics.watchers(&label),
         metrics: metrics.clone(),
         log_writes: shared.timings.log_writes.clone(),
@@ -285,6 +288,9 @@ fn client_url(config: &Config, name: &str, node: NodeId, is_me: bool, address: &
         return client_url
             .replace(ID_PLACEHOLDER, &node.0.to_string())
             .replace(HOST_PLACEHOLDER, split(address).0);
+    }
+    if let Some(path) = configured.strip_prefix(unix::PREFIX) {
+        return format!("{}://{path}", if entrance.has_tls { "unixs" } else { "unix" });
     }
     let (host, port) = split(&configured);
     let of_other = config.etcd_ports(NodeId(node.0 + 1)).find(|port| port.name == name).unwrap_or_default();

@@ -33,6 +33,8 @@ pub(crate) mod text_input;
 
 // The public paths. Code in this crate imports the modules from where they are.
 pub use self::machine::environment;
+#[doc(hidden)]
+pub use self::maintenance::takeover::fuzz as takeover_fuzz;
 pub use self::maintenance::{backup, check, import, recover};
 pub use self::mapreduce::{collect, worker};
 pub use self::monitoring::cluster_status;

@@ -13,8 +13,10 @@ use super::etcd::open_tls;
 use super::exit::Failure;
 use crate::actors::cluster::controller::FirstToken;
 use crate::logic::access::{Token, Users, user_of};
+use crate::net::peer_urls::OtherScheme;
 use crate::net::tls::{CA_FILE, KEY_FILE, PeerFiles, TlsTransport, random_secret};
 use crate::net::transport::Transport;
+use crate::net::unix;
 
 /// The file in the data directory that holds the token of the first administrator.
 const TOKEN_FILE: &str = "admin-token";
@@ -33,6 +35,21 @@ pub(crate) fn peer_transport(
         Some(files) => TlsTransport::peer(inner, files, open_tls(&config.etcd)?)
             .map_err(|error| Failure::usage(error.to_string())),
         None => node_transport(inner, &config.security),
+    }
+}
+
+/// Returns the transport with which a member of etcd dials the members that have another scheme than itself.
+pub(super) fn other_scheme(plain: Arc<dyn Transport>, config: &Config) -> OtherScheme {
+    if config.member.tls.is_some() {
+        return OtherScheme::Plain(plain);
+    }
+    let Some(files) = config.member.tls_to_dial.clone() else { return OtherScheme::None };
+    match TlsTransport::peer(plain, files, None) {
+        Ok(tls) => OtherScheme::Tls(tls),
+        Err(error) => {
+            tracing::warn!(%error, "this member cannot connect to peer URLs with https");
+            OtherScheme::None
+        }
     }
 }
 
@@ -109,7 +126,9 @@ pub fn check_exposure(address: &str, security: &SecurityConfig) -> Result<(), Fa
 
 pub(crate) fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    address.starts_with(unix::PREFIX)
+        || host == "localhost"
+        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// The file with the token of the first administrator. Only the user that runs the node can read it.

@@ -37,7 +37,8 @@
 //!   must see. `transactors`: clients of transactions over several shards. `ledger`: the rules of these.
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
-//! * `rights`: a run in which users, roles and logins change. `scenario`: selects the kind of run.
+//! * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
+//!   members. `scenario`: selects the kind of run.
 //!
 //! Invariants:
 //! 1. The same seed gives the same run, with the same hash, in any process.
@@ -55,6 +56,7 @@ pub mod invariants;
 mod ledger;
 mod liveness;
 pub mod machine;
+mod members;
 mod nemesis;
 mod oracle;
 pub mod panics;

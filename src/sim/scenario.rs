@@ -6,9 +6,9 @@ use std::time::Duration;
 use actix_supervision::panic_text;
 use clap::ValueEnum;
 
-use super::rights;
 use super::run::{Outcome, RunPlan, simulate_run};
 use super::watch::Violation;
+use super::{members, rights};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -19,6 +19,8 @@ pub enum Scenario {
     Store,
     /// Users, roles and logins change, and clients keep using their old credentials
     Rights,
+    /// An operator changes the members with the calls of etcd, loses disks, and recovers the cluster
+    Members,
 }
 
 impl Scenario {
@@ -27,6 +29,7 @@ impl Scenario {
         let simulate = || match self {
             Scenario::Store => simulate_run(plan),
             Scenario::Rights => rights::simulate_run(plan),
+            Scenario::Members => members::simulate_run(plan),
         };
         catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {
             let rule = "the simulation completes".to_owned();
@@ -40,6 +43,7 @@ impl Scenario {
         match self {
             Scenario::Store => plan.command(),
             Scenario::Rights => format!("{} --scenario rights", plan.command()),
+            Scenario::Members => format!("{} --scenario members", plan.command()),
         }
     }
 }

@@ -25,6 +25,7 @@ mod start_tls;
 mod table;
 mod takeover;
 mod tools;
+mod urls;
 mod watches;
 
 use std::time::Duration;

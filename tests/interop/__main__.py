@@ -27,6 +27,7 @@ import check_kubeadm
 import check_kubernetes
 import check_leases
 import check_patroni
+import check_recovery
 import check_restart
 import check_takeover
 from support import Context, Failure
@@ -54,6 +55,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "kubernetes": check_kubernetes.run,
     "import-kubernetes": check_import.run_kubernetes,
     "takeover-kubernetes": check_takeover.run_kubernetes,
+    "recovery-kubernetes": check_recovery.run,
     "patroni": check_patroni.run,
 }
 

@@ -235,6 +235,23 @@ fn snapshots_of_etcd() {
 }
 
 #[test]
+fn logs_of_etcd() {
+    // The records of a member of etcd 3.4 with a user, a lease and transactions, as `etcd_segment` takes them.
+    let records = include_bytes!("../cluster/etcd/log.records");
+    assert!(quorate::node::takeover_fuzz::log(&bodies::etcd_segment(records)));
+    fuzz("etcd_log", 1, |rng| if rng.bool() { records.to_vec() } else { bodies::etcd_segment(records) });
+}
+
+#[test]
+fn configurations_of_etcd() {
+    let file = "name: &name 'one'\ndata-dir: *name\nquota-backend-bytes: 0x100\nlog-outputs: [stderr, \"a b\"]\n\
+        client-transport-security:\n  cert-file: >-\n    a.crt\n  client-cert-auth: true\n\
+        peer-transport-security: {auto-tls: yes, allowed-cn: [a]}\ncipher-suites:\n  - a # b\n";
+    quorate::cli::check_etcd_file(file).expect("it is valid");
+    fuzz("etcd_yaml", 1, |_| file.into());
+}
+
+#[test]
 fn configurations() {
     let reference = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/config/reference.toml"));
     let reference = reference.expect("the reference");

@@ -347,3 +347,30 @@ fn the_same_seed_gives_the_same_changes_of_rights() {
         assert_eq!(fingerprint(), fingerprint(), "{}", Scenario::Rights.command(&plan));
     }
 }
+
+fn members_plan(seed: u64) -> RunPlan {
+    RunPlan { nodes: 3, ..RunPlan::new(seed) }
+}
+
+/// It runs 24 seeds, unless `QUORATE_MEMBERS_SEEDS` is set.
+#[test]
+fn members_keep_one_cluster_that_survives_what_they_promise() {
+    let runs = std::env::var("QUORATE_MEMBERS_SEEDS").map_or(24, |text| text.parse().expect("a number"));
+    let outcomes: Vec<Outcome> =
+        (0..runs).map(|seed| run_scenario(Scenario::Members, &members_plan(seed))).collect();
+    let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
+    assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} writes, {faults} faults");
+}
+
+/// The IDs of new members differ between two runs, and must not influence them.
+#[test]
+fn the_same_seed_gives_the_same_changes_of_members() {
+    for plan in (0..4).map(members_plan) {
+        let fingerprint = || {
+            let outcome = Scenario::Members.run(&plan);
+            (outcome.hash, outcome.calls, outcome.time)
+        };
+        assert_eq!(fingerprint(), fingerprint(), "{}", Scenario::Members.command(&plan));
+    }
+}

@@ -143,6 +143,9 @@ mutants! {
     LendsNodeRights: "the etcd port sends the requests of clients without a login with the rights of its node";
     IgnoresRightsNumber: "a request is executed although it was judged before the last change of rights";
     OpensBeforeLogins: "a restore opens the store before it turns logins on";
+    // Members.
+    ReadyWithoutCopy: "a member is ready, and is listed as a voter, as soon as it reaches a leader";
+    FoundsBesideCluster: "a majority of members without data creates a cluster, although another one has answered";
     // The etcd port.
     LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";
     // MapReduce.

@@ -110,7 +110,7 @@ impl Host {
         let Some(founding) = self.spec.host_state.founding().filter(|_| !self.is_joining) else {
             return;
         };
-        if !self.spec.host_state.may_found(&founding) {
+        if !self.spec.host_state.may_found(&founding) && !mutant!(FoundsBesideCluster) {
             // Without the digest of this node, the others do not count it for their majority.
             return self.spec.router.announce_founders(0);
         }

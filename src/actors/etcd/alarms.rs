@@ -9,8 +9,9 @@ use super::{Client, Gateway};
 use crate::logic::etcd::proto::{AlarmMember, AlarmRequest, AlarmResponse};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
+use crate::logic::kv::Frozen;
 use crate::messages::admin::ShardStatus;
-use crate::messages::shard::{ObservePeer, ReplicaStatus};
+use crate::messages::shard::{Freeze, ObservePeer, ReplicaStatus};
 
 /// The actions of a request, and the kind of the alarm.
 const GET: i32 = 0;
@@ -31,6 +32,10 @@ impl Gateway {
 
     pub(super) async fn local_status(&self) -> Option<ShardStatus> {
         Some(self.local_replica().await?.status)
+    }
+
+    pub(super) async fn local_store(&self) -> Option<Frozen> {
+        self.spec.freeze.ask(Freeze, TIMEOUT).await.ok()
     }
 
     /// Whether this member has the alarm.

@@ -12,7 +12,6 @@ use super::kv::Pages;
 use super::{Client, REQUEST_TIMEOUT};
 use crate::actors::shard::watching::FollowLeader;
 use crate::logic::clerk::Action;
-use crate::logic::etcd::VERSION;
 use crate::logic::etcd::proto::{
     Done, HashKvResponse, HashResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
 };
@@ -56,7 +55,7 @@ impl Client<'_> {
         let db_size = (shard.bytes + shard.history_bytes).max(1) as i64;
         Ok(StatusResponse {
             header: self.header(shard.revision),
-            version: VERSION.to_owned(),
+            version: self.gateway.spec.version.clone(),
             db_size,
             leader: shard.leader.map_or(0, |leader| catalog.member_id(leader)),
             raft_index: shard.commit,

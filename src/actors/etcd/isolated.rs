@@ -29,13 +29,24 @@ impl Client<'_> {
     async fn read_without_leader(self, op: Op) -> Result<Reply, Status> {
         let shown = self.gateway.revision.load(Ordering::Relaxed);
         let stale = self.read_stale(op.clone()).await;
-        if stale.as_ref().is_ok_and(|reply| reply.revision < shown) {
+        if stale.as_ref().is_ok_and(|reply| reply.revision < shown) && self.reaches_majority() {
             let read = Action::Read { op, consistency: Consistency::Linearizable, wait_ms: 0, node: None };
-            if let Ok(Ok(reply)) = timeout(PATIENCE, self.execute(read)).await {
+            if let Ok(reply) = self.execute(read).await {
                 return Ok(reply);
             }
         }
         stale
+    }
+
+    /// Whether the links of this node reach enough replicas for one of them to lead.
+    fn reaches_majority(self) -> bool {
+        let router = &self.gateway.spec.router;
+        let Some(map) = router.map() else { return false };
+        let connected = router.connected();
+        let others = map
+            .replicas(self.keys.shard)
+            .filter(|node| *node != router.me().node && connected.contains(node));
+        others.count() > map.replicas(self.keys.shard).count() / 2
     }
 
     /// Executes a linearizable read. Returns `None` if this node has a replica, and that knows no leader.

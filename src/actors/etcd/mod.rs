@@ -125,6 +125,8 @@ pub(crate) struct GatewaySpec {
     pub(crate) description: Description,
     /// Whether this is one of `etcd.ports`, whose URLs the members do not announce.
     pub(crate) is_further_port: bool,
+    /// The version of etcd that the port reports.
+    pub(crate) version: String,
     /// The number of watchers, for monitoring.
     pub(crate) watchers: IntGauge,
     /// The rest of what the page `/metrics` shows.
@@ -282,6 +284,10 @@ impl Service for Gateway {
         Box::pin(async move { self.serve(call).await })
     }
 
+    fn version(&self) -> &str {
+        &self.spec.version
+    }
+
     fn clean_ups(&self) -> &Unfinished {
         &self.clean_ups
     }
@@ -299,6 +305,8 @@ impl Service for Gateway {
                 None => !spec.peer.is_up() && self.has_cluster() && !self.findings.is_leaderless(),
             };
             let member = Member {
+                version: &spec.version,
+                store: self.local_store().await,
                 has_leader,
                 is_learner: self.is_learner_itself().await,
                 leader_changes: self.findings.leader_changes(),

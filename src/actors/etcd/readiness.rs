@@ -35,7 +35,7 @@ impl Gateway {
 
     /// Whether a node was added as a learner, or is not yet the voter that it is meant to be.
     pub(super) fn is_learner(&self, node: NodeId, membership: Option<&Membership>) -> bool {
-        if !self.should_vote(node) {
+        if !self.should_vote(node) || mutant!(ReadyWithoutCopy) {
             return self.spec.router.catalog().learners().contains(&node);
         }
         let me = self.spec.router.me().node;
@@ -68,7 +68,7 @@ impl Gateway {
             Check::Leader => self.leader_revision().await.map(drop),
             Check::Copy => {
                 let revision = self.leader_revision().await?;
-                if self.should_have_replica() && !self.reaches(revision).await {
+                if self.should_have_replica() && !mutant!(ReadyWithoutCopy) && !self.reaches(revision).await {
                     return Err(Unhealthy::Behind);
                 }
                 Ok(())

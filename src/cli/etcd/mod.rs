@@ -26,7 +26,7 @@ use self::given::Given;
 use self::tasks::Task;
 use self::translate::{Member, Places};
 use super::output::print;
-use crate::logic::etcd::VERSION;
+use crate::logic::etcd::reported_version;
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::force;
@@ -101,6 +101,14 @@ pub(super) fn complete(
     is_link.then(|| NAME.into()).into_iter().chain(words)
 }
 
+/// Reads the text of a configuration file of etcd, for a fuzz target. Not part of the API.
+///
+/// # Errors
+/// Why the file is refused.
+pub fn check_file(text: &str) -> Result<(), Failure> {
+    yaml::read_text(text, Path::new("etcd.yaml"), &mut Given::default())
+}
+
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let (task, flags) = Task::split(&self.words)?;
@@ -110,7 +118,11 @@ impl Args {
         }
         if given.is_on("version")? {
             let own = env!("CARGO_PKG_VERSION");
-            return print_text(&format!("etcd Version: {VERSION}\nQuorate Version: {own}"));
+            let wanted = translate::wanted_version();
+            return print_text(&format!(
+                "etcd Version: {}\nQuorate Version: {own}",
+                reported_version(&wanted)
+            ));
         }
         given.complete(std::env::vars_os())?;
         if let Some(task) = task {

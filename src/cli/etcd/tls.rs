@@ -113,8 +113,7 @@ impl Side {
         data_dir: &Path,
         self_signed: &mut Vec<SelfSigned>,
     ) -> Result<Option<PeerFiles>, Failure> {
-        let (needs_certificates, authority_flag) =
-            (self.flag("client-cert-auth"), self.flag("trusted-ca-file"));
+        let needs_certificates = self.flag("client-cert-auth");
         if given.is_on(&needs_certificates)?
             && let Some(url) = urls.iter().find(|url| !url.has_tls && !is_loopback(&url.address()))
         {
@@ -122,6 +121,41 @@ impl Side {
             given.warnings.push(format!("{origin} does not apply to {url}, which has no TLS"));
         }
         let Some(url) = urls.iter().find(|url| url.has_tls) else { return Ok(None) };
+        self.read(given, url, urls, protocols, data_dir, self_signed).map(Some)
+    }
+
+    /// Returns the files with which a member without TLS at its own `urls` dials the members that have it. The flags
+    /// for them may be left over, so a problem is only a warning.
+    pub(super) fn files_to_dial(
+        &self,
+        given: &mut Given,
+        urls: &[Url],
+        protocols: &TlsRules,
+        data_dir: &Path,
+        self_signed: &mut Vec<SelfSigned>,
+    ) -> Option<PeerFiles> {
+        if given.text(&self.flag("cert-file")).is_none()
+            && given.is_on(&self.flag("auto-tls")).ok() != Some(true)
+        {
+            return None;
+        }
+        let files = self.read(given, &urls[0], urls, protocols, data_dir, self_signed);
+        let warning = |failure| format!("this member cannot connect to peer URLs with https: {failure}");
+        files.map_err(|failure| given.warnings.push(warning(failure))).ok()
+    }
+
+    /// `url` is one of `urls` that needs the files.
+    fn read(
+        &self,
+        given: &mut Given,
+        url: &Url,
+        urls: &[Url],
+        protocols: &TlsRules,
+        data_dir: &Path,
+        self_signed: &mut Vec<SelfSigned>,
+    ) -> Result<PeerFiles, Failure> {
+        let needs_certificates = self.flag("client-cert-auth");
+        let authority_flag = self.flag("trusted-ca-file");
         let (is_for_peers, own) = (!self.prefix.is_empty(), self.pair(given, "")?);
         let Some((certificate, key)) = own else {
             if !given.is_on(&self.flag("auto-tls"))? {
@@ -129,7 +163,7 @@ impl Side {
                     ["cert-file", "key-file", "auto-tls"].map(|name| self.flag(name));
                 return Err(Failure::usage(format!("{url} needs --{certificate} and --{key}, or --{auto}")));
             }
-            return self.automatic(given, urls, protocols, data_dir, self_signed).map(Some);
+            return self.automatic(given, urls, protocols, data_dir, self_signed);
         };
         let revocations = format!("{}-crl-file", self.name);
         let authority = given.text(&authority_flag).map(PathBuf::from);
@@ -151,7 +185,7 @@ impl Side {
         };
         let client = if is_for_peers { self.pair(given, "client-")? } else { None };
         let checks_addresses = is_for_peers && given.is_off("peer-skip-client-san-verification")?;
-        Ok(Some(PeerFiles { certificate, key, client, authority, rules, checks_addresses }))
+        Ok(PeerFiles { certificate, key, client, authority, rules, checks_addresses })
     }
 
     fn automatic(
@@ -177,8 +211,7 @@ impl Side {
         // etcd's own files in `fixtures` have keys of P-521, which ring lacks.
         let dir = data_dir.join("quorate-tls").join(self.name);
         let [certificate, key] = SELF_SIGNED_FILES.map(|name| dir.join(name));
-        let host = |url: &Url| Some(url.address().rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned());
-        let hosts = urls.iter().filter_map(host).chain(["localhost".to_owned()]).collect();
+        let hosts = urls.iter().filter_map(Url::host).chain(["localhost"]).map(str::to_owned).collect();
         let years = given.number(VALIDITY)?.unwrap_or(1).clamp(1, 1000).unsigned_abs();
         self_signed.push(SelfSigned { dir, hosts, years });
         Ok(PeerFiles { certificate, key, rules: protocols.clone(), ..PeerFiles::default() })

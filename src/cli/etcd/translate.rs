@@ -19,6 +19,9 @@ use crate::node::process::member::Bootstrap;
 
 /// The environment variable with a file of settings for which etcd has no flags.
 const SETTINGS_VARIABLE: &str = "QUORATE_ETCD_SETTINGS";
+/// The environment variable with the version of etcd that the member reports, and its key.
+const VERSION_VARIABLE: &str = "QUORATE_ETCD_VERSION";
+const VERSION_KEY: &str = "etcd.reported_version";
 /// What only the flags may say, because etcd must be able to take over again.
 const SECTIONS_OF_FLAGS: [&str; 5] = ["cluster", "member", "listen", "security", "etcd"];
 
@@ -53,6 +56,11 @@ impl Places {
     }
 }
 
+/// Returns the value for `etcd.reported_version`.
+pub(super) fn wanted_version() -> String {
+    std::env::var(VERSION_VARIABLE).unwrap_or_default()
+}
+
 fn name_of(given: &Given) -> &str {
     given.text("name").unwrap_or("default")
 }
@@ -84,6 +92,10 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     let for_clients = [&urls.clients[..], &urls.metrics].concat();
     let clients = tls::CLIENTS.files(given, &for_clients, &protocols, data_dir, &mut self_signed)?;
     let peers = tls::PEERS.files(given, &urls.peers, &protocols, data_dir, &mut self_signed)?;
+    let to_dial = match peers {
+        None => tls::PEERS.files_to_dial(given, &urls.peers, &protocols, data_dir, &mut self_signed),
+        Some(_) => None,
+    };
 
     let mut settings = Settings { given, table: further_settings()?, flags: BTreeMap::new() };
     settings.set("member.name", "name", name);
@@ -91,6 +103,8 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     settings.addresses(&urls);
     let (section, key) = settings.section("etcd.snapshot_format");
     section.entry(key).or_insert("etcd".into());
+    let (section, key) = settings.section(VERSION_KEY);
+    section.insert(key.to_owned(), wanted_version().into());
     if let Some(files) = &clients {
         settings.set_path("etcd.certificate", "cert-file", &files.certificate);
         settings.set_path("etcd.key", "key-file", &files.key);
@@ -105,6 +119,7 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     let mut config = settings.check()?;
     config.cluster.join.clear();
     config.member.tls = peers;
+    config.member.tls_to_dial = to_dial;
     config.etcd.tls_rules = clients.map(|files| files.rules).unwrap_or_default();
     config.etcd.http_rules = access::http_rules(given, &urls)?;
     config.etcd.ignores_common_names = !given.is_on("client-cert-auth")?;
@@ -256,6 +271,7 @@ impl Settings<'_> {
             let lines = found.problems.iter().map(|problem| {
                 let origin = match self.flags.get(problem.path.split('[').next().unwrap_or_default()) {
                     Some(flag) => self.given.origin(flag),
+                    None if problem.path == VERSION_KEY => VERSION_VARIABLE.to_owned(),
                     None => format!("{SETTINGS_VARIABLE}: {}", problem.path),
                 };
                 format!("{origin}: {}", problem.message)

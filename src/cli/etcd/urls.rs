@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 
 use super::given::Given;
 use crate::logic::notation::parse_endpoint;
+use crate::net::unix;
 use crate::node::exit::Failure;
 use crate::node::process::member::Bootstrap;
 use crate::node::security::is_loopback;
@@ -20,11 +21,16 @@ pub(super) struct Url {
     pub(super) has_tls: bool,
     host: String,
     port: String,
+    /// The path of a Unix socket, which has neither a host nor a port.
+    socket: Option<String>,
 }
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", if self.has_tls { "https" } else { "http" }, self.address())
+        match &self.socket {
+            Some(path) => write!(f, "{}://{path}", if self.has_tls { "unixs" } else { "unix" }),
+            None => write!(f, "{}://{}", if self.has_tls { "https" } else { "http" }, self.address()),
+        }
     }
 }
 
@@ -35,7 +41,7 @@ impl Url {
             Some("https") => true,
             Some("unix" | "unixs") => {
                 return Err(format!(
-                    "{text:?} is a Unix socket, which is not supported; use http://127.0.0.1:PORT"
+                    "{text:?} is a Unix socket, which only clients can use; use http://HOST:PORT"
                 ));
             }
             _ => return Err(format!("{text:?} must begin with http:// or https://")),
@@ -45,11 +51,28 @@ impl Url {
         };
         let address = parse_endpoint(text).map_err(|_| invalid())?;
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-        Ok(Url { has_tls, host: host.to_owned(), port: port.to_owned() })
+        Ok(Url { has_tls, host: host.to_owned(), port: port.to_owned(), socket: None })
+    }
+
+    /// Like [`parse`](Self::parse), but also takes a Unix socket.
+    fn parse_for_clients(text: &str) -> Result<Url, String> {
+        let Some((scheme @ ("unix" | "unixs"), path)) = text.split_once("://") else {
+            return Url::parse(text);
+        };
+        let socket = Some(path.to_owned());
+        Ok(Url { has_tls: scheme == "unixs", host: String::new(), port: String::new(), socket })
+    }
+
+    /// Returns the host without brackets; `None` for a Unix socket.
+    pub(super) fn host(&self) -> Option<&str> {
+        self.socket.is_none().then(|| self.host.trim_matches(['[', ']']))
     }
 
     pub(super) fn address(&self) -> String {
-        format!("{}:{}", self.host, self.port)
+        match &self.socket {
+            Some(path) => format!("{}{path}", unix::PREFIX),
+            None => format!("{}:{}", self.host, self.port),
+        }
     }
 
     fn is_wildcard(&self) -> bool {
@@ -64,7 +87,7 @@ impl Url {
     fn covers(&self, other: &Url) -> bool {
         let covers_host =
             self.host == other.host || self.host == ALL || self.host == ALL_IPV4 && !other.host.contains(':');
-        self.port == other.port && covers_host
+        self.socket == other.socket && self.port == other.port && covers_host
     }
 
     /// Returns where Go listens for this URL.
@@ -91,7 +114,8 @@ fn of_flag(given: &Given, flag: &str, default: &[&str]) -> Result<Vec<Url>, Fail
     }
     texts.sort();
     texts.dedup();
-    texts.iter().map(|text| Url::parse(text).map_err(|problem| given.invalid(flag, problem))).collect()
+    let parse = if flag.contains("peer") { Url::parse } else { Url::parse_for_clients };
+    texts.iter().map(|text| parse(text).map_err(|problem| given.invalid(flag, problem))).collect()
 }
 
 pub(super) fn texts_of(all: &[impl ToString]) -> Vec<String> {
@@ -137,7 +161,7 @@ impl Urls {
         if advertised_peers.is_empty() {
             let listed = members(given).ok().and_then(|mut members| members.remove(name));
             let port = if for_peers[0].is_wildcard() { &for_peers[0].port } else { "2380" };
-            let local = Url { has_tls, host: "localhost".to_owned(), port: port.to_owned() };
+            let local = Url { has_tls, host: "localhost".to_owned(), port: port.to_owned(), socket: None };
             advertised_peers = listed.unwrap_or(vec![local]);
         }
         let own = &advertised_peers[0];

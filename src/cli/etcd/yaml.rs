@@ -62,9 +62,12 @@ struct Entry {
 
 /// Sets the flags that a file has.
 pub(super) fn read(path: &Path, given: &mut Given) -> Result<(), Failure> {
-    let text = Config::read(path)?;
+    read_text(&Config::read(path)?, path, given)
+}
+
+pub(super) fn read_text(text: &str, path: &Path, given: &mut Given) -> Result<(), Failure> {
     let invalid = |problem: String| Failure::usage(format!("configuration {}: {problem}", path.display()));
-    let root = parse(&text).map_err(invalid)?;
+    let root = parse(text).map_err(invalid)?;
     let entries = match root.as_deref() {
         Some(Node::Map(entries)) => entries,
         // With the defaults, a member whose file was cut off would serve a new, empty cluster.

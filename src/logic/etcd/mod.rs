@@ -34,8 +34,15 @@ pub(crate) mod transcode;
 pub(crate) mod txn;
 pub(crate) mod watch;
 
-/// The version of etcd that the port reports. kubeadm refuses older ones. All that kube-apiserver derives from it
-/// is that it may request the progress of watches.
-pub(crate) const VERSION: &str = "3.5.24";
-/// The same without the patch level.
-pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
+/// The version of etcd whose behaviour the port has.
+const VERSION: &str = "3.6.6";
+
+/// Returns the version that the port reports, given the value of its setting.
+pub(crate) fn reported_version(setting: &str) -> &str {
+    if setting.is_empty() { VERSION } else { setting }
+}
+
+/// Returns a version without its patch level.
+pub(crate) fn minor_version(version: &str) -> &str {
+    version.rsplit_once('.').map_or(version, |(minor, _)| minor)
+}

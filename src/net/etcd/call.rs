@@ -53,6 +53,9 @@ const GONE: Status = Status::fixed(Code::Unavailable, "the client has disconnect
 pub(crate) trait Service: Send + Sync {
     fn call(self: Arc<Self>, call: Call) -> LocalBoxFuture<'static, Result<(), Status>>;
 
+    /// Returns the version of etcd that the port reports.
+    fn version(&self) -> &str;
+
     /// Runs one check of a probe.
     fn probe(self: Arc<Self>, check: Check) -> LocalBoxFuture<'static, Result<(), Unhealthy>>;
 

@@ -35,8 +35,8 @@ use super::{grpc, grpc_health, health, http1, http2, json};
 use crate::logic::access::Token;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::method::Method;
+use crate::logic::etcd::minor_version;
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::etcd::{CLUSTER_VERSION, VERSION};
 use crate::net::LogLimiter;
 use crate::net::budget::Memory;
 use crate::net::listener::Accepted;
@@ -313,9 +313,11 @@ impl EtcdPort {
             };
         }
         if head.uri.path() == "/version" {
+            let version = self.service.version();
+            let of_cluster = format!("{}.0", minor_version(version));
             return ready(json::object(
                 200,
-                &[("etcdserver", json!(VERSION)), ("etcdcluster", json!(CLUSTER_VERSION))],
+                &[("etcdserver", json!(version)), ("etcdcluster", json!(of_cluster))],
             ));
         }
         health::respond(&self.service, &head).unwrap_or_else(|| match start(true) {

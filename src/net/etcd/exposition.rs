@@ -8,7 +8,8 @@ use prometheus::core::Metric;
 
 use super::metrics::{CODES, MethodMetrics, PortMetrics};
 use crate::logic::etcd::method::Method;
-use crate::logic::etcd::{CLUSTER_VERSION, VERSION};
+use crate::logic::etcd::minor_version;
+use crate::logic::kv::Frozen;
 use crate::messages::admin::ShardStatus;
 use crate::net::router::Router;
 use crate::net::traffic::{BUCKETS, FIRST_BUCKET, Traffic};
@@ -20,11 +21,14 @@ pub(crate) fn log_write_buckets() -> Vec<f64> {
 
 /// What the gateway knows about its member.
 pub(crate) struct Member<'a> {
+    pub(crate) version: &'a str,
     pub(crate) has_leader: bool,
     pub(crate) is_learner: bool,
     pub(crate) leader_changes: u64,
     /// `None` if the node has no replica of the port's shard, or that does not answer.
     pub(crate) replica: Option<ShardStatus>,
+    /// The store of that replica.
+    pub(crate) store: Option<Frozen>,
     /// It has the [buckets of etcd](log_write_buckets) among its own.
     pub(crate) log_writes: &'a Histogram,
     /// 0 if the system does not report it.
@@ -47,9 +51,9 @@ impl Member<'_> {
         let (catalog, me) = (self.router.catalog(), self.router.me().node);
         let leads = self.replica.as_ref().is_some_and(ShardStatus::is_leader);
         page.gauge("etcd_server_version", "The version of etcd that the port reports, as a label.")
-            .sample(&format!("server_version=\"{VERSION}\""), 1);
+            .sample(&format!("server_version=\"{}\"", self.version), 1);
         page.gauge("etcd_cluster_version", "The same without the patch level, as a label.")
-            .sample(&format!("cluster_version=\"{}\"", CLUSTER_VERSION.trim_end_matches(".0")), 1);
+            .sample(&format!("cluster_version=\"{}\"", minor_version(self.version)), 1);
         if self.router.map().is_some() && !catalog.is_awaited {
             page.gauge("etcd_server_id", "The ID of this member, as a label.")
                 .sample(&format!("server_id=\"{:x}\"", catalog.member_id(me)), 1);
@@ -83,6 +87,12 @@ impl Member<'_> {
                 page.gauge("etcd_server_quota_backend_bytes", "The limit of the store on this member.")
                     .one(limit.bytes);
             }
+        }
+        if let Some(store) = &self.store {
+            page.gauge("etcd_server_proposals_applied_total", "The index of the last applied entry.")
+                .one(store.applied());
+            page.counter("etcd_mvcc_put_total", "Puts that the store of this member has executed.")
+                .one(store.puts());
         }
         page.family("etcd_disk_wal_fsync_duration_seconds", "histogram", "Time to make a log frame durable.")
             .histogram("", self.log_writes, &log_write_buckets());

@@ -13,6 +13,9 @@ use crate::logic::kv::limits::caps;
 use crate::logic::notation::parse_endpoint;
 use crate::storage::MAX_SEGMENT;
 
+/// The longest path of a Unix socket on Linux, in bytes.
+const MAX_SOCKET_PATH: usize = 107;
+
 const KIB: i64 = 1024;
 const MIB: i64 = 1024 * KIB;
 const TIB: i64 = 1024 * 1024 * MIB;
@@ -230,10 +233,12 @@ impl Rules<'_> {
         {
             for (position, url) in urls.iter().enumerate() {
                 let problem = match url.replace(ID_PLACEHOLDER, "1").split_once("://") {
-                    Some(("https", _)) if etcd.certificate.as_os_str().is_empty() => {
+                    Some(("https" | "unixs", _)) if etcd.certificate.as_os_str().is_empty() => {
                         "also needs etcd.certificate"
                     }
                     Some(("http" | "https", address)) if check_listening(address).is_ok() => continue,
+                    Some(("unix" | "unixs", path)) if (1..=MAX_SOCKET_PATH).contains(&path.len()) => continue,
+                    Some(("unix" | "unixs", _)) => "needs the path of a socket, with at most 107 bytes",
                     _ => "must be a URL with a port and no path, such as \"http://127.0.0.1:2379\"",
                 };
                 self.report(&format!("{path}[{position}]"), problem);
@@ -249,6 +254,12 @@ impl Rules<'_> {
         }
         if etcd.keep_history_ms > 0 && etcd.keep_revisions > 0 {
             self.report("etcd.keep_revisions", "cannot be combined with etcd.keep_history_ms");
+        }
+        let version = &etcd.reported_version;
+        let is_version =
+            version.split('.').count() == 3 && version.split('.').all(|part| part.parse::<u16>().is_ok());
+        if !version.is_empty() && !is_version {
+            self.report("etcd.reported_version", "must be three numbers, such as \"3.5.24\"");
         }
         self.port_name("etcd.name", &etcd.name);
         self.client_url("etcd.client_url", &etcd.client_url);

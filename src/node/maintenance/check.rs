@@ -18,7 +18,7 @@ use crate::node::exit::{DAMAGED, Failure, REFUSED};
 use crate::node::machine::disk::storage_failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DataDir, check_unused};
-use crate::storage::{Log, LogOptions, RealDisk, Recovered, RecoveredShard, SnapshotStore};
+use crate::storage::{Disk, Log, LogOptions, RealDisk, Recovered, RecoveredShard, SnapshotStore};
 
 /// The result of a check.
 pub struct Checked {
@@ -43,14 +43,17 @@ pub struct CheckedReplica {
     pub problem: Option<String>,
 }
 
-/// The data of a stopped node. Its directory is locked until this value is dropped.
-pub(in crate::node) struct NodeData {
+/// The data of a stopped node.
+pub(crate) struct NodeData {
     pub(in crate::node) node: NodeId,
     /// `None` if the node has not joined its cluster yet. Then it has no replica.
     pub(in crate::node) map: Option<ClusterMap>,
     pub(in crate::node) recovered: Recovered,
     pub(in crate::node) log: Log,
-    pub(in crate::node) dir: DataDir,
+    pub(in crate::node) files: Arc<dyn NodeFiles>,
+    snapshots: Arc<dyn Disk>,
+    /// Locks the directory; `None` in a simulation.
+    pub(in crate::node) dir: Option<DataDir>,
 }
 
 impl NodeData {
@@ -66,18 +69,30 @@ impl NodeData {
             });
         };
         let dir = DataDir::open(path, &cluster, node)?;
-        let (map, must_exist) = (dir.files().read_map()?, dir.files().has_log()?);
+        let disk = |name| RealDisk::open(path.join(name)).map(Arc::new).map_err(storage_failure);
+        let data = NodeData::read(node, Arc::new(dir.files()), disk("log")?, disk("snapshots")?)?;
+        Ok(NodeData { dir: Some(dir), ..data })
+    }
+
+    /// Like [`open`](Self::open), on any disks.
+    pub(crate) fn read(
+        node: NodeId,
+        files: Arc<dyn NodeFiles>,
+        log: Arc<dyn Disk>,
+        snapshots: Arc<dyn Disk>,
+    ) -> Result<NodeData, Failure> {
+        let map = files.read_map()?;
+        let must_exist = files.has_log()?;
         if let Some(map) = &map {
             check_level(map, NEWEST, node)?;
         }
-        let disk = RealDisk::open(path.join("log")).map_err(storage_failure)?;
         let options = LogOptions::new(node);
         // Shorter spare files would be deleted, and this node may have a small disk.
         let segment_bytes = options.block.into();
-        let opened = Log::open(Arc::new(disk), LogOptions { segment_bytes, must_exist, ..options });
+        let opened = Log::open(log, LogOptions { segment_bytes, must_exist, ..options });
         let (log, recovered) = opened.map_err(storage_failure)?;
         check_replicas(map.as_ref(), &recovered)?;
-        Ok(NodeData { node, map, recovered, log, dir })
+        Ok(NodeData { node, map, recovered, log, files, snapshots, dir: None })
     }
 
     /// Returns the store of a shard after the last entry of its log. The commit index on disk lags behind the
@@ -90,8 +105,7 @@ impl NodeData {
         let Some(found) = found.filter(|it| !it.incarnation.removed && it.last().index > 0) else {
             return Err(Failure::new(REFUSED, format!("{} has no replica; choose another node", self.node)));
         };
-        let disk = RealDisk::open(self.dir.files().0.join("snapshots")).map_err(storage_failure)?;
-        let store = SnapshotStore::open(Arc::new(disk), None).map_err(storage_failure)?;
+        let store = SnapshotStore::open(self.snapshots.clone(), None).map_err(storage_failure)?;
         let state = restore(shard, &store, found.snapshot.as_ref(), Membership::default())
             .map_err(|error| Failure::new(DAMAGED, error.to_string()))?;
         let mut machine = state.machine;
@@ -146,8 +160,7 @@ pub(in crate::node) fn check_replicas(
 /// If the directory is in use or does not belong to a node, or if the node would not start with it.
 pub fn check(path: &Path) -> Result<Checked, Failure> {
     let data = NodeData::open(path)?;
-    let disk = RealDisk::open(path.join("snapshots")).map_err(storage_failure)?;
-    let store = SnapshotStore::open(Arc::new(disk), None).map_err(storage_failure)?;
+    let store = SnapshotStore::open(data.snapshots, None).map_err(storage_failure)?;
     let replicas = data.recovered.shards.into_iter().filter(|(_, shard)| !shard.incarnation.removed);
     let replicas = replicas.map(|(shard, found)| check_replica(shard, &found, &store)).collect();
     Ok(Checked { node: data.node, notes: data.recovered.notes, replicas })

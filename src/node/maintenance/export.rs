@@ -19,7 +19,6 @@ use crate::logic::kv::op::{Op, OpResult, Revision};
 use crate::logic::kv::{Machine, Sharding};
 use crate::logic::messagepack;
 use crate::node::exit::{Failure, REFUSED, UNAVAILABLE};
-use crate::node::machine::environment::NodeFiles;
 use crate::storage::private_file;
 
 /// The memory for sorting the keys by their revisions. With less, sorting takes more passes.
@@ -42,7 +41,7 @@ pub(crate) fn export(dir: &Path, file: &Path) -> Result<Revision, Failure> {
             "the cluster has several shards, or an unfinished restore, so no snapshot of etcd can hold it";
         return Err(Failure::new(REFUSED, text));
     }
-    let mut catalog = data.dir.files().read_catalog()?;
+    let mut catalog = data.files.read_catalog()?;
     // Either the log or the file of the map may have the later change of the users.
     if let Some(newer) = stored::<ClusterMap>(&machine, MAP_KEY).filter(|it| it.number > map.number) {
         map = newer;

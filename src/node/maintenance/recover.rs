@@ -21,7 +21,6 @@ use crate::logic::kv::op::{Command, LogCommand, Revision};
 use crate::logic::raft::entry::{Entry, HardState, Payload};
 use crate::logic::raft::membership::Membership;
 use crate::node::exit::{Failure, REFUSED};
-use crate::node::machine::environment::NodeFiles;
 use crate::storage::{Batch, RecoveredShard};
 
 /// A node that does not accept a connection within this time counts as lost.
@@ -62,7 +61,10 @@ impl Recovery {
     /// # Errors
     /// If it is in use, damaged, or has no replica.
     pub fn open(path: &Path) -> Result<Recovery, Failure> {
-        let mut data = NodeData::open(path)?;
+        Recovery::of(NodeData::open(path)?)
+    }
+
+    pub(crate) fn of(mut data: NodeData) -> Result<Recovery, Failure> {
         let has_entries = |shard: &RecoveredShard| shard.last() != LogPosition::default();
         data.recovered.shards.retain(|_, shard| !shard.incarnation.removed && has_entries(shard));
         match data.map.take() {
@@ -107,7 +109,18 @@ impl Recovery {
     ///
     /// # Errors
     /// If a majority of a replica group is reachable, or the disk fails.
-    pub fn execute(mut self) -> Result<ClusterMap, Failure> {
+    pub fn execute(self) -> Result<ClusterMap, Failure> {
+        let answering = self.answering();
+        // Two recoveries differ in their time.
+        self.execute_at(unused_revision(), &answering)
+    }
+
+    /// Like [`execute`](Self::execute), given the time and the other nodes that accept connections.
+    pub(crate) fn execute_at(
+        mut self,
+        now_us: u64,
+        answering: &BTreeSet<NodeId>,
+    ) -> Result<ClusterMap, Failure> {
         let shards = &self.data.recovered.shards;
         let missing = self.map.all_shards().filter(|shard| !shards.contains_key(shard)).collect::<Vec<_>>();
         if !missing.is_empty() {
@@ -118,7 +131,7 @@ impl Recovery {
             );
             return Err(Failure::new(REFUSED, text));
         }
-        let (answering, me) = (self.answering(), self.node());
+        let me = self.node();
         let can_go_on = |group: &ReplicaGroup| {
             let alive = group.nodes.iter().filter(|node| **node == me || answering.contains(node)).count();
             group.nodes.len() > 1 && alive > group.nodes.len() / 2
@@ -134,8 +147,6 @@ impl Recovery {
                 ),
             ));
         }
-        // Two recoveries differ in their time.
-        let now_us = unused_revision();
         let map = self.map.recover(me, now_us);
         let mut known = 0;
         for id in shards.keys() {
@@ -148,10 +159,12 @@ impl Recovery {
             shards.iter().map(|(id, shard)| self.batch(*id, shard, map.number, revision)).collect();
         // The map comes first: if a crash interrupts this, the node cannot commit anything. With only the log, it would
         // serve clients, and the other nodes would not stop.
-        self.data.dir.files().write_map(&map)?;
+        self.data.files.write_map(&map)?;
         let written = self.data.log.append(&batches);
         written.map_err(|error| Failure::internal(format!("cannot write the log: {error}")))?;
-        self.data.dir.restore_owner()?;
+        if let Some(dir) = &self.data.dir {
+            dir.restore_owner()?;
+        }
         Ok(map)
     }
 

@@ -8,7 +8,7 @@
 //!    cannot win an election, and get the data from the leader.
 //! 4. A `fence` keeps etcd from starting again.
 //!
-//! A `forecast` does only the first step.
+//! A `forecast` does only the first step, and so do the targets in `fuzz`.
 
 mod agreement;
 mod data;
@@ -18,6 +18,7 @@ mod exchange;
 mod fence;
 mod files;
 mod forecast;
+pub mod fuzz;
 mod members;
 mod participant;
 mod replay;

@@ -61,8 +61,26 @@ pub async fn join(
     security::check_exposure(&address, &config.security)?;
     let store = DataDir::begin_to_join(dir)?;
     let mut options = ClientOptions::new(endpoints.iter().cloned());
-    (options.deadline, options.stateless) = (Some(JOIN_TIMEOUT), true);
     options.transport = security::peer_transport(options.transport, config)?;
+    let (cluster, node) = enter(config, options, address, store, replace, &RealFiles(dir.clone())).await?;
+    // The map comes first: a directory with an identity but no map would be that of a founder.
+    drop(DataDir::open(dir, &cluster, node)?);
+    tracing::info!(target: LOG, "joined cluster {cluster:?} as {node}");
+    Ok((cluster, node))
+}
+
+/// Asks the cluster to admit the data directory `store`, and writes its map. Returns the same as [`join`].
+pub(crate) async fn enter(
+    config: &Config,
+    mut options: ClientOptions,
+    address: String,
+    store: u64,
+    replace: Option<NodeId>,
+    files: &dyn NodeFiles,
+) -> Result<(String, NodeId), Failure> {
+    let endpoints = &options.endpoints.clone();
+    options.deadline = Some(JOIN_TIMEOUT);
+    options.stateless = true;
     // While logins are on, a node without certificates needs an administrator, unless one has added it as a member.
     options.token = if config.member.was_added {
         Token::default().within_node(store)
@@ -94,11 +112,8 @@ pub async fn join(
     })?;
     let node =
         map.node_of(store).ok_or_else(|| Failure::internal("the cluster map does not list this node"))?;
-    // The map comes first: a directory with an identity but no map would be that of a founder.
     let catalog = Catalog { is_awaited: map.level >= REPLICAS, ..Catalog::default() };
-    RealFiles(dir.clone()).write_map_and_catalog(&map, &catalog)?;
-    drop(DataDir::open(dir, &map.cluster, node)?);
-    tracing::info!(target: LOG, "joined cluster {:?} as {node}", map.cluster);
+    files.write_map_and_catalog(&map, &catalog)?;
     Ok((map.cluster, node))
 }
 

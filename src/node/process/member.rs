@@ -41,30 +41,49 @@ pub(crate) fn run_member(mut config: Config, bootstrap: &Bootstrap) -> Result<()
         // A removed member has no map either, and this says so.
         drop(DataDir::open(&dir, &cluster, node)?);
     }
-    let founders = bootstrap.founders()?;
-    let name = &config.member.name;
-    let Some(own) = founders.iter().position(|(_, profile)| profile.name == *name) else {
-        return Err(Failure::usage(format!("the initial cluster has no member with the name {name:?}")));
-    };
-    let (mut nodes, profiles): (Vec<ClusterNode>, Vec<Profile>) = founders.into_iter().unzip();
-    if bootstrap.cluster_exists {
-        config.node.address = nodes.remove(own).address;
-        if nodes.is_empty() {
-            return Err(Failure::usage("the initial cluster exists, but lists no other member to join"));
-        }
-        config.cluster.join = nodes.into_iter().map(|node| node.address).collect();
-        config.member.was_added = true;
-        return join_and_run(config, None);
+    match bootstrap.configure(&mut config)? {
+        FirstStart::Found(id) => run(&config, id),
+        FirstStart::Join => join_and_run(config, None),
     }
-    let ids: Vec<u8> = profiles.iter().flat_map(|profile| profile.id.to_be_bytes()).collect();
-    config.cluster.id = format!("{:x}", xxh3_64(&ids));
-    let id = nodes[own].id;
-    (config.cluster.nodes, config.member.founders, config.member.found_with_majority) =
-        (nodes, profiles, true);
-    run(&config, id)
+}
+
+/// What a member without a cluster does.
+pub(crate) enum FirstStart {
+    /// It creates the cluster with the others, as this node.
+    Found(NodeId),
+    /// It joins the members in `cluster.join`.
+    Join,
 }
 
 impl Bootstrap {
+    /// Completes the configuration of a member that has no cluster yet.
+    pub(crate) fn configure(&self, config: &mut Config) -> Result<FirstStart, Failure> {
+        let founders = self.founders()?;
+        let name = &config.member.name;
+        let Some(own) = founders.iter().position(|(_, profile)| profile.name == *name) else {
+            return Err(Failure::usage(format!("the initial cluster has no member with the name {name:?}")));
+        };
+        let (mut nodes, mut profiles): (Vec<ClusterNode>, Vec<Profile>) = founders.into_iter().unzip();
+        if self.cluster_exists {
+            config.node.address = nodes.remove(own).address;
+            profiles.remove(own);
+            if profiles.is_empty() {
+                return Err(Failure::usage("the initial cluster exists, but lists no other member to join"));
+            }
+            let urls = profiles.iter().flat_map(|profile| &profile.peer_urls);
+            config.cluster.join = urls.filter_map(|url| address_of(url)).collect();
+            config.member.was_added = true;
+            return Ok(FirstStart::Join);
+        }
+        let ids: Vec<u8> = profiles.iter().flat_map(|profile| profile.id.to_be_bytes()).collect();
+        config.cluster.id = format!("{:x}", xxh3_64(&ids));
+        let id = nodes[own].id;
+        config.cluster.nodes = nodes;
+        config.member.founders = profiles;
+        config.member.found_with_majority = true;
+        Ok(FirstStart::Found(id))
+    }
+
     /// Returns the same on all members, whatever the order of their lists.
     fn founders(&self) -> Result<Vec<(ClusterNode, Profile)>, Failure> {
         let founder = |(id, (name, urls)): (NodeId, (&String, &Vec<String>))| {

@@ -57,7 +57,7 @@ async fn the_metrics_of_etcd_follow_the_calls_the_peers_and_the_leader() {
     for (series, value) in [
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_proposals_failed_total", 0.0),
-        ("etcd_cluster_version{cluster_version=\"3.5\"}", 1.0),
+        ("etcd_cluster_version{cluster_version=\"3.6\"}", 1.0),
         ("quorate_shard_members", 2.0),
         (&format!("etcd_server_id{{server_id=\"{me}\"}}"), 1.0),
         (&handled("OK", "KV", "Put", "unary"), 1.0),

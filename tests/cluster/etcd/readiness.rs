@@ -148,3 +148,16 @@ async fn a_put_whose_time_is_over_when_it_arrives_is_not_executed() {
     etcd.call("kv/put", put("key", "in time")).await;
     assert_eq!(number(&etcd.call("kv/range", range("key", "")).await["kvs"][0]["version"]), 2);
 }
+
+#[tokio::test]
+async fn a_member_reports_the_configured_version_and_its_own_puts() {
+    let (_cluster, etcd, port) = super::single_node("reported_version = \"3.5.24\"").await;
+    let before = metrics(&port.of(1)).await;
+    etcd.call("kv/put", put("key", "")).await;
+    let after = metrics(&port.of(1)).await;
+    assert_eq!(after["etcd_mvcc_put_total"], before["etcd_mvcc_put_total"] + 1.0);
+    assert!(after["etcd_server_proposals_applied_total"] > before["etcd_server_proposals_applied_total"]);
+    assert_eq!(after["etcd_cluster_version{cluster_version=\"3.5\"}"], 1.0);
+    assert_eq!(etcd.call("maintenance/status", json!({})).await["version"], "3.5.24");
+    assert_eq!(get(&port.of(1), "/version").await.1, r#"{"etcdserver":"3.5.24","etcdcluster":"3.5.0"}"#);
+}

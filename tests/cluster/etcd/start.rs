@@ -176,11 +176,9 @@ fn what_cannot_be_honoured_is_refused_by_name() {
             "ETCD_AUTH_TOKEN=jwt,pub-key=k,sign-method=RS256",
             "ETCD_AUTH_TOKEN: with an empty value, or `jwt` without",
         ),
+        ("QUORATE_ETCD_VERSION=3.6", "QUORATE_ETCD_VERSION: must be three numbers"),
         ("--proxy on", "--proxy is not supported"),
-        (
-            "--listen-client-urls unix://socket:0",
-            "--listen-client-urls: \"unix://socket:0\" is a Unix socket",
-        ),
+        ("--listen-peer-urls unix://socket:0", "--listen-peer-urls: \"unix://socket:0\" is a Unix socket"),
         (
             "ETCD_LISTEN_PEER_URLS=localhost:2380",
             "ETCD_LISTEN_PEER_URLS: \"localhost:2380\" must begin with http",

@@ -207,6 +207,7 @@ impl Machine {
         let key = op.key();
         at_most(Limit::KeyBytes, "key size", caps::KEY_BYTES, key.len() as u64)?;
         self.effort += RECORD_OVERHEAD;
+        self.puts += u64::from(matches!(op, Op::Put { .. } | Op::SetValue { .. } | Op::SetLifetime { .. }));
         let not_found = || KvError::KeyNotFound { key: key.clone() };
         match op {
             Op::Get { .. } | Op::Range(_) => {

@@ -68,6 +68,8 @@ pub struct Machine {
     pub(super) effort: u64,
     /// The part of that cost which does not count for [`caps::TXN_EFFORT`].
     pub(super) unlimited_effort: u64,
+    /// The puts that this value has executed, for a metric. It is not replicated.
+    pub(super) puts: u64,
 }
 
 /// Statistics of a store, for limits, status and metrics.
@@ -144,6 +146,7 @@ impl Machine {
             deleted: Vec::new(),
             effort: 0,
             unlimited_effort: 0,
+            puts: 0,
         }
     }
 

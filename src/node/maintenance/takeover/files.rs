@@ -9,7 +9,7 @@
 //! | `snap/INDEX.snap.db` | a database from the leader, which has not replaced `db` yet |
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -115,14 +115,19 @@ fn stays_important(request: &Request) -> bool {
 
 /// The last entries that the members and the store have, and the last one that is known to be committed.
 #[derive(Clone, Copy)]
-struct Indexes {
-    snapshot: u64,
-    applied: u64,
-    committed: u64,
+pub(super) struct Indexes {
+    pub(super) snapshot: u64,
+    pub(super) applied: u64,
+    pub(super) committed: u64,
 }
 
 /// Applies an entry to what lacks it. The error is the rest of a sentence about the entry.
-fn apply(entry: &Entry, indexes: Indexes, members: &mut Members, store: &mut Store) -> Result<(), String> {
+pub(super) fn apply(
+    entry: &Entry,
+    indexes: Indexes,
+    members: &mut Members,
+    store: &mut Store,
+) -> Result<(), String> {
     let request = match entry.kind {
         NORMAL => Request::parse(&entry.data)?,
         _ if entry.index <= indexes.snapshot => return Ok(()),
@@ -333,6 +338,10 @@ pub(super) fn read_saved(path: &Path) -> Result<Data, Failure> {
         Error::Io(error) => Failure::usage(format!("cannot read {}: {error}", path.display())),
         error => error.into(),
     })?;
+    convert_saved(file)
+}
+
+pub(super) fn convert_saved(file: impl Read + Seek) -> Result<Data, Failure> {
     let mut members = Members::default();
     let store = load(&mut Snapshot::open(file)?, &mut members)?;
     members
@@ -343,7 +352,7 @@ pub(super) fn read_saved(path: &Path) -> Result<Data, Failure> {
 }
 
 /// Returns the state that a database has.
-fn load(database: &mut Snapshot<File>, members: &mut Members) -> Result<Store, Error> {
+fn load(database: &mut Snapshot<impl Read + Seek>, members: &mut Members) -> Result<Store, Error> {
     let mut store = Store::default();
     store.revision = database.revision as i64;
     store.compacted = database.number("meta", "scheduledCompactRev")?.map_or(-1, |revision| revision as i64);

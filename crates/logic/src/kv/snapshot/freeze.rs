@@ -44,6 +44,7 @@ pub struct Frozen {
     last_lease: u64,
     last_load: LastLoad,
     transactions: Transactions,
+    puts: u64,
 }
 
 impl Machine {
@@ -65,11 +66,24 @@ impl Machine {
             last_lease: self.last_lease,
             last_load: self.last_load,
             transactions: self.transactions.clone(),
+            puts: self.puts,
         }
     }
 }
 
 impl Frozen {
+    /// The index of the last applied entry.
+    #[doc(hidden)]
+    pub fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// The number of puts that the machine has executed since it was created or restored.
+    #[doc(hidden)]
+    pub fn puts(&self) -> u64 {
+        self.puts
+    }
+
     /// Returns the revision of the copy.
     pub fn revision(&self) -> Revision {
         self.revision

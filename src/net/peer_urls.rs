@@ -1,0 +1,86 @@
+//! Dials a member at its peer URLs: at each of them, and with TLS or without, as the list of members says. So the
+//! members of a cluster can change their scheme one at a time.
+
+use std::io;
+use std::sync::Arc;
+
+use super::router::Router;
+use super::transport::{Acceptor, BoxFuture, Stream, Transport, first_to_connect};
+use crate::logic::cluster::{Profile, address_of};
+
+/// The transport of a member with the other scheme than that of its own peer port.
+pub(crate) enum OtherScheme {
+    /// It has none, and ignores the schemes in the list.
+    None,
+    Plain(Arc<dyn Transport>),
+    Tls(Arc<dyn Transport>),
+}
+
+pub(crate) struct PeerUrls {
+    /// The transport with which the member listens.
+    pub(crate) own: Arc<dyn Transport>,
+    pub(crate) other: OtherScheme,
+    pub(crate) router: Arc<Router>,
+    /// The members until the cluster exists.
+    pub(crate) founders: Vec<Profile>,
+}
+
+fn has_tls(url: &str) -> bool {
+    url.starts_with("https:")
+}
+
+impl PeerUrls {
+    /// Returns the URLs of the other member that has this address.
+    fn urls_at(&self, address: &str) -> Option<Vec<String>> {
+        let catalog = self.router.catalog();
+        let profiles = if self.router.map().is_some() { &catalog.profiles } else { &self.founders };
+        let is_at = |profile: &&Profile| {
+            profile.peer_urls.first().and_then(|url| address_of(url)).is_some_and(|first| first == address)
+        };
+        let profile = profiles.iter().find(is_at)?;
+        (profile.node != Some(self.router.me().node)).then(|| profile.peer_urls.clone())
+    }
+
+    /// If this member is listed with `http` and has TLS, all members have changed their flags at once. Then the list
+    /// is outdated, and no reason to do without TLS.
+    fn is_listed_with_tls(&self) -> bool {
+        let catalog = self.router.catalog();
+        catalog.profile(self.router.me().node).is_some_and(|own| own.peer_urls.iter().any(|url| has_tls(url)))
+    }
+
+    /// TLS comes first in any case, because a member changes its URL and its port at different times.
+    async fn dial_url(&self, url: &str) -> io::Result<Stream> {
+        let address = address_of(url).ok_or(io::ErrorKind::InvalidInput)?;
+        let (tls, plain) = match &self.other {
+            OtherScheme::Tls(tls) if has_tls(url) => (tls, &self.own),
+            OtherScheme::Plain(plain) if !has_tls(url) && self.is_listed_with_tls() => (&self.own, plain),
+            _ => return self.own.dial(&address).await,
+        };
+        match tls.dial(&address).await {
+            Ok(stream) => Ok(stream),
+            Err(_) => plain.dial(&address).await,
+        }
+    }
+}
+
+impl Transport for PeerUrls {
+    fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.dial_via(address, address)
+    }
+
+    fn dial_via<'a>(&'a self, address: &'a str, via: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        let Some(urls) = self.urls_at(via) else { return self.own.dial_via(address, via) };
+        Box::pin(async move {
+            let attempts: Vec<_> = urls.iter().map(|url| self.dial_url(url)).collect();
+            first_to_connect(attempts).await
+        })
+    }
+
+    fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
+        self.own.bind(address)
+    }
+
+    fn certificate_expiry(&self) -> Option<u64> {
+        self.own.certificate_expiry()
+    }
+}
