@@ -31,6 +31,8 @@ const UNPACKED_BYTES: [u64; 2] = [1 << 30, 32 << 30];
 const MAX_HEADER_BYTES: u64 = 16 << 20;
 const MAX_PATH_BYTES: usize = 4096;
 const BUFFER_BYTES: usize = 128 << 10;
+/// The type of an entry of tar.
+const GNU_INCREMENTAL_DIRECTORY: u8 = b'D';
 
 /// Called for each piece of work. An error ends the work.
 pub type Step<'a> = &'a dyn Fn() -> Result<(), TaskFailure>;
@@ -88,6 +90,45 @@ fn invalid(text: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
+fn unsupported(name: &[u8], what: &str) -> io::Error {
+    let name = OsStr::from_bytes(name);
+    invalid(format!(
+        "its entry {name:?} {what}, which is not supported; pack the files with tar --format=gnu"
+    ))
+}
+
+/// Refuses an entry of tar whose name or content depends on extensions that the crate `tar` would ignore.
+fn check_extensions(entry: &mut tar::Entry<'_, impl Read>, name: &[u8]) -> io::Result<()> {
+    let is_global = entry.header().entry_type().is_pax_global_extensions();
+    for extension in entry.pax_extensions()?.into_iter().flatten() {
+        // The crate cannot read a value with a line end, which binary attributes of files may have.
+        let Ok(extension) = extension else { continue };
+        match extension.key_bytes() {
+            key if key.starts_with(b"GNU.sparse.") => {
+                return Err(unsupported(name, "is a sparse file in the format pax"));
+            }
+            b"path" | b"linkpath" | b"size" if is_global => {
+                return Err(unsupported(name, "sets the names or sizes of other entries"));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of an entry of zip as Hadoop reads it: as UTF-8 whatever its flags say, with `?` for other bytes,
+/// and with backslashes as separators unless it has a slash.
+fn zip_name(raw: &[u8]) -> String {
+    let mut name = String::new();
+    for chunk in raw.utf8_chunks() {
+        name += chunk.valid();
+        if !chunk.invalid().is_empty() {
+            name.push('?');
+        }
+    }
+    if name.contains('/') { name } else { name.replace('\\', "/") }
+}
+
 enum Kind {
     Directory,
     /// With the time of its last change. Python compares that with the time in its compiled files.
@@ -116,7 +157,8 @@ impl Tree<'_> {
         let mut archive = zip::ZipArchive::new(BufReader::new(file))?;
         for index in 0..archive.len() {
             let mut entry = archive.by_index(index)?;
-            let kind = if entry.is_dir() {
+            let name = zip_name(entry.name_raw());
+            let kind = if name.ends_with('/') {
                 Kind::Directory
             } else if entry.is_symlink() {
                 let mut target = Vec::new();
@@ -126,7 +168,6 @@ impl Tree<'_> {
                 Kind::File(None)
             };
             let mode = entry.unix_mode().unwrap_or(if entry.is_dir() { 0o755 } else { 0o644 });
-            let name = entry.name().to_owned();
             self.add(name.as_bytes(), &kind, mode, entry.size(), &mut entry)?;
         }
         Ok(())
@@ -143,6 +184,7 @@ impl Tree<'_> {
             let mut entry = entry?;
             let (name, size) = (entry.path_bytes().into_owned(), entry.size());
             let target = entry.link_name_bytes().unwrap_or_default().into_owned();
+            check_extensions(&mut entry, &name)?;
             let header = entry.header();
             let kind = match header.entry_type() {
                 tar::EntryType::Directory => Kind::Directory,
@@ -152,7 +194,12 @@ impl Tree<'_> {
                 }
                 tar::EntryType::Symlink => Kind::SymbolicLink(target),
                 tar::EntryType::Link => Kind::HardLink(target),
-                _ => Kind::Other,
+                tar::EntryType::Char | tar::EntryType::Block | tar::EntryType::Fifo => Kind::Other,
+                tar::EntryType::XGlobalHeader => Kind::Other,
+                other => match other.as_byte() {
+                    GNU_INCREMENTAL_DIRECTORY => Kind::Directory,
+                    byte => return Err(unsupported(&name, &format!("has the type {:?}", char::from(byte)))),
+                },
             };
             let mode = header.mode().unwrap_or(0o644);
             allowed.set(size.saturating_add(MAX_HEADER_BYTES));

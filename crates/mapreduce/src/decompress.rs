@@ -63,7 +63,7 @@ impl Read for Streams<'_> {
                 return Ok(read);
             }
             let mut rest = self.stream.take().expect("it was just read").into_rest();
-            if skip_padding(&mut rest)? {
+            if skip_padding(&mut rest, self.format)? {
                 self.stream = Some(Stream::new(self.format, rest)?);
             }
         }
@@ -71,17 +71,18 @@ impl Read for Streams<'_> {
     }
 }
 
-/// Skips zero bytes. Returns whether something follows them.
-fn skip_padding(file: &mut impl BufRead) -> io::Result<bool> {
+/// Skips zero bytes, and after bzip2 also white space, as Hadoop and `bzip2` do. Returns whether something follows.
+fn skip_padding(file: &mut impl BufRead, format: Format) -> io::Result<bool> {
+    let is_padding = |byte: &&u8| **byte == 0 || format == Format::Bzip2 && byte.is_ascii_whitespace();
     loop {
         let bytes = match file.fill_buf() {
             // The caller could not repeat this step, because its stream has ended.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             bytes => bytes?,
         };
-        let (zeros, all) = (bytes.iter().take_while(|byte| **byte == 0).count(), bytes.len());
-        file.consume(zeros);
-        if zeros < all || all == 0 {
+        let (padding, all) = (bytes.iter().take_while(is_padding).count(), bytes.len());
+        file.consume(padding);
+        if padding < all || all == 0 {
             return Ok(all > 0);
         }
     }

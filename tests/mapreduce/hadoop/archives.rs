@@ -165,3 +165,35 @@ fn a_cluster_that_is_being_upgraded_runs_what_it_did_before() {
     let error = "(record delimiter): it needs feature level 7";
     shell.fails("-D textinputformat.record.delimiter=x -mapper cat", error);
 }
+
+#[test]
+fn the_names_in_a_zip_file_are_those_that_hadoop_reads() {
+    let mut zip = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
+    for name in ["w__rter", "lib\\words", "lib/a\\b"] {
+        zip.start_file(name, zip::write::SimpleFileOptions::default()).expect("in memory");
+    }
+    let bytes = zip.finish().expect("in memory").into_inner();
+    // The writer would set the flag for UTF-8, which `zip` does not.
+    let archive =
+        regex::bytes::Regex::new("w__rter").expect("valid").replace_all(&bytes, "wörter".as_bytes());
+    everywhere("a\n", |shell| {
+        shell.write("a.zip", &archive);
+        let text = shell.text("-archives a.zip#z -mapper 'find z/ -type f'");
+        assert_eq!(text, "z/lib/a\\b\t\nz/lib/words\t\nz/wörter\t\n");
+    });
+}
+
+#[test]
+fn variants_of_tar_are_unpacked_or_refused() {
+    let shell = Shell::new("a\n");
+    let (code, _, error) = shell.script(
+        "set -e; mkdir -p d/empty; printf head > d/sparse; truncate -s 3M d/sparse; printf tail >> d/sparse
+        tar -S --format=pax -cf pax.tar d; tar -S --format=gnu -g list -cf gnu.tar d",
+    );
+    assert_eq!(code, Some(0), "{error}");
+    shell.fails("-archives pax.tar -mapper cat", "is a sparse file in the format pax");
+    let text = shell.text("-archives gnu.tar#a -mapper \"sh -c 'ls a/d; wc -c < a/d/sparse'\"");
+    assert_eq!(text, "3145732\t\nempty\t\nsparse\t\n");
+    shell.write("a.tgz", gzip(&[header(EntryType::new(b'M'), "continued", 0o644, 0, "")]));
+    shell.fails("-archives a.tgz -mapper cat", "has the type 'M'");
+}

@@ -179,3 +179,15 @@ fn files_of_mappers_are_numbered_in_the_order_of_the_input() {
     let parts = shell.job("-input in,larger -mapper cat -reducer NONE");
     assert_eq!(Vec::from_iter(parts.values()), ["a\t\n", "larger\t\n"]);
 }
+
+#[test]
+fn a_line_end_may_follow_bzip2() {
+    let shell = Shell::new("");
+    let mut encoder = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
+    std::io::Write::write_all(&mut encoder, b"a\n").expect("in memory");
+    let stream = encoder.finish().expect("in memory");
+    shell.write("a.bz2", [&stream[..], b"\n", &stream, b"\r\n"].concat());
+    assert_eq!(shell.text("-input a.bz2 -mapper cat"), "a\t\na\t\n");
+    shell.write("a.bz2", [&stream[..], b"\n", &stream[1..]].concat());
+    shell.fails("-input a.bz2 -mapper cat", "a.bz2 is damaged");
+}

@@ -4,6 +4,7 @@
 
 mod archives;
 mod input;
+mod paths;
 mod scripts;
 mod settings;
 
@@ -21,15 +22,20 @@ use crate::processes::{FileSystems, JobTest};
 const COMPARATOR: &str = "org.apache.hadoop.mapred.lib.KeyFieldBasedComparator";
 const PARTITIONER: &str = "org.apache.hadoop.mapred.lib.KeyFieldBasedPartitioner";
 
+/// The directory for HDFS in that of a shell.
+const HDFS: &str = "hdfs [1]";
+
 /// A directory in which a user types commands.
 struct Shell {
     dir: tempfile::TempDir,
+    home: tempfile::TempDir,
     variables: Vec<(&'static str, String)>,
 }
 
 impl Shell {
     fn new(input: &str) -> Self {
-        let shell = Self { dir: tempfile::tempdir().expect("a directory"), variables: Vec::new() };
+        let [dir, home] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let shell = Self { dir, home, variables: Vec::new() };
         shell.write("in", input);
         ["bin", "tmp"].into_iter().for_each(|name| fs::create_dir(shell.path(name)).expect("created"));
         symlink(binary(), shell.path("bin/hadoop")).expect("created");
@@ -37,8 +43,8 @@ impl Shell {
     }
 
     fn with_hdfs(mut self) -> Self {
-        fs::create_dir(self.path("hdfs [1]")).expect("created");
-        self.variables.push(("QUORATE_HADOOP_ROOT", self.path("hdfs [1]").display().to_string()));
+        fs::create_dir(self.path(HDFS)).expect("created");
+        self.variables.push(("QUORATE_HADOOP_ROOT", self.path(HDFS).display().to_string()));
         self
     }
 
@@ -73,6 +79,8 @@ impl Shell {
     fn run(&self, command: &mut Command) -> (Option<i32>, String, String) {
         command.current_dir(self.dir.path());
         command.env_remove("QUORATE_HADOOP_ROOT").env_remove("QUORATE_HADOOP_CLUSTER");
+        command.env_remove("HADOOP_HOME").env_remove("HADOOP_CONF_DIR");
+        command.env("HOME", self.home.path()).env_remove("XDG_STATE_HOME");
         command.env("HADOOP_USER_NAME", "me").env("TMPDIR", self.path("tmp")).envs(self.variables.clone());
         run(command)
     }

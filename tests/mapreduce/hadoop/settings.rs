@@ -78,6 +78,8 @@ fn what_hadoop_ignores_is_no_error() {
             "-D mapred.compress.map.output=1 -D mapred.output.compress=yes",
             "-reducer '' -combiner ''",
             "-conf missing.xml",
+            "-D mapreduce.output.textoutputformat.separator= -D stream.map.output.field.separator=",
+            "-D stream.reduce.input.field.separator= -D stream.num.map.output.key.fields= -reducer cat",
         ] {
             assert_eq!(shell.text(&format!("{options} -mapper cat")), "a\t\nb\t\n");
         }

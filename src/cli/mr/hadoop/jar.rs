@@ -8,7 +8,8 @@ use std::time::UNIX_EPOCH;
 use clap::{Args, FromArgMatches};
 
 use super::options::Options;
-use super::paths::{FileSystem, utf8};
+use super::paths::utf8;
+use super::site::Site;
 use super::stage::{Place, Stage};
 use super::translate::{Translation, translate};
 use super::{FAILED, HELP, UNKNOWN, log, print_text};
@@ -40,10 +41,10 @@ pub(super) fn check_name(jar: &str) -> Result<(), Failure> {
 }
 
 /// Runs a job, and returns the exit code.
-pub(super) fn run(words: &[&str]) -> Result<u8, Failure> {
-    let outcome = match Options::parse(words) {
+pub(super) fn run(site: &Site, words: &[&str]) -> Result<u8, Failure> {
+    let outcome = match Options::parse(&site.before(words)) {
         Ok(options) if options.help => return print_text(HELP),
-        Ok(options) => run_job(options),
+        Ok(options) => run_job(site, options),
         Err(text) => Err(invalid(text)),
     };
     let Err(Failure { message, code }) = outcome else { return Ok(exit::OK) };
@@ -61,10 +62,10 @@ fn not_launched(text: String) -> Failure {
     Failure::new(NOT_LAUNCHED, format!("Error Launching job : {text}"))
 }
 
-fn run_job(options: Options) -> Result<(), Failure> {
+fn run_job(site: &Site, options: Options) -> Result<(), Failure> {
     let cluster = cluster().map_err(invalid)?;
     let id = format!("{}_0001", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis());
-    let file_system = FileSystem::from_environment().map_err(invalid)?;
+    let file_system = site.file_system().map_err(invalid)?;
     let mut translation = translate(options, file_system, &id, cluster.is_some()).map_err(invalid)?;
     translation.notes.iter().for_each(log::warn);
     let place = place(&translation, cluster.as_ref()).map_err(|failure| not_launched(failure.message))?;

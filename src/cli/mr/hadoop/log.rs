@@ -13,6 +13,8 @@ use crate::logic::mapreduce::counters::{self, TASK};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The class that logs about a job.
+const JOB: &str = "streaming.StreamJob";
 const FRAMEWORK: &str = "Map-Reduce Framework";
 /// Hadoop's group and name for the counters that it has, too.
 const COUNTERS: [(&str, &str, &str); 7] = [
@@ -26,22 +28,27 @@ const COUNTERS: [(&str, &str, &str); 7] = [
 ];
 
 pub(super) fn info(message: impl Display) {
-    write("INFO", &show::message(&message.to_string()));
+    info_of(JOB, message);
+}
+
+/// Logs as this class of Hadoop does.
+pub(super) fn info_of(class: &str, message: impl Display) {
+    write("INFO", class, &show::message(&message.to_string()));
 }
 
 pub(super) fn warn(message: impl Display) {
-    write("WARN", &show::message(&message.to_string()));
+    write("WARN", JOB, &show::message(&message.to_string()));
 }
 
 pub(super) fn error(message: impl Display) {
-    write("ERROR", &show::message(&message.to_string()));
+    write("ERROR", JOB, &show::message(&message.to_string()));
 }
 
-fn write(level: &str, message: &str) {
+fn write(level: &str, class: &str, message: &str) {
     let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     let time = time.trim_end_matches('Z').replace('T', " ").replace('.', ",");
     // A failure to print must not fail the job.
-    let _ = writeln!(std::io::stderr(), "{time} {level} streaming.StreamJob: {message}");
+    let _ = writeln!(std::io::stderr(), "{time} {level} {class}: {message}");
 }
 
 /// Logs the progress of the job every few seconds.
@@ -78,5 +85,5 @@ pub(super) fn counters(status: &JobStatus) {
         text += &format!("\n\t{}", show::field(group));
         text.extend(names.into_iter().map(|(name, amount)| format!("\n\t\t{}={amount}", show::field(name))));
     }
-    write("INFO", &text);
+    write("INFO", JOB, &text);
 }

@@ -3,7 +3,8 @@
 //! * `jar.rs`: runs a job of Hadoop Streaming. `options.rs`, `properties.rs` and `conf.rs` read its command line,
 //!   `translate.rs` and `command.rs` turn it into a job, `stage.rs` gathers its files, and `log.rs` reports on it.
 //! * `fs/`: the commands for files. `paths.rs`: where Hadoop's paths are on this machine.
-//! * `setup.rs`: creates the links to this program.
+//!   `patterns.rs`: their syntax. `name_node.rs`: their hosts.
+//! * `setup.rs`: creates the links to this program. `site.rs`: finds the configuration.
 //!
 //! Scripts and libraries read the output and the exit codes of these commands. So they are those of Hadoop, and the
 //! rules for other commands do not apply.
@@ -13,16 +14,20 @@ mod conf;
 mod fs;
 mod jar;
 mod log;
+mod name_node;
 mod options;
 mod paths;
+mod patterns;
 mod properties;
 mod setup;
+mod site;
 mod stage;
 mod translate;
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+use self::site::Site;
 use crate::cli::output::print;
 use crate::node::exit::Failure;
 
@@ -30,8 +35,6 @@ use crate::node::exit::Failure;
 const NAME: &str = "hadoop";
 /// Hadoop's programs. Each of these names stands for the command, also as the name of a link to this program.
 const NAMES: [&str; 4] = [NAME, "hdfs", "yarn", "mapred"];
-/// The files in the directory of `--config` whose properties can concern a command.
-const SITE_FILES: [&str; 2] = ["core-site.xml", "mapred-site.xml"];
 /// The size of a block of HDFS, and so of a split. With smaller ones, a mapper that skips the first line of its input
 /// would lose lines that it does not lose in Hadoop.
 const BLOCK_BYTES: u64 = 128 << 20;
@@ -96,16 +99,11 @@ pub(in crate::cli) fn complete(program: &OsStr, words: impl Iterator<Item = OsSt
 impl Args {
     pub(in crate::cli) fn run(self) -> Result<u8, Failure> {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        let (site_files, words) = shell_options(&words)?;
-        let with_site_files = |options: &[&str], run: fn(&[&str]) -> Result<u8, Failure>| {
-            let generic = site_files.iter().flat_map(|file| ["-conf", file.as_str()]);
-            run(&generic.chain(options.iter().copied()).collect::<Vec<_>>())
-        };
+        let (config, words) = shell_options(&words)?;
+        let site = Site::find(config);
         match words {
-            ["jar", jar, options @ ..] => {
-                jar::check_name(jar).and_then(|()| with_site_files(options, jar::run))
-            }
-            ["streaming", options @ ..] => with_site_files(options, jar::run),
+            ["jar", jar, options @ ..] => jar::check_name(jar).and_then(|()| jar::run(&site, options)),
+            ["streaming", options @ ..] => jar::run(&site, options),
             ["setup", home] => setup::run(home),
             ["setup", ..] => Err(Failure::new(FAILED, "write `hadoop setup` and the directory to create")),
             // Scripts ask for these before their first job. There are no classes, and HDFS is always writable.
@@ -116,7 +114,7 @@ impl Args {
             ["jar"] => {
                 Err(Failure::new(UNKNOWN, "write `hadoop jar hadoop-streaming.jar` and the options of a job"))
             }
-            ["fs" | "dfs", words @ ..] => with_site_files(words, fs::run),
+            ["fs" | "dfs", words @ ..] => fs::run(&site, words),
             ["version"] => {
                 let own = env!("CARGO_PKG_VERSION");
                 print_text(&format!(
@@ -136,9 +134,9 @@ impl Args {
     }
 }
 
-/// Reads the options before the command. Returns the configuration files that they name, and the other words.
-fn shell_options<'a>(mut words: &'a [&'a str]) -> Result<(Vec<String>, &'a [&'a str]), Failure> {
-    let mut files = Vec::new();
+/// Reads the options before the command. Returns the directory of `--config`, and the other words.
+fn shell_options<'a>(mut words: &'a [&'a str]) -> Result<(Option<&'a str>, &'a [&'a str]), Failure> {
+    let mut config = None;
     loop {
         words = match words {
             ["--config", directory, ..] if !Path::new(directory).is_dir() => {
@@ -148,12 +146,11 @@ fn shell_options<'a>(mut words: &'a [&'a str]) -> Result<(Vec<String>, &'a [&'a 
                 ));
             }
             ["--config", directory, rest @ ..] => {
-                files = SITE_FILES.map(|name| format!("{directory}/{name}")).to_vec();
-                files.retain(|file| Path::new(file).exists());
+                config = Some(*directory);
                 rest
             }
             ["--loglevel", _, rest @ ..] | ["--debug", rest @ ..] => rest,
-            _ => return Ok((files, words)),
+            _ => return Ok((config, words)),
         };
     }
 }

@@ -2,10 +2,15 @@
 
 use std::ffi::{CStr, OsStr};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use glob::Pattern;
 
+use super::name_node;
+use super::patterns::{
+    expand_braces, expand_slashes, has_wildcard, name_patterns, normalize, split_list, split_pattern,
+    translate,
+};
 use super::properties::Properties;
 use crate::logic::mapreduce::split::is_url;
 
@@ -13,17 +18,17 @@ use crate::logic::mapreduce::split::is_url;
 pub(super) const ROOT_VARIABLE: &str = "QUORATE_HADOOP_ROOT";
 /// The name of the user in HDFS.
 pub(super) const USER_VARIABLE: &str = "HADOOP_USER_NAME";
-/// A part of a path with one of these is a pattern.
-const SPECIAL: [char; 4] = ['*', '?', '[', '\\'];
-/// The maximum number of paths that the braces in a pattern stand for.
-const MAX_ALTERNATIVES: usize = 100_000;
+pub(super) const LOCAL: &str = "file:///";
+pub(super) const HDFS: &str = "hdfs:///";
+/// The directory in the root of HDFS for what Hadoop keeps outside of HDFS. Commands do not list it.
+pub(super) const STATE_DIRECTORY: &str = ".quorate-hadoop";
 
 /// Resolves paths.
 #[derive(Clone, Debug)]
 pub(super) struct FileSystem {
     pub(super) root: Option<PathBuf>,
-    /// Whether a path without a scheme is on this machine, and not in HDFS.
-    pub(super) is_local: bool,
+    /// The URL of the file system of paths without a scheme.
+    pub(super) default: String,
     /// Relative paths in HDFS begin at `/user/NAME`.
     pub(super) user: String,
 }
@@ -34,13 +39,15 @@ pub(super) struct Entry {
     /// Its path in the form that the user wrote.
     pub(super) shown: String,
     pub(super) path: PathBuf,
+    /// Whether the user named it as a file of this machine, and not of HDFS.
+    pub(super) is_local: bool,
 }
 
 impl Entry {
     pub(super) fn child(&self, name: &str) -> Self {
         let parent = if self.shown == "." { "" } else { &self.shown };
         let slash = if parent.is_empty() || parent.ends_with('/') { "" } else { "/" };
-        Self { shown: format!("{parent}{slash}{name}"), path: self.path.join(name) }
+        Self { shown: format!("{parent}{slash}{name}"), path: self.path.join(name), is_local: self.is_local }
     }
 
     /// Returns the last part of its path.
@@ -53,6 +60,16 @@ impl Entry {
         self.path.symlink_metadata().is_ok_and(|found| found.is_dir())
     }
 
+    /// On this machine, Hadoop keeps the checksums of `a` in `.a.crc`, and hides that file.
+    fn is_listed(&self) -> bool {
+        let name = self.name();
+        if self.is_local {
+            !(name.starts_with('.') && name.ends_with(".crc"))
+        } else {
+            name != STATE_DIRECTORY
+        }
+    }
+
     /// Returns the entries of a directory, sorted by name.
     pub(super) fn children(&self) -> std::io::Result<Vec<Self>> {
         let child = |entry: fs::DirEntry| Self {
@@ -61,6 +78,7 @@ impl Entry {
         };
         let mut children: Vec<Self> =
             fs::read_dir(&self.path)?.map(|entry| entry.map(child)).collect::<Result<_, _>>()?;
+        children.retain(|child| child.is_listed());
         children.sort();
         Ok(children)
     }
@@ -78,13 +96,23 @@ impl FileSystem {
                 root.display()
             ));
         }
-        Ok(Self { is_local: root.is_none(), root, user: hadoop_user() })
+        let default = if root.is_some() { HDFS } else { LOCAL };
+        Ok(Self { root, default: default.to_owned(), user: hadoop_user() })
     }
 
     /// Applies the property that says where paths without a scheme are.
-    pub(super) fn set_default(&mut self, properties: &mut Properties) {
-        if let Some(default) = properties.word("fs.defaultFS") {
-            self.is_local = default == "local" || default.starts_with("file:");
+    pub(super) fn set_default(&mut self, properties: &mut Properties) -> Result<(), String> {
+        let Some(url) = properties.word("fs.defaultFS") else { return Ok(()) };
+        // Hadoop 1 had no schemes here.
+        self.default = match url.as_str() {
+            "local" => LOCAL.to_owned(),
+            _ if url.contains('/') => url,
+            _ => format!("hdfs://{url}"),
+        };
+        // Its name node counts as named, even if no path uses it.
+        match (&self.root, split_url(&self.default)) {
+            (Some(root), (Some("hdfs"), host, _)) => name_node::check(root, host),
+            _ => Ok(()),
         }
     }
 
@@ -94,72 +122,110 @@ impl FileSystem {
 
     /// Returns the entry for a path that need not exist.
     pub(super) fn entry(&self, text: &str) -> Result<Entry, String> {
-        Ok(Entry { shown: text.to_owned(), path: self.path(text)? })
+        let (is_local, path) = self.locate(text)?;
+        self.resolve(is_local, path, text)
     }
 
     /// Returns the same, except that paths without a scheme are on this machine.
     pub(super) fn local(&self) -> Self {
-        Self { is_local: true, ..self.clone() }
+        Self { default: LOCAL.to_owned(), ..self.clone() }
     }
 
     /// Returns the absolute path on this machine.
     pub(super) fn path(&self, text: &str) -> Result<PathBuf, String> {
-        let (is_local, path) = match text.split_once(":/") {
-            Some((scheme @ ("file" | "hdfs"), _)) => {
-                let rest = &text[scheme.len() + 1..];
-                let without_host =
-                    |rest: &'_ str| rest.find('/').map_or("/".to_owned(), |at| rest[at..].to_owned());
-                (scheme == "file", rest.strip_prefix("//").map_or(rest.to_owned(), without_host))
-            }
-            _ if is_url(text) => {
-                return Err(format!("{text} is neither on this machine (file:) nor in HDFS (hdfs:)"));
-            }
-            _ => (self.is_local, text.to_owned()),
-        };
-        if is_local {
-            let path = std::path::absolute(if path.is_empty() { "." } else { &path });
-            return path.map(|path| path.components().collect()).map_err(|error| format!("{text}: {error}"));
+        Ok(self.entry(text)?.path)
+    }
+
+    /// Returns whether a path is on this machine, and its end after the scheme and the host.
+    fn locate<'a>(&self, text: &'a str) -> Result<(bool, &'a str), String> {
+        let (scheme, host, path) = split_url(text);
+        if scheme.is_none() && !host.is_empty() {
+            return Err(format!(
+                "{text} names the host {host}, but no file system; begin a path with one slash"
+            ));
         }
+        let url = if scheme.is_some() { text } else { &self.default };
+        match split_url(url) {
+            (Some("file"), "", _) => Ok((true, path)),
+            (Some("file"), ..) => Err(format!("Wrong FS: {url}, expected: {LOCAL}")),
+            (Some("hdfs"), host, _) => {
+                self.root.as_ref().map_or(Ok(()), |root| name_node::check(root, host))?;
+                Ok((false, path))
+            }
+            _ => Err(format!("{url} is neither on this machine (file:) nor in HDFS (hdfs:)")),
+        }
+    }
+
+    /// Returns the entry for a path without a scheme and a host.
+    fn resolve(&self, is_local: bool, path: &str, shown: &str) -> Result<Entry, String> {
+        let path = if is_local {
+            local_path(path).map_err(|error| format!("{shown}: {error}"))?
+        } else {
+            self.hdfs_path(path, shown)?
+        };
+        Ok(Entry { shown: shown.to_owned(), path, is_local })
+    }
+
+    fn hdfs_path(&self, path: &str, shown: &str) -> Result<PathBuf, String> {
         let Some(root) = &self.root else {
             return Err(format!(
-                "{text:?} is in HDFS; set {ROOT_VARIABLE} to the directory that stands for HDFS"
+                "{shown:?} is in HDFS; set {ROOT_VARIABLE} to the directory that stands for HDFS"
             ));
         };
-        let mut parts = if path.starts_with('/') { vec![] } else { vec!["user", &self.user] };
-        for part in path.split('/') {
-            match part {
-                "" | "." => {}
-                ".." => drop(parts.pop().ok_or_else(|| format!("{text} is outside of HDFS"))?),
-                _ => parts.push(part),
-            }
+        let home = if path.starts_with('/') { String::new() } else { format!("/user/{}", self.user) };
+        let path = normalize(&format!("{home}/{path}"));
+        if path.split('/').any(|part| part == "..") {
+            return Err(format!("{shown} is outside of HDFS"));
         }
-        Ok(parts.into_iter().fold(root.clone(), |path, part| path.join(part)))
+        Ok(root.iter().chain(Path::new(&path).iter().skip(1)).collect())
+    }
+
+    /// Refuses a change in HDFS that a link would lead out of it. `follows` says whether the change applies to what the
+    /// entry itself links to.
+    pub(super) fn check_inside(&self, entry: &Entry, follows: bool) -> Result<(), String> {
+        let Some(root) = self.root.as_ref().filter(|root| !entry.is_local && entry.path != **root) else {
+            return Ok(());
+        };
+        let mut ancestors = entry.path.ancestors().skip(usize::from(!follows));
+        let existing = ancestors.find(|path| path.symlink_metadata().is_ok()).unwrap_or(root);
+        match (fs::canonicalize(existing), fs::canonicalize(root)) {
+            (Ok(path), Ok(root)) if path.starts_with(&root) => Ok(()),
+            _ => Err(format!(
+                "`{}': A link leads out of HDFS; to change what it leads to, name that with file:",
+                entry.shown
+            )),
+        }
     }
 
     /// Returns what exists of a path or pattern, sorted by name.
     pub(super) fn glob(&self, text: &str) -> Result<Vec<Entry>, String> {
+        let (is_local, path) = self.locate(text)?;
+        let prefix = &text[..text.len() - path.len()];
         let mut all = Vec::new();
-        for text in expand_braces(text)? {
-            let (start, parts) = split_pattern(&text);
-            let mut found = vec![self.entry(start)?];
-            for part in parts {
-                let pattern = Pattern::new(&part)
-                    .map_err(|error| format!("invalid pattern {text:?}: {}", error.msg))?;
-                let mut matches = Vec::new();
-                for directory in found.iter().filter(|entry| entry.path.is_dir()) {
-                    let children =
-                        directory.children().map_err(|error| format!("{}: {error}", directory.shown))?;
-                    matches.extend(children.into_iter().filter(|child| {
-                        child.path.file_name().is_some_and(|name| pattern.matches(&name.to_string_lossy()))
-                    }));
-                }
-                found = matches;
+        if split_pattern(path).1.is_empty() {
+            // After a host, no path stands for the home directory. The names of its entries must lead to them.
+            let home =
+                if path.is_empty() && !is_local { format!("/user/{}", self.user) } else { String::new() };
+            all.push(self.resolve(is_local, path, &format!("{text}{home}"))?);
+        } else {
+            for path in expand_slashes(&normalize(path))? {
+                let path = normalize(&path);
+                let (start, parts) = split_pattern(&path);
+                let start = self.resolve(is_local, start, &format!("{prefix}{start}"))?;
+                all.extend(parts.into_iter().try_fold(vec![start], |found, part| matches(&found, part))?);
             }
-            all.extend(found.into_iter().filter(|entry| entry.path.symlink_metadata().is_ok()));
         }
+        all.retain(|entry| entry.path.symlink_metadata().is_ok());
         all.sort();
         all.dedup();
         Ok(all)
+    }
+
+    /// Like [`glob`](Self::glob), but a path without wildcards need not exist.
+    pub(super) fn glob_or_new(&self, text: &str) -> Result<Vec<Entry>, String> {
+        let found = self.glob(text)?;
+        let is_pattern = has_wildcard(&normalize(split_url(text).2));
+        if found.is_empty() && !is_pattern { Ok(vec![self.entry(text)?]) } else { Ok(found) }
     }
 
     /// Returns the inputs of a job for a list of paths, patterns and URLs of objects.
@@ -170,7 +236,9 @@ impl FileSystem {
                 inputs.extend(expand_braces(&text.replacen("s3n://", "s3://", 1))?);
                 continue;
             }
-            let (start, parts) = split_pattern(text);
+            let (is_local, path) = self.locate(text)?;
+            let path = normalize(path);
+            let (start, parts) = split_pattern(&path);
             let mut found = self.glob(text)?;
             found.retain(|entry| parts.is_empty() || !entry.path.file_name().is_some_and(is_hidden));
             // In Hadoop, wildcards match such names in the middle of a path. In the patterns of a job, they do not.
@@ -182,12 +250,56 @@ impl FileSystem {
                 inputs.extend(found.iter().map(|entry| utf8(&entry.path)).collect::<Result<Vec<_>, _>>()?);
             } else {
                 // Every worker gets the inputs, and a pattern may match very many files.
-                let start = Pattern::escape(&utf8(&self.path(start)?)?);
+                let start = Pattern::escape(&utf8(&self.resolve(is_local, start, text)?.path)?);
+                let parts: Vec<String> = parts.into_iter().map(translate).collect();
                 inputs.push(format!("{}/{}", start.trim_end_matches('/'), parts.join("/")));
             }
         }
         Ok(inputs)
     }
+}
+
+/// Returns the scheme, the host and the path. As in Hadoop, a host follows `//` even without a scheme.
+fn split_url(text: &str) -> (Option<&str>, &str, &str) {
+    let (scheme, rest) = match text.split_once(':') {
+        Some((scheme @ ("file" | "hdfs"), rest)) if rest.starts_with('/') => (Some(scheme), rest),
+        Some((scheme, rest)) if is_url(text) => (Some(scheme), rest),
+        _ => (None, text),
+    };
+    match rest.strip_prefix("//").filter(|rest| !rest.is_empty()) {
+        Some(rest) => {
+            let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            (scheme, host, path)
+        }
+        None => (scheme, "", rest),
+    }
+}
+
+/// Makes a path on this machine absolute. As in Hadoop, `..` removes the part before it, even if that is a link.
+fn local_path(path: &str) -> std::io::Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for part in std::path::absolute(if path.is_empty() { "." } else { path })?.components() {
+        if part == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(part);
+        }
+    }
+    Ok(resolved)
+}
+
+/// Returns the entries of directories whose names match one part of a pattern.
+fn matches(entries: &[Entry], part: &str) -> Result<Vec<Entry>, String> {
+    let patterns = name_patterns(part)?;
+    let mut found = Vec::new();
+    for directory in entries.iter().filter(|entry| entry.path.is_dir()) {
+        let children = directory.children().map_err(|error| format!("{}: {error}", directory.shown))?;
+        found.extend(children.into_iter().filter(|child| {
+            let name = child.name();
+            patterns.iter().any(|pattern| pattern.matches(&name))
+        }));
+    }
+    Ok(found)
 }
 
 pub(super) fn utf8(path: &Path) -> Result<String, String> {
@@ -221,74 +333,4 @@ pub(super) fn user_name(id: libc::uid_t) -> String {
             CStr::from_ptr(entry.pw_name).to_string_lossy().into_owned()
         }
     }
-}
-
-/// Divides a path before its first part that is a pattern. Returns the other parts in the syntax of [`Pattern`].
-fn split_pattern(text: &str) -> (&str, Vec<String>) {
-    let Some(special) = text.find(SPECIAL) else { return (text, Vec::new()) };
-    let (start, rest) = text.split_at(text[..special].rfind('/').map_or(0, |slash| slash + 1));
-    (start, rest.split('/').filter(|part| !["", "."].contains(part)).map(translate).collect())
-}
-
-/// Returns a pattern without braces in the syntax of [`Pattern`].
-fn translate(part: &str) -> String {
-    let (mut pattern, mut chars) = (String::new(), part.chars());
-    while let Some(c) = chars.next() {
-        match c {
-            '\\' => pattern += &Pattern::escape(&chars.next().unwrap_or(c).to_string()),
-            '^' if pattern.ends_with('[') => pattern.push('!'),
-            '*' if pattern.ends_with('*') => {}
-            _ => pattern.push(c),
-        }
-    }
-    pattern
-}
-
-/// Returns the alternatives of a pattern for names.
-pub(super) fn name_patterns(text: &str) -> Result<Vec<Pattern>, String> {
-    let parse = |one: &String| {
-        Pattern::new(&translate(one)).map_err(|error| format!("invalid pattern {text:?}: {}", error.msg))
-    };
-    expand_braces(text)?.iter().map(parse).collect()
-}
-
-/// Returns each character that is not escaped, with its position and the number of braces around it.
-fn with_depth(text: &str) -> impl Iterator<Item = (usize, char, usize)> {
-    let (mut depth, mut is_escaped) = (0_usize, false);
-    text.char_indices().filter_map(move |(at, c)| {
-        if std::mem::take(&mut is_escaped) {
-            return None;
-        }
-        is_escaped = c == '\\';
-        depth = depth.saturating_sub(usize::from(c == '}'));
-        let around = depth;
-        depth += usize::from(c == '{');
-        Some((at, c, around))
-    })
-}
-
-/// Divides a list at the commas that are not in braces.
-fn split_list(list: &str) -> Vec<&str> {
-    let commas = with_depth(list).filter(|(_, c, depth)| (*c, *depth) == (',', 0)).map(|(at, ..)| at);
-    let mut start = 0;
-    commas.chain([list.len()]).map(|end| &list[std::mem::replace(&mut start, end + 1)..end]).collect()
-}
-
-/// Returns the alternatives of a pattern with `{a,b}`, in their order.
-fn expand_braces(text: &str) -> Result<Vec<String>, String> {
-    let (mut pending, mut expanded) = (vec![text.to_owned()], Vec::new());
-    while let Some(next) = pending.pop() {
-        let Some((open, ..)) = with_depth(&next).find(|(_, c, _)| *c == '{') else {
-            expanded.push(next);
-            continue;
-        };
-        let close = with_depth(&next).find(|(at, c, depth)| *at > open && (*c, *depth) == ('}', 0));
-        let (close, ..) = close.ok_or_else(|| format!("invalid pattern {text:?}: a brace is not closed"))?;
-        let alternatives = split_list(&next[open + 1..close]).into_iter().rev();
-        pending.extend(alternatives.map(|one| format!("{}{one}{}", &next[..open], &next[close + 1..])));
-        if pending.len() + expanded.len() > MAX_ALTERNATIVES {
-            return Err(format!("the pattern {text:?} has more than {MAX_ALTERNATIVES} alternatives; use *"));
-        }
-    }
-    Ok(expanded)
 }

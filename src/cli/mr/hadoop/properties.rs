@@ -135,10 +135,10 @@ impl Properties {
         Ok(())
     }
 
-    /// Returns a value as it is.
+    /// Returns a value as it is. An empty one counts as missing, because Hadoop drops it on the way to the tasks.
     pub(super) fn text(&mut self, name: &str) -> Option<String> {
         self.read.insert(name.to_owned());
-        self.values.get(name).map(|property| property.value.clone())
+        self.values.get(name).map(|property| property.value.clone()).filter(|value| !value.is_empty())
     }
 
     /// Returns a value without the spaces around it.

@@ -3,11 +3,26 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::paths::{ROOT_VARIABLE, hadoop_user, utf8};
 use super::{FAILED, HADOOP_VERSION, NAMES, print_text};
 use crate::node::exit::Failure;
+
+/// The directory for Hadoop's configuration, below `HADOOP_HOME`.
+pub(super) const CONFIGURATION: &str = "etc/hadoop";
+const LIBRARIES: &str = "share/hadoop/tools/lib";
+
+fn jar(home: &Path) -> PathBuf {
+    home.join(LIBRARIES).join(format!("hadoop-streaming-{HADOOP_VERSION}.jar"))
+}
+
+/// Whether this command has created a directory for the configuration. No real Hadoop has an empty JAR file.
+pub(super) fn has_created(configuration: &Path) -> bool {
+    let Ok(directory) = fs::canonicalize(configuration) else { return false };
+    let home = directory.ancestors().nth(2).filter(|_| directory.ends_with(CONFIGURATION));
+    home.is_some_and(|home| jar(home).metadata().is_ok_and(|found| found.len() == 0))
+}
 
 /// Creates what is missing, and prints the commands for the shell that select it.
 pub(super) fn run(home: &str) -> Result<u8, Failure> {
@@ -36,9 +51,9 @@ fn create(home: &Path, root: &Path) -> io::Result<()> {
             other.display()
         )));
     }
-    let libraries = home.join("share/hadoop/tools/lib");
+    let libraries = home.join(LIBRARIES);
     let user = root.join("user").join(hadoop_user());
-    for directory in [&home.join("bin"), &home.join("etc/hadoop"), &libraries, &user] {
+    for directory in [&home.join("bin"), &home.join(CONFIGURATION), &libraries, &user] {
         fs::create_dir_all(directory)?;
     }
     for link in links {
@@ -47,6 +62,5 @@ fn create(home: &Path, root: &Path) -> io::Result<()> {
         }
         symlink(&program, link)?;
     }
-    let jar = libraries.join(format!("hadoop-streaming-{HADOOP_VERSION}.jar"));
-    File::options().append(true).create(true).open(jar).map(drop)
+    File::options().append(true).create(true).open(jar(home)).map(drop)
 }

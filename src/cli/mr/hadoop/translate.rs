@@ -69,7 +69,7 @@ pub(super) fn translate(
 ) -> Result<Translation, String> {
     let mut properties = std::mem::take(&mut options.properties);
     properties.check()?;
-    file_system.set_default(&mut properties);
+    file_system.set_default(&mut properties)?;
     if options.inputs.is_empty() {
         return Err("Required argument: -input <name>".into());
     }
@@ -144,18 +144,14 @@ fn is_class(command: &str) -> bool {
         && !Path::new(command).exists()
 }
 
-/// Returns the separator in a property. Unlike a separator that joins, one that divides cannot be empty.
-fn separator(properties: &mut Properties, name: &str, divides: bool) -> Result<String, String> {
-    match properties.text(name) {
-        Some(text) if text.is_empty() && divides => Err(format!("{} is empty", properties.shown(name))),
-        text => Ok(text.unwrap_or_else(|| "\t".to_owned())),
-    }
+fn separator(properties: &mut Properties, name: &str) -> String {
+    properties.text(name).unwrap_or_else(|| "\t".to_owned())
 }
 
 /// Returns the separators of a job with the default input format.
 fn lines(properties: &mut Properties, id: &str, root: Option<String>) -> Result<Streaming, String> {
     let mut cut = |phase: &str| -> Result<Cut, String> {
-        let separator = separator(properties, &format!("stream.{phase}.output.field.separator"), true)?;
+        let separator = separator(properties, &format!("stream.{phase}.output.field.separator"));
         let key_fields = properties.number(&format!("stream.num.{phase}.output.key.fields"))?.unwrap_or(1);
         Ok(Cut { separator, key_fields })
     };
@@ -166,17 +162,16 @@ fn lines(properties: &mut Properties, id: &str, root: Option<String>) -> Result<
         record: RecordKey::Offset,
         map_input: None,
         map_output,
-        reduce_input: separator(properties, "stream.reduce.input.field.separator", false)?,
+        reduce_input: separator(properties, "stream.reduce.input.field.separator"),
         reduce_output,
-        output: separator(properties, "mapreduce.output.textoutputformat.separator", false)?,
+        output: separator(properties, "mapreduce.output.textoutputformat.separator"),
         hash: Hash::Text,
     })
 }
 
 /// Applies the property for the end of a record.
 fn set_delimiter(job: &mut Job, properties: &mut Properties) {
-    let Some(delimiter) = properties.text("textinputformat.record.delimiter").filter(|text| !text.is_empty())
-    else {
+    let Some(delimiter) = properties.text("textinputformat.record.delimiter") else {
         return;
     };
     // Whether two occurrences of a delimiter such as an empty line overlap can only be told from the start of a file.
@@ -209,8 +204,7 @@ impl Translator<'_> {
             "KeyValueTextInputFormat" => {
                 let name = "mapreduce.input.keyvaluelinerecordreader.key.value.separator";
                 // Hadoop uses only the first character.
-                rules.record =
-                    RecordKey::Before(separator(properties, name, true)?.chars().take(1).collect());
+                rules.record = RecordKey::Before(separator(properties, name).chars().take(1).collect());
             }
             "NLineInputFormat" => {
                 let lines = properties.number("mapreduce.input.lineinputformat.linespermap")?;
@@ -224,7 +218,7 @@ impl Translator<'_> {
             }
         }
         if !properties.flag("stream.map.input.ignoreKey").unwrap_or(class(format) == "TextInputFormat") {
-            rules.map_input = Some(separator(properties, "stream.map.input.field.separator", false)?);
+            rules.map_input = Some(separator(properties, "stream.map.input.field.separator"));
         }
         Ok(())
     }
@@ -350,7 +344,7 @@ impl Translator<'_> {
                 let (fields, order) = self.key_options(COMPARATOR_OPTIONS)?;
                 self.job.order = order;
                 if !fields.is_empty() {
-                    let separator = self.key_separator(&fields)?;
+                    let separator = self.key_separator(&fields);
                     self.job.sort_by_fields(&separator, &fields);
                 }
             }
@@ -383,7 +377,7 @@ impl Translator<'_> {
                 if fields.is_empty() {
                     self.rules.hash = Hash::String;
                 } else {
-                    let separator = self.key_separator(&fields)?;
+                    let separator = self.key_separator(&fields);
                     self.job.partition_by_fields(&separator, &fields);
                 }
             }
@@ -432,8 +426,8 @@ impl Translator<'_> {
     }
 
     /// Returns the separator within keys, and warns if keys cannot have these fields.
-    fn key_separator(&mut self, fields: &[KeyField]) -> Result<String, String> {
-        let separator = separator(&mut self.properties, KEY_SEPARATOR, true)?;
+    fn key_separator(&mut self, fields: &[KeyField]) -> String {
+        let separator = separator(&mut self.properties, KEY_SEPARATOR);
         let last = fields.iter().map(|field| field.last_field()).max().unwrap_or(0);
         let cut = &self.rules.map_output;
         if self.job.runs_commands() && separator == cut.separator && last > cut.key_fields.max(1) {
@@ -442,7 +436,7 @@ impl Translator<'_> {
                  stream.num.map.output.key.fields={last}"
             ));
         }
-        Ok(separator)
+        separator
     }
 
     /// Translates the limits of tasks.

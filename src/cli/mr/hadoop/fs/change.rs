@@ -7,11 +7,11 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use super::copy::write_with;
-use super::{Outcome, Shell, at, failed, illegal, problem};
+use super::{Outcome, Shell, at, illegal, problem, trash};
 use crate::cli::mr::hadoop::paths::Entry;
 
 pub(super) fn create_directory(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
-    shell.each_new(paths, &mut |shell, Entry { shown, path }| match path.metadata() {
+    shell.each_new(paths, &mut |shell, Entry { shown, path, .. }| match path.metadata() {
         Ok(found) if !found.is_dir() => Err(problem(shown, "Is not a directory")),
         Ok(_) if !shell.has("-p") => Err(problem(shown, "File exists")),
         _ => fs::create_dir_all(path).map_err(at(shown)),
@@ -19,7 +19,7 @@ pub(super) fn create_directory(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome
 }
 
 pub(super) fn create_empty(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
-    shell.each_new(paths, &mut |_, Entry { shown, path }| match path.metadata() {
+    shell.each_new(paths, &mut |_, Entry { shown, path, .. }| match path.metadata() {
         Ok(found) if found.is_dir() => Err(problem(shown, "Is a directory")),
         Ok(found) if found.len() > 0 => Err(problem(shown, "Not a zero-length file")),
         _ => write_with(path, &mut |_| Ok(())).map_err(at(shown)),
@@ -44,20 +44,21 @@ pub(super) fn touch(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
         File::open(&entry.path).and_then(|file| file.set_times(times)).map_err(at(&entry.shown))
     };
     for text in paths {
-        if !shell.file_system.glob(text).map_err(failed)?.is_empty() {
-            shell.each(&[text], &mut |_, entry| set(entry))?;
-        } else if !shell.has("-c") {
-            shell.each_new(&[text], &mut |_, entry| {
-                write_with(&entry.path, &mut |_| Ok(())).map_err(at(text))?;
-                set(entry)
-            })?;
+        if shell.has("-c") && shell.file_system.glob(text).is_ok_and(|found| found.is_empty()) {
+            continue;
         }
+        shell.each_new(&[text], &mut |_, entry| {
+            if !entry.path.exists() {
+                write_with(&entry.path, &mut |_| Ok(())).map_err(at(text))?;
+            }
+            set(entry)
+        })?;
     }
     Ok(())
 }
 
 /// Parses `yyyyMMdd:HHmmss`, in UTC.
-fn parse_time(text: &str) -> Option<SystemTime> {
+pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
     if text.len() != 15 || !text.is_ascii() || &text[8..9] != ":" {
         return None;
     }
@@ -72,8 +73,12 @@ pub(super) fn remove(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
             continue;
         }
         shell.each(&[text], &mut |shell, entry| {
-            if entry.is_plain_directory() && !is_recursive {
+            if entry.path.is_dir() && !is_recursive {
                 return Err(problem(&entry.shown, "Is a directory"));
+            }
+            check_removable(shell, entry)?;
+            if !shell.has("-skipTrash") && trash::keep(shell, entry)? {
+                return Ok(());
             }
             remove_all(shell, entry)?;
             shell.out.line(format_args!("Deleted {}", entry.shown))
@@ -82,21 +87,25 @@ pub(super) fn remove(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     Ok(())
 }
 
-/// Removes a file, a link, or a directory with all that is in it.
-pub(super) fn remove_all(shell: &Shell<'_>, entry: &Entry) -> Outcome {
-    let Entry { shown, path } = entry;
+fn check_removable(shell: &Shell<'_>, entry: &Entry) -> Outcome {
+    let Entry { shown, path, .. } = entry;
     if path.parent().is_none() || Some(path) == shell.file_system.root.as_ref() {
         return Err(problem(shown, "The root directory cannot be removed"));
     }
+    shell.check_inside(entry, false)
+}
+
+/// Removes a file, a link, or a directory with all that is in it.
+pub(super) fn remove_all(shell: &Shell<'_>, entry: &Entry) -> Outcome {
+    check_removable(shell, entry)?;
+    let Entry { shown, path, .. } = entry;
     if entry.is_plain_directory() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
         .map_err(at(shown))
 }
 
 pub(super) fn remove_empty(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
-    shell.each(paths, &mut |shell, Entry { shown, path }| {
-        if Some(path) == shell.file_system.root.as_ref() {
-            return Err(problem(shown, "The root directory cannot be removed"));
-        }
+    shell.each(paths, &mut |shell, entry @ Entry { shown, path, .. }| {
+        check_removable(shell, entry)?;
         fs::remove_dir(path).or_else(|error| match error.kind() {
             io::ErrorKind::DirectoryNotEmpty if shell.has("--ignore-fail-on-non-empty") => Ok(()),
             io::ErrorKind::DirectoryNotEmpty => Err(problem(shown, "Directory is not empty")),
@@ -112,7 +121,7 @@ pub(super) fn replicas(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
         return Err(illegal("Illegal replication, a positive integer expected".to_owned()));
     };
     let mut awaited = Vec::new();
-    shell.walk(&arguments[1..], true, &mut |shell, Entry { shown, path }| {
+    shell.walk(&arguments[1..], true, &mut |shell, Entry { shown, path, .. }| {
         if path.is_dir() {
             return Ok(());
         }
@@ -133,7 +142,7 @@ pub(super) fn owner(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
     {
         return Err(illegal(format!("'{names}' does not match expected pattern for [owner][:group].")));
     }
-    shell.each(&arguments[1..], &mut |shell, Entry { shown, path }| {
+    shell.each(&arguments[1..], &mut |shell, Entry { shown, path, .. }| {
         if shell.file_system.is_in_hdfs(path) {
             return Ok(());
         }
@@ -149,11 +158,12 @@ pub(super) fn mode(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
     if changed_mode(text, 0, false).is_none() {
         return Err(illegal(format!("chmod : mode '{text}' does not match the expected pattern.")));
     }
-    shell.walk(&arguments[1..], shell.has("-R"), &mut |shell, Entry { shown, path }| {
+    shell.walk(&arguments[1..], shell.has("-R"), &mut |shell, entry @ Entry { shown, path, .. }| {
         // A link below a directory may lead anywhere.
         if shell.has("-R") && path.is_symlink() {
             return Ok(());
         }
+        shell.check_inside(entry, true)?;
         let found = path.metadata().map_err(at(shown))?;
         let mode = changed_mode(text, found.mode() & 0o7777, found.is_dir()).expect("the text was checked");
         fs::set_permissions(path, Permissions::from_mode(mode)).map_err(at(shown))

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use super::change::remove_all;
-use super::{Outcome, Shell, at, existing, failed, problem};
+use super::{Outcome, Shell, at, existing, existing_or_new, failed, problem};
 use crate::cli::mr::hadoop::paths::{Entry, FileSystem};
 use crate::node::exit::Failure;
 
@@ -13,12 +13,12 @@ pub(super) fn put(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let (sources, target) = split_target(paths);
     let hdfs = shell.file_system.clone();
     if sources == ["-"] {
-        let target = hdfs.entry(target).map_err(failed)?;
+        let target = destination(&hdfs, target)?;
         check_new(shell, &target)?;
         return write_with(&target.path, &mut |to| io::copy(&mut io::stdin(), to).map(drop))
             .map_err(at(&target.shown));
     }
-    for (source, target) in pairs(shell, sources, &hdfs.local(), target, &hdfs)? {
+    for (source, target) in pairs(shell, sources, &hdfs.local(), &destination(&hdfs, target)?)? {
         let moves = shell.name == "moveFromLocal";
         if moves && target.path.is_dir() {
             shell.report(Err(problem(&target.shown, "File exists")))?;
@@ -35,16 +35,17 @@ pub(super) fn put(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
 }
 
 pub(super) fn get(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
-    copy_to(shell, paths, &shell.file_system.local())
+    let (sources, target) = split_target(paths);
+    copy_to(shell, sources, &shell.file_system.local().entry(target).map_err(failed)?)
 }
 
 pub(super) fn copy(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
-    copy_to(shell, paths, &shell.file_system.clone())
+    let (sources, target) = split_target(paths);
+    copy_to(shell, sources, &destination(&shell.file_system, target)?)
 }
 
-fn copy_to(shell: &mut Shell<'_>, paths: &[&str], to: &FileSystem) -> Outcome {
-    let (sources, target) = split_target(paths);
-    let pairs = pairs(shell, sources, &shell.file_system.clone(), target, to)?;
+fn copy_to(shell: &mut Shell<'_>, sources: &[&str], target: &Entry) -> Outcome {
+    let pairs = pairs(shell, sources, &shell.file_system.clone(), target)?;
     pairs.iter().try_for_each(|(source, target)| copy_tree(shell, source, target))
 }
 
@@ -52,6 +53,9 @@ pub(super) fn rename(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let (sources, text) = split_target(paths);
     let hdfs = shell.file_system.clone();
     let rename = |source: &Entry, target: &Entry| {
+        for entry in [source, target] {
+            hdfs.check_inside(entry, false).map_err(failed)?;
+        }
         if hdfs.is_in_hdfs(&source.path) != hdfs.is_in_hdfs(&target.path) {
             return Err(problem(&source.shown, "Does not match target filesystem"));
         }
@@ -66,7 +70,7 @@ pub(super) fn rename(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
         }
         fs::rename(&source.path, &target.path).map_err(at(&source.shown))
     };
-    let pairs = pairs(shell, sources, &hdfs, text, &hdfs)?;
+    let pairs = pairs(shell, sources, &hdfs, &destination(&hdfs, text)?)?;
     pairs.iter().try_for_each(|(source, target)| shell.report(rename(source, target)))
 }
 
@@ -78,15 +82,20 @@ fn split_target<'a>(paths: &'a [&'a str]) -> (&'a [&'a str], &'a str) {
     }
 }
 
+/// Returns the target of a command. As in Hadoop, a pattern must have one match.
+fn destination(file_system: &FileSystem, text: &str) -> Result<Entry, Failure> {
+    let found = <[Entry; 1]>::try_from(existing_or_new(file_system, text)?);
+    found.map(|[entry]| entry).map_err(|_| problem(text, "Too many matches"))
+}
+
 /// Returns each source with its new path: in the target if that is a directory, and otherwise the target itself.
 fn pairs(
     shell: &mut Shell<'_>,
     sources: &[&str],
     from: &FileSystem,
-    text: &str,
-    to: &FileSystem,
+    target: &Entry,
 ) -> Result<Vec<(Entry, Entry)>, Failure> {
-    let target = to.entry(text).map_err(failed)?;
+    let text = target.shown.as_str();
     let sources = shell.expand(from, sources)?;
     // The home directory exists in HDFS, even if nothing was put there yet.
     let is_directory = target.path.is_dir() || text == "." || text.ends_with('/');
@@ -104,6 +113,8 @@ fn pairs(
 }
 
 fn check_new(shell: &Shell<'_>, target: &Entry) -> Outcome {
+    // A link to a file is replaced, and a link to a directory is followed.
+    shell.check_inside(target, target.path.is_dir())?;
     if target.path.is_file() && !shell.has("-f") {
         Err(problem(&target.shown, "File exists"))
     } else {
@@ -179,12 +190,17 @@ pub(super) fn merge(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
             to.write_all(if ends_line { b"\n" } else { b"" })
         })
     };
-    write_with(&shell.file_system.local().path(target).map_err(failed)?, &mut append).map_err(at(target))
+    let path = shell.file_system.local().path(target).map_err(failed)?;
+    // Only here does Hadoop write through a link.
+    let path = if is_stream(&path) { path } else { fs::canonicalize(&path).unwrap_or(path) };
+    write_with(&path, &mut append).map_err(at(target))
 }
 
 pub(super) fn append(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let (sources, text) = split_target(paths);
-    let path = shell.file_system.path(text).map_err(failed)?;
+    let target = destination(&shell.file_system, text)?;
+    shell.check_inside(&target, true)?;
+    let path = target.path;
     let open = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         File::options().append(true).create(true).open(&path)
@@ -195,7 +211,7 @@ pub(super) fn append(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let local = shell.file_system.local();
     let sources = sources.iter().map(|source| existing(&local, source)).collect::<Result<Vec<_>, _>>()?;
     let mut to = open().map_err(at(text))?;
-    for Entry { shown, path } in sources.concat() {
+    for Entry { shown, path, .. } in sources.concat() {
         let from = File::open(path).map_err(at(&shown))?;
         let found = from.metadata().map_err(at(&shown))?;
         // A file that is appended to itself would have no end.
@@ -205,11 +221,17 @@ pub(super) fn append(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     Ok(())
 }
 
+/// Whether a path stands for a device or an open file, such as `/dev/stdout`, which a rename would replace.
+fn is_stream(path: &Path) -> bool {
+    let is_special = path.metadata().is_ok_and(|found| !found.is_file());
+    is_special || path.is_symlink() && (path.starts_with("/dev") || path.starts_with("/proc"))
+}
+
 /// Creates a file and its directories. It has a hidden name until it is complete, so that no job reads a part of it.
+/// It replaces a link to a file.
 pub(super) fn write_with(path: &Path, write: &mut dyn FnMut(&mut File) -> io::Result<()>) -> io::Result<()> {
     let directory = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
-    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        // Such as /dev/stdout, which a rename would replace.
+    if is_stream(path) {
         return write(&mut File::create(path)?);
     }
     fs::create_dir_all(directory)?;

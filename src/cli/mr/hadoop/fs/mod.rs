@@ -1,16 +1,19 @@
 //! hadoop fs: the commands for files that scripts and libraries use around their jobs.
 //!
 //! * `show.rs`: the commands that print files or describe them. `copy.rs`: those that copy or move files. `change.rs`:
-//!   those that create, change or remove files.
+//!   those that create, change or remove files. `trash.rs`: keeps removed files.
 
 mod change;
 mod copy;
 mod show;
+mod trash;
 
 use std::io::{self, Write};
 
 use super::options::Options;
-use super::paths::{Entry, FileSystem};
+use super::paths::{Entry, FileSystem, HDFS};
+use super::properties::Properties;
+use super::site::Site;
 use super::{FAILED, HELP, UNKNOWN, print_text};
 use crate::cli::output::Output;
 use crate::cli::text::{Keep, printable};
@@ -39,8 +42,7 @@ const COMMANDS: [(&str, &str, usize, usize, Run); 33] = [
     ("df", "-h", 0, ANY, show::free),
     ("du", "-s -h -v -x", 0, ANY, show::usage),
     ("dus", "-h", 0, ANY, show::usage),
-    // There is no trash.
-    ("expunge", "-immediate -fs=", 0, 0, |_, _| Ok(())),
+    ("expunge", "-immediate -fs=", 0, 0, trash::expunge),
     ("find", "-H", 1, ANY, show::find),
     ("get", GET_FLAGS, 1, ANY, copy::get),
     ("getmerge", "-nl -skip-empty-file", 2, ANY, copy::merge),
@@ -64,13 +66,13 @@ const COMMANDS: [(&str, &str, usize, usize, Run); 33] = [
 ];
 
 /// Runs a command, and returns its exit code.
-pub(super) fn run(words: &[&str]) -> Result<u8, Failure> {
+pub(super) fn run(site: &Site, words: &[&str]) -> Result<u8, Failure> {
     let (generic, words) = words.split_at(Options::count_generic(words));
     let word = words.first().copied().unwrap_or_default();
     if ["-help", "-usage"].contains(&word) {
         return print_text(HELP);
     }
-    match execute(generic, word, words.get(1..).unwrap_or_default()) {
+    match execute(site, generic, word, words.get(1..).unwrap_or_default()) {
         Err(failure) if failure.code == UNKNOWN => {
             print_error(word, &failure);
             Ok(UNKNOWN)
@@ -79,7 +81,7 @@ pub(super) fn run(words: &[&str]) -> Result<u8, Failure> {
     }
 }
 
-fn execute(generic: &[&str], word: &str, words: &[&str]) -> Result<u8, Failure> {
+fn execute(site: &Site, generic: &[&str], word: &str, words: &[&str]) -> Result<u8, Failure> {
     let Some((name, known, min, max, run)) =
         COMMANDS.into_iter().find(|(name, ..)| word.strip_prefix('-') == Some(name))
     else {
@@ -96,10 +98,14 @@ fn execute(generic: &[&str], word: &str, words: &[&str]) -> Result<u8, Failure> 
         // An unset variable in a script must not stand for the home directory.
         return Err(illegal("Can not create a Path from an empty string".to_owned()));
     }
-    // A script that removes its input from HDFS before it puts it there must not remove the original.
-    let mut file_system = FileSystem { is_local: false, ..FileSystem::from_environment().map_err(failed)? };
-    file_system.set_default(&mut Options::parse(generic).map_err(illegal)?.properties);
-    let mut shell = Shell { name, flags, file_system, out: Output::new(false), errors: 0 };
+    let mut file_system = site.file_system().map_err(failed)?;
+    if !site.is_standalone {
+        // A script that removes its input from HDFS before it puts it there must not remove the original.
+        HDFS.clone_into(&mut file_system.default);
+    }
+    let mut properties = Options::parse(&site.before(generic)).map_err(illegal)?.properties;
+    file_system.set_default(&mut properties).map_err(failed)?;
+    let mut shell = Shell { name, flags, file_system, properties, out: Output::new(false), errors: 0 };
     let result = run(&mut shell, arguments);
     shell.report(result)?;
     shell.out.flush()?;
@@ -165,11 +171,18 @@ fn existing(file_system: &FileSystem, text: &str) -> Result<Vec<Entry>, Failure>
     if found.is_empty() { Err(problem(text, "No such file or directory")) } else { Ok(found) }
 }
 
+/// Like [`existing`], but a path without wildcards need not exist.
+fn existing_or_new(file_system: &FileSystem, text: &str) -> Result<Vec<Entry>, Failure> {
+    let found = file_system.glob_or_new(text).map_err(failed)?;
+    if found.is_empty() { Err(problem(text, "No such file or directory")) } else { Ok(found) }
+}
+
 /// A command that is running.
 struct Shell<'a> {
     name: &'a str,
     flags: Flags<'a>,
     file_system: FileSystem,
+    properties: Properties,
     out: Output,
     /// The number of paths for which it has failed.
     errors: usize,
@@ -232,11 +245,21 @@ impl<'a> Shell<'a> {
         })
     }
 
-    /// Visits paths that need not exist.
+    /// Visits the matches of patterns, and paths that need not exist, to change them or what they link to.
     fn each_new(&mut self, texts: &[&str], visit: Visit<'_>) -> Outcome {
-        texts.iter().try_for_each(|text| {
-            let result = self.file_system.entry(text).map_err(failed).and_then(|entry| visit(self, &entry));
-            self.report(result)
-        })
+        for text in texts {
+            let mut entries = Vec::new();
+            self.report(existing_or_new(&self.file_system, text).map(|found| entries = found))?;
+            for entry in entries {
+                let result = self.check_inside(&entry, true).and_then(|()| visit(self, &entry));
+                self.report(result)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// See [`FileSystem::check_inside`].
+    fn check_inside(&self, entry: &Entry, follows: bool) -> Outcome {
+        self.file_system.check_inside(entry, follows).map_err(failed)
     }
 }

@@ -12,7 +12,8 @@ use rustix::fs::Access;
 
 use super::{Outcome, Shell, at, failed, illegal, problem};
 use crate::cli::mr::hadoop::BLOCK_BYTES;
-use crate::cli::mr::hadoop::paths::{Entry, name_patterns, user_name};
+use crate::cli::mr::hadoop::paths::{Entry, STATE_DIRECTORY, user_name};
+use crate::cli::mr::hadoop::patterns::name_patterns;
 use crate::mapreduce::cat::decompressed;
 use crate::node::exit::Failure;
 
@@ -174,7 +175,7 @@ fn list_directory(shell: &mut Shell<'_>, entry: &Entry) -> Outcome {
     Ok(())
 }
 
-fn describe(shell: &mut Shell<'_>, Entry { shown, path }: &Entry) -> Outcome {
+fn describe(shell: &mut Shell<'_>, Entry { shown, path, .. }: &Entry) -> Outcome {
     let shown = shown.strip_prefix("./").unwrap_or(shown);
     if shell.has("-C") {
         return shell.out.line(shown);
@@ -230,6 +231,9 @@ fn totals(path: &Path, is_directory: bool) -> io::Result<[u64; 3]> {
     }
     fs::read_dir(path)?.try_fold([1, 0, 0], |sum, entry| {
         let entry = entry?;
+        if entry.file_name() == STATE_DIRECTORY {
+            return Ok(sum);
+        }
         let more = totals(&entry.path(), entry.file_type()?.is_dir())?;
         Ok([0, 1, 2].map(|at| sum[at] + more[at]))
     })

@@ -1,0 +1,47 @@
+//! Finds the directory with Hadoop's configuration.
+
+use std::path::{Path, PathBuf};
+
+use super::paths::{FileSystem, LOCAL};
+use super::setup;
+
+/// The files whose properties can concern a command.
+const FILES: [&str; 2] = ["core-site.xml", "mapred-site.xml"];
+
+/// The configuration that applies before the options of a command.
+#[derive(Default)]
+pub(super) struct Site {
+    files: Vec<String>,
+    /// Whether Hadoop's own default for `fs.defaultFS` applies, which is this machine.
+    pub(super) is_standalone: bool,
+}
+
+impl Site {
+    /// Takes the directory of `--config`, or else of `HADOOP_CONF_DIR`, or else the one that `setup` has created.
+    pub(super) fn find(option: Option<&str>) -> Self {
+        let variable = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_dir());
+        let of_home = || Some(variable("HADOOP_HOME")?.join(setup::CONFIGURATION));
+        let directory = option
+            .map(PathBuf::from)
+            .or_else(|| variable("HADOOP_CONF_DIR"))
+            .or_else(|| of_home().filter(|directory| setup::has_created(directory)));
+        let Some(directory) = directory else { return Self::default() };
+        let mut files = FILES.map(|name| format!("{}/{name}", directory.display())).to_vec();
+        files.retain(|file| Path::new(file).exists());
+        Self { files, is_standalone: !setup::has_created(&directory) }
+    }
+
+    /// Returns the options of a command after those that read the files.
+    pub(super) fn before<'a>(&'a self, options: &[&'a str]) -> Vec<&'a str> {
+        self.files.iter().flat_map(|file| ["-conf", file.as_str()]).chain(options.iter().copied()).collect()
+    }
+
+    /// Returns the file system before any property is applied.
+    pub(super) fn file_system(&self) -> Result<FileSystem, String> {
+        let mut file_system = FileSystem::from_environment()?;
+        if self.is_standalone {
+            LOCAL.clone_into(&mut file_system.default);
+        }
+        Ok(file_system)
+    }
+}
