@@ -116,7 +116,8 @@ def check(binary: Path, directory: Path) -> None:
                 print(f"{job} on {place}: {len(found.lines)} lines and {len(found.counters)} counters are equal")
         states = [job["state"] for job in ask(binary, endpoints, "list")]
         assert states == ["collected"] * sum(JOBS.values()), f"the cluster has not run each step once: {states}"
-    left = [path for path in root.rglob("*") if path.is_file()]
+    # The records and logs of jobs are not part of HDFS.
+    left = [path for path in root.rglob("*") if path.is_file() and ".quorate-hadoop" not in path.parts]
     assert not left, f"mrjob could not remove its files: {left}"
 
 

@@ -11,6 +11,7 @@
 //!
 //! * [`plan`], [`input`]: find the input files and objects of a job and cut them into splits.
 //! * [`job_files`]: the files of a job, and the working directories of its commands. `archive` unpacks archives.
+//!   `workspace`: the working directories of isolated jobs.
 //! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
 //! * [`function`]: the traits of mappers and reducers, and the table that finds them by name. [`builtin`] contains
 //!   those that come with Quorate. `hadoop_classes`: those that come with Hadoop. `stream` runs shell commands.
@@ -111,3 +112,6 @@ mod stream;
 pub mod task;
 #[cfg(feature = "engine")]
 mod task_pool;
+#[cfg(feature = "engine")]
+#[doc(hidden)]
+pub mod workspace;

@@ -10,6 +10,7 @@ use super::job_files::JobFiles;
 use super::output::OutputDirectory;
 use super::plan::{Planning, plan};
 use super::task_pool::TaskPool;
+use super::workspace::{Directories, Layout, Workspaces};
 use crate::logic::coordinator::JobStatus;
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Job, Plan};
@@ -146,7 +147,7 @@ pub fn run(
 
 fn run_plan(
     plan: Plan,
-    mut files: Option<JobFiles>,
+    files: Option<JobFiles>,
     options: &LocalOptions,
     slots: u32,
     output: &OutputDirectory,
@@ -158,8 +159,8 @@ fn run_plan(
     std::fs::create_dir_all(&scratch).map_err(|error| {
         JobFailure::Refused(format!("cannot create the scratch directory {}: {error}", scratch.display()))
     })?;
-    let result = unpack_archives(&plan.setup.job, &mut files, &scratch, cancel).and_then(|()| {
-        let mut pool = TaskPool::new(plan, options, scratch.clone(), files, slots, output);
+    let result = directories(&plan.setup.job, files, &scratch, cancel).and_then(|directories| {
+        let mut pool = TaskPool::new(plan, options, scratch.clone(), directories, slots, output);
         let result = pool.run(cancel, watch);
         pool.stop_tasks();
         result
@@ -167,6 +168,21 @@ fn run_plan(
     // This can fail if a thread hangs and still writes to the directory.
     let _ = std::fs::remove_dir_all(scratch);
     result
+}
+
+/// Returns where the commands of a job run.
+fn directories(
+    job: &Job,
+    mut files: Option<JobFiles>,
+    scratch: &Path,
+    cancel: &AtomicBool,
+) -> Result<Directories, JobFailure> {
+    unpack_archives(job, &mut files, scratch, cancel)?;
+    if !(job.runs_commands() && job.options().map_err(JobFailure::Refused)?.isolated) {
+        return Ok(files.map_or(Directories::Current, |files| Directories::Linked(Arc::new(files))));
+    }
+    let layout = files.map_or_else(|| Layout::of_caller(job), |files| Layout::of_files(&files));
+    Ok(Directories::Isolated(Arc::new(Workspaces::new(layout, scratch))))
 }
 
 fn unpack_archives(

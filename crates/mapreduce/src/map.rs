@@ -103,7 +103,7 @@ pub(super) fn run_mapper(
         })?,
         Function::Command { line } if task.options.combines_files => {
             let first = split.ranges().flatten().next();
-            let command = Command { role: Role::Mapper, line, task, range: first.as_ref() };
+            let command = Command { role: Role::Mapper, line, task, range: first.as_ref(), position: 0 };
             let feed = |stdin: &mut dyn Write| {
                 let read = input.read(&mut |_, records| {
                     // Any other error means that the command has stopped reading.
@@ -114,9 +114,14 @@ pub(super) fn run_mapper(
             };
             command.run(control, feed, out).map_err(|failure| locate(task, split, failure))?;
         }
-        Function::Command { line } => input.read(&mut |range, records| {
-            Command { role: Role::Mapper, line, task, range: Some(range) }.map(records, control, out)
-        })?,
+        Function::Command { line } => {
+            let mut position = 0;
+            input.read(&mut |range, records| {
+                let command = Command { role: Role::Mapper, line, task, range: Some(range), position };
+                position += 1;
+                command.map(records, control, out)
+            })?;
+        }
     }
     input.counters.iter().for_each(|(group, name, amount)| out.counter(group, name, amount));
     Ok(input.damaged)

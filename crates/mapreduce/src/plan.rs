@@ -11,6 +11,7 @@ use super::line_reader::LineReader;
 use super::map::run_mapper;
 use super::sink::Sink;
 use super::task::{Control, RunningTask, Task};
+use super::workspace::{Layout, Workspaces};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Function, Job, Plan, Setup, TaskId};
 use crate::logic::key_fields::Order;
@@ -33,6 +34,9 @@ const COMPRESSION_RATIO: u64 = 4;
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// More tasks would not fit into the coordinator's memory.
 const MAX_SPLITS: usize = 1_000_000;
+/// The files of a job for Hadoop are grouped for at least this many slots, so that its combiners read the same pairs
+/// on any number of processors up to this one.
+const MIN_STREAMING_SLOTS: u32 = 64;
 
 /// Finds the inputs of a job and creates its tasks. `slots` is the number of tasks that can run at the same time.
 ///
@@ -60,7 +64,11 @@ pub fn plan(
     job.add_options(JobOptions { has_new_formats, has_codec_blocks, ..JobOptions::default() });
     let options = job.options()?;
     // Without reducers, Hadoop writes an output file for each input file, so small files share no task.
-    let for_slots = if options.streaming.is_some() && job.reducers == Some(0) { u32::MAX } else { slots };
+    let for_slots = match options.streaming {
+        Some(_) if job.reducers == Some(0) => u32::MAX,
+        Some(_) => slots.max(MIN_STREAMING_SLOTS),
+        None => slots,
+    };
     let splits = match (job.limits.lines_per_task, options.whole_files) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
         (Some(lines), false) => cut_by_lines(&files, lines, &options, job.limits.max_record_bytes, control)?,
@@ -74,6 +82,9 @@ pub fn plan(
             "the input has {} splits, but the maximum is {MAX_SPLITS}; increase their size",
             splits.len()
         ));
+    }
+    if options.streaming.is_some() && !options.combines_files {
+        job.add_options(JobOptions { mappers: count_mappers(&splits), ..JobOptions::default() });
     }
     let reducers = job.reducers.unwrap_or_else(|| split::reducers(bytes, slots));
     let maps = u32::try_from(splits.len()).expect("at most MAX_SPLITS");
@@ -94,6 +105,15 @@ pub fn plan(
         }
     };
     Ok(Plan { setup, splits, skipped })
+}
+
+/// Returns [`JobOptions::mappers`] for a job that starts a mapper for each file of a split.
+fn count_mappers(splits: &[Split]) -> Vec<(u32, u32)> {
+    let counts: Vec<u32> = splits.iter().map(|split| split.ranges().count() as u32).collect();
+    if counts.iter().all(|count| *count == 1) {
+        return Vec::new();
+    }
+    counts.chunk_by(|a, b| a == b).map(|run| (run.len() as u32, run[0])).collect()
 }
 
 /// Refuses a job that must read all its input, if it would skip files.
@@ -204,20 +224,27 @@ fn check_functions(job: &Job, functions: &Functions) -> Result<(), String> {
     Ok(())
 }
 
-/// Samples in a temporary working directory if the job has files.
+/// Samples in a temporary working directory if the job has files or is isolated.
 fn sample_with_files(
     setup: &Setup,
     splits: &[Split],
     functions: &Functions,
     control: &Control,
 ) -> Result<Vec<Vec<u8>>, String> {
-    if setup.job.files.is_empty() {
+    let is_isolated = setup.job.options()?.isolated;
+    if setup.job.files.is_empty() && !is_isolated {
         return sample(setup, splits, functions, control);
     }
     let files = JobFiles::find(&setup.job.files)?;
     let directory = std::env::temp_dir().join(format!("quorate-sample-{:016x}", fastrand::u64(..)));
-    let created = files.create_directory(&directory, control).map_err(|failure| failure.message);
-    let keys = created.and_then(|()| sample(setup, splits, functions, control));
+    let keys = if is_isolated {
+        let layout =
+            if setup.job.files.is_empty() { Layout::of_caller(&setup.job) } else { Layout::of_files(&files) };
+        Workspaces::new(layout, &directory).run(control, || sample(setup, splits, functions, control))
+    } else {
+        let created = files.create_directory(&directory, control).map_err(|failure| failure.message);
+        created.and_then(|()| sample(setup, splits, functions, control))
+    };
     // A command that was killed may still write there.
     let _ = std::fs::remove_dir_all(directory);
     keys

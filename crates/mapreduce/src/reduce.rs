@@ -62,6 +62,13 @@ fn reduce(
         let mut pairs = Merge::open(&sources, order, control)?;
         run_function((Role::Reducer, &job.reducer), task, &env.functions, &mut pairs, control, &mut out)?;
         out.counter(TASK, REDUCE_INPUT_RECORDS, pairs.pairs);
+    } else if let (Function::Command { line }, Some(_)) = (&job.reducer, &task.options.streaming) {
+        // Hadoop starts every reducer, and some write a header or a count.
+        Command { role: Role::Reducer, line, task, range: None, position: 0 }.run(
+            control,
+            |_| Ok(()),
+            &mut out,
+        )?;
     }
     let mut output = out.finish(control)?;
     control.remarks().add_to(&mut output.result);
@@ -80,7 +87,7 @@ pub(super) fn run_function<P: Pairs + Send>(
     let (name, args) = match function {
         Function::Builtin { name, args } => (name, args),
         Function::Command { line } => {
-            return Command { role, line, task, range: None }.reduce(pairs, control, out);
+            return Command { role, line, task, range: None, position: 0 }.reduce(pairs, control, out);
         }
     };
     let mut reducer = functions.make_reducer(name, args).map_err(TaskFailure::permanent)?;

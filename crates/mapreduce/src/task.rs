@@ -14,6 +14,7 @@ use rustix::process::{
 use super::function::Functions;
 use super::run_file::Index;
 use super::stream::Remarks;
+use super::workspace::Workspace;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Attempt, Setup};
 use crate::logic::key_fields::Order;
@@ -158,6 +159,8 @@ pub struct Control {
     process_mark: OnceLock<String>,
     /// The working directory of the task's commands. By default, it is that of this process.
     directory: OnceLock<PathBuf>,
+    /// Takes the place of `directory` in an isolated job.
+    workspace: Mutex<Option<Workspace>>,
     /// What the commands that have succeeded wrote to standard error.
     remarks: Mutex<Remarks>,
 }
@@ -194,6 +197,10 @@ impl Control {
 
     pub(super) fn directory(&self) -> Option<&Path> {
         self.directory.get().map(PathBuf::as_path)
+    }
+
+    pub(super) fn workspace(&self) -> MutexGuard<'_, Option<Workspace>> {
+        self.workspace.lock()
     }
 
     pub(super) fn remarks(&self) -> MutexGuard<'_, Remarks> {

@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use super::job_files::JobFiles;
 use super::local::{JobFailure, LocalOptions};
 use super::map::run_map;
 use super::output::OutputDirectory;
 use super::reduce::run_reduce;
 use super::run_file::{Source, cannot_write};
 use super::task::{Control, Env, Task, TaskOutput, catch_panics, kill_marked, memory_for_slot};
+use super::workspace::Directories;
 use crate::logic::coordinator::{Coordinator, Input, JobSpec, JobState, JobStatus, JobTimeouts};
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Attempt, Phase, Plan, Setup};
@@ -51,8 +51,7 @@ pub(super) struct TaskPool<'a> {
     options: &'a LocalOptions,
     /// The directory for map output, and for the scratch directories of attempts.
     scratch: PathBuf,
-    /// `None` if commands run in the working directory of this process.
-    files: Option<Arc<JobFiles>>,
+    directories: Arc<Directories>,
     output: &'a OutputDirectory,
     running: BTreeMap<Attempt, Arc<Control>>,
     /// The output of finished map tasks, by index.
@@ -66,7 +65,7 @@ impl<'a> TaskPool<'a> {
         plan: Plan,
         options: &'a LocalOptions,
         scratch: PathBuf,
-        files: Option<JobFiles>,
+        directories: Directories,
         slots: u32,
         output: &'a OutputDirectory,
     ) -> Self {
@@ -86,7 +85,7 @@ impl<'a> TaskPool<'a> {
             plan,
             options,
             scratch,
-            files: files.map(Arc::new),
+            directories: Arc::new(directories),
             output,
             running: BTreeMap::new(),
             map_outputs: BTreeMap::new(),
@@ -202,17 +201,14 @@ impl<'a> TaskPool<'a> {
             None => self.map_outputs.iter().map(source).collect(),
         };
         let map_output = self.scratch.join(format!("{attempt}.out"));
-        let (files, sender) = (self.files.clone(), self.sender.clone());
+        let (directories, sender) = (self.directories.clone(), self.sender.clone());
         let spawned = std::thread::Builder::new().name(attempt.to_string()).spawn(move || {
             let result = catch_panics(|| {
                 fs::create_dir(&env.scratch).map_err(|error| cannot_write(&env.scratch, &error))?;
-                if let Some(files) = files {
-                    files.create_directory(&env.scratch.join("work"), &control)?;
-                }
-                let mut output = match &split {
-                    Some(split) => run_map(&task, split, &env, &control)?,
-                    None => run_reduce(&task, &sources, &env, &control)?,
-                };
+                let mut output = directories.run(&env.scratch, &control, || match &split {
+                    Some(split) => run_map(&task, split, &env, &control),
+                    None => run_reduce(&task, &sources, &env, &control),
+                })?;
                 if !task.setup.writes_output(attempt.task) {
                     fs::rename(&output.path, &map_output)
                         .map_err(|error| cannot_write(&map_output, &error))?;

@@ -21,6 +21,7 @@ use crate::mapreduce::reduce::run_reduce;
 use crate::mapreduce::run_file::Source;
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::mapreduce::task::{CancelOnDrop, Control, Env, Task, catch_panics};
+use crate::mapreduce::workspace::Directories;
 use crate::messages::mapreduce::{Extent, Order, TaskInput};
 
 /// The interval at which a waiting attempt checks whether it should stop.
@@ -100,25 +101,30 @@ impl Attempt {
         shared.iter().try_for_each(|shared| shared.check(store.worker()))?;
         let scratch = store.create_scratch_dir(self.work).map_err(|error| disk_failure(&error))?;
         let options = setup.job.options().map_err(TaskFailure::permanent)?;
-        if setup.job.runs_commands() && !options.worker_directory {
-            let directory = store.files_dir(self.work.job);
-            let files =
-                files.get_unpacked(self.work.job, &setup.shipped, &options.archives, &directory, control)?;
-            files.create_directory(&scratch.join("work"), control)?;
-        }
+        let directories = if setup.job.runs_commands() && !options.worker_directory {
+            files.directories(
+                self.work.job,
+                &setup.shipped,
+                &options,
+                &store.files_dir(self.work.job),
+                control,
+            )?
+        } else {
+            Directories::Current
+        };
         let shared = shared.filter(|_| setup.writes_output(attempt.task));
         let attempts = shared.as_ref().map_or(&*scratch, SharedOutput::attempts).to_owned();
         let env = Env { scratch, attempts, memory_bytes: *memory_bytes, functions: functions.clone() };
         let task = Task { setup: setup.clone(), attempt, worker: Some(store.worker()) };
-        let output = match input {
-            TaskInput::Split(split) => run_map(&task, &split, &env, control)?,
+        let output = directories.run(&env.scratch, control, || match input {
+            TaskInput::Split(split) => Ok(run_map(&task, &split, &env, control)?),
             _ => {
                 let collected = self.collect_sources(&env.scratch)?;
                 let (maps, sources): (Vec<_>, Vec<_>) = collected.into_values().unzip();
                 let output = run_reduce(&task, &sources, &env, control);
-                output.map_err(|failure| Ending::failed(failure, maps.into_iter()))?
+                output.map_err(|failure| Ending::failed(failure, maps.into_iter()))
             }
-        };
+        })?;
         if shared.is_none() {
             // Keeps it until it is fetched. The commit task moves a file in a shared directory.
             store.commit(self.work, &output.path).map_err(|error| disk_failure(&error))?;

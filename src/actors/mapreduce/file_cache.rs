@@ -16,12 +16,14 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::worker::CallCoordinator;
 use crate::logic::mapreduce::failure::TaskFailure;
+use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::record::JobId;
 use crate::logic::mapreduce::shipped::{Archive, ShippedFile, ShippedFiles};
 use crate::mapreduce::checksum::ChecksumWriter;
 use crate::mapreduce::job_files::JobFiles;
 use crate::mapreduce::run_file::cannot_write;
 use crate::mapreduce::task::Control;
+use crate::mapreduce::workspace::{Directories, Layout, Workspaces};
 use crate::messages::mapreduce::{MapReduceReply, MapReduceRequest};
 
 /// The interval at which an attempt checks whether another one has fetched the files.
@@ -43,6 +45,8 @@ struct FetchedFiles {
     files: Mutex<Option<Arc<JobFiles>>>,
     /// The number of chunks that were fetched or unpacked. This is also the progress of the attempts that wait.
     chunks: AtomicU64,
+    /// The working directories of an isolated job.
+    workspaces: Mutex<Option<Arc<Workspaces>>>,
 }
 
 impl FileCache {
@@ -66,8 +70,26 @@ impl FileCache {
         self.get_unpacked(job, shipped, &[], directory, control)
     }
 
+    /// Returns where the commands of a job run, after it has fetched their files like [`get`](Self::get).
+    pub(super) fn directories(
+        &self,
+        job: JobId,
+        shipped: &ShippedFiles,
+        options: &JobOptions,
+        directory: &Path,
+        control: &Control,
+    ) -> Result<Directories, TaskFailure> {
+        let files = self.get_unpacked(job, shipped, &options.archives, directory, control)?;
+        if !options.isolated {
+            return Ok(Directories::Linked(files));
+        }
+        let fetched = self.jobs.lock().entry(job).or_default().clone();
+        let create = || Arc::new(Workspaces::new(Layout::of_files(&files), directory));
+        Ok(Directories::Isolated(fetched.workspaces.lock().get_or_insert_with(create).clone()))
+    }
+
     /// Like [`get`](Self::get), for a job that may have archives.
-    pub(super) fn get_unpacked(
+    fn get_unpacked(
         &self,
         job: JobId,
         shipped: &ShippedFiles,
@@ -111,7 +133,11 @@ impl FileCache {
 
     /// Forgets a job. The caller deletes its files.
     pub fn forget(&self, job: JobId) {
-        self.jobs.lock().remove(&job);
+        let Some(fetched) = self.jobs.lock().remove(&job) else { return };
+        if fetched.workspaces.lock().is_some() {
+            // Dropping them removes their directories, which must not block the caller.
+            let _ = std::thread::Builder::new().name("workspaces".into()).spawn(move || drop(fetched));
+        }
     }
 
     fn fetch(

@@ -3,6 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use crate::logic::mapreduce::job::{Function, Job, Role};
+use crate::mapreduce::workspace::Layout;
 use crate::node::exit::Failure;
 
 /// Words before a command, or after it.
@@ -34,6 +35,21 @@ pub(super) fn check_commands(job: &Job, dashes: &str) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Returns a warning if the commands of an isolated job that ships nothing can change files in the current directory.
+pub(super) fn note_originals(job: &Job, dashes: &str) -> Option<String> {
+    const MAX_NAMES: usize = 5;
+    let originals = Layout::of_caller(job).originals;
+    let names = originals.iter().take(MAX_NAMES).map(|name| super::show::field(name)).collect::<Vec<_>>();
+    let more = if originals.len() > MAX_NAMES { ", ..." } else { "" };
+    (!names.is_empty()).then(|| {
+        format!(
+            "the current directory is too large to copy for each task, so commands can change the originals of \
+             {}{more}; to prevent this, ship what they need with {dashes}file",
+            names.join(", ")
+        )
+    })
 }
 
 /// Returns the words of a shell command that may be files: those that contain `.` or `/`, and programs that are not

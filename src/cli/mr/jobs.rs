@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::reading::warn_about_input;
-use super::{problems, show};
+use super::{hadoop, problems, show};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{Output, print, warn};
 use crate::cli::signals::Signals;
@@ -33,13 +33,17 @@ pub(super) enum Command {
     /// Show the history of a job: every attempt, its worker, and how it ended.
     #[command(after_help = "Examples:
   quorate mr logs 7
-  quorate mr logs 7 --failures    only failures and losses")]
+  quorate mr logs 7 --failures    only failures and losses
+  quorate mr logs job_1767225600000_0001    the standard error of a job of `quorate hadoop`")]
     Logs {
         /// Show only failed attempts, lost attempts and lost output
         #[arg(long)]
         failures: bool,
+        /// Number of the job, or the ID that a job of `quorate hadoop` has printed
+        #[arg(value_parser = parse_any_job)]
+        job: AnyJob,
         #[command(flatten)]
-        args: JobArgs,
+        cluster: ClusterArgs,
     },
     /// Cancel a job, or delete the output of a finished one.
     #[command(after_help = "Examples:
@@ -80,6 +84,20 @@ fn parse_job(text: &str) -> Result<JobId, String> {
         .map_err(|_| format!("{text:?} is not a job number; `quorate mr list` shows the numbers of all jobs"))
 }
 
+#[derive(Clone, Debug)]
+pub(super) enum AnyJob {
+    Number(JobId),
+    OfHadoop(String),
+}
+
+fn parse_any_job(text: &str) -> Result<AnyJob, String> {
+    if hadoop::is_id(text) {
+        Ok(AnyJob::OfHadoop(text.to_owned()))
+    } else {
+        parse_job(text).map(AnyJob::Number)
+    }
+}
+
 impl Command {
     pub(super) fn run(self) -> Result<u8, Failure> {
         match self {
@@ -94,7 +112,13 @@ impl Command {
                 let job = cluster.run(async |client| Ok(client.job(job).await?))?;
                 print(cluster.json, show::full(&job), &show::value(&job))
             }
-            Self::Logs { args, failures } => logs(&args, failures),
+            Self::Logs { job: AnyJob::Number(job), cluster, failures } => {
+                logs(&JobArgs { job, cluster }, failures)
+            }
+            Self::Logs { job: AnyJob::OfHadoop(_), failures: true, .. } => Err(Failure::usage(
+                "--failures needs the number of a job on a cluster; see `quorate mr list`",
+            )),
+            Self::Logs { job: AnyJob::OfHadoop(id), cluster, .. } => hadoop_logs(&id, cluster.json),
             Self::Cancel(args) => cancel(&args),
             Self::Collect { args, output } => collect_job(&args, output),
             Self::Workers(cluster) => {
@@ -133,6 +157,15 @@ fn logs(JobArgs { job, cluster }: &JobArgs, failures: bool) -> Result<u8, Failur
         let text = show::message(&text);
         out.either(format_args!("{seconds:>9.3}  {attempt:<14} {what:<9} {text}"), &value)?;
     }
+    out.finish()
+}
+
+fn hadoop_logs(id: &str, is_json: bool) -> Result<u8, Failure> {
+    let mut out = Output::new(is_json);
+    hadoop::attempt_logs(id, &mut |attempt, stderr| {
+        let text = show::message(&format!("{attempt}\n{}", stderr.trim_end()));
+        out.either(text, &json!({"attempt": attempt, "stderr": stderr}))
+    })?;
     out.finish()
 }
 

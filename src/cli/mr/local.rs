@@ -17,8 +17,12 @@ use crate::node::exit::{self, Failure};
 const MAP_SHARE: u64 = 600;
 const COMMIT_SHARE: u64 = 10;
 
-/// Runs a job and shows its progress.
-pub(super) fn run_locally(job: Job, options: &LocalOptions) -> Result<JobReport, Failure> {
+/// Runs a job and shows its progress. It is cancelled when `goes_on` returns false.
+pub(super) fn run_locally(
+    job: Job,
+    options: &LocalOptions,
+    mut goes_on: impl FnMut(&JobStatus) -> bool,
+) -> Result<JobReport, Failure> {
     let cancel = cancel_on_signals()?;
     raise_open_file_limit();
     return_freed_memory();
@@ -27,6 +31,9 @@ pub(super) fn run_locally(job: Job, options: &LocalOptions) -> Result<JobReport,
     let report = run(job, options, &cancel, |status| {
         let (done, text) = progress_summary(status, started.elapsed());
         progress.set(done, text);
+        if !goes_on(status) {
+            cancel.store(true, Ordering::Relaxed);
+        }
     });
     report.map_err(failure)
 }

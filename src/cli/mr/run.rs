@@ -97,6 +97,10 @@ pub(super) struct Args {
     /// File or directory that the commands need; it will be in their working directory. Can be repeated
     #[arg(long, value_name = "PATH", help_heading = COMMANDS)]
     file: Vec<String>,
+    /// Start each mapper and reducer in a directory of its own, with copies of the files of --file, or else of the
+    /// current directory
+    #[arg(long, conflicts_with = "worker_directory", help_heading = COMMANDS)]
+    isolate: bool,
     /// Separator between fields, a single byte
     #[arg(long, value_name = "C", default_value = "\t", value_parser = parse_separator, help_heading = "Keys")]
     separator: u8,
@@ -174,12 +178,15 @@ fn restrict(arg: Arg) -> Arg {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let mut job = self.job()?;
-        if self.on_cluster || !job.files.is_empty() {
+        let ships = self.on_cluster || !job.files.is_empty();
+        if ships || self.isolate {
             // Commands run in other directories, and see these paths in their environment.
             for path in job.inputs.iter_mut().chain([&mut job.output.directory]) {
                 *path = absolute(path)?;
             }
-            if !self.worker_directory {
+            if !ships {
+                files::note_originals(&job, "--").into_iter().for_each(warn);
+            } else if !self.worker_directory {
                 files::check_commands(&job, "--")?;
             }
         }
@@ -187,10 +194,11 @@ impl Args {
             if self.detach {
                 return submit::submit_detached(job, &self.cluster);
             }
-            let (finished, report) = submit::run_on_cluster(job, Path::new(&self.output), &self.cluster)?;
+            let (finished, report) =
+                submit::run_on_cluster(job, Path::new(&self.output), &self.cluster, |_| ())?;
             (Some(finished), report)
         } else {
-            let report = local::run_locally(job, &self.local_options())?;
+            let report = local::run_locally(job, &self.local_options(), |_| true)?;
             problems::warn("skipped input files", &report.skipped);
             (None, report)
         };
@@ -261,8 +269,8 @@ impl Args {
             Job::new("stream", self.input.clone(), Function::command(mapper), reducer, &self.output);
         job.combiner = self.combiner.as_ref().map(Function::command);
         job.environment.clone_from(&self.env);
-        let &Self { always_separator, worker_directory, .. } = self;
-        job.add_options(JobOptions { always_separator, worker_directory, ..JobOptions::default() });
+        let &Self { always_separator, worker_directory, isolate: isolated, .. } = self;
+        job.add_options(JobOptions { always_separator, worker_directory, isolated, ..JobOptions::default() });
         job.files.clone_from(&self.file);
         job.fields = Fields { separator: self.separator, key_fields: self.key_fields };
         job.partitioning = match self.partition_fields {

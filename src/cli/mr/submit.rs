@@ -57,18 +57,21 @@ pub(super) fn submit_detached(job: Job, cluster: &ClusterArgs) -> Result<u8, Fai
 }
 
 /// Runs a job on the workers of the cluster, and fetches its output unless they write it themselves.
+/// `on_submit` gets its number.
 pub(super) fn run_on_cluster(
     job: Job,
     output: &Path,
     cluster: &ClusterArgs,
+    on_submit: impl FnOnce(JobId),
 ) -> Result<(Finished, JobReport), Failure> {
     let started = Instant::now();
     let submitted = Cell::new(None);
     let (summary, files) = match job.output.shared {
-        Some(_) => (cluster.run(async |client| run_with_shared_output(client, job).await)?, None),
+        Some(_) => (cluster.run(async |client| run_with_shared_output(client, job, on_submit).await)?, None),
         None => jobs::with_output_directory(cluster, output, &submitted, async |client, output| {
             let number = submit(client, job).await?;
             submitted.set(Some(number));
+            on_submit(number);
             let client = client.with_deadline(QUERY_TIMEOUT);
             let summary = wait(&client, number).await?;
             Ok((summary, Some(jobs::collect_output(&client, number, output).await?)))
@@ -80,10 +83,15 @@ pub(super) fn run_on_cluster(
 }
 
 /// Submits a job, and waits until its workers have written the output. Returns its final status.
-async fn run_with_shared_output(client: &Client, job: Job) -> Result<JobSummary, Failure> {
+async fn run_with_shared_output(
+    client: &Client,
+    job: Job,
+    on_submit: impl FnOnce(JobId),
+) -> Result<JobSummary, Failure> {
     let mut signals = Signals::listen()?;
     let output = job.output.clone();
     let number = submit(client, job).await?;
+    on_submit(number);
     let client = client.with_deadline(QUERY_TIMEOUT);
     let interrupted = || {
         format!(

@@ -3,6 +3,7 @@
 //! The expected partitions and aggregates were computed by the classes of Hadoop 3.3.4.
 
 mod archives;
+mod attempts;
 mod input;
 mod paths;
 mod scripts;

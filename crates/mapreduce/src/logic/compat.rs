@@ -32,6 +32,9 @@ const RECORD_DELIMITER: &str = "QUORATE_MR_OPTION_RECORD_DELIMITER";
 const COMBINE_FILES: &str = "QUORATE_MR_OPTION_COMBINE_FILES";
 const HADOOP_COMBINER: &str = "QUORATE_MR_OPTION_HADOOP_COMBINER";
 const ARCHIVES: &str = "QUORATE_MR_OPTION_ARCHIVES";
+const ISOLATED: &str = "QUORATE_MR_OPTION_ISOLATED";
+const MAPPERS: &str = "QUORATE_MR_OPTION_MAPPERS";
+const LOG_DIRECTORY: &str = "QUORATE_MR_OPTION_LOG_DIRECTORY";
 
 /// The options that need the feature level [`REPLICAS`].
 const OF_LEVEL_7: [&str; 5] = [CODEC_BLOCKS, RECORD_DELIMITER, COMBINE_FILES, HADOOP_COMBINER, ARCHIVES];
@@ -50,6 +53,8 @@ impl Job {
             self.environment.iter().find(|(variable, _)| variable == name).map(|(_, value)| value.as_str())
         };
         let streaming = value(STREAMING).map(serde_json::from_str).transpose();
+        let mappers = value(MAPPERS).map(serde_json::from_str).transpose();
+        let mappers = mappers.map_err(|error| format!("the job has invalid numbers of mappers: {error}"))?;
         Ok(JobOptions {
             always_separator: value(ALWAYS_SEPARATOR).is_some(),
             worker_directory: value(WORKER_DIRECTORY).is_some(),
@@ -69,6 +74,9 @@ impl Job {
             combines_files: value(COMBINE_FILES) == Some(ON),
             hadoop_combiner: value(HADOOP_COMBINER) == Some(ON),
             archives: value(ARCHIVES).map(decode_archives).transpose()?.unwrap_or_default(),
+            isolated: value(ISOLATED) == Some(ON),
+            mappers: mappers.unwrap_or_default(),
+            log_directory: value(LOG_DIRECTORY).map(str::to_owned),
         })
     }
 
@@ -94,7 +102,11 @@ impl Job {
             combines_files,
             hadoop_combiner,
             archives,
+            isolated,
+            mappers,
+            log_directory,
         } = options;
+        let mappers = (!mappers.is_empty()).then(|| serde_json::json!(mappers).to_string());
         let archives = (!archives.is_empty()).then(|| serde_json::json!(archives).to_string());
         let flag = |is_on: bool| is_on.then(|| ON.to_owned());
         let json = |rules| serde_json::to_string(&rules).expect("plain data can be written");
@@ -116,6 +128,9 @@ impl Job {
             (COMBINE_FILES, flag(combines_files)),
             (HADOOP_COMBINER, flag(hadoop_combiner)),
             (ARCHIVES, archives),
+            (ISOLATED, flag(isolated)),
+            (MAPPERS, mappers),
+            (LOG_DIRECTORY, log_directory),
         ] {
             if let Some(value) = value {
                 self.environment.retain(|(variable, _)| variable != name);
@@ -288,7 +303,7 @@ mod tests {
         assert_eq!((later.options(), later.level()), (Ok(JobOptions::default()), JOB_OPTIONS));
         later.repeat_header();
         assert!(later.check_level(FIRST).is_err_and(|error| error.contains("(later, header)")));
-        for name in [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING, ARCHIVES] {
+        for name in [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING, ARCHIVES, MAPPERS] {
             assert!(job(&[(name, "later")]).check().is_err(), "{name}");
         }
     }

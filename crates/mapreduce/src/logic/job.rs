@@ -91,7 +91,7 @@ impl Job {
         self.commands().next().is_some()
     }
 
-    fn commands(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &str> {
         let functions = [&self.mapper, &self.reducer].into_iter().chain(&self.combiner);
         functions.filter_map(|function| match function {
             Function::Command { line } => Some(line.as_str()),

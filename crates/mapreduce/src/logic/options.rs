@@ -7,6 +7,11 @@ use super::shipped::Archive;
 use super::streaming::Streaming;
 use super::text::Encoding;
 
+/// The size in bytes at which the log of an attempt begins a new file. Only the last two files are kept.
+pub const LOG_BYTES: u64 = 512 << 10;
+/// The extension of the earlier one.
+pub const EARLIER_LOG: &str = "earlier";
+
 /// The options of a job. `Job::options` returns them, and `Job::add_options` sets them.
 ///
 /// Programs build a `Job` from its fields, so it cannot get any more. A new option is a field here.
@@ -47,9 +52,27 @@ pub struct JobOptions {
     pub hadoop_combiner: bool,
     /// The archives that workers unpack for the commands.
     pub archives: Vec<Archive>,
+    /// Each mapper and reducer gets copies of its files, in a directory of its own.
+    pub isolated: bool,
+    /// If map tasks start several mappers, each of which has its own task number: runs of tasks in their order, as the
+    /// number of tasks and the number of mappers in each.
+    pub mappers: Vec<(u32, u32)>,
+    /// An existing directory, in which attempts keep their standard error if their worker can write there.
+    pub log_directory: Option<String>,
 }
 
 impl JobOptions {
+    /// Returns the number of mappers in the map tasks before this one, or `None` if each task has one.
+    pub(crate) fn mappers_before(&self, task: u32) -> Option<u32> {
+        let mut left = task;
+        let counts = self.mappers.iter().map(|&(tasks, each)| {
+            let before = tasks.min(left);
+            left -= before;
+            before.saturating_mul(each)
+        });
+        counts.reduce(u32::saturating_add)
+    }
+
     /// Returns the one of two texts that suits the command line which the job came from.
     pub(crate) fn wording<'a>(&self, of_mr_run: &'a str, of_hadoop: &'a str) -> &'a str {
         if self.streaming.is_some() { of_hadoop } else { of_mr_run }

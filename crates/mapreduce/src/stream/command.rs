@@ -7,7 +7,7 @@ use crate::groups::Pairs;
 use crate::input;
 use crate::line_reader::LineReader;
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::{Attempt, EMPTY_VALUE, Phase, Role, Setup};
+use crate::logic::job::{EMPTY_VALUE, Phase, Role, Setup};
 use crate::logic::split::FileRange;
 use crate::part_writer::{write_joined, write_pair};
 use crate::sink::Sink;
@@ -21,19 +21,44 @@ pub(crate) struct Command<'a> {
     pub(crate) task: &'a RunningTask,
     /// The input of a mapper.
     pub(crate) range: Option<&'a FileRange>,
+    /// The number of mappers that the task has started before this one.
+    pub(crate) position: u32,
 }
 
 impl Command<'_> {
+    /// Returns the number of the task as the command sees it.
+    fn index(&self) -> u32 {
+        let task = self.task.attempt.task;
+        let first = self.task.options.mappers_before(task.index).filter(|_| task.phase == Phase::Map);
+        first.map_or(task.index, |first| first.saturating_add(self.position))
+    }
+
+    /// Returns the ID of the task without `task_`, in a job with this ID.
+    fn task_id(&self, job: &str) -> String {
+        let phase = if self.task.attempt.task.phase == Phase::Map { "m" } else { "r" };
+        format!("{job}_{phase}_{:06}", self.index())
+    }
+
+    fn attempt_id(&self, job: &str) -> String {
+        format!("attempt_{}_{}", self.task_id(job), self.task.attempt.number - 1)
+    }
+
+    /// Returns the name of its log, which is the ID of the attempt that it sees.
+    pub(super) fn log_name(&self) -> String {
+        let id = self.task.options.streaming.as_ref().map_or(&self.task.setup.id, |rules| &rules.id);
+        self.attempt_id(id).replace('/', "_")
+    }
+
     /// Returns the variables that are added to the environment of the command.
     ///
     /// They are the variables that Hadoop Streaming derives from the job configuration, with their current and their
     /// old names, as far as programs are known to use them.
     pub(super) fn environment(&self) -> Vec<(String, String)> {
         let Setup { id, job, maps, reducers, .. } = &*self.task.setup;
-        let Attempt { task, number } = self.task.attempt;
-        let phase = if task.phase == Phase::Map { "m" } else { "r" };
-        let task_name = format!("task_{id}_{phase}_{:06}", task.index);
-        let attempt_name = format!("attempt_{id}_{phase}_{:06}_{}", task.index, number - 1);
+        let task = self.task.attempt.task;
+        let maps = self.task.options.mappers_before(*maps).unwrap_or(*maps);
+        let task_name = format!("task_{}", self.task_id(id));
+        let attempt_name = self.attempt_id(id);
         let mut variables: Vec<(&str, String)> = vec![
             ("mapreduce_job_id", id.clone()),
             ("mapreduce_job_name", job.name.clone()),
@@ -42,7 +67,7 @@ impl Command<'_> {
             ("mapreduce_job_output_dir", job.output.directory.clone()),
             ("mapreduce_task_id", task_name.clone()),
             ("mapreduce_task_attempt_id", attempt_name.clone()),
-            ("mapreduce_task_partition", task.index.to_string()),
+            ("mapreduce_task_partition", self.index().to_string()),
             ("mapreduce_task_ismap", (task.phase == Phase::Map).to_string()),
             ("mapred_job_id", id.clone()),
             ("mapred_job_name", job.name.clone()),
@@ -50,7 +75,7 @@ impl Command<'_> {
             ("mapred_reduce_tasks", reducers.to_string()),
             ("mapred_tip_id", task_name),
             ("mapred_task_id", attempt_name),
-            ("mapred_task_partition", task.index.to_string()),
+            ("mapred_task_partition", self.index().to_string()),
             ("mapred_task_is_map", (task.phase == Phase::Map).to_string()),
         ];
         if let Some(range) = self.range {

@@ -2,19 +2,20 @@
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 
 use super::command::Command;
 use super::explain::explain;
 use super::line_ends::LineEnds;
+use super::log::Log;
 use super::orphans::Guarded;
 use super::programs;
 use super::stderr::{Remarks, read_stderr};
 use crate::input::task_failure_in;
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::Limits;
+use crate::logic::job::{Function, Limits, Role};
 use crate::task::{Control, PROCESS_MARK, allow_huge_pages, kill_group, kill_marked};
 
 const BUFFER: usize = 64 << 10;
@@ -26,9 +27,10 @@ pub(super) fn run(
     feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
     line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<Counters, TaskFailure> {
+    let place = Place::prepare(command, control)?;
     let _marked = Guarded::mark(control.process_mark());
-    let mut child =
-        start(command, control).map_err(|error| TaskFailure::machine(format!("cannot start sh: {error}")))?;
+    let mut child = start(command, &place, control)
+        .map_err(|error| TaskFailure::machine(format!("cannot start sh: {error}")))?;
     let group = i32::try_from(child.id()).expect("a process id is positive");
     let guarded = Guarded::group(group);
     control.add_group(group);
@@ -57,22 +59,55 @@ pub(super) fn run(
     let option = command.task.options.wording("--file", "-file");
     if let Some(126 | 127) = status.code()
         && let Some(obstacle) =
-            programs::obstacle(control.directory().unwrap_or(Path::new("")), command.line, option)
+            programs::obstacle(place.directory.as_deref().unwrap_or(Path::new("")), command.line, option)
     {
         reason = format!("{reason}: {obstacle}");
     }
     Err(explain(command, &reason, &remarks.tail))
 }
 
-fn start(command: &Command<'_>, control: &Control) -> io::Result<Child> {
+/// Where a command runs.
+struct Place {
+    /// `None`: in the working directory of this process.
+    directory: Option<PathBuf>,
+    /// Whether the files in the directory were shipped with the job.
+    is_shipped: bool,
+    temporary: Option<PathBuf>,
+}
+
+impl Place {
+    fn prepare(command: &Command<'_>, control: &Control) -> Result<Self, TaskFailure> {
+        let mut workspace = control.workspace();
+        let Some(workspace) = workspace.as_mut() else {
+            let directory = control.directory().map(Path::to_owned);
+            return Ok(Self { is_shipped: directory.is_some(), directory, temporary: None });
+        };
+        // A combiner shares the directory of its mapper, which may be running.
+        let has_mapper = matches!(command.task.setup.job.mapper, Function::Command { .. });
+        if command.role != Role::Combiner || !has_mapper {
+            workspace.restore(control)?;
+        }
+        Ok(Self {
+            directory: Some(workspace.working_directory()),
+            is_shipped: workspace.is_shipped(),
+            temporary: Some(workspace.temporary_directory()),
+        })
+    }
+}
+
+fn start(command: &Command<'_>, place: &Place, control: &Control) -> io::Result<Child> {
     let mut shell = std::process::Command::new(programs::SHELL);
+    shell.envs(place.temporary.iter().map(|directory| ("TMPDIR", directory)));
     shell.arg0("sh").arg("-c").envs(command.environment());
-    if let Some(directory) = control.directory() {
+    if let Some(directory) = &place.directory {
+        shell.current_dir(directory);
+    }
+    if let Some(directory) = place.directory.as_ref().filter(|_| place.is_shipped) {
         // As with Hadoop, shipped programs are found without `./`.
         let of_job = shell.get_envs().find(|(name, _)| *name == "PATH").and_then(|(_, value)| value);
         let path = of_job.map(ToOwned::to_owned).or_else(|| std::env::var_os("PATH"));
         programs::prepare(directory, command.line)?;
-        shell.current_dir(directory).env("PATH", programs::search_path(directory, path));
+        shell.env("PATH", programs::search_path(directory, path));
         shell.arg(programs::with_aliases(directory, command.line));
     } else {
         shell.arg(command.line);
@@ -145,7 +180,7 @@ fn communicate(
             }
             failure
         });
-        let stderr_reader = threads.spawn(move || read_stderr(stderr, control));
+        let stderr_reader = threads.spawn(move || read_stderr(stderr, Log::of(command), control));
         let read = read_lines(stdout, command, control, line);
         if read.is_err() {
             control.kill_commands();

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
 
+use super::log::Log;
 use crate::logic::counters::Counters;
 use crate::logic::record::{STDERR_BYTES, TaskResult, keep_end};
 use crate::task::Control;
@@ -50,13 +51,17 @@ impl<R: Read> Read for Progressing<'_, R> {
 
 /// Reads until all processes of the command have closed its standard error. Returns what it added to counters, and the
 /// rest.
-pub(super) fn read_stderr(stderr: impl Read, control: &Control) -> (Counters, Remarks) {
+pub(super) fn read_stderr(stderr: impl Read, mut log: Log, control: &Control) -> (Counters, Remarks) {
     let (mut counters, mut decrements, mut tail) =
         (Counters::default(), Counters::default(), VecDeque::new());
     let mut stderr = BufReader::new(Progressing(stderr, control));
     let mut line = Vec::new();
     loop {
         line.clear();
+        // The next read may wait for a command that hangs.
+        if !stderr.buffer().contains(&b'\n') {
+            log.flush();
+        }
         let Ok(1..) = (&mut stderr).take(MAX_LINE_BYTES).read_until(b'\n', &mut line) else { break };
         let counter = line.strip_prefix(COUNTER_PREFIX).map(String::from_utf8_lossy);
         if let Some((group, name, amount)) = counter.as_deref().and_then(parse_counter) {
@@ -66,11 +71,13 @@ pub(super) fn read_stderr(stderr: impl Read, control: &Control) -> (Counters, Re
                 decrements.add(group, name, size);
             }
         } else if !line.starts_with(STATUS_PREFIX) {
+            log.add(&line);
             tail.extend(&line);
             let surplus = tail.len().saturating_sub(STDERR_BYTES);
             tail.drain(..surplus);
         }
     }
+    log.flush();
     let tail: Vec<u8> = tail.into();
     (counters, Remarks { decrements, tail: String::from_utf8_lossy(&tail).trim_end().to_string() })
 }
@@ -91,7 +98,7 @@ mod tests {
         let control = Control::default();
         let text = "reporter:counter:g,n,2\nhello\nreporter:counter:g,n,3\nreporter:status:half way\n\
                     reporter:counter:g,n,x\nreporter:counter:g,a,b,1\nbye\n";
-        let (counters, Remarks { tail, .. }) = read_stderr(text.as_bytes(), &control);
+        let (counters, Remarks { tail, .. }) = read_stderr(text.as_bytes(), Log::default(), &control);
         assert_eq!((counters.get("g", "n"), counters.get("g", "a,b")), (5, 1));
         assert_eq!(tail, "hello\nreporter:counter:g,n,x\nbye");
         assert!(control.progress().steps > 0);
@@ -100,7 +107,7 @@ mod tests {
     #[test]
     fn only_the_end_is_kept() {
         let text = "x".repeat(1 << 20) + "\nthe end\n";
-        let (_, Remarks { tail, .. }) = read_stderr(text.as_bytes(), &Control::default());
+        let (_, Remarks { tail, .. }) = read_stderr(text.as_bytes(), Log::default(), &Control::default());
         assert!(tail.len() <= STDERR_BYTES && tail.ends_with("x\nthe end"), "{tail}");
     }
 }

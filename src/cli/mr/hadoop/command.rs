@@ -7,11 +7,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::options::Shipped;
+use super::paths::utf8;
 
 /// What all commands of a job have in common.
 pub(super) struct Commands<'a> {
     pub(super) shipped: &'a [Shipped],
-    /// Whether they run in the current directory.
+    /// Whether they run in a copy of the current directory.
     pub(super) run_here: bool,
     /// Whether an exit code other than 0 fails the attempt.
     pub(super) check_exit: bool,
@@ -28,6 +29,13 @@ impl Commands<'_> {
         let mut words = split(command);
         if let Some(program) = words.first_mut() {
             *program = self.locate(program);
+        }
+        if self.run_here {
+            // The copy has other neighbours.
+            for word in words.iter_mut().filter(|word| word.starts_with("../") && Path::new(word).exists()) {
+                let absolute = std::path::absolute(&*word).map_err(|error| format!("{word}: {error}"))?;
+                *word = utf8(&absolute)?;
+            }
         }
         let is_operator = |word: &&String| ["|", "||", "&&", ">", "<"].contains(&word.as_str());
         // An operator in quotes is meant as an argument.

@@ -3,12 +3,12 @@
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use clap::{Args, FromArgMatches};
 
 use super::options::Options;
 use super::paths::utf8;
+use super::registry::{Registration, State};
 use super::site::Site;
 use super::stage::{Place, Stage};
 use super::translate::{Translation, translate};
@@ -64,17 +64,22 @@ fn not_launched(text: String) -> Failure {
 
 fn run_job(site: &Site, options: Options) -> Result<(), Failure> {
     let cluster = cluster().map_err(invalid)?;
-    let id = format!("{}_0001", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis());
     let file_system = site.file_system().map_err(invalid)?;
+    let mut registration = Registration::create(&file_system);
+    let id = registration.id().to_owned();
     let mut translation = translate(options, file_system, &id, cluster.is_some()).map_err(invalid)?;
     translation.notes.iter().for_each(log::warn);
     let place = place(&translation, cluster.as_ref()).map_err(|failure| not_launched(failure.message))?;
     let hadoop_combiner = has_combiner_command(&translation) && place != Place::OldCluster;
-    translation.job.add_options(JobOptions { hadoop_combiner, ..JobOptions::default() });
+    translation.job.add_options(JobOptions {
+        hadoop_combiner,
+        log_directory: registration.log_directory(),
+        ..JobOptions::default()
+    });
     let Translation { shipped, file_system, .. } = &translation;
     let stage = (!shipped.is_empty()).then(|| Stage::create(shipped, file_system, place));
     let stage = stage.transpose().map_err(invalid)?;
-    run_staged(translation, stage.as_ref(), cluster, &id).map_err(|failure| match &stage {
+    run_staged(translation, stage.as_ref(), cluster, &mut registration).map_err(|failure| match &stage {
         Some(stage) => Failure::new(failure.code, stage.explain(failure.message)),
         None => failure,
     })
@@ -97,22 +102,39 @@ fn run_staged(
     mut translation: Translation,
     stage: Option<&Stage>,
     cluster: Option<ClusterArgs>,
-    id: &str,
+    registration: &mut Registration,
 ) -> Result<(), Failure> {
+    let id = registration.id().to_owned();
     add_files(&mut translation, stage, cluster.is_some()).map_err(invalid)?;
     find_paths(&mut translation).map_err(not_launched)?;
+    if cluster.is_none() && stage.is_none() && translation.job.runs_commands() {
+        files::note_originals(&translation.job, "-").into_iter().for_each(log::warn);
+    }
 
+    registration.start(&translation.job);
+    log::info(format_args!("Submitted application application_{id}"));
     log::info(format_args!("Running job: job_{id}"));
     progress::LOG.get_or_init(|| log::progress);
-    let report = execute(&translation, cluster.as_ref()).map_err(|failure| match failure.code {
+    let result = execute(&translation, cluster.as_ref(), registration).and_then(|report| {
+        let removed = remove_unwanted_files(&translation);
+        removed.map_err(|error| invalid(format!("cannot remove files from the output: {error}")))?;
+        Ok(report)
+    });
+    registration.end(match &result {
+        Ok(_) => State::Succeeded,
+        Err(failure) if failure.code == exit::INTERRUPTED => State::Killed,
+        Err(_) => State::Failed,
+    });
+    let report = result.map_err(|failure| match failure.code {
+        exit::INTERRUPTED if registration.is_killed() => {
+            invalid(format!("Job not successful! job_{id} was killed"))
+        }
         exit::INTERRUPTED => failure,
         exit::UNAVAILABLE | exit::MAYBE if cluster.is_some() => Failure::new(NOT_LAUNCHED, failure.message),
         _ => Failure::new(FAILED, format!("Job not successful! {}", failure.message)),
     })?;
     warn_about_input(&report.status.counters, false);
     problems::warn_of_commands(&report.status);
-    remove_unwanted_files(&translation)
-        .map_err(|error| invalid(format!("cannot remove files from the output: {error}")))?;
     log::info(" map 100% reduce 100%");
     log::info(format_args!("Job job_{id} completed successfully"));
     log::counters(&report.status);
@@ -121,7 +143,7 @@ fn run_staged(
 }
 
 /// Returns the cluster that the environment names.
-fn cluster() -> Result<Option<ClusterArgs>, String> {
+pub(super) fn cluster() -> Result<Option<ClusterArgs>, String> {
     let Some(endpoints) = std::env::var_os(CLUSTER_VARIABLE).filter(|value| !value.is_empty()) else {
         return Ok(None);
     };
@@ -171,11 +193,18 @@ fn find_paths(translation: &mut Translation) -> Result<(), String> {
 fn execute(
     Translation { job, .. }: &Translation,
     cluster: Option<&ClusterArgs>,
+    registration: &mut Registration,
 ) -> Result<JobReport, Failure> {
     let Some(cluster) = cluster else {
-        return local::run_locally(job.clone(), &LocalOptions::default());
+        return local::run_locally(job.clone(), &LocalOptions::default(), |status| {
+            registration.report(status);
+            !registration.is_killed()
+        });
     };
-    let (finished, report) = submit::run_on_cluster(job.clone(), Path::new(&job.output.directory), cluster)?;
+    let (finished, report) =
+        submit::run_on_cluster(job.clone(), Path::new(&job.output.directory), cluster, |number| {
+            registration.submitted(number)
+        })?;
     log::info(format_args!("`quorate mr status {}` shows the job on the cluster", finished.job));
     Ok(report)
 }

@@ -4,6 +4,7 @@
 //!   `translate.rs` and `command.rs` turn it into a job, `stage.rs` gathers its files, and `log.rs` reports on it.
 //! * `fs/`: the commands for files. `paths.rs`: where Hadoop's paths are on this machine.
 //!   `patterns.rs`: their syntax. `name_node.rs`: their hosts.
+//! * `jobs.rs`: lists and kills jobs, and shows their logs. `registry.rs`: what jobs leave for it.
 //! * `setup.rs`: creates the links to this program. `site.rs`: finds the configuration.
 //!
 //! Scripts and libraries read the output and the exit codes of these commands. So they are those of Hadoop, and the
@@ -13,12 +14,14 @@ mod command;
 mod conf;
 mod fs;
 mod jar;
+mod jobs;
 mod log;
 mod name_node;
 mod options;
 mod paths;
 mod patterns;
 mod properties;
+mod registry;
 mod setup;
 mod site;
 mod stage;
@@ -27,6 +30,7 @@ mod translate;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+pub(super) use self::jobs::{attempt_logs, is_id};
 use self::site::Site;
 use crate::cli::output::print;
 use crate::node::exit::Failure;
@@ -51,6 +55,9 @@ Commands:
   jar hadoop-streaming.jar OPTION...   run a job; the JAR file need not exist
   streaming OPTION...                  the same
   fs, dfs -COMMAND PATH...             -ls, -mkdir, -put, -get, -getmerge, -cp, -mv, -rm, -cat, -text, -test, ...
+  job -list [all]|-status ID|-kill ID  watch and stop jobs
+  application -list|-status|-kill ...  the same
+  logs -applicationId ID               print the standard error of the attempts of a job
   version
 
 Options of a job:
@@ -115,6 +122,9 @@ impl Args {
                 Err(Failure::new(UNKNOWN, "write `hadoop jar hadoop-streaming.jar` and the options of a job"))
             }
             ["fs" | "dfs", words @ ..] => fs::run(&site, words),
+            ["job", words @ ..] => jobs::job(words),
+            ["application" | "app", words @ ..] => jobs::application(words),
+            ["logs", words @ ..] => jobs::logs(words),
             ["version"] => {
                 let own = env!("CARGO_PKG_VERSION");
                 print_text(&format!(
@@ -126,7 +136,8 @@ impl Args {
             [other, ..] => Err(Failure::new(
                 FAILED,
                 format!(
-                    "`{}` is not supported; the commands are jar, streaming, fs, dfs, setup and version",
+                    "`{}` is not supported; the commands are jar, streaming, fs, dfs, job, application, logs, setup \
+                     and version",
                     other.escape_debug()
                 ),
             )),

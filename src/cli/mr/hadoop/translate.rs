@@ -18,7 +18,7 @@ use crate::mapreduce::hadoop_classes::{AGGREGATE, AGGREGATE_COMBINER, IDENTITY};
 const DEFAULT_TIMEOUT_MS: u64 = 600_000;
 /// Stands for no timeout: a hundred years.
 const NO_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
-/// A longer list of inputs is not put into the environment, where it could keep commands from starting.
+/// A longer list of inputs or files is not put into the environment, where it could keep commands from starting.
 const MAX_INPUT_LIST_BYTES: usize = 20_000;
 
 const COMPARATOR: &str = "mapreduce.job.output.key.comparator.class";
@@ -28,6 +28,9 @@ const PARTITION_FIELDS: &str = "num.key.fields.for.partition";
 const KEY_SEPARATOR: &str = "mapreduce.map.output.key.field.separator";
 const KEY_CLASS: &str = "mapreduce.map.output.key.class";
 const CODEC: &str = "mapreduce.output.fileoutputformat.compress.codec";
+/// The properties that list shipped files, each with whether these are archives.
+const CACHES: [(&str, bool); 2] =
+    [("mapreduce.job.cache.files", false), ("mapreduce.job.cache.archives", true)];
 
 /// A job without its inputs and files, which have yet to be found, and what else its command line asks for.
 pub(super) struct Translation {
@@ -75,7 +78,7 @@ pub(super) fn translate(
     }
     let output = options.output.clone().filter(|output| !output.is_empty());
     let output = output.ok_or("Required argument: -output <name>")?;
-    for (name, is_archive) in [("mapreduce.job.cache.files", false), ("mapreduce.job.cache.archives", true)] {
+    for (name, is_archive) in CACHES {
         options.shipped.extend(Shipped::list(&properties.text(name).unwrap_or_default(), is_archive, false));
     }
     let name = properties.text("mapreduce.job.name").unwrap_or_else(|| "streamjob".to_owned());
@@ -92,10 +95,10 @@ pub(super) fn translate(
         translator.partitions()?;
     }
     translator.limits()?;
-    translator.environment(&file_system.user);
+    translator.environment(&file_system);
 
     let Translator { mut properties, mut job, rules, mut notes, .. } = translator;
-    job.add_options(JobOptions { streaming: Some(rules), ..JobOptions::default() });
+    job.add_options(JobOptions { streaming: Some(rules), isolated: true, ..JobOptions::default() });
     job.end_lines_at_cr();
     job.check()?;
     let maps = properties.number("mapreduce.job.maps")?.unwrap_or(1);
@@ -455,13 +458,30 @@ impl Translator<'_> {
     }
 
     /// Puts the properties and the variables of `-cmdenv` into the environment of the commands.
-    fn environment(&mut self, user: &str) {
+    fn environment(&mut self, file_system: &FileSystem) {
+        let user = &file_system.user;
         let mut own = Properties::default();
         own.set(&format!("mapreduce.job.user.name={user}"));
         own.set(&format!("mapred.output.dir={}", self.rules.url(&self.job.output.directory)));
         let inputs = self.options.inputs.join(",");
         if inputs.len() <= MAX_INPUT_LIST_BYTES {
             own.set(&format!("mapred.input.dir={inputs}"));
+        }
+        for (name, is_archive) in CACHES {
+            let url = |shipped: &Shipped| {
+                let path = if shipped.is_local {
+                    file_system.local().path(&shipped.path)
+                } else {
+                    file_system.path(&shipped.path)
+                };
+                let name = shipped.name.as_ref().map(|name| format!("#{name}")).unwrap_or_default();
+                Some(self.rules.url(path.ok()?.to_str()?) + &name)
+            };
+            let shipped = self.options.shipped.iter().filter(|shipped| shipped.is_archive == is_archive);
+            let list = shipped.filter_map(url).collect::<Vec<_>>().join(",");
+            if (1..=MAX_INPUT_LIST_BYTES).contains(&list.len()) {
+                own.set(&format!("{name}={list}"));
+            }
         }
         let environment = &mut self.job.environment;
         environment.extend(self.properties.variables().into_iter().chain(own.variables()));

@@ -1,0 +1,322 @@
+//! mapred job, yarn application, yarn logs: list and kill jobs, and print the standard error of their attempts.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::paths::FileSystem;
+use super::registry::{self, Record, Registered, State};
+use super::{FAILED, UNKNOWN, jar, print_text};
+use crate::cli::cluster::ClusterArgs;
+use crate::cli::mr::show;
+use crate::cli::output::Output;
+use crate::cli::text::{Keep, printable};
+use crate::logic::mapreduce::coordinator::JobState;
+use crate::logic::mapreduce::job::{Attempt, Phase};
+use crate::logic::mapreduce::options::EARLIER_LOG;
+use crate::logic::mapreduce::record::{JobEvent, JobId};
+use crate::messages::mapreduce::JobSummary;
+use crate::node::exit::{self, Failure};
+
+/// The time for which `-kill` waits for the end of a job, and the interval at which it looks.
+const KILL_TIMEOUT: Duration = Duration::from_secs(60);
+const KILL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A job that has registered, that the cluster knows, or both.
+struct Known {
+    record: Record,
+    registered: Option<Registered>,
+    /// The cluster that has it, and its number there.
+    on_cluster: Option<(ClusterArgs, JobId)>,
+}
+
+fn failed(text: String) -> Failure {
+    Failure::new(FAILED, text)
+}
+
+/// Returns the jobs of this machine, and those of the cluster that the environment names.
+fn all() -> Result<Vec<Known>, Failure> {
+    let directory = registry::directory(&FileSystem::from_environment().map_err(failed)?);
+    let known =
+        |job: Registered| Some(Known { record: job.record()?, registered: Some(job), on_cluster: None });
+    let mut jobs: Vec<Known> =
+        directory.iter().flat_map(|path| Registered::all(path)).filter_map(known).collect();
+    let Some(cluster) = jar::cluster().map_err(failed)? else { return Ok(jobs) };
+    for JobSummary { job, name, output, submitted_ms, status, .. } in
+        cluster.run(async |client| Ok(client.jobs().await?))?
+    {
+        // Other clusters have the same numbers.
+        let is_it =
+            |known: &Known| known.record.number == Some(job) && known.record.output == output.directory;
+        let at = jobs.iter().rposition(is_it).unwrap_or_else(|| {
+            let record = Record { id: format!("{submitted_ms}_{:04}", job.0), name, ..Record::default() };
+            jobs.push(Known { record, registered: None, on_cluster: None });
+            jobs.len() - 1
+        });
+        let Known { record, on_cluster, .. } = &mut jobs[at];
+        *on_cluster = Some((cluster.clone(), job));
+        record.permille = [status.map.permille, status.reduce.permille];
+        record.state = match status.state {
+            JobState::Running => State::Running,
+            // Its output is being fetched.
+            JobState::Succeeded if record.number.is_some() && record.state == State::Running => {
+                State::Running
+            }
+            JobState::Succeeded | JobState::Collected => State::Succeeded,
+            JobState::Failed { .. } | JobState::Unreadable { .. } => State::Failed,
+            JobState::Cancelled => State::Killed,
+        };
+    }
+    Ok(jobs)
+}
+
+/// Returns the ID of a job or an application without its first word.
+fn parse_id(text: &str) -> Option<&str> {
+    let id = text.strip_prefix("job_").or(text.strip_prefix("application_"))?;
+    let (time, number) = id.split_once('_')?;
+    (time.parse::<u64>().is_ok() && number.parse::<u64>().is_ok()).then_some(id)
+}
+
+pub(in crate::cli::mr) fn is_id(text: &str) -> bool {
+    parse_id(text).is_some()
+}
+
+fn find(text: &str) -> Result<Known, Failure> {
+    let unknown = || {
+        Failure::new(UNKNOWN, format!("Could not find job {text:?}; `mapred job -list all` shows the IDs"))
+    };
+    let id = parse_id(text).ok_or_else(unknown)?;
+    all()?.into_iter().find(|job| job.record.id == id).ok_or_else(unknown)
+}
+
+impl State {
+    /// Returns the state of the job, that of its application, and the final state of the application.
+    fn names(self) -> [&'static str; 3] {
+        match self {
+            Self::Running => ["RUNNING", "RUNNING", "UNDEFINED"],
+            Self::Succeeded => ["SUCCEEDED", "FINISHED", "SUCCEEDED"],
+            Self::Failed => ["FAILED", "FINISHED", "FAILED"],
+            Self::Killed => ["KILLED"; 3],
+        }
+    }
+}
+
+impl Record {
+    fn start_ms(&self) -> &str {
+        self.id.split('_').next().unwrap_or_default()
+    }
+
+    /// Returns its name and its user, each for a part of a line.
+    fn name_and_user(&self) -> [String; 2] {
+        [&self.name, &self.user]
+            .map(|text| if text.is_empty() { "N/A".to_owned() } else { show::field(text) })
+    }
+
+    fn percent(&self) -> String {
+        format!("{}%", self.permille.map(u32::from).iter().sum::<u32>() / 20)
+    }
+}
+
+fn row(cells: &[&str]) -> String {
+    cells.iter().map(|cell| format!("{cell:>20}")).collect::<Vec<_>>().join("\t")
+}
+
+/// Runs `mapred job`.
+pub(super) fn job(words: &[&str]) -> Result<u8, Failure> {
+    match words {
+        ["-list"] | ["-list", "all"] => {
+            let mut jobs = all()?;
+            jobs.retain(|job| words.len() > 1 || job.record.state == State::Running);
+            let mut lines = vec![format!("Total jobs:{}", jobs.len())];
+            lines.push(row(&["JobId", "JobName", "State", "StartTime", "UserName", "Queue", "Priority"]));
+            for Known { record, .. } in jobs {
+                let [name, user] = record.name_and_user();
+                let id = format!("job_{}", record.id);
+                lines.push(row(&[
+                    &id,
+                    &name,
+                    record.state.names()[0],
+                    record.start_ms(),
+                    &user,
+                    "default",
+                    "DEFAULT",
+                ]));
+            }
+            print_text(&lines.join("\n"))
+        }
+        ["-status", id] => {
+            let Record { id, permille, state, .. } = find(id)?.record;
+            let [map, reduce] = permille.map(|permille| f32::from(permille) / 1000.0);
+            let state = state.names()[0];
+            print_text(&format!(
+                "\nJob: job_{id}\nmap() completion: {map:?}\nreduce() completion: {reduce:?}\nJob state: {state}"
+            ))
+        }
+        ["-kill", id] => match kill(&find(id)?)? {
+            None => print_text(&format!("Killed job {id}")),
+            Some(State::Killed) => print_text(&format!("The job {id} has already been killed.")),
+            Some(state) => {
+                let how = state.names()[0].to_lowercase();
+                Err(Failure::new(UNKNOWN, format!("Could not kill the job {id}, as it has already {how}.")))
+            }
+        },
+        _ => Err(Failure::new(UNKNOWN, "write `mapred job` and -list, -list all, -status ID or -kill ID")),
+    }
+}
+
+/// Runs `yarn application`.
+pub(super) fn application(words: &[&str]) -> Result<u8, Failure> {
+    match words {
+        ["-list"] => list_applications("RUNNING"),
+        ["-list", "-appStates", states] | ["-appStates", states, "-list"] => list_applications(states),
+        ["-status", id] => {
+            let record = find(id)?.record;
+            let [name, user] = record.name_and_user();
+            let [_, state, last] = record.state.names();
+            print_text(&format!(
+                "Application Report : \n\tApplication-Id : application_{}\n\tApplication-Name : {name}\n\t\
+                 Application-Type : MAPREDUCE\n\tUser : {user}\n\tQueue : default\n\tStart-Time : {}\n\t\
+                 Progress : {}\n\tState : {state}\n\tFinal-State : {last}",
+                record.id,
+                record.start_ms(),
+                record.percent()
+            ))
+        }
+        ["-kill", ids @ ..] if !ids.is_empty() => {
+            for id in ids {
+                print_text(&match kill(&find(id)?)? {
+                    None => format!("Killing application {id}"),
+                    Some(_) => format!("Application {id} has already finished "),
+                })?;
+            }
+            Ok(exit::OK)
+        }
+        _ => Err(Failure::new(
+            UNKNOWN,
+            "write `yarn application` and -list, -list -appStates STATE,..., -status ID or -kill ID",
+        )),
+    }
+}
+
+fn list_applications(states: &str) -> Result<u8, Failure> {
+    let states = states.to_uppercase();
+    let mut jobs = all()?;
+    jobs.retain(|job| {
+        states.split(',').any(|state| ["ALL", job.record.state.names()[1]].contains(&state.trim()))
+    });
+    let mut lines = vec![format!(
+        "Total number of applications (application-types: [], states: [{}] and tags: []):{}",
+        show::field(&states),
+        jobs.len()
+    )];
+    lines.push(row(&[
+        "Application-Id",
+        "Application-Name",
+        "Application-Type",
+        "User",
+        "Queue",
+        "State",
+        "Final-State",
+        "Progress",
+        "Tracking-URL",
+    ]));
+    for Known { record, .. } in jobs {
+        let [name, user] = record.name_and_user();
+        let [_, state, last] = record.state.names();
+        let id = format!("application_{}", record.id);
+        lines.push(row(&[&id, &name, "MAPREDUCE", &user, "default", state, last, &record.percent(), "N/A"]));
+    }
+    print_text(&lines.join("\n"))
+}
+
+/// Kills a job and waits for its end. Returns its state if it has ended in another way, or before.
+fn kill(Known { record, registered, on_cluster }: &Known) -> Result<Option<State>, Failure> {
+    if record.state != State::Running {
+        return Ok(Some(record.state));
+    }
+    let id = &record.id;
+    let started = Instant::now();
+    if let Some((cluster, number)) = on_cluster {
+        cluster.run(async |client| Ok(client.cancel_job(*number).await?))?;
+    } else if record.number.is_some() {
+        return Err(failed(format!("job_{id} runs on a cluster; name that in QUORATE_HADOOP_CLUSTER")));
+    } else if let Some(job) = registered {
+        job.kill().map_err(|error| failed(format!("cannot kill job_{id}: {error}")))?;
+    }
+    // Its process removes the output, and a script may start the job again at once.
+    loop {
+        match registered.as_ref().and_then(Registered::record) {
+            // It was submitted in the meantime.
+            Some(Record { number: Some(_), .. }) if record.number.is_none() => {
+                return kill(&find(&format!("job_{id}"))?);
+            }
+            Some(Record { state: State::Running, .. }) => {}
+            Some(Record { state: State::Succeeded, .. }) => return Ok(Some(State::Succeeded)),
+            _ => return Ok(None),
+        }
+        if started.elapsed() >= KILL_TIMEOUT {
+            return Err(failed(format!(
+                "job_{id} was told to stop, but its process still runs; it may be suspended"
+            )));
+        }
+        std::thread::sleep(KILL_INTERVAL);
+    }
+}
+
+/// Runs `yarn logs`.
+pub(super) fn logs(mut words: &[&str]) -> Result<u8, Failure> {
+    let usage =
+        || Failure::new(UNKNOWN, "write `yarn logs -applicationId ID`; the only log of an attempt is stderr");
+    let mut id = None;
+    while let [option, value, rest @ ..] = words {
+        match *option {
+            "-applicationId" => id = Some(*value),
+            "-appOwner" | "-log_files" | "-logFiles" => {}
+            _ => return Err(usage()),
+        }
+        words = rest;
+    }
+    let mut out = Output::new(false);
+    attempt_logs(id.filter(|_| words.is_empty()).ok_or_else(usage)?, &mut |attempt, text| {
+        out.line(format_args!(
+            "Container: {}\nLogType:stderr\nLogLength:{}\nLogContents:\n{}\nEnd of LogType:stderr\n",
+            show::field(attempt),
+            text.len(),
+            printable(text.trim_end(), Keep::Lines)
+        ))
+    })?;
+    out.finish()
+}
+
+/// Takes the ID and the standard error of an attempt.
+type Visit<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), Failure>;
+
+/// Visits the attempts of a job that have written to standard error.
+pub(in crate::cli::mr) fn attempt_logs(id: &str, visit: Visit<'_>) -> Result<(), Failure> {
+    let Known { record, registered, on_cluster } = find(id)?;
+    let directory = registered.map(|job| job.logs());
+    let files = directory.iter().flat_map(fs::read_dir).flatten().flatten();
+    let logs: BTreeSet<_> = files.map(|file| file.path().with_extension("")).collect();
+    for path in &logs {
+        // Either file may be missing.
+        let read = |path: &Path| fs::read(path).unwrap_or_default();
+        let bytes = [read(&path.with_extension(EARLIER_LOG)), read(path)].concat();
+        visit(&path.file_name().unwrap_or_default().to_string_lossy(), &String::from_utf8_lossy(&bytes))?;
+    }
+    // Workers that do not share the directory report only the end of it, when an attempt has ended.
+    let Some((cluster, number)) = on_cluster.filter(|_| logs.is_empty()) else { return Ok(()) };
+    for (_, event) in cluster.run(async |client| Ok(client.job_history(number).await?))? {
+        let (Attempt { task, number }, text) = match event {
+            JobEvent::Done { attempt, result } if !result.stderr.is_empty() => (attempt, result.stderr),
+            JobEvent::Failed { attempt, failure } => (attempt, failure.message),
+            _ => continue,
+        };
+        let phase = if task.phase == Phase::Map { "m" } else { "r" };
+        visit(
+            &format!("attempt_{}_{phase}_{:06}_{}", record.id, task.index, number.saturating_sub(1)),
+            &text,
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,202 @@
+//! The directories, IDs and logs of attempts, and the commands that watch and stop jobs.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::time::{Duration, Instant};
+
+use super::paths::snapshot;
+use super::{HDFS, Shell, everywhere, job_with_files};
+use crate::common::binary;
+
+/// Prints its input and all that it finds, and then spoils all of it.
+const VANDAL: &str = r#"#!/bin/sh
+cat >> scratch; cat scratch; ls "$TMPDIR"; find -L . -name '*.txt' | sort | xargs cat
+for file in $(find -L . -type f ! -name '*.sh' ! -name hadoop); do echo spoilt > "$file"; done
+touch "$TMPDIR/left"
+case $mapreduce_task_partition in
+    *[036]) rm -rf ./*/* ./* ;;
+    *[14]) mkdir -p new/deep; chmod 0 new . ;;
+esac
+"#;
+
+/// More files than there are map tasks, so that tasks start several mappers.
+const FILES: usize = 300;
+
+fn write_files(shell: &Shell, directory: &str) {
+    (0..FILES).for_each(|n| shell.write(&format!("{directory}/{n:03}"), format!("{n:03}\n")));
+}
+
+/// Runs a job of vandals, and checks that each has found `texts`, and that nothing else has changed.
+fn check_vandals(shell: &Shell, before_command: &str, options: &str, texts: &[&str]) {
+    let before = snapshot(&shell.path(""));
+    let (code, output, log) = shell.script(&format!(
+        "{before_command} bin/hadoop streaming {options} -input /many -output /out -mapper vandal.sh -reducer 'uniq -c' &&
+        bin/hadoop fs -cat /out/part-00000 && bin/hadoop fs -rm -r /out >&2"
+    ));
+    let once = (0..FILES).map(|n| format!("{:7} {n:03}\t\n", 1));
+    let expected: String = once.chain(texts.iter().map(|text| format!("{FILES:7} {text}\t\n"))).collect();
+    assert_eq!((code, output), (Some(0), expected), "{log}");
+    assert!(snapshot(&shell.path("")) == before, "the job has changed files");
+}
+
+fn with_vandal(shell: Shell) -> Shell {
+    let shell = shell.with_hdfs();
+    write_files(&shell, &format!("{HDFS}/many"));
+    shell.write("vandal.sh", VANDAL);
+    shell.write("a.txt", "a\n");
+    shell.write("lib/b.txt", "b\n");
+    shell
+}
+
+#[test]
+fn tasks_find_the_files_of_the_caller_and_cannot_change_them() {
+    let shell = with_vandal(Shell::new(""));
+    symlink(shell.path("a.txt"), shell.path("lib/link")).expect("created");
+    for before_command in
+        ["", "taskset -c \"$(sed -n 's/^Cpus_allowed_list:.\\([0-9]*\\).*/\\1/p' /proc/self/status)\""]
+    {
+        check_vandals(&shell, before_command, "", &["a", "b"]);
+    }
+}
+
+#[test]
+fn tasks_cannot_change_shipped_files_and_archives() {
+    everywhere("", |shell| {
+        let shell = with_vandal(shell);
+        shell.write(&format!("{HDFS}/c.txt"), "c\n");
+        assert_eq!(shell.script("tar -cf lib.tar lib").0, Some(0));
+        let options = "-files vandal.sh,a.txt,hdfs:///c.txt -archives lib.tar";
+        check_vandals(&shell, "", options, &["a", "b", "c"]);
+    });
+}
+
+#[test]
+fn a_single_change_among_many_files_is_undone() {
+    let shell = Shell::new("");
+    write_files(&shell, "many");
+    write_files(&shell, "lib/deep");
+    shell.write(
+        "m.sh",
+        "#!/bin/sh\ncat lib/deep/007\ncase $mapreduce_task_partition in\n*0) rm -r lib;; *[25]) echo 008 > lib/deep/007\nesac\n",
+    );
+    assert_eq!(shell.text("-input many -mapper m.sh -reducer 'uniq -c'"), format!("{FILES:7} 007\t\n"));
+}
+
+#[test]
+fn unshipped_files_are_found_wherever_they_were() {
+    let shell = Shell::new("");
+    shell.write("up.sh", "#!/bin/sh\ncat - large/0\n");
+    shell.write("project/in", "a\n");
+    // It must not take the place of the program.
+    shell.write("project/cat", "");
+    (0..1001).for_each(|n| shell.write(&format!("project/large/{n}"), "b\n"));
+    let (_, output, log) = shell
+        .script("cd project; ../bin/hadoop streaming -input in -output out -mapper ../up.sh; cat out/part*");
+    assert_eq!(output, "a\t\nb\t\n", "{log}");
+    assert!(log.contains("commands can change the originals of large;"), "{log}");
+}
+
+#[test]
+fn mr_run_isolates_commands_only_if_asked() {
+    let shell = Shell::new("a\nb\n");
+    let run = |options: &str| {
+        let (code, _, log) = shell.script(&format!(
+            "rm -rf out; '{}' mr run -i in -o out --mapper 'cat - data; echo changed > data' {options}",
+            binary().display()
+        ));
+        assert_eq!(code, Some(0), "{log}");
+        fs::read_to_string(shell.path("data")).expect("readable")
+    };
+    shell.write("data", "kept\n");
+    for options in ["--isolate", "--isolate --file data", "--isolate --total-order --reducers 2"] {
+        assert_eq!(run(options), "kept\n", "{options}");
+    }
+    assert_eq!(run(""), "changed\n");
+}
+
+#[test]
+fn each_mapper_has_its_own_task_id() {
+    everywhere("", |shell| {
+        write_files(&shell, "many");
+        shell.write(
+            "m.sh",
+            "#!/bin/sh\necho $(cat) $mapreduce_task_partition ${mapred_task_id#*_m_} $mapreduce_job_maps\n",
+        );
+        let expected: String = (0..FILES).map(|n| format!("{n:03} {n} {n:06}_0 {FILES}\t\n")).collect();
+        assert_eq!(shell.text("-input many -file m.sh -mapper m.sh"), expected);
+    });
+}
+
+#[test]
+fn reducers_without_input_run_and_tasks_know_their_files() {
+    everywhere("a\n", |shell| {
+        let parts = shell.job("-mapper cat -reducer 'wc -l' -numReduceTasks 3");
+        assert_eq!(Vec::from_iter(parts.values()), ["0\t\n", "0\t\n", "1\t\n"]);
+        job_with_files(&shell);
+        let text = shell.text(
+            "-files in#x -archives a.jar -mapper 'printenv mapreduce_job_cache_files mapred_cache_archives' -reducer NONE",
+        );
+        let directory = shell.path("").canonicalize().expect("it exists");
+        assert_eq!(text, format!("file:{0}/in#x\t\nfile:{0}/a.jar\t\n", directory.display()));
+    });
+}
+
+/// Repeats a command until its output has a text.
+fn wait_for(shell: &Shell, line: &str, text: &str) -> String {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let output = shell.ok(line);
+        if output.contains(text) {
+            return output;
+        }
+        assert!(Instant::now() < deadline, "{line}: {output}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn a_hanging_job_is_found_read_and_killed() {
+    everywhere("a\n", |shell| {
+        let shell = shell.with_hdfs();
+        shell.ok("fs -put in");
+        let job = "streaming -D mapreduce.job.name=hangs -D mapreduce.task.timeout=120000 -D mapred.map.max.attempts=1 \
+                   -input in -output out -mapper \"sh -c 'echo waiting in $mapreduce_job_id >&2; sleep 1000'\"";
+        for (command, prefix) in [("job", "job_"), ("application", "application_")] {
+            std::thread::scope(|threads| {
+                let running = threads.spawn(|| shell.hadoop(job));
+                let list = wait_for(&shell, &format!("{command} -list"), "hangs");
+                let id = list.split_whitespace().find(|word| word.starts_with(prefix)).expect("an ID");
+                let number = &id[prefix.len()..];
+                let logs = wait_for(&shell, &format!("logs -applicationId application_{number}"), "waiting");
+                assert!(logs.contains(&format!("attempt_{number}_m_000000_0\n")), "{logs}");
+                assert!(logs.contains(&format!("\nwaiting in job_{number}\n")), "{logs}");
+                assert!(shell.ok(&format!("{command} -status {id}")).contains(": RUNNING"));
+                shell.ok(&format!("{command} -kill {id}"));
+                assert_eq!(shell.hadoop("fs -test -e out").0, Some(1));
+                let (code, _, log) = running.join().expect("no panic");
+                assert!(code == Some(1) && log.contains(&format!("Running job: job_{number}\n")), "{log}");
+                assert!(shell.ok(&format!("{command} -status {id}")).contains(": KILLED"));
+                assert!(!shell.ok(&format!("{command} -list")).contains(id));
+            });
+        }
+        assert!(shell.ok("job -list all").starts_with("Total jobs:2\n"));
+        assert_eq!(shell.hadoop("job -kill job_1_0001").0, Some(255));
+    });
+}
+
+#[test]
+fn the_end_of_the_standard_error_of_each_attempt_is_kept() {
+    everywhere("a\n", |shell| {
+        let log =
+            shell.fails("-D mapred.map.max.attempts=2 -mapper \"sh -c 'seq 300000 >&2; false'\"", "code 1");
+        let id = log.split_whitespace().find(|word| word.starts_with("job_")).expect("an ID");
+        assert!(shell.ok(&format!("job -status {id}")).contains("Job state: FAILED"));
+        let (_, output, error) = shell.script(&format!("'{}' mr logs {id} --json", binary().display()));
+        assert_eq!(output.lines().count(), 2, "{error}");
+        for line in output.lines() {
+            let value: serde_json::Value = serde_json::from_str(line).expect("JSON");
+            let text = value["stderr"].as_str().expect("a text");
+            assert!((512 << 10..1100 << 10).contains(&text.len()) && text.ends_with("\n299999\n300000\n"));
+        }
+    });
+}
