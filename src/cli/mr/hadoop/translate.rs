@@ -18,7 +18,7 @@ use crate::mapreduce::hadoop_classes::{AGGREGATE, AGGREGATE_COMBINER, IDENTITY};
 const DEFAULT_TIMEOUT_MS: u64 = 600_000;
 /// Stands for no timeout: a hundred years.
 const NO_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
-/// A longer list of inputs is not put into the environment, where it could keep commands from starting.
+/// A longer list of inputs or files is not put into the environment, where it could keep commands from starting.
 const MAX_INPUT_LIST_BYTES: usize = 20_000;
 
 const COMPARATOR: &str = "mapreduce.job.output.key.comparator.class";
@@ -28,6 +28,9 @@ const PARTITION_FIELDS: &str = "num.key.fields.for.partition";
 const KEY_SEPARATOR: &str = "mapreduce.map.output.key.field.separator";
 const KEY_CLASS: &str = "mapreduce.map.output.key.class";
 const CODEC: &str = "mapreduce.output.fileoutputformat.compress.codec";
+/// The properties that list shipped files, each with whether these are archives.
+const CACHES: [(&str, bool); 2] =
+    [("mapreduce.job.cache.files", false), ("mapreduce.job.cache.archives", true)];
 
 /// A job without its inputs and files, which have yet to be found, and what else its command line asks for.
 pub(super) struct Translation {
@@ -69,13 +72,13 @@ pub(super) fn translate(
 ) -> Result<Translation, String> {
     let mut properties = std::mem::take(&mut options.properties);
     properties.check()?;
-    file_system.set_default(&mut properties);
+    file_system.set_default(&mut properties)?;
     if options.inputs.is_empty() {
         return Err("Required argument: -input <name>".into());
     }
     let output = options.output.clone().filter(|output| !output.is_empty());
     let output = output.ok_or("Required argument: -output <name>")?;
-    for (name, is_archive) in [("mapreduce.job.cache.files", false), ("mapreduce.job.cache.archives", true)] {
+    for (name, is_archive) in CACHES {
         options.shipped.extend(Shipped::list(&properties.text(name).unwrap_or_default(), is_archive, false));
     }
     let name = properties.text("mapreduce.job.name").unwrap_or_else(|| "streamjob".to_owned());
@@ -92,10 +95,10 @@ pub(super) fn translate(
         translator.partitions()?;
     }
     translator.limits()?;
-    translator.environment(&file_system.user);
+    translator.environment(&file_system);
 
     let Translator { mut properties, mut job, rules, mut notes, .. } = translator;
-    job.add_options(JobOptions { streaming: Some(rules), ..JobOptions::default() });
+    job.add_options(JobOptions { streaming: Some(rules), isolated: true, ..JobOptions::default() });
     job.end_lines_at_cr();
     job.check()?;
     let maps = properties.number("mapreduce.job.maps")?.unwrap_or(1);
@@ -144,18 +147,14 @@ fn is_class(command: &str) -> bool {
         && !Path::new(command).exists()
 }
 
-/// Returns the separator in a property. Unlike a separator that joins, one that divides cannot be empty.
-fn separator(properties: &mut Properties, name: &str, divides: bool) -> Result<String, String> {
-    match properties.text(name) {
-        Some(text) if text.is_empty() && divides => Err(format!("{} is empty", properties.shown(name))),
-        text => Ok(text.unwrap_or_else(|| "\t".to_owned())),
-    }
+fn separator(properties: &mut Properties, name: &str) -> String {
+    properties.text(name).unwrap_or_else(|| "\t".to_owned())
 }
 
 /// Returns the separators of a job with the default input format.
 fn lines(properties: &mut Properties, id: &str, root: Option<String>) -> Result<Streaming, String> {
     let mut cut = |phase: &str| -> Result<Cut, String> {
-        let separator = separator(properties, &format!("stream.{phase}.output.field.separator"), true)?;
+        let separator = separator(properties, &format!("stream.{phase}.output.field.separator"));
         let key_fields = properties.number(&format!("stream.num.{phase}.output.key.fields"))?.unwrap_or(1);
         Ok(Cut { separator, key_fields })
     };
@@ -166,17 +165,16 @@ fn lines(properties: &mut Properties, id: &str, root: Option<String>) -> Result<
         record: RecordKey::Offset,
         map_input: None,
         map_output,
-        reduce_input: separator(properties, "stream.reduce.input.field.separator", false)?,
+        reduce_input: separator(properties, "stream.reduce.input.field.separator"),
         reduce_output,
-        output: separator(properties, "mapreduce.output.textoutputformat.separator", false)?,
+        output: separator(properties, "mapreduce.output.textoutputformat.separator"),
         hash: Hash::Text,
     })
 }
 
 /// Applies the property for the end of a record.
 fn set_delimiter(job: &mut Job, properties: &mut Properties) {
-    let Some(delimiter) = properties.text("textinputformat.record.delimiter").filter(|text| !text.is_empty())
-    else {
+    let Some(delimiter) = properties.text("textinputformat.record.delimiter") else {
         return;
     };
     // Whether two occurrences of a delimiter such as an empty line overlap can only be told from the start of a file.
@@ -209,8 +207,7 @@ impl Translator<'_> {
             "KeyValueTextInputFormat" => {
                 let name = "mapreduce.input.keyvaluelinerecordreader.key.value.separator";
                 // Hadoop uses only the first character.
-                rules.record =
-                    RecordKey::Before(separator(properties, name, true)?.chars().take(1).collect());
+                rules.record = RecordKey::Before(separator(properties, name).chars().take(1).collect());
             }
             "NLineInputFormat" => {
                 let lines = properties.number("mapreduce.input.lineinputformat.linespermap")?;
@@ -224,7 +221,7 @@ impl Translator<'_> {
             }
         }
         if !properties.flag("stream.map.input.ignoreKey").unwrap_or(class(format) == "TextInputFormat") {
-            rules.map_input = Some(separator(properties, "stream.map.input.field.separator", false)?);
+            rules.map_input = Some(separator(properties, "stream.map.input.field.separator"));
         }
         Ok(())
     }
@@ -350,7 +347,7 @@ impl Translator<'_> {
                 let (fields, order) = self.key_options(COMPARATOR_OPTIONS)?;
                 self.job.order = order;
                 if !fields.is_empty() {
-                    let separator = self.key_separator(&fields)?;
+                    let separator = self.key_separator(&fields);
                     self.job.sort_by_fields(&separator, &fields);
                 }
             }
@@ -383,7 +380,7 @@ impl Translator<'_> {
                 if fields.is_empty() {
                     self.rules.hash = Hash::String;
                 } else {
-                    let separator = self.key_separator(&fields)?;
+                    let separator = self.key_separator(&fields);
                     self.job.partition_by_fields(&separator, &fields);
                 }
             }
@@ -432,8 +429,8 @@ impl Translator<'_> {
     }
 
     /// Returns the separator within keys, and warns if keys cannot have these fields.
-    fn key_separator(&mut self, fields: &[KeyField]) -> Result<String, String> {
-        let separator = separator(&mut self.properties, KEY_SEPARATOR, true)?;
+    fn key_separator(&mut self, fields: &[KeyField]) -> String {
+        let separator = separator(&mut self.properties, KEY_SEPARATOR);
         let last = fields.iter().map(|field| field.last_field()).max().unwrap_or(0);
         let cut = &self.rules.map_output;
         if self.job.runs_commands() && separator == cut.separator && last > cut.key_fields.max(1) {
@@ -442,7 +439,7 @@ impl Translator<'_> {
                  stream.num.map.output.key.fields={last}"
             ));
         }
-        Ok(separator)
+        separator
     }
 
     /// Translates the limits of tasks.
@@ -461,13 +458,30 @@ impl Translator<'_> {
     }
 
     /// Puts the properties and the variables of `-cmdenv` into the environment of the commands.
-    fn environment(&mut self, user: &str) {
+    fn environment(&mut self, file_system: &FileSystem) {
+        let user = &file_system.user;
         let mut own = Properties::default();
         own.set(&format!("mapreduce.job.user.name={user}"));
         own.set(&format!("mapred.output.dir={}", self.rules.url(&self.job.output.directory)));
         let inputs = self.options.inputs.join(",");
         if inputs.len() <= MAX_INPUT_LIST_BYTES {
             own.set(&format!("mapred.input.dir={inputs}"));
+        }
+        for (name, is_archive) in CACHES {
+            let url = |shipped: &Shipped| {
+                let path = if shipped.is_local {
+                    file_system.local().path(&shipped.path)
+                } else {
+                    file_system.path(&shipped.path)
+                };
+                let name = shipped.name.as_ref().map(|name| format!("#{name}")).unwrap_or_default();
+                Some(self.rules.url(path.ok()?.to_str()?) + &name)
+            };
+            let shipped = self.options.shipped.iter().filter(|shipped| shipped.is_archive == is_archive);
+            let list = shipped.filter_map(url).collect::<Vec<_>>().join(",");
+            if (1..=MAX_INPUT_LIST_BYTES).contains(&list.len()) {
+                own.set(&format!("{name}={list}"));
+            }
         }
         let environment = &mut self.job.environment;
         environment.extend(self.properties.variables().into_iter().chain(own.variables()));
