@@ -308,10 +308,14 @@ pub async fn accept(
 
 /// Checks that the cluster was not recovered without this node or without `peer`.
 fn check_recovery(router: &Router, peer: NodeId, hello: &Hello, welcome: &Welcome) -> Result<(), OpenError> {
+    let me = router.me().node;
+    let (store, recovery) =
+        if welcome.node == peer { (welcome.store, welcome.recovery) } else { (hello.store, hello.recovery) };
+    if router.was_recovered_by(peer, store, recovery) {
+        return Err(OpenError::MustStop { peer, reason: HandshakeError::Recovered { node: me } });
+    }
     handshake::check_recovery(hello, welcome).map_err(|reason| match reason {
-        HandshakeError::Recovered { node } if node == router.me().node => {
-            OpenError::MustStop { peer, reason }
-        }
+        HandshakeError::Recovered { node } if node == me => OpenError::MustStop { peer, reason },
         reason => reason.into(),
     })
 }

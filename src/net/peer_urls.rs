@@ -21,8 +21,8 @@ pub(crate) struct PeerUrls {
     pub(crate) own: Arc<dyn Transport>,
     pub(crate) other: OtherScheme,
     pub(crate) router: Arc<Router>,
-    /// The members until the cluster exists.
-    pub(crate) founders: Vec<Profile>,
+    /// The other members according to the flags. They stand in for the catalog until this member has one.
+    pub(crate) from_flags: Vec<Profile>,
 }
 
 fn has_tls(url: &str) -> bool {
@@ -33,11 +33,13 @@ impl PeerUrls {
     /// Returns the URLs of the other member that has this address.
     fn urls_at(&self, address: &str) -> Option<Vec<String>> {
         let catalog = self.router.catalog();
-        let profiles = if self.router.map().is_some() { &catalog.profiles } else { &self.founders };
         let is_at = |profile: &&Profile| {
             profile.peer_urls.first().and_then(|url| address_of(url)).is_some_and(|first| first == address)
         };
-        let profile = profiles.iter().find(is_at)?;
+        if self.router.map().is_none() || catalog.is_awaited {
+            return self.from_flags.iter().find(is_at).map(|profile| profile.peer_urls.clone());
+        }
+        let profile = catalog.profiles.iter().find(is_at)?;
         (profile.node != Some(self.router.me().node)).then(|| profile.peer_urls.clone())
     }
 

@@ -161,11 +161,12 @@ impl Node {
         let thread = |name| environment.background(name).map_err(no_thread);
         let disk_watch = thread("disk-use")?;
         let listen = config.listen_address(id).unwrap_or_else(|| address.clone());
+        let others = config.member.founders.iter().filter(|profile| profile.name != config.member.name);
         let transport = Arc::new(PeerUrls {
             own: environment.transport(),
             other: security::other_scheme(environment.plain_transport(), &config),
             router: router.clone(),
-            founders: config.member.founders.clone(),
+            from_flags: others.cloned().collect(),
         });
         let transport = listen::with_loopback(transport, &address, &listen);
         let processors = environment.processors(&config, id);

@@ -123,7 +123,7 @@ pub struct MemberConfig {
     pub name: String,
     pub client_urls: Vec<String>,
     pub found_with_majority: bool,
-    /// The profiles with which a majority creates the cluster.
+    /// The members according to the flags. A majority creates the cluster with these profiles.
     #[serde(skip)]
     pub(crate) founders: Vec<Profile>,
     /// Whether the node joins only a cluster that expects it.

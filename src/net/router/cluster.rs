@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use super::Router;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::features::{FIRST, Level};
+use crate::logic::ids::NodeId;
 use crate::messages::wire::{Packet, Welcome};
 use crate::net::handshake::Peer;
 use crate::net::wait::wait_until;
@@ -171,6 +172,14 @@ impl Router {
         is_known && welcome.recovery == map.recovery
     }
 
+    /// Whether a peer with this data directory and this last recovery has continued the cluster without this node.
+    pub(in crate::net) fn was_recovered_by(&self, peer: NodeId, store: u64, recovery: u64) -> bool {
+        let Some(map) = self.map() else { return false };
+        // A founder enters its directory into the map only after its start, and the recovery may come before that.
+        let is_listed = map.nodes.get(&peer).is_some_and(|member| [0, store].contains(&member.store));
+        is_listed && recovery > map.recovery
+    }
+
     pub(super) fn is_founding(&self) -> bool {
         matches!(*self.cluster.announcements.borrow(), Announcement::Founding(_))
     }
@@ -180,7 +189,7 @@ impl Router {
 mod tests {
     use super::*;
     use crate::logic::cluster::Member;
-    use crate::logic::ids::{GroupId, NodeId};
+    use crate::logic::ids::GroupId;
     use crate::net::handshake::Identity;
 
     #[test]
@@ -203,5 +212,8 @@ mod tests {
         for stranger in [welcome(1, 99), welcome(2, 99), welcome(3, 33), welcome(4, 44), recovered] {
             assert!(!router.is_of_own_cluster(&stranger), "{stranger:?}");
         }
+        let stops_for = |node, store, recovery| router.was_recovered_by(NodeId(node), store, recovery);
+        assert!(stops_for(2, 22, 5) && stops_for(3, 33, 5));
+        assert!(!stops_for(2, 22, 0) && !stops_for(2, 99, 5) && !stops_for(4, 44, 5));
     }
 }

@@ -35,7 +35,7 @@ pub(crate) fn run_member(mut config: Config, bootstrap: &Bootstrap) -> Result<()
     let dir = config.node.data_dir.clone();
     if let Some((cluster, node)) = DataDir::owner(&dir)? {
         if RealFiles(dir.clone()).read_map()?.is_some() {
-            config.cluster.id = cluster;
+            bootstrap.resume(&mut config, cluster);
             return run(&config, node);
         }
         // A removed member has no map either, and this says so.
@@ -56,6 +56,14 @@ pub(crate) enum FirstStart {
 }
 
 impl Bootstrap {
+    /// Completes the configuration of a member of `cluster`.
+    pub(crate) fn resume(&self, config: &mut Config, cluster: String) {
+        config.cluster.id = cluster;
+        // A member that has just joined may know the further URLs of the others only from its flags.
+        let listed = self.founders().unwrap_or_default();
+        config.member.founders = listed.into_iter().map(|(_, profile)| profile).collect();
+    }
+
     /// Completes the configuration of a member that has no cluster yet.
     pub(crate) fn configure(&self, config: &mut Config) -> Result<FirstStart, Failure> {
         let founders = self.founders()?;
@@ -72,6 +80,7 @@ impl Bootstrap {
             }
             let urls = profiles.iter().flat_map(|profile| &profile.peer_urls);
             config.cluster.join = urls.filter_map(|url| address_of(url)).collect();
+            config.member.founders = profiles;
             config.member.was_added = true;
             return Ok(FirstStart::Join);
         }

@@ -179,7 +179,7 @@ impl Host {
     async fn run(&self, mut config: Config, flags: &Bootstrap) -> Result<Infallible, Failure> {
         let node = match self.machine.files.map().zip(self.node.get()) {
             Some((map, node)) => {
-                config.cluster.id.clone_from(&map.cluster);
+                flags.resume(&mut config, map.cluster.clone());
                 node
             }
             None => match flags.configure(&mut config)? {
