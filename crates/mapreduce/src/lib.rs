@@ -89,6 +89,8 @@ pub mod logic;
 #[cfg(feature = "engine")]
 pub mod map;
 #[cfg(feature = "engine")]
+mod mentions;
+#[cfg(feature = "engine")]
 mod merge;
 #[cfg(feature = "engine")]
 pub mod output;

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 use super::job_files::JobFiles;
+use super::mentions::Mentions;
 use super::stream::{make_runnable, wait_for_starts};
 use super::task::Control;
 use crate::logic::failure::TaskFailure;
@@ -28,6 +29,8 @@ const WORK: &str = "work";
 const TEMPORARY: &str = "tmp";
 /// What is copied of an archive, and of the caller's directory. After a change, each entry is checked.
 const COPIED: Size = Size { entries: 1000, bytes: 256 << 20 };
+/// What is copied beyond that of the caller's directory, if the commands or their scripts name it.
+const COPIED_IF_NAMED: Size = Size { entries: 100_000, bytes: 1 << 30 };
 /// What is copied of an input or of HDFS in the caller's directory. Commands rarely open them by a relative path.
 const COPIED_OF_DATA: Size = Size { entries: 100, bytes: 1 << 20 };
 /// With more entries, it pays to let the kernel tell whether a command has changed anything.
@@ -70,14 +73,14 @@ pub struct Layout {
     entries: Entries,
     /// Whether the files were shipped, and are not those of the caller's directory.
     is_shipped: bool,
-    /// The names in the caller's directory that are too large to copy, and lead to the originals.
-    pub originals: Vec<String>,
+    /// The names in the caller's directory that are too large to copy.
+    pub left_out: Vec<String>,
 }
 
 impl Layout {
     fn new(is_shipped: bool) -> Self {
         let entries = ["", WORK, TEMPORARY].map(|name| (name.into(), Kind::Directory(0o755))).into();
-        Self { entries, is_shipped, originals: Vec::new() }
+        Self { entries, is_shipped, left_out: Vec::new() }
     }
 
     /// Returns the layout with the files and unpacked archives of a job.
@@ -113,6 +116,8 @@ impl Layout {
         // The names in the caller's directory that are or contain such paths.
         let data: HashSet<&OsStr> =
             data.iter().filter_map(|path| path.strip_prefix(&caller).ok()?.iter().next()).collect();
+        let commands = Mentions::of_commands(job);
+        let target = |path: &Path, link: &Path| link_target(&caller, path, link);
         let mut trees = Vec::new();
         let mut large = Vec::new();
         for entry in fs::read_dir(&caller).into_iter().flatten().flatten() {
@@ -122,9 +127,8 @@ impl Layout {
             }
             let is_data =
                 data.contains(&*name) || patterns.iter().any(|pattern| pattern.matches_path(&source));
-            let is_data = is_data && !is_named(job, &name);
+            let is_data = is_data && !commands.names(&name);
             let limit = if is_data { COPIED_OF_DATA } else { COPIED };
-            let target = |path: &Path, link: &Path| link_target(&caller, path, link);
             match tree(&Path::new(WORK).join(&name), &source, limit, &target) {
                 Some((entries, size)) => trees.push((is_data, size, name, entries)),
                 None if is_data => {}
@@ -142,10 +146,22 @@ impl Layout {
                 large.push(name);
             }
         }
+        if large.is_empty() {
+            return layout;
+        }
+        // A link to the original would let commands change it.
+        let scripts = commands.with_variables(job).with_scripts(&caller);
+        let mut total = Size::default();
         large.sort();
         for name in large {
-            layout.originals.push(name.to_string_lossy().into_owned());
-            layout.entries.push((Path::new(WORK).join(&name), Kind::Link(caller.join(name))));
+            let copy = || tree(&Path::new(WORK).join(&name), &caller.join(&name), COPIED_IF_NAMED, &target);
+            match scripts.names(&name).then(copy).flatten() {
+                Some((entries, size)) if total.plus(size).fits(COPIED_IF_NAMED) => {
+                    total = total.plus(size);
+                    layout.entries.extend(entries);
+                }
+                _ => layout.left_out.push(name.to_string_lossy().into_owned()),
+            }
         }
         layout
     }
@@ -155,12 +171,6 @@ impl Layout {
 fn data_paths(job: &Job) -> Vec<PathBuf> {
     let root = job.options().ok().and_then(|options| options.streaming?.root);
     job.inputs.iter().chain(&root).filter_map(|path| std::path::absolute(path).ok()).collect()
-}
-
-/// Whether a command of the job has a name as a word, or as a part of a path.
-fn is_named(job: &Job, name: &OsStr) -> bool {
-    let is_separator = |c: char| c.is_whitespace() || "/'\"=<>|;&()".contains(c);
-    job.commands().flat_map(|line| line.split(is_separator)).any(|word| name == word)
 }
 
 /// Returns the target for the copy at `path` of a link. If it leads into the caller's directory, it leads to the copy.

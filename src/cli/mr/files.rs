@@ -37,16 +37,16 @@ pub(super) fn check_commands(job: &Job, dashes: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a warning if the commands of an isolated job that ships nothing can change files in the current directory.
-pub(super) fn note_originals(job: &Job, dashes: &str) -> Option<String> {
+/// Returns a warning if the commands of an isolated job that ships nothing miss files of the current directory.
+pub(super) fn note_left_out(job: &Job) -> Option<String> {
     const MAX_NAMES: usize = 5;
-    let originals = Layout::of_caller(job).originals;
-    let names = originals.iter().take(MAX_NAMES).map(|name| super::show::field(name)).collect::<Vec<_>>();
-    let more = if originals.len() > MAX_NAMES { ", ..." } else { "" };
+    let left_out = Layout::of_caller(job).left_out;
+    let names = left_out.iter().take(MAX_NAMES).map(|name| super::show::field(name)).collect::<Vec<_>>();
+    let more = if left_out.len() > MAX_NAMES { ", ..." } else { "" };
     (!names.is_empty()).then(|| {
         format!(
-            "the current directory is too large to copy for each task, so commands can change the originals of \
-             {}{more}; to prevent this, ship what they need with {dashes}file",
+            "tasks get a copy of the current directory without {}{more}, because of the size; if they need these, use \
+             absolute paths",
             names.join(", ")
         )
     })

@@ -185,7 +185,7 @@ impl Args {
                 *path = absolute(path)?;
             }
             if !ships {
-                files::note_originals(&job, "--").into_iter().for_each(warn);
+                files::note_left_out(&job).into_iter().for_each(warn);
             } else if !self.worker_directory {
                 files::check_commands(&job, "--")?;
             }

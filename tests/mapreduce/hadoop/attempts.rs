@@ -85,15 +85,18 @@ fn a_single_change_among_many_files_is_undone() {
 #[test]
 fn unshipped_files_are_found_wherever_they_were() {
     let shell = Shell::new("");
-    shell.write("up.sh", "#!/bin/sh\ncat - large/0\n");
+    shell.write("up.sh", "#!/bin/sh\ncat - large/0; echo c > large/0; rm -rf ./*/*\n");
     shell.write("project/in", "a\n");
     // It must not take the place of the program.
     shell.write("project/cat", "");
-    (0..1001).for_each(|n| shell.write(&format!("project/large/{n}"), "b\n"));
+    for directory in ["large", "unused"] {
+        (0..1001).for_each(|n| shell.write(&format!("project/{directory}/{n}"), "b\n"));
+    }
     let (_, output, log) = shell
         .script("cd project; ../bin/hadoop streaming -input in -output out -mapper ../up.sh; cat out/part*");
     assert_eq!(output, "a\t\nb\t\n", "{log}");
-    assert!(log.contains("commands can change the originals of large;"), "{log}");
+    assert!(log.contains("a copy of the current directory without unused,"), "{log}");
+    assert_eq!(shell.script("cat project/large/0 project/unused/0").1, "b\nb\n");
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn run_staged(
     add_files(&mut translation, stage, cluster.is_some()).map_err(invalid)?;
     find_paths(&mut translation).map_err(not_launched)?;
     if cluster.is_none() && stage.is_none() && translation.job.runs_commands() {
-        files::note_originals(&translation.job, "-").into_iter().for_each(log::warn);
+        files::note_left_out(&translation.job).into_iter().for_each(log::warn);
     }
 
     registration.start(&translation.job);
