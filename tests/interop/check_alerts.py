@@ -102,8 +102,9 @@ def run(context: Context) -> str:
     expect({rule["health"] for rule in rules}, {"ok"}, "the state of the rules")
     with OPENER.open(f"{urls[0]}/metrics", timeout=30) as response:
         lint = subprocess.run(["promtool", "check", "metrics"], input=response.read(), capture_output=True, check=False)
-    # etcd has this gauge under the name of a counter.
-    complaints = [line for line in lint.stderr.decode().splitlines() if "proposals_committed_total" not in line]
+    # etcd has these gauges under the names of counters.
+    gauges = ("etcd_server_proposals_committed_total ", "etcd_server_proposals_applied_total ")
+    complaints = [line for line in lint.stderr.decode().splitlines() if not line.startswith(gauges)]
     expect(complaints, [], "the complaints of promtool")
 
     for node in (2, 3):

@@ -118,6 +118,10 @@ impl Change {
         )
     }
 
+    fn moves_member(&self) -> bool {
+        matches!(self, Change::Catalog(_, CatalogChange::Member(MemberChange::Update { .. })))
+    }
+
     fn takes_rights_away(&self) -> bool {
         match self {
             Change::Map(change) => matches!(change, ClusterChange::RemoveUser { .. }),
@@ -462,7 +466,8 @@ impl Task {
             self.router.adopt_catalog(next.catalog);
             self.router.adopt(next.map.clone());
             // The first attempt of a repeated request may not have got this far.
-            if changes_users || change.concerns_rights() {
+            // A member whose peer URL has changed is restarted next, and needs the catalog to reach the others.
+            if changes_users || change.concerns_rights() || change.moves_member() {
                 self.tell_nodes(&next.map).await;
             }
             if change.takes_rights_away()

@@ -43,7 +43,7 @@ use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 use crate::messages::shard::{
-    Applied, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ServerMessage,
+    Applied, ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ServerMessage,
 };
 use crate::net::LogLimiter;
 use crate::net::router::Ask;
@@ -626,6 +626,8 @@ impl Actor for KvServer {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.listen_to_leader(ctx);
         self.listen_to_participants(ctx);
+        // The applier has started first, so its report was lost. Without a leader, it would send no other.
+        let _ = self.replica.applier.tell(ApplierMessage::Committed { entries: Vec::new(), report: false });
     }
 }
 

@@ -106,7 +106,7 @@ pub(super) fn complete(
 /// # Errors
 /// Why the file is refused.
 pub fn check_file(text: &str) -> Result<(), Failure> {
-    yaml::read_text(text, Path::new("etcd.yaml"), &mut Given::default())
+    yaml::read_text(text, Path::new("the file"), &mut Given::default())
 }
 
 impl Args {

@@ -48,7 +48,8 @@ pub(super) async fn ready(shared: &Shared) -> Vec<&Site> {
 /// Returns the metric of a leader that says how many more failures the cluster survives.
 pub(super) async fn tolerated_failures(shared: &Shared, site: &Site) -> Option<u32> {
     let page = get(shared, site, "/metrics").await?;
-    page.lines().find_map(|line| line.strip_prefix("quorate_shard_tolerated_failures ")?.parse().ok())
+    let mut samples = page.lines().filter_map(|line| line.split_once(' '));
+    samples.find(|(name, _)| *name == "quorate_shard_tolerated_failures")?.1.parse().ok()
 }
 
 /// Returns the members according to one of them, in the order of their sites. Their IDs are random.

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::client::{frame, number, put, range, text, with};
+use super::client::{Etcd, frame, number, put, range, text, with};
 use super::members::{Member, add, id_of, list};
 use super::monitoring::metrics;
 use super::tools::get;
@@ -80,6 +80,23 @@ async fn a_member_without_a_copy_is_neither_ready_nor_a_voter() {
     assert!(list(&first).await[1]["isLearner"].is_null());
     let hash = two.etcd().await.call("maintenance/hashkv", json!({})).await;
     assert_eq!(hash["hash"], first.call("maintenance/hashkv", json!({})).await["hash"]);
+}
+
+#[tokio::test]
+async fn a_member_that_restarts_without_a_majority_serves_serializable_reads() {
+    let [mut one, mut two] = ["one", "two"].map(Member::new);
+    one.start(&[&two], "new");
+    two.start(&[&one], "new");
+    // The last entry of a log is not known to be committed.
+    for key in ["key", "later", "last"] {
+        two.etcd().await.call("kv/put", put(key, "value")).await;
+    }
+    one.kill();
+    two.kill();
+    two.start(&[&one], "new");
+    let read = with(range("key", ""), json!({"serializable": true}));
+    let read = Etcd::connect(two.client_address()).await.call("kv/range", read).await;
+    assert_eq!(text(&read["kvs"][0]["value"]), "value");
 }
 
 #[tokio::test]

@@ -102,7 +102,11 @@ impl Wal {
             let read = file.read_exact(&mut head).and_then(|()| {
                 let padding = if head[7] >= 128 { u64::from(head[7] & 7) } else { 0 };
                 let size = u64::from_le_bytes(head) << 8 >> 8;
-                let mut frame = vec![0; if size > MAX_RECORD_BYTES { 0 } else { (size + padding) as usize }];
+                let wanted = if size > MAX_RECORD_BYTES { 0 } else { size + padding };
+                if wanted > length - offset {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                let mut frame = vec![0; wanted as usize];
                 file.read_exact(&mut frame).map(|()| (size, Bytes::from(frame)))
             });
             let (size, frame) = match read {
