@@ -62,8 +62,8 @@ pub mod opening;
 mod outbound;
 #[cfg(feature = "server")]
 pub(crate) mod passwords;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub(crate) mod peer_urls;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod router;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod serve;

@@ -8,9 +8,9 @@ use super::router::Router;
 use super::transport::{Acceptor, BoxFuture, Stream, Transport, first_to_connect};
 use crate::logic::cluster::{Profile, address_of};
 
-/// The transport of a member with the other scheme than that of its own peer port.
+/// A second transport, for dialling members whose scheme differs from that of this member.
 pub(crate) enum OtherScheme {
-    /// It has none, and ignores the schemes in the list.
+    /// All members are dialled with this member's own scheme.
     None,
     Plain(Arc<dyn Transport>),
     Tls(Arc<dyn Transport>),
@@ -43,14 +43,14 @@ impl PeerUrls {
         (profile.node != Some(self.router.me().node)).then(|| profile.peer_urls.clone())
     }
 
-    /// If this member is listed with `http` and has TLS, all members have changed their flags at once. Then the list
-    /// is outdated, and no reason to do without TLS.
+    /// Whether the list has an `https` URL for this member. If not, although the member uses TLS, the list is outdated:
+    /// TLS was turned on by changing only the flags. Its `http` URLs must then not cause a connection without TLS.
     fn is_listed_with_tls(&self) -> bool {
         let catalog = self.router.catalog();
         catalog.profile(self.router.me().node).is_some_and(|own| own.peer_urls.iter().any(|url| has_tls(url)))
     }
 
-    /// TLS comes first in any case, because a member changes its URL and its port at different times.
+    /// Tries TLS first if both schemes are possible, because a member's URL and its listener change at different times.
     async fn dial_url(&self, url: &str) -> io::Result<Stream> {
         let address = address_of(url).ok_or(io::ErrorKind::InvalidInput)?;
         let (tls, plain) = match &self.other {

@@ -242,7 +242,8 @@ impl Node {
 
     /// Waits until the cluster exists, and each replica of this node knows a leader and has caught up.
     pub(crate) fn ready(&self) -> impl Future<Output = ()> + use<> {
-        let (shards, router) = (self.shards.clone(), self.shared.router.clone());
+        let shards = self.shards.clone();
+        let router = self.shared.router.clone();
         let serves_etcd = !self.etcd_ports.is_empty();
         async move {
             wait_until_ready(shards, router.clone()).await;

@@ -132,7 +132,7 @@ pub struct MemberConfig {
     /// The certificates of etcd, instead of `security.certificates`.
     #[serde(skip)]
     pub(crate) tls: Option<PeerFiles>,
-    /// The same for a member whose own peer URLs have no TLS.
+    /// The certificates with which a member without TLS dials the members that have it.
     #[serde(skip)]
     pub(crate) tls_to_dial: Option<PeerFiles>,
 }
@@ -456,24 +456,20 @@ impl Config {
     /// Returns the address at which a node serves etcd's API, or `None` if it does not.
     pub(crate) fn etcd_address(&self, id: NodeId) -> Option<String> {
         let id = if self.etcd.has_usual_ports && id == NodeId(1) { String::new() } else { id.0.to_string() };
-        let address =
-            self.etcd.listen_urls.first().map_or_else(|| self.etcd.address.clone(), |url| address_of(url));
+        let address = match self.etcd.listen_urls.first() {
+            Some(url) => listen_address(url),
+            None => self.etcd.address.clone(),
+        };
         (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id))
     }
 
     /// Returns the addresses of an etcd port, each with what it serves.
     pub(crate) fn entrances(&self, id: NodeId, port: &EtcdPortConfig) -> Vec<(String, Entrance)> {
         let of_url = |url: &String, is_for_monitoring| {
-            let address = address_of(url).replace(ID_PLACEHOLDER, &id.0.to_string());
+            let address = listen_address(url).replace(ID_PLACEHOLDER, &id.0.to_string());
             let refuses_grpc = self.etcd.http_rules.urls_without_grpc.contains(url);
-            (
-                address,
-                Entrance {
-                    has_tls: url.starts_with("https:") || url.starts_with("unixs:"),
-                    is_for_monitoring,
-                    refuses_grpc,
-                },
-            )
+            let has_tls = url.starts_with("https:") || url.starts_with("unixs:");
+            (address, Entrance { has_tls, is_for_monitoring, refuses_grpc })
         };
         let is_first = !self.etcd.ports.iter().any(|further| further.name == port.name);
         let mut all: Vec<_> =
@@ -550,7 +546,7 @@ impl Config {
 }
 
 /// Returns what a listener binds for a URL.
-fn address_of(url: &str) -> String {
+fn listen_address(url: &str) -> String {
     match url.split_once("://") {
         Some(("unix" | "unixs", path)) => format!("{}{path}", crate::net::unix::PREFIX),
         Some((_, address)) => address.to_owned(),

@@ -71,7 +71,7 @@ def run(context: Context) -> str:
     members.kill([1])
     start(members, 1, "--force-new-cluster")
     listed = execute(etcdctl(context, members.clients[1], *tls, "member", "list"))
-    expect(listed.count("started"), len(MEMBERS), "the number of members")
+    expect(listed.count(", started,"), len(MEMBERS), "the number of started members")
     create("grown")
 
     context.kill(api.process)

@@ -44,7 +44,9 @@ impl Mentions {
         let mut text = self.text;
         let mut pending = candidates(&text, directory);
         let mut seen = HashSet::new();
-        while let Some(path) = pending.pop().filter(|_| seen.len() < MAX_SCRIPTS) {
+        while seen.len() < MAX_SCRIPTS
+            && let Some(path) = pending.pop()
+        {
             let is_small =
                 path.metadata().is_ok_and(|found| found.is_file() && found.len() <= MAX_SCRIPT_BYTES);
             if !is_small || !seen.insert(path.clone()) {

@@ -154,13 +154,15 @@ impl Layout {
         let mut total = Size::default();
         large.sort();
         for name in large {
-            let copy = || tree(&Path::new(WORK).join(&name), &caller.join(&name), COPIED_IF_NAMED, &target);
-            match scripts.names(&name).then(copy).flatten() {
-                Some((entries, size)) if total.plus(size).fits(COPIED_IF_NAMED) => {
-                    total = total.plus(size);
-                    layout.entries.extend(entries);
-                }
-                _ => layout.left_out.push(name.to_string_lossy().into_owned()),
+            let copy = Path::new(WORK).join(&name);
+            if scripts.names(&name)
+                && let Some((entries, size)) = tree(&copy, &caller.join(&name), COPIED_IF_NAMED, &target)
+                && total.plus(size).fits(COPIED_IF_NAMED)
+            {
+                total = total.plus(size);
+                layout.entries.extend(entries);
+            } else {
+                layout.left_out.push(name.to_string_lossy().into_owned());
             }
         }
         layout

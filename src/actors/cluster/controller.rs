@@ -465,8 +465,8 @@ impl Task {
             let changes_users = next.map.users != newest.map.users;
             self.router.adopt_catalog(next.catalog);
             self.router.adopt(next.map.clone());
-            // The first attempt of a repeated request may not have got this far.
-            // A member whose peer URL has changed is restarted next, and needs the catalog to reach the others.
+            // Also if the users are unchanged: the first attempt of a repeated request may not have got this far, and a
+            // member whose peer URL has changed needs the catalog to reach the others after its restart.
             if changes_users || change.concerns_rights() || change.moves_member() {
                 self.tell_nodes(&next.map).await;
             }

@@ -96,8 +96,7 @@ impl Client<'_> {
         // No log orders this call.
         self.gateway.catch_up().await;
         let target = self.node_of(request.target_id).ok_or(Status::BAD_TRANSFEREE)?;
-        let map = self.gateway.spec.router.map();
-        if !map.is_some_and(|map| map.replicas(self.keys.shard).into_iter().any(|node| node == target)) {
+        if !self.gateway.spec.router.should_vote(self.keys.shard, target) {
             return Err(Status::BAD_TRANSFEREE);
         }
         let request = AdminRequest::TransferLeader { to: Some(target) };

@@ -8,8 +8,8 @@
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
 //! `alarms`, `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is
 //! restored. `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
-//! `accounts` has the calls for users and roles, and `logins` finds out who a client is. `readiness` knows what this
-//! member has itself.
+//! `accounts` has the calls for users and roles, and `logins` finds out who a client is. `readiness` checks whether
+//! the replica on this node has caught up and votes.
 
 mod accounts;
 mod alarms;

@@ -1,4 +1,5 @@
-//! What this member has itself. It forwards calls to the leader, so a call that succeeds says nothing about that.
+//! Checks whether the replica on this node has caught up and votes. A successful call does not show that, because the
+//! node forwards calls to the leader.
 
 use std::time::Duration;
 
@@ -16,16 +17,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Gateway {
-    /// Whether the cluster map makes a node a voter of the port's shard. It votes only when it has caught up.
-    fn should_vote(&self, node: NodeId) -> bool {
-        let map = self.spec.router.map();
-        map.is_some_and(|map| map.replicas(self.spec.keys.shard).any(|replica| replica == node))
-    }
-
     /// Whether this node is meant to have a replica of the port's shard. Otherwise it only forwards calls.
     pub(super) fn should_have_replica(&self) -> bool {
-        let me = self.spec.router.me().node;
-        self.should_vote(me) || self.spec.router.catalog().learners().contains(&me)
+        self.spec.router.should_have_replica(self.spec.keys.shard)
     }
 
     /// Returns the members according to the replica on this node.
@@ -35,7 +29,7 @@ impl Gateway {
 
     /// Whether a node was added as a learner, or is not yet the voter that it is meant to be.
     pub(super) fn is_learner(&self, node: NodeId, membership: Option<&Membership>) -> bool {
-        if !self.should_vote(node) || mutant!(ReadyWithoutCopy) {
+        if !self.spec.router.should_vote(self.spec.keys.shard, node) || mutant!(ReadyWithoutCopy) {
             return self.spec.router.catalog().learners().contains(&node);
         }
         let me = self.spec.router.me().node;

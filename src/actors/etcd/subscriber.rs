@@ -29,8 +29,7 @@ impl Gateway {
     /// Subscribes at the replica of this node, or else at the mirror.
     pub(super) async fn subscribe(&self) -> Subscriber {
         let (spec, me) = (&self.spec, self.spec.router.me().node);
-        let expects_replica =
-            spec.router.map().is_some_and(|map| map.replicas(spec.keys.shard).any(|node| node == me));
+        let expects_replica = spec.router.should_vote(spec.keys.shard, me);
         if expects_replica && !spec.watches.is_up() {
             let _ = timeout(START_TIMEOUT, spec.watches.up()).await;
         }

@@ -139,9 +139,13 @@ impl Side {
         {
             return None;
         }
-        let files = self.read(given, &urls[0], urls, protocols, data_dir, self_signed);
-        let warning = |failure| format!("this member cannot connect to peer URLs with https: {failure}");
-        files.map_err(|failure| given.warnings.push(warning(failure))).ok()
+        match self.read(given, &urls[0], urls, protocols, data_dir, self_signed) {
+            Ok(files) => Some(files),
+            Err(failure) => {
+                given.warnings.push(format!("this member cannot connect to peer URLs with https: {failure}"));
+                None
+            }
+        }
     }
 
     /// `url` is one of `urls` that needs the files.

@@ -8,7 +8,7 @@ use tokio::sync::{Notify, watch};
 use super::Router;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::features::{FIRST, Level};
-use crate::logic::ids::NodeId;
+use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::wire::{Packet, Welcome};
 use crate::net::handshake::Peer;
 use crate::net::wait::wait_until;
@@ -170,6 +170,18 @@ impl Router {
             store => store == Some(welcome.store),
         };
         is_known && welcome.recovery == map.recovery
+    }
+
+    /// Whether the map makes a node a voter of a shard. The node votes only when it has caught up.
+    #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have replicas"))]
+    pub(crate) fn should_vote(&self, shard: ShardId, node: NodeId) -> bool {
+        self.map().is_some_and(|map| map.replicas(shard).any(|replica| replica == node))
+    }
+
+    /// Whether this node is meant to have a replica of a shard, as a voter or as a learner.
+    #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have replicas"))]
+    pub(crate) fn should_have_replica(&self, shard: ShardId) -> bool {
+        self.should_vote(shard, self.me.node) || self.catalog().learners().contains(&self.me.node)
     }
 
     /// Whether a peer with this data directory and this last recovery has continued the cluster without this node.

@@ -24,7 +24,8 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns when the cluster exists, and each replica that this node is meant to have has known a leader and caught up.
 pub(super) async fn wait_until_ready(shards: Vec<ShardPorts>, router: Arc<Router>) {
-    router.wait_until(|| router.map().filter(|_| !router.catalog().is_awaited)).await;
+    let knows_cluster = || router.map().is_some() && !router.catalog().is_awaited;
+    router.wait_until(|| knows_cluster().then_some(())).await;
     for shard in shards {
         while !is_ready(&shard, &router).await {
             sleep(START_INTERVAL).await;
@@ -34,8 +35,8 @@ pub(super) async fn wait_until_ready(shards: Vec<ShardPorts>, router: Arc<Router
 
 async fn is_ready(shard: &ShardPorts, router: &Router) -> bool {
     let me = router.me().node;
-    let should_vote = router.map().is_some_and(|map| map.replicas(shard.shard).any(|node| node == me));
-    if !should_vote && !router.catalog().learners().contains(&me) {
+    let should_vote = router.should_vote(shard.shard, me);
+    if !router.should_have_replica(shard.shard) {
         return true;
     }
     let Ok(ReplicaStatus { status, membership }) = shard.peer.ask(ObservePeer, TIMEOUT).await else {

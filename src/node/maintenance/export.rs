@@ -53,7 +53,8 @@ pub(crate) fn export(dir: &Path, file: &Path) -> Result<Revision, Failure> {
         return Err(Failure::new(REFUSED, "this member has not received the users yet; choose another one"));
     }
     let accounts = accounts::export_port(&map.users, &catalog.accounts, &keys, false);
-    let (store, range) = (machine.freeze(), keys.all());
+    let store = machine.freeze();
+    let range = keys.all();
     let database = Database::new(&store, &keys, &range, &accounts, SORT_BYTES)
         .map_err(|status| Failure::internal(status.message.to_string()))?;
     let partial = file.with_added_extension("part");
@@ -81,7 +82,8 @@ fn stored<T: DeserializeOwned>(machine: &Machine, key: &'static str) -> Option<T
 fn write(mut database: Database<'_>, file: File) -> io::Result<()> {
     // The head names the last pages, so a first pass only counts them.
     let layout = database.write(&mut |_| Ok(())).map_err(|Stopped| io::ErrorKind::Other)?;
-    let (mut output, mut hasher) = (BufWriter::new(file), Context::new(&SHA256));
+    let mut output = BufWriter::new(file);
+    let mut hasher = Context::new(&SHA256);
     let mut result = Ok(());
     let mut sink = |bytes: &[u8]| {
         hasher.update(bytes);

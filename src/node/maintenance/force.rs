@@ -1,7 +1,7 @@
 //! etcd's `--force-new-cluster`: a [recovery](super::recover) at the start of a member.
 //!
-//! etcd obeys the flag at every start, so a flag that stays in a unit removes the members that were added since. Here
-//! it acts once. A file records that, until the member is started without the flag.
+//! etcd applies the flag at every start, so a flag that stays in a unit removes the members that were added since. Here
+//! it is applied only once. A marker file records its use, and a start without the flag deletes that file.
 
 use std::fs;
 use std::io;

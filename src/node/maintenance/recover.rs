@@ -203,11 +203,13 @@ mod tests {
 
     #[test]
     fn revisions_stay_short_and_rise_through_many_recoveries() {
-        let (mut known, mut last_us) = (7, 0);
+        let mut known = 7;
+        let mut last_us = 0;
         for now_us in (1..=500).map(|round| NOW_US + round * YEAR_US / 100) {
             let revision = revision_after(known, last_us, now_us);
             assert!(revision >= known + MISSED_REVISIONS && revision < LEAST_LONG_REVISION, "{revision}");
-            (known, last_us) = (revision, now_us);
+            known = revision;
+            last_us = now_us;
         }
     }
 

@@ -59,9 +59,10 @@ pub(super) async fn lose_most(shared: &Shared) -> Result<(), String> {
     writes::audit(shared).await?;
     let kept = shared.ledger.borrow().keys.clone();
     let ready = survey::ready(shared).await;
-    let Some(survivor) = shared.choose(ready.iter().copied()).filter(|_| ready.len() > 1) else {
+    let Some(survivor) = shared.choose(ready.iter().copied()) else { return Ok(()) };
+    if ready.len() == 1 {
         return Ok(());
-    };
+    }
     let lost: Vec<&Site> =
         shared.sites.iter().filter(|site| site.is_in_service() && site.name != survivor.name).collect();
     shared.inject(format!("all members but {} are lost", survivor.name));

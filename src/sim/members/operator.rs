@@ -78,9 +78,13 @@ async fn change_members(shared: &Shared) {
     let Some(any) = shared.choose(&members) else { return };
     let learner = shared.choose(members.iter().filter(|listed| listed.member.is_learner));
     let lost = shared.choose(members.iter().filter(|listed| !listed.site.is_in_service()));
-    if let Some(learner) = learner.filter(|_| shared.chance(0.3)) {
+    if let Some(learner) = learner
+        && shared.chance(0.3)
+    {
         change(shared, asked, Method::MemberPromote, learner, Vec::new()).await;
-    } else if let Some(lost) = lost.filter(|_| shared.chance(0.5)) {
+    } else if let Some(lost) = lost
+        && shared.chance(0.5)
+    {
         remove(shared, asked, lost).await;
     } else if members.len() < 3 || members.len() < MOST_MEMBERS && shared.chance(0.4) {
         add(shared, asked, &members).await;

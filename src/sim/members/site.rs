@@ -113,10 +113,10 @@ impl Site {
 
     /// Starts the process, unless it is running or the site is not in service.
     pub(super) fn start(&self) {
-        let Some(flags) = self.flags.borrow().clone().filter(|_| self.is_in_service() && !self.is_up())
-        else {
+        if !self.is_in_service() || self.is_up() {
             return;
-        };
+        }
+        let Some(flags) = self.flags.borrow().clone() else { return };
         self.crash();
         let mut config = self.config.clone();
         let address = |port: &u16| format!("{}:{port}", self.name);

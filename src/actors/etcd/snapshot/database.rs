@@ -89,9 +89,7 @@ impl Client<'_> {
     async fn freeze(self) -> Result<Frozen, Status> {
         let spec = &self.gateway.spec;
         let me = spec.router.me().node;
-        if !spec.router.map().is_some_and(|map| map.replicas(self.keys.shard).any(|node| node == me))
-            && !spec.freeze.is_up()
-        {
+        if !spec.router.should_vote(self.keys.shard, me) && !spec.freeze.is_up() {
             return Err(NO_REPLICA);
         }
         let revision = self.revision_to_save().await?;

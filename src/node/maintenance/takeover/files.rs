@@ -161,7 +161,8 @@ impl Files {
     }
 
     fn database(&self) -> PathBuf {
-        let (current, outdated) = (self.member.join(DATABASE), self.member.join(OUTDATED_DATABASE));
+        let current = self.member.join(DATABASE);
+        let outdated = self.member.join(OUTDATED_DATABASE);
         if current.symlink_metadata().is_err() && outdated.exists() { outdated } else { current }
     }
 
