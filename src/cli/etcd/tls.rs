@@ -1,6 +1,7 @@
 //! The flags for TLS, and the certificates of `--auto-tls` and `--peer-auto-tls`.
 
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder};
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +15,7 @@ use crate::cli::output::unwritable;
 use crate::net::tls::{PeerFiles, TlsRules, cipher_suites};
 use crate::node::exit::Failure;
 use crate::node::security::{SELF_SIGNED_FILES, is_loopback};
+use crate::storage::private_file;
 
 /// The names of the flags that differ by more than a prefix between clients and peers.
 pub(super) struct Side {
@@ -35,12 +37,31 @@ pub(super) const PEERS: Side = Side {
 /// A certificate that the member creates at its first start.
 pub(super) struct SelfSigned {
     dir: PathBuf,
+    /// Where etcd would keep it.
+    dir_of_etcd: PathBuf,
     hosts: Vec<String>,
     years: u64,
 }
 
 impl SelfSigned {
     pub(super) fn create(&self) -> Result<(), Failure> {
+        self.create_files()?;
+        self.copy_for_scripts().map_err(|error| unwritable(&self.dir_of_etcd, &error))
+    }
+
+    /// Bitnami's scripts pass etcd's files to etcdctl, which fails if they are missing.
+    fn copy_for_scripts(&self) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir_of_etcd)?;
+        for (own, name) in SELF_SIGNED_FILES.into_iter().zip(["cert.pem", "key.pem"]) {
+            let copy = self.dir_of_etcd.join(name);
+            if !copy.exists() {
+                private_file().create_new(true).open(copy)?.write_all(&fs::read(self.dir.join(own))?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn create_files(&self) -> Result<(), Failure> {
         let [certificate, key_file] = SELF_SIGNED_FILES.map(|name| self.dir.join(name));
         if certificate.exists() {
             return Ok(());
@@ -217,7 +238,8 @@ impl Side {
         let [certificate, key] = SELF_SIGNED_FILES.map(|name| dir.join(name));
         let hosts = urls.iter().filter_map(Url::host).chain(["localhost"]).map(str::to_owned).collect();
         let years = given.number(VALIDITY)?.unwrap_or(1).clamp(1, 1000).unsigned_abs();
-        self_signed.push(SelfSigned { dir, hosts, years });
+        let dir_of_etcd = data_dir.join("fixtures").join(self.name);
+        self_signed.push(SelfSigned { dir, dir_of_etcd, hosts, years });
         Ok(PeerFiles { certificate, key, rules: protocols.clone(), ..PeerFiles::default() })
     }
 }

@@ -262,6 +262,9 @@ async fn members_make_their_own_certificates() {
         .await;
     let missing = get(&machine, &peers[1], "a.etcd/quorate-tls/peer", "60s").expect_err("no such key");
     assert!(missing.contains("no such key"), "{missing}");
+    let read = |file: &str| std::fs::read(machine.path(file)).expect(file);
+    assert_eq!(read("a.etcd/fixtures/client/cert.pem"), read(files[0]));
+    assert_eq!(read("a.etcd/fixtures/client/key.pem"), read("a.etcd/quorate-tls/client/self-signed.key"));
 }
 
 /// Like [`get_as`], at the HTTP port. Returns the status; `None` if the connection is refused.
