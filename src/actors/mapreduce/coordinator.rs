@@ -32,6 +32,9 @@ use crate::messages::shard::{ObservePeer, ReplicaStatus};
 /// The interval at which the coordinator checks the leadership and the timeouts.
 const TICK: Duration = Duration::from_millis(50);
 
+/// That interval until the first request. Most clusters never run a job.
+const UNUSED_TICK: Duration = Duration::from_secs(1);
+
 /// The time after which an unanswered request for the leadership status is repeated.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -62,6 +65,8 @@ pub struct CoordinatorActor {
     active: Option<ActiveCoordinator>,
     /// The number of chunks of shipped files that are being read or written.
     transfers: usize,
+    /// The timer with [`UNUSED_TICK`].
+    slow_ticks: Option<SpawnHandle>,
 }
 
 /// A request with its caller.
@@ -78,7 +83,13 @@ impl CoordinatorActor {
             starting: false,
             active: None,
             transfers: 0,
+            slow_ticks: None,
         }
+    }
+
+    fn tick(&mut self, ctx: &mut Context<Self>) {
+        self.request_status(ctx);
+        self.process_requests(ctx);
     }
 
     fn request_status(&mut self, ctx: &mut Context<Self>) {
@@ -183,10 +194,7 @@ impl Actor for CoordinatorActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.request_status(ctx);
-        ctx.run_interval(TICK, |coordinator, ctx| {
-            coordinator.request_status(ctx);
-            coordinator.process_requests(ctx);
-        });
+        self.slow_ticks = Some(ctx.run_interval(UNUSED_TICK, Self::tick));
     }
 }
 
@@ -194,6 +202,11 @@ impl Handler<Incoming> for CoordinatorActor {
     type Result = ();
 
     fn handle(&mut self, mut incoming: Incoming, ctx: &mut Self::Context) {
+        if let Some(slow_ticks) = self.slow_ticks.take() {
+            ctx.cancel_future(slow_ticks);
+            ctx.run_interval(TICK, Self::tick);
+            self.request_status(ctx);
+        }
         let mut requests = VecDeque::new();
         while let Some(ask) = incoming.take() {
             // All requests are idempotent, so a client whose request is dropped can repeat it.

@@ -27,7 +27,8 @@ use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
 use crate::messages::client::ServerError;
 use crate::net::budget::Memory;
 
-/// How often polls are checked for their deadlines. Without watchers there is no timer.
+/// How often polls are checked for their deadlines. Without watchers there is no timer. A few subscriptions need it
+/// only while the store changes, and the changes then stand in for the timer.
 const TICK: Duration = Duration::from_millis(50);
 
 /// How often polls are checked for clients that are gone, or have lost their permission.
@@ -98,6 +99,9 @@ pub(crate) struct WatchServer {
     open: usize,
     /// The timer, while the applier sends its journal.
     ticks: Option<SpawnHandle>,
+    /// The interval of that timer.
+    interval: Duration,
+    last_tick: Duration,
     last_poll: Duration,
     last_sweep: Duration,
     has_turn: bool,
@@ -119,6 +123,8 @@ impl WatchServer {
             answers: VecDeque::new(),
             open: 0,
             ticks: None,
+            interval: TICK,
+            last_tick: Duration::ZERO,
             last_poll: Duration::ZERO,
             last_sweep: Duration::ZERO,
             has_turn: false,
@@ -141,9 +147,19 @@ impl WatchServer {
     fn follow(&mut self, ctx: &mut Context<Self>) {
         if self.ticks.is_none() {
             self.tell_applier(FeedMessage::Follow(true));
-            self.ticks = Some(ctx.run_interval(TICK, Self::tick));
         }
+        self.tick_every(TICK, ctx);
         self.last_poll = self.spec.clock.now();
+    }
+
+    fn tick_every(&mut self, interval: Duration, ctx: &mut Context<Self>) {
+        if self.ticks.is_some() && self.interval == interval {
+            return;
+        }
+        self.interval = interval;
+        if let Some(earlier) = self.ticks.replace(ctx.run_interval(interval, Self::tick)) {
+            ctx.cancel_future(earlier);
+        }
     }
 
     fn tell_applier(&self, message: FeedMessage) {
@@ -153,6 +169,7 @@ impl WatchServer {
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let now = self.spec.clock.now();
+        self.last_tick = now;
         let mut ended = self.watchers.end_due(now, DUE_PER_TICK);
         ended.extend(self.watchers.end_aging(AGING_PER_TICK));
         if now >= self.last_sweep + SWEEP {
@@ -167,13 +184,13 @@ impl WatchServer {
         let unused = copies.take_unused(now, || self.needed());
         self.copies = copies;
         self.free(unused);
-        if self.open == 0
-            && self.inboxes.is_empty()
-            && now >= self.last_poll + SWEEP
-            && let Some(ticks) = self.ticks.take()
-        {
-            ctx.cancel_future(ticks);
-            self.stop_following();
+        if self.open == 0 && now >= self.last_poll + SWEEP {
+            if let Some(ticks) = self.ticks.take_if(|_| self.inboxes.is_empty()) {
+                ctx.cancel_future(ticks);
+                self.stop_following();
+            } else if self.watchers.waiting() <= AGING_PER_TICK {
+                self.tick_every(SWEEP, ctx);
+            }
         }
         self.continue_later(ctx);
     }
@@ -294,7 +311,10 @@ impl Handler<WatchMessage> for WatchServer {
             }
             WatchMessage::Subscriber(id, request) => self.serve_subscriber(id, request, ctx),
             WatchMessage::Journal { journal, written } if self.ticks.is_some() => {
-                self.take_journal(journal, written)
+                self.take_journal(journal, written);
+                if self.interval > TICK && self.spec.clock.now() >= self.last_tick + TICK {
+                    self.tick(ctx);
+                }
             }
             WatchMessage::Compacting(store) if self.watchers.journal().is_some() => {
                 self.copies.push(*store, self.written, self.spec.clock.now());

@@ -29,7 +29,8 @@ impl Raft {
         }
     }
 
-    /// Makes a leader send a new commit index after this delay, unless an append has carried it by then.
+    /// Makes a leader send a new commit index after this delay, unless an append has carried it by then, and at once
+    /// while proposals are much further apart. It also omits the heartbeats that appends have made needless.
     #[doc(hidden)]
     pub fn announce_commits(&mut self, delay: Duration) {
         self.announce_delay = Some(delay);

@@ -66,6 +66,11 @@ impl Raft {
         let is_heartbeat = entries.is_empty();
         match self.merge(prev, entries) {
             Some(matched) => {
+                // The leader waits for no answer if it only announces a commit index. Each heartbeat has a new round.
+                let is_announcement = is_heartbeat
+                    && round <= self.confirmed_round
+                    && matched <= self.matched
+                    && commit.min(matched) > self.log.commit();
                 self.matched = self.matched.max(matched);
                 let checked = if mutant!(CommitsWhatItDidNotCheck) { self.log.last().index } else { matched };
                 self.log.commit_to(commit.min(checked));
@@ -73,7 +78,9 @@ impl Raft {
                     self.leader_is_idle = true;
                     self.election_at = self.election_at.saturating_add(self.config.timeouts.idle_grace());
                 }
-                self.acknowledge(from, matched, round, is_heartbeat);
+                if !is_announcement {
+                    self.acknowledge(from, matched, round, is_heartbeat);
+                }
             }
             None if prev.index <= acknowledged && !mutant!(ServesAfterLoss) => self.stop_after_loss(loss),
             None => {

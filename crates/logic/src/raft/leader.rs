@@ -33,6 +33,9 @@ pub(super) struct LeaderState {
     heartbeat_at: Duration,
     /// When to send the commit index to the followers that lack it.
     announce_at: Option<Duration>,
+    /// When the last proposals arrived, and how long after those before them.
+    proposed_at: Duration,
+    proposal_gap: Duration,
     /// The number of consecutive heartbeats with nothing else to do; see [`IDLE_HEARTBEATS`].
     idle_heartbeats: u32,
     /// When the shard last became active. The answers to earlier heartbeats may be old.
@@ -57,6 +60,8 @@ impl LeaderState {
             heartbeat_due: true,
             heartbeat_at: now.saturating_add(config.timeouts.heartbeat),
             announce_at: None,
+            proposed_at: now,
+            proposal_gap: Duration::ZERO,
             idle_heartbeats: 0,
             active_since: now,
             transfer: None,
@@ -85,6 +90,12 @@ impl LeaderState {
         value: impl Fn(&Progress) -> T,
     ) -> Option<T> {
         quorum::reached(membership, |node| self.progress.get(&node).map_or(own, &value))
+    }
+
+    /// Whether all followers have been sent entries and have answered since this time, and none of them lags.
+    fn has_just_replicated(&self, last: Index, since: Duration) -> bool {
+        let keeps_up = |progress: &Progress| progress.contact > since && progress.matched + 1 >= last;
+        self.proposed_at > since && self.progress.values().all(keeps_up)
     }
 
     pub fn next_timer(&self) -> Duration {
@@ -159,6 +170,12 @@ impl Raft {
             Ok(()) => {
                 let position = self.append_own(Payload::Command(command));
                 self.output.accepted.push((id, position));
+                if let State::Leader(leading) = &mut self.state
+                    && leading.proposed_at < self.now
+                {
+                    leading.proposal_gap = self.now - leading.proposed_at;
+                    leading.proposed_at = self.now;
+                }
             }
             Err(refusal) => self.output.refused.push((id, refusal)),
         }
@@ -295,7 +312,12 @@ impl Raft {
         let State::Leader(leading) = &mut self.state else { return };
         let is_heartbeat = now >= leading.heartbeat_at;
         if is_heartbeat {
-            leading.heartbeat_due = true;
+            // Appends serve as a heartbeat, except that they extend no lease.
+            let is_covered = self.announce_delay.is_some()
+                && !self.config.lease_reads
+                && leading
+                    .has_just_replicated(self.log.last().index, now.saturating_sub(timeouts.heartbeat / 4));
+            leading.heartbeat_due |= !is_covered;
             leading.idle_heartbeats = if has_work { 0 } else { leading.idle_heartbeats.saturating_add(1) };
             let is_idle = leading.idle_heartbeats > IDLE_HEARTBEATS;
             let pause = if is_idle { timeouts.idle_heartbeat } else { timeouts.heartbeat };
@@ -413,7 +435,9 @@ impl Raft {
     fn broadcast(&mut self) {
         let State::Leader(leading) = &mut self.state else { return };
         let heartbeat_due = std::mem::take(&mut leading.heartbeat_due);
-        let is_announcing = leading.announce_at.take_if(|at| *at <= self.now).is_some();
+        // While proposals are rare, no append will carry the commit index in time, and the timer would cost a wake-up.
+        let is_quiet = self.announce_delay.is_some_and(|delay| leading.proposal_gap > 2 * delay);
+        let is_announcing = leading.announce_at.take_if(|at| *at <= self.now).is_some() || is_quiet;
         let commit = self.log.commit();
         let lacks_commit = |progress: &Progress| {
             progress.commit_sent < commit && matches!(progress.mode, Mode::Replicate(_))

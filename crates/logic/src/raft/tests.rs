@@ -84,6 +84,47 @@ fn a_log_that_does_not_match_the_snapshot_is_deleted() {
     }
 }
 
+fn acknowledge(node: u64, raft: &mut Raft, matched: Index) -> Output {
+    let reply = Message::AppendReply { outcome: AppendOutcome::Accepted { matched }, round: 0 };
+    drive(raft, from(node, raft.term(), reply))
+}
+
+#[test]
+fn rare_proposals_are_announced_at_once_and_replace_heartbeats() {
+    let mut raft = start(restored(0, None, Vec::new())).expect("valid state");
+    raft.announce_commits(Duration::from_millis(1));
+    lead(&mut raft);
+    acknowledge(2, &mut raft, 1);
+    acknowledge(3, &mut raft, 1);
+    // Returns the numbers of messages in the pause, and after the commit.
+    let propose_after = |raft: &mut Raft, pause_us| {
+        let in_pause = drive(raft, Input::Tick { elapsed: Duration::from_micros(pause_us) }).send.len();
+        drive(raft, Input::Propose { id: 1, command: Bytes::from_static(b"command") });
+        let last = raft.status().last.index;
+        (in_pause, acknowledge(2, raft, last).send.len() + acknowledge(3, raft, last).send.len())
+    };
+    assert_eq!(propose_after(&mut raft, 500), (0, 0), "the next append will carry the commit index");
+    assert_eq!(propose_after(&mut raft, 10_000), (2, 2));
+    for _ in 0..50 {
+        assert_eq!(propose_after(&mut raft, 10_000), (0, 2));
+    }
+    let elapsed = raft.until_timer().max(Duration::from_millis(60));
+    assert_eq!(drive(&mut raft, Input::Tick { elapsed }).send.len(), 2, "heartbeats resume");
+}
+
+#[test]
+fn a_follower_answers_heartbeats_but_no_announcement() {
+    let mut raft = start(restored(1, None, Vec::new())).expect("valid state");
+    let mut answers = |prev, entries, commit, round| {
+        let append = Message::Append { prev, entries, commit, round, acknowledged: 0 };
+        (drive(&mut raft, from(2, 1, append)).send.len(), raft.commit())
+    };
+    assert_eq!(answers(at(0, 0), entries(&[1, 1]), 0, 0), (1, 0));
+    assert_eq!(answers(at(2, 1), Vec::new(), 1, 0), (0, 1));
+    assert_eq!(answers(at(2, 1), Vec::new(), 1, 0), (1, 1));
+    assert_eq!(answers(at(2, 1), Vec::new(), 2, 1), (1, 2));
+}
+
 #[test]
 fn a_log_that_matches_the_snapshot_is_kept() {
     let mut raft = start(restored(2, Some(meta(3, 1)), entries(&[1, 1, 1, 2, 2]))).expect("valid state");
