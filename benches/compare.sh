@@ -33,7 +33,10 @@
 #   kubernetes
 #             The load of a Kubernetes cluster (benches/peers/src/kubernetes.rs), in a new cluster for each number of
 #             nodes: first at the rate of these nodes, then at the highest. Only through etcd's API.
-#   endurance The same load at the rate of the last number of nodes, while the leader is killed again and again. The
+#   light     A new cluster is idle, and then gets 100 puts of 500 bytes a second, at its members in turn, with a watcher
+#             at each. A wake-up is each time that a thread of a server gets a processor. Only through etcd's API.
+#   start     64 clients put keys for the first 15 seconds of a new cluster. Only through etcd's API.
+#   endurance The load of Kubernetes at the rate of the last number of nodes, while the leader is killed again and again. The
 #             script fails if a request fails at a living member, a watcher is cancelled or misses an event, the rate is
 #             not kept, or the memory still grows in the last third of the time. Only on request.
 #
@@ -56,7 +59,7 @@ Usage: benches/compare.sh [OPTIONS]
   --etcd-api         only etcd's API, briefly: --only quorate-etcd,etcd --rounds 1 --seconds 2 --kills 3
   --endurance        ten minutes of Kubernetes' load with a kill of the leader each minute:
                      --only quorate-etcd --rows endurance --rounds 1 --seconds 600 --kills 10 --period 30
-  --rows "ROW ..."   what to measure ["memory restart list watch rates failover kubernetes"]
+  --rows "ROW ..."   what to measure ["memory restart list watch rates failover kubernetes light start"]
   --seconds S        measure each case for S seconds [5]
   --warmup S         run each case for S seconds first, without measuring [1]
   --rounds N         repeat all measurements N times [3]
@@ -84,8 +87,9 @@ END
 seconds=5 warmup=1 rounds=3 clients="1 64 512" few_conns=4 keys=100000 only=quorate,quorate-etcd,etcd,redis
 dir=${TMPDIR:-/tmp} quorate='' before='' raw='' format=text
 rows_with_keys="memory restart list watch rates failover"
-all_rows="$rows_with_keys kubernetes endurance"
-value_size=256 ops="put get txn" rows="$rows_with_keys kubernetes" kills=5 scale=1 cases='' nodes="10000 100000" period=5
+all_rows="$rows_with_keys kubernetes light start endurance"
+rows="$rows_with_keys kubernetes light start"
+value_size=256 ops="put get txn" kills=5 scale=1 cases='' nodes="10000 100000" period=5
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "compare.sh: $*"; exit 1; }
@@ -501,7 +505,7 @@ prepare_kubernetes() { # nodes; sets kubernetes_load
         --period "$period" --seconds "$seconds")
 }
 
-kubernetes_figures() { # title
+named_figures() { # title
     local name value
     tail_of "$work/err"
     while IFS=$'\t' read -r name value; do figure "$1: $name" "$value"; done <"$work/out"
@@ -513,11 +517,28 @@ measure_kubernetes() {
         prepare_kubernetes "$n"
         # A system that is too slow for the load may cancel watchers. Its figures are still of interest.
         run_load "$limit" "${kubernetes_load[@]}" --warmup "$warmup" || true
-        kubernetes_figures "$n nodes"
+        named_figures "$n nodes"
         run_load "$limit" "${kubernetes_load[@]}" --warmup 1 --highest || true
-        kubernetes_figures "$n nodes, highest rate"
+        named_figures "$n nodes, highest rate"
         remove_cluster
     done
+}
+
+measure_light() {
+    start
+    write_pids
+    run_load $((2 * seconds + 120)) "$peers" light --endpoints "$etcd_endpoints" --seconds "$seconds" \
+        --pids "$(paste -sd , "$work/pids")" || { tail_of "$work/err"; die "light load: failed"; }
+    named_figures "light load"
+    figure "light load: disk of a member, MiB" "$(du -sk "$work/data" | awk '{ printf "%.1f", $1 / 3 / 1024 }')"
+    remove_cluster
+}
+
+measure_start() {
+    start
+    figure_of "slowest second of a new cluster, % of the median" start --keys "$keys" --value-size "$value_size"
+    tail_of "$work/err"
+    remove_cluster
 }
 
 measure_endurance() {
@@ -541,7 +562,7 @@ measure_endurance() {
     done
     wait "$load" || status=$?
     load=''
-    kubernetes_figures "${nodes[-1]} nodes, $kills kills in $seconds s"
+    named_figures "${nodes[-1]} nodes, $kills kills in $seconds s"
     ((status == 0)) || die "$label has not endured the load"
     remove_cluster
 }
@@ -568,8 +589,10 @@ measure_system() { # system round
     if [[ $label == before* ]]; then quorate=$before; fi
     say "round $round of $rounds: $label"
     measure_with_keys
-    if [[ $system == *etcd ]] && wants kubernetes; then measure_kubernetes; fi
-    if [[ $system == *etcd ]] && wants endurance; then measure_endurance; fi
+    local row
+    for row in kubernetes light start endurance; do
+        if [[ $system == *etcd ]] && wants "$row"; then "measure_$row"; fi
+    done
 }
 
 # --- Environment ------------------------------------------------------------------------------------------------------

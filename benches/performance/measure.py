@@ -92,6 +92,7 @@ def jobs(binary: str) -> Part:
 PARTS: dict[str, Callable[[str], Part]] = {
     "kubernetes": partial(compare, "--only quorate-etcd,etcd --rows kubernetes --nodes 100000 --seconds 15"),
     "small-kubernetes": partial(compare, "--only quorate-etcd,etcd --rows kubernetes --nodes '1000 10000'"),
+    "light": partial(compare, "--only quorate-etcd,etcd --rows 'light start'"),
     "small-values": partial(compare, f"--rows 'memory restart list watch rates failover' --kills 1 --cases '{CASES}'"),
     "large-values": partial(
         compare,

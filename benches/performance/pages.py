@@ -107,6 +107,7 @@ def render() -> dict[Path, str]:
         "machine": machine(),
         "kubernetes": comparison(large),
         "small-kubernetes": comparison(small),
+        "light": comparison([(name.removeprefix("light load: "), figure) for name, figure in others("light")]),
         "rates": comparison(rates(CASES)),
         "others": comparison(others("small-values")),
         "large-values": comparison(rates("put:64:4", "large-values") + others("large-values")),

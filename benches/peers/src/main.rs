@@ -4,7 +4,7 @@
 //!
 //! - `load.rs`: the load generator, for any client that can put and get.
 //! - `etcd.rs`, `grpc.rs`, `protobuf.rs`: the client of etcd's API. `watch.rs`: the latency of its watches.
-//! - `kubernetes.rs`: the load of a Kubernetes cluster.
+//! - `kubernetes.rs`: the load of a Kubernetes cluster. `light.rs`: those of a small cluster.
 //! - `redis.rs`: the Redis client.
 //! - `report.rs`, `figures.rs`, `table.rs`: summarize the measurements in tables.
 //! - `ports.rs`: finds free ports for the systems.
@@ -15,6 +15,7 @@ mod etcd;
 mod figures;
 mod grpc;
 mod kubernetes;
+mod light;
 mod load;
 mod ports;
 mod protobuf;
@@ -52,6 +53,28 @@ enum Command {
         cluster: Cluster,
         #[command(flatten)]
         load: kubernetes::Args,
+    },
+    /// Measure an idle cluster, and then 100 puts a second with a watcher at each member, and print the figures
+    Light {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// The processes of the members
+        #[arg(long, value_name = "PID,...", value_delimiter = ',', required = true)]
+        pids: Vec<u32>,
+        /// Duration of each measurement in seconds
+        #[arg(long, value_name = "S", value_parser = clap::value_parser!(u32).range(1..=86_400))]
+        seconds: u32,
+    },
+    /// Print the slowest of the first 15 seconds of 64 writers, as a percentage of the median second
+    Start {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// Number of keys
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        keys: u64,
+        /// Size of a value in bytes
+        #[arg(long, value_name = "BYTES")]
+        value_size: u32,
     },
     /// Print the median time from a put until all watchers have its event, in ms
     Watch {
@@ -121,6 +144,12 @@ fn main() -> anyhow::Result<()> {
             load::block_on(etcd::run(cluster.endpoints, conns, at_follower, load))
         }
         Command::Kubernetes { cluster, load } => load::block_on(kubernetes::run(cluster.endpoints, load)),
+        Command::Light { cluster, pids, seconds } => {
+            load::block_on(light::run(cluster.endpoints, pids, seconds))
+        }
+        Command::Start { cluster, keys, value_size } => {
+            load::block_on(light::start(cluster.endpoints, keys, value_size))
+        }
         Command::Watch { cluster, watchers, seconds, value_size } => {
             load::block_on(watch::run(cluster.endpoints, watchers, seconds, value_size))
         }
