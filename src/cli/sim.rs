@@ -35,6 +35,7 @@ const MAX_LISTED: usize = 20;
   quorate sim --seeds 0..200 --nodes 3 --faults power,torn,partition
   quorate sim --seeds 0..200 --scenario rights    change users, roles and logins
   quorate sim --seeds 0..200 --scenario members   change members, lose disks, and recover
+  quorate sim --seeds 0..200 --scenario limits    shrink memory and disk, and fill the store
 
 Faults: all (each seed chooses some of them), none, or a list of crash, power, torn, panic, hang, freeze, partition,
 one-way, slow-link, loss, duplicate, reorder, reset, slow-disk, full-disk, disk-error, bit-flip, clock-leap,
@@ -52,7 +53,7 @@ pub(super) struct Args {
     /// Number of nodes; at least six are used if there are several shards. The other scenarios use 3 by default, and
     /// some of their seeds begin with one node
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(2..=15))]
-    #[arg(default_value_ifs([("scenario", "rights", "3"), ("scenario", "members", "3")]))]
+    #[arg(default_value_ifs([("scenario", "rights", "3"), ("scenario", "members", "3"), ("scenario", "limits", "3")]))]
     nodes: u64,
     /// Number of shards; several belong to two replica groups [default: 1 to 4, chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]

@@ -27,7 +27,7 @@ use super::etcd::{self, OpenPort};
 use super::exit::{DAMAGED, Failure, INTERNAL, REMOVED, UNAVAILABLE, USAGE, no_thread};
 use super::machine::disk::Storage;
 use super::machine::environment::{CloseLog, Environment, NodeFiles, NodeIdentity, OperatingSystem};
-use super::machine::sizing::Sizing;
+use super::machine::sizing::{Sizing, Sources};
 use super::machine::threads::Threads;
 use super::maintenance::check::{check_level, check_replicas};
 use super::mapreduce;
@@ -146,8 +146,9 @@ impl Node {
 
         let (fatal_errors, failures) = unbounded_channel();
         let timings = Timings::default();
+        let segment_bytes = sizing.least_segment_bytes();
         let (storage, close_log, recovered) =
-            Storage::open(&config, id, environment, &*files, &timings, fatal_errors.clone())?;
+            Storage::open(&config, id, segment_bytes, environment, &*files, &timings, fatal_errors.clone())?;
         let registry = Registry::new(environment.random());
         let public_registry = compat::supervision::Registry::wrap(&registry);
         let watchdog = environment.start_watchdog(&config, &public_registry).map_err(no_thread)?;
@@ -171,6 +172,12 @@ impl Node {
         let transport = listen::with_loopback(transport, &address, &listen);
         let processors = environment.processors(&config, id);
         let resident = Arc::default();
+        let sources = Sources {
+            wal: storage.wal.clone(),
+            faults: storage.faults.clone(),
+            memory: environment.memory_limit(&config, id),
+            resident: Arc::clone(&resident),
+        };
         let shared = Arc::new(Shared {
             memory: router.memory.get_or_init(|| sizing.memory(&config, Arc::clone(&resident))).clone(),
             resident,
@@ -187,7 +194,7 @@ impl Node {
             link_faults: PeerLinkFaults::default(),
             background: thread("background")?,
             snapshot_writer: thread("snapshot-writer")?,
-            allowance: sizing.watch(clock.clone(), disk_watch.clone(), storage.faults.clone()),
+            allowance: sizing.track(sources, clock.clone(), disk_watch.clone()),
             disk_watch,
             storage,
             sizing,

@@ -259,6 +259,11 @@ impl Cluster {
 impl Cluster {
     /// Starts the process of a node, unless it is running.
     pub fn start_node(&self, node: NodeId) {
+        self.start_node_with(node, |_| {});
+    }
+
+    /// Like [`start_node`](Self::start_node), with changed settings.
+    pub(super) fn start_node_with(&self, node: NodeId, adjust: impl FnOnce(&mut Config)) {
         let server = self.server(node);
         if server.process.borrow().is_some() || !server.is_node.get() {
             return;
@@ -267,8 +272,9 @@ impl Cluster {
         let process_state = Rc::new(RefCell::new(ProcessState::Starting));
         let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
         // The task must not hold the cluster, which owns the process: neither would ever be dropped.
-        let (config, watch, ended) =
-            (self.shared.config.clone(), self.watch().clone(), self.shared.ended.clone());
+        let (watch, ended) = (self.watch().clone(), self.shared.ended.clone());
+        let mut config = Config::clone(&self.shared.config);
+        adjust(&mut config);
         let (machine, state) = (server.machine.clone(), process_state.clone());
         drop(tasks.spawn(async move {
             let failure = match Node::start_in(&*machine, &config, node).await {

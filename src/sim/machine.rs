@@ -6,7 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
-use crate::node::machine::environment::{Disks, Environment, NodeFiles, NodeIdentity, OpenLog};
+use crate::node::machine::environment::{Disks, Environment, MemoryLimit, NodeFiles, NodeIdentity, OpenLog};
 use crate::node::machine::resources::{DiskSpace, Resources};
 use crate::storage::{Disk, DiskFaults, Fatal, Load, LogOptions, SimDisk, SteppedLog, StorageError};
 
@@ -45,6 +45,7 @@ pub struct Machine {
     /// The start of the simulation.
     started_at: Instant,
     store: Cell<u64>,
+    memory_bytes: Arc<AtomicU64>,
     /// Its files besides the log and the snapshots.
     pub files: Arc<SimFiles>,
     transport: Arc<dyn Transport>,
@@ -84,6 +85,7 @@ impl Machine {
             clock: RefCell::new(None),
             started_at: Instant::now(),
             store: Cell::new(random.u64(1..)),
+            memory_bytes: Arc::new(AtomicU64::new(u64::MAX)),
             files: Arc::default(),
             transport,
             random: RefCell::new(random),
@@ -94,6 +96,11 @@ impl Machine {
     /// Both disks.
     pub fn disks(&self) -> [&SimDisk; 2] {
         [&self.log, &self.snapshots]
+    }
+
+    /// Sets the limit of the memory that the node sees. Nothing enforces it.
+    pub(super) fn limit_memory(&self, bytes: u64) {
+        self.memory_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Handles the end of the process: the page cache survives.
@@ -157,7 +164,13 @@ impl Environment for Machine {
             let free = log.available()?.min(snapshots.available()?);
             Ok(DiskSpace { free, stored: log.used_bytes() + snapshots.used_bytes(), nodes: 1 })
         };
-        Resources { disk: Arc::new(disk), ..Resources::unlimited() }
+        let memory_bytes = self.memory_bytes.load(Ordering::Relaxed);
+        Resources { disk: Arc::new(disk), memory_bytes, ..Resources::unlimited() }
+    }
+
+    fn memory_limit(&self, _: &Config, _: NodeId) -> Option<MemoryLimit> {
+        let bytes = self.memory_bytes.clone();
+        Some(Arc::new(move || bytes.load(Ordering::Relaxed)))
     }
 
     fn has_virtual_time(&self) -> bool {

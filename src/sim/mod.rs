@@ -38,7 +38,7 @@
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
 //! * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
-//!   members. `scenario`: selects the kind of run.
+//!   members. `limits`: one in which memory and disk shrink. `scenario`: selects the kind of run.
 //!
 //! Invariants:
 //! 1. The same seed gives the same run, with the same hash, in any process.
@@ -54,6 +54,7 @@ mod etcd;
 pub mod faults;
 pub mod invariants;
 mod ledger;
+mod limits;
 mod liveness;
 pub mod machine;
 mod members;

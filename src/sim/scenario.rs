@@ -8,7 +8,7 @@ use clap::ValueEnum;
 
 use super::run::{Outcome, RunPlan, simulate_run};
 use super::watch::Violation;
-use super::{members, rights};
+use super::{limits, members, rights};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -21,6 +21,8 @@ pub enum Scenario {
     Rights,
     /// An operator changes the members with the calls of etcd, loses disks, and recovers the cluster
     Members,
+    /// Memory and disk shrink and grow, while clients fill and empty the store
+    Limits,
 }
 
 impl Scenario {
@@ -30,6 +32,7 @@ impl Scenario {
             Scenario::Store => simulate_run(plan),
             Scenario::Rights => rights::simulate_run(plan),
             Scenario::Members => members::simulate_run(plan),
+            Scenario::Limits => limits::simulate_run(plan),
         };
         catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {
             let rule = "the simulation completes".to_owned();
@@ -44,6 +47,7 @@ impl Scenario {
             Scenario::Store => plan.command(),
             Scenario::Rights => format!("{} --scenario rights", plan.command()),
             Scenario::Members => format!("{} --scenario members", plan.command()),
+            Scenario::Limits => format!("{} --scenario limits", plan.command()),
         }
     }
 }

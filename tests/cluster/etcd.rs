@@ -20,6 +20,7 @@ mod recovery;
 mod restores;
 mod rights;
 mod security;
+mod small;
 mod start;
 mod start_tls;
 mod table;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate::Client;
+use quorate::{Client, Error};
 use tokio::task::JoinHandle;
 
 use super::{Cluster, tail};
@@ -124,7 +124,11 @@ async fn write(
 ) {
     for number in 0.. {
         let began = Instant::now();
-        client.append(key(id, number), element(number)).await.expect("the write succeeds");
+        // Only a full disk may refuse a write.
+        while let Err(error) = client.append(key(id, number), element(number)).await {
+            assert!(matches!(&error, Error::Limit { limit, .. } if limit.contains("disk")), "{error}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         let acknowledged = Instant::now();
         writes.lock().expect("no reader panics").push(Write { began, acknowledged });
         if stop.load(Ordering::Relaxed) {

@@ -29,6 +29,7 @@ import check_leases
 import check_patroni
 import check_recovery
 import check_restart
+import check_small
 import check_takeover
 from support import Context, Failure
 
@@ -56,6 +57,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "import-kubernetes": check_import.run_kubernetes,
     "takeover-kubernetes": check_takeover.run_kubernetes,
     "recovery-kubernetes": check_recovery.run,
+    "small-kubernetes": check_small.run,
     "patroni": check_patroni.run,
 }
 

@@ -41,6 +41,9 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
+/// How long a node may take to notice that its disk has space again, and to repeat a snapshot.
+const NOTICING: Duration = Duration::from_secs(8);
+
 /// Another program fills the disk, and the only node is killed again and again.
 #[test]
 fn a_node_on_a_full_disk_restarts_and_serves() {
@@ -69,6 +72,7 @@ fn a_node_on_a_full_disk_restarts_and_serves() {
             assert_eq!(client.get(format!("{round}")).await.expect("the read succeeds"), None);
         }
         limit_space(u64::MAX);
+        cluster.run_for(NOTICING).await;
         client.put("new", "value").await.expect("there is space again");
         assert_eq!(cluster.watch().violations(), []);
     });
@@ -107,6 +111,7 @@ fn reads_continue_when_all_logs_are_full() {
         cluster.start_node(leader);
         assert!(client.get("key").await.expect("there is a new leader").is_some());
         limit_space(u64::MAX);
+        cluster.run_for(NOTICING).await;
         client.put("key", "value").await.expect("there is space again");
         assert_eq!(cluster.watch().violations(), []);
     });
@@ -361,6 +366,17 @@ fn members_keep_one_cluster_that_survives_what_they_promise() {
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
     assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} writes, {faults} faults");
+}
+
+/// It runs 24 seeds, unless `QUORATE_LIMITS_SEEDS` is set.
+#[test]
+fn writes_are_acknowledged_or_refused_under_shrinking_limits() {
+    let runs = std::env::var("QUORATE_LIMITS_SEEDS").map_or(24, |text| text.parse().expect("a number"));
+    let outcomes: Vec<Outcome> =
+        (0..runs).map(|seed| run_scenario(Scenario::Limits, &members_plan(seed))).collect();
+    let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
+    assert!(acknowledged > 100 * runs && refused > runs, "{acknowledged} writes, {refused} refusals");
 }
 
 /// The IDs of new members differ between two runs, and must not influence them.

@@ -18,14 +18,22 @@ use super::kv::limits::MAX_STORE_BYTES;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// Minimum size of a log segment.
+/// Minimum size of a log segment, unless a smaller one is configured.
 const MIN_SEGMENT_BYTES: u64 = 256 * KIB;
+/// Segments begin with this part of their configured size.
+const SEGMENT_GROWTH: u64 = 32;
+/// A segment holds the writes of this many seconds. Fewer would make snapshots more frequent.
+const SEGMENT_SECONDS: u64 = 4;
+/// A segment holds this part of the stores. The log may grow as large as they are, and each segment is an open file.
+const SEGMENTS_PER_STORE: u64 = 8;
 /// Minimum number of segments in a full log. Up to seven of them may be overhead: the current one, spare ones, and
 /// old ones with few live records.
 const MIN_SEGMENTS: u64 = 24;
-/// Memory of a process without data, in bytes, and the part of it that is for work.
-const PROCESS_BYTES: u64 = 96 * MIB;
-const LEAST_WORK_BYTES: u64 = 48 * MIB;
+/// Memory of a process without data and work, in bytes.
+const PROCESS_BYTES: u64 = 48 * MIB;
+/// The memory that is kept for work: 3/16 of the memory, within these bounds.
+const LEAST_WORK_BYTES: u64 = 24 * MIB;
+const AMPLE_WORK_BYTES: u64 = 48 * MIB;
 /// Memory per byte of the store ([`Stats::bytes`](super::kv::Stats::bytes)), in tenths of a byte. The allocator
 /// rounds a record up by at most a quarter, and every record may exist twice while a snapshot is written or received.
 /// See `docs/capacity.md`.
@@ -57,7 +65,7 @@ pub struct Resources {
 /// The settings that depend on the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
-    /// Size of a log segment.
+    /// Maximum size of a log segment.
     pub segment_bytes: u64,
     /// Maximum size of the entries in the log of a shard.
     pub max_log_bytes: u64,
@@ -88,6 +96,26 @@ pub struct Stored {
     pub shard: u64,
     /// Total size of all stores of the node.
     pub node: u64,
+}
+
+/// What the size of the log's files depends on.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Demand {
+    /// How fast the log has lately used up its files.
+    pub bytes_per_second: u64,
+    /// The size of all stores with their histories.
+    pub stored: u64,
+    /// The disk space that the node may use, and the space that is free.
+    pub disk_bytes: u64,
+    pub free_bytes: u64,
+}
+
+impl Demand {
+    /// Returns the rate at which the log needs segments of this size.
+    pub fn rate_for(segment_bytes: u64) -> u64 {
+        segment_bytes / SEGMENT_SECONDS
+    }
 }
 
 /// The current limits of a shard on one node.
@@ -144,14 +172,37 @@ impl CapacityPlan {
         wanted.min(disk_bytes / 4).min(self.memory_bytes / 2)
     }
 
+    /// Returns the same plan after the limit of the memory has changed.
+    #[doc(hidden)]
+    pub fn with_memory(self, memory_bytes: u64) -> CapacityPlan {
+        CapacityPlan { memory_bytes, ..self }
+    }
+
+    /// Returns the size of the smallest segments.
+    #[doc(hidden)]
+    pub fn least_segment_bytes(&self) -> u64 {
+        (self.configured.segment_bytes / SEGMENT_GROWTH).max(MIN_SEGMENT_BYTES).min(self.sizes.segment_bytes)
+    }
+
+    /// Returns the size that the files of the log should have now.
+    #[doc(hidden)]
+    pub fn segment_bytes(&self, demand: Demand) -> u64 {
+        let Demand { bytes_per_second, stored, disk_bytes, free_bytes } = demand;
+        let wanted = bytes_per_second.saturating_mul(SEGMENT_SECONDS).max(stored / SEGMENTS_PER_STORE);
+        let affordable = (self.log_space(disk_bytes) / MIN_SEGMENTS).min(free_bytes / 4);
+        let bytes = previous_power_of_two(wanted.min(affordable));
+        bytes.clamp(self.least_segment_bytes(), self.sizes.segment_bytes)
+    }
+
     /// Returns the limits of a shard for the available `disk_bytes`, which other programs can change, and the current
     /// size of the stores.
     pub fn allowance(&self, disk_bytes: u64, stored: Stored) -> Allowance {
-        let segment_bytes = self.sizes.segment_bytes;
         // A disk that is too small for the minimum log may get more free space soon. Until then, writes fail when it
         // is full.
-        let most = segment_bytes.saturating_mul(self.segments);
-        let log_disk_bytes = self.log_space(disk_bytes).clamp(MIN_SEGMENTS * segment_bytes, most);
+        let least = MIN_SEGMENTS * self.sizes.segment_bytes.min(MIN_SEGMENT_BYTES);
+        let least = least.max(MIN_SEGMENTS / 2 * self.least_segment_bytes());
+        let most = self.sizes.segment_bytes.saturating_mul(self.segments);
+        let log_disk_bytes = self.log_space(disk_bytes).clamp(least, most);
         let log_bytes = self.configured.max_log_bytes.min(log_disk_bytes / 4 * 3);
         let reserve = disk_bytes / 32;
         let disk = disk_bytes.saturating_sub(log_disk_bytes).saturating_sub(reserve) / 2;
@@ -168,14 +219,20 @@ impl CapacityPlan {
     fn store_memory(&self) -> u64 {
         // The log keeps as many bytes in memory as may be uncommitted.
         let log = 2 * self.shards.min(BUSY_SHARDS) * self.sizes.max_uncommitted_bytes;
-        self.memory_bytes.saturating_sub(PROCESS_BYTES).saturating_sub(log)
+        // That size is fixed at the start. After the memory has shrunk, a small store must still accept writes.
+        let log = log.min(self.memory_bytes / 8);
+        self.memory_bytes.saturating_sub(PROCESS_BYTES + self.kept_for_work()).saturating_sub(log)
+    }
+
+    fn kept_for_work(&self) -> u64 {
+        (self.memory_bytes / 16 * 3).clamp(LEAST_WORK_BYTES, AMPLE_WORK_BYTES)
     }
 
     /// Returns the memory for work, given the size of all stores of the node with their histories.
     #[doc(hidden)]
     pub fn work_bytes(&self, stored: u64) -> u64 {
         let unused = self.store_memory().saturating_sub((stored / 10).saturating_mul(MEMORY_TENTHS));
-        LEAST_WORK_BYTES + unused / 8
+        self.kept_for_work() + unused / 8
     }
 
     /// Returns the limit of one store if all stores of the node together may have `bytes`: its current size, and a
@@ -372,6 +429,30 @@ mod tests {
     }
 
     #[test]
+    fn segments_follow_the_writes_the_stores_and_the_disk() {
+        let size = |mib_per_second: u64, stored_mib: u64, free_mib: u64| {
+            let (stored, free_bytes) = (stored_mib * MIB, free_mib * MIB);
+            let demand =
+                Demand { bytes_per_second: mib_per_second * MIB, stored, disk_bytes: free_bytes, free_bytes };
+            plan(PLENTY).segment_bytes(demand) / MIB
+        };
+        assert_eq!([0, 1, 5, 100].map(|rate| size(rate, 0, 100_000)), [2, 4, 16, 64]);
+        assert_eq!([10, 100, 4000].map(|stored| size(0, stored, 100_000)), [2, 8, 64]);
+        assert_eq!([0, 256, 1000].map(|free| size(100, 0, free)), [2, 2, 8]);
+    }
+
+    #[test]
+    fn a_small_store_accepts_writes_after_its_machine_has_shrunk() {
+        let shrunk = plan(PLENTY).with_memory(128 * MIB);
+        let stored = Stored { shard: 5 * MIB, node: 5 * MIB };
+        for disk_bytes in [48 * MIB, 256 * MIB, GIB] {
+            let Allowance { store, log_disk_bytes, .. } = shrunk.allowance(disk_bytes, stored);
+            assert!(!store.is_near(stored.shard), "{store:?}");
+            assert!(log_disk_bytes >= 12 * shrunk.least_segment_bytes());
+        }
+    }
+
+    #[test]
     fn a_small_memory_limits_the_store() {
         let small = plan(Resources { memory_bytes: GIB, ..PLENTY });
         let StoreLimit { bytes, by, .. } = small.allowance(100 * GIB, Stored::default()).store;
@@ -387,7 +468,7 @@ mod tests {
         for memory_bytes in [256 * MIB, GIB, 8 * GIB] {
             let plan = plan(Resources { memory_bytes, ..PLENTY });
             let full = plan.allowance(100 * GIB, Stored::default()).store.bytes;
-            assert!(plan.work_bytes(full) < LEAST_WORK_BYTES + KIB);
+            assert!(plan.work_bytes(full) < AMPLE_WORK_BYTES + KIB);
             assert!((memory_bytes / 10..=memory_bytes / 4).contains(&plan.work_bytes(0)), "{memory_bytes}");
         }
     }

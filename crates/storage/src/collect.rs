@@ -223,6 +223,7 @@ impl Log {
         if self.stopped {
             return Err(StorageError::Stopped);
         }
+        self.leave_large_segment()?;
         loop {
             while self.segments.len() > 1 && self.blockers().next().is_none() {
                 self.release_lowest()?;
@@ -230,7 +231,7 @@ impl Log {
             // On a full disk, old segments are the only source of spare files.
             let needs_spares = self.spares.disk_is_full && self.lacks_spares();
             let keep = if needs_spares { 1 } else { self.options.keep_segments };
-            if self.segments.len() <= keep {
+            if self.fits_into(keep) {
                 self.pinning.clear();
                 self.considered.clear();
                 return Ok(());
@@ -253,7 +254,7 @@ impl Log {
     /// Returns whether at least half of the log consists of live entries, which makes its length normal.
     pub(super) fn is_mostly_live(&self) -> bool {
         let live: u64 = self.shards.values().map(|shard| shard.bytes).sum();
-        live >= self.segments.iter().map(|segment| segment.bytes).sum::<u64>() / 2
+        live >= self.bytes_of_segments() / 2
     }
 
     /// Moves the shards that keep the lowest segment alive to the end of the log. Returns false if that is not possible

@@ -308,17 +308,22 @@ impl Log {
         &self.pinning
     }
 
-    /// Returns how many bytes of requests fit into the existing files. One and a half segments are left for elections,
-    /// which may need a new segment.
+    /// Returns how many bytes of requests fit into the existing files. The reserved spare and half a segment are left
+    /// for elections, which may need a new segment.
     pub(super) fn room_in_files(&self) -> u64 {
         let active = self.segments.back().expect("an open log has a segment");
         let unused = active.end().saturating_sub(self.offset) + self.spares.bytes();
-        unused.saturating_sub(active.bytes / 2 * 3)
+        let least = self.options.segment_bytes;
+        unused.saturating_sub(self.spares.reserved_bytes().unwrap_or(least) + least / 2)
     }
 
     /// Returns the size of all segments and spares on disk, in bytes.
     pub fn disk_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.bytes).sum::<u64>() + self.spares.bytes()
+        self.bytes_of_segments() + self.spares.bytes()
+    }
+
+    pub(super) fn bytes_of_segments(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.bytes).sum()
     }
 }
 

@@ -12,7 +12,7 @@ use super::collect::ROUNDS;
 use super::disk::Disk;
 use super::error::{StorageError, is_full};
 use super::frame::{self, FRAME_HEADER, SegmentHeader};
-use super::log::{Log, Reserve};
+use super::log::{Log, MAX_SEGMENT, Reserve};
 use super::real::DIRECT_ALIGN;
 use super::record;
 use quorate_logic::raft::entry::HardState;
@@ -72,6 +72,8 @@ pub(super) struct Spares {
     discard: Vec<String>,
     /// Whether the disk was full when it was last checked. Every new segment checks it again.
     pub disk_is_full: bool,
+    /// The size that files should have; see [`Log::resize`]. `None` if they all have the configured size.
+    size: Option<u64>,
 }
 
 impl Spares {
@@ -84,6 +86,16 @@ impl Spares {
     /// Returns the size of all spares in bytes.
     pub fn bytes(&self) -> u64 {
         self.ready.iter().map(|spare| spare.bytes).sum()
+    }
+
+    /// Returns the size of the spare that is reserved for a start on a full disk.
+    pub fn reserved_bytes(&self) -> Option<u64> {
+        self.ready.last().map(|spare| spare.bytes)
+    }
+
+    /// Whether a file should be given back.
+    fn is_too_large(&self, bytes: u64) -> bool {
+        self.size.is_some_and(|size| bytes > 2 * size)
     }
 
     fn fresh_name(&mut self) -> String {
@@ -310,14 +322,55 @@ impl Log {
         if !mutant!(ReusesBeforeSync) {
             self.disk.sync_dir().map_err(|error| self.fail("sync", "the log directory", &error))?;
         }
-        // The configured segment size may have grown since this segment was created.
-        if segment.bytes >= self.options.segment_bytes {
+        // The size of the files may have grown since this segment was created.
+        if segment.bytes >= self.options.segment_bytes.max(self.file_bytes() / 2) {
             self.spares.ready.push(Spare { name: spare, bytes: segment.bytes });
         } else {
             self.spares.discard.push(spare);
             self.spares.disk_is_full = false;
         }
         Ok(())
+    }
+
+    /// Lets the files approach a size, which is at least the configured one. They grow by doubling, so that a spare is
+    /// ready before the smaller ones are used up. If none is, a write waits only for a file of the configured size.
+    pub(super) fn resize(&mut self, bytes: u64) -> Result<(), StorageError> {
+        self.spares.size = Some(bytes.clamp(self.options.segment_bytes, MAX_SEGMENT));
+        self.rounds = ROUNDS;
+        self.considered.clear();
+        self.check_free_space()
+    }
+
+    /// Returns the size that files should have.
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.spares.size.unwrap_or(self.options.segment_bytes)
+    }
+
+    /// Whether the segments take no more space than `count` files should.
+    pub(super) fn fits_into(&self, count: usize) -> bool {
+        match self.spares.size {
+            Some(size) if self.segments.len() > 1 => self.bytes_of_segments() <= count as u64 * size,
+            _ => self.segments.len() <= count,
+        }
+    }
+
+    /// Ends the last segment early if it is too large, so that it can be released.
+    pub(super) fn leave_large_segment(&mut self) -> Result<(), StorageError> {
+        let active = self.segments.back().expect("an open log has a segment");
+        // The first frame alone can make a segment large, and would do so again.
+        let has_appends = self.seq > active.first_seq + 1;
+        let bytes = if has_appends { active.bytes } else { active.end() - self.offset };
+        let has_smaller =
+            matches!(&*self.spares.ready, [next, _, ..] if !self.spares.is_too_large(next.bytes));
+        // On a full disk, the rest of the segment is room for deletes.
+        if !self.spares.is_too_large(bytes) || !has_smaller || self.spares.disk_is_full {
+            return Ok(());
+        }
+        self.add_missing_notes()?;
+        match self.start_segment(0, Reserve::Keep) {
+            Err(error) if error.is_fatal() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn lacks_spares(&self) -> bool {
@@ -328,6 +381,11 @@ impl Log {
     pub(super) fn file_tasks(&mut self) -> Vec<FileTask> {
         // Other programs would use the space that is freed on a full disk.
         if !self.spares.disk_is_full {
+            let ready = std::mem::take(&mut self.spares.ready).into_iter();
+            let (large, fitting): (Vec<_>, _) =
+                ready.partition(|spare| self.spares.is_too_large(spare.bytes));
+            self.spares.ready = fitting;
+            self.spares.discard.extend(large.into_iter().map(|spare| spare.name));
             // A spare is replaced as soon as it is used. So unless one more is kept, every released segment would be
             // deleted, and every new one filled with zeros, which doubles the bytes written. A snapshot releases
             // several at once, which the log soon needs again. They stay within the space that it may take anyway.
@@ -337,10 +395,13 @@ impl Log {
         }
         let discards = self.spares.discard.drain(..).map(|name| FileTask::Discard { name });
         let mut file_tasks: Vec<FileTask> = discards.collect();
+        let active = self.segments.back().expect("an open log has a segment").bytes;
+        let largest = self.spares.ready.iter().map(|spare| spare.bytes).fold(active, u64::max);
+        let bytes = self.file_bytes().min(2 * largest).max(self.options.segment_bytes);
         while !self.spares.disk_is_full && self.lacks_spares() {
             self.spares.preparing += 1;
             let name = self.spares.fresh_name();
-            file_tasks.push(FileTask::Prepare { name, bytes: self.options.segment_bytes });
+            file_tasks.push(FileTask::Prepare { name, bytes });
         }
         file_tasks
     }

@@ -17,11 +17,11 @@ use super::batch::{Batch, Load, Recovered, RecoveredShard};
 use super::collect::ReadRange;
 use super::disk::Disk;
 use super::error::StorageError;
-use super::log::{Log, LogOptions};
+use super::log::{Log, LogOptions, Reserve};
 use super::segment::{FileTask, pause_after_step};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_logic::ids::{Index, ShardId};
-use quorate_logic::raft::entry::Entry;
+use quorate_logic::raft::entry::{Entry, Payload};
 
 pub use self::stepped::{Completed, SteppedLog};
 
@@ -39,6 +39,7 @@ enum Item {
     Reload(ShardId, Done<RecoveredShard>),
     Read(ReadRange, Done<Vec<Entry>>),
     Finished(FileTask, Result<(), StorageError>),
+    Resize(u64),
 }
 
 #[derive(Default)]
@@ -60,6 +61,9 @@ struct Shared {
     entry_bytes: AtomicU64,
     /// About how much of the files the frames have taken since then.
     used_bytes: AtomicU64,
+    /// The size that files should have. At first it is that of the last segment.
+    file_bytes: AtomicU64,
+    lacks_space: AtomicBool,
     is_mostly_live: AtomicBool,
     pinning: Mutex<Vec<ShardId>>,
 }
@@ -185,6 +189,13 @@ impl WalHandle {
         self.shared.full.load(Ordering::Relaxed)
     }
 
+    /// Returns whether the log has found no space for another file. It looks again at each new segment, and at
+    /// [`resize`](Self::resize).
+    #[doc(hidden)]
+    pub fn lacks_space(&self) -> bool {
+        self.shared.lacks_space.load(Ordering::Relaxed)
+    }
+
     /// Returns the size of the log on disk in bytes.
     pub fn disk_bytes(&self) -> u64 {
         self.shared.disk_bytes.load(Ordering::Relaxed)
@@ -194,6 +205,25 @@ impl WalHandle {
     #[doc(hidden)]
     pub fn entry_bytes(&self) -> u64 {
         self.shared.entry_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns about how much of the files the writes have taken since the log was opened, in bytes.
+    #[doc(hidden)]
+    pub fn used_bytes(&self) -> u64 {
+        self.shared.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Lets the files grow or shrink to a size, but not below [`LogOptions::segment_bytes`].
+    #[doc(hidden)]
+    pub fn resize(&self, bytes: u64) {
+        self.shared.file_bytes.store(bytes, Ordering::Relaxed);
+        self.shared.push(Item::Resize(bytes));
+    }
+
+    /// Returns the last size of [`resize`](Self::resize), or before that the size of the last segment.
+    #[doc(hidden)]
+    pub fn file_bytes(&self) -> u64 {
+        self.shared.file_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns how many bytes of requests fit into the existing files. A full disk allows no more.
@@ -265,6 +295,8 @@ impl Writer {
             room_in_files: AtomicU64::new(log.room_in_files()),
             entry_bytes: AtomicU64::new(0),
             used_bytes: AtomicU64::new(0),
+            file_bytes: AtomicU64::new(log.segments.back().expect("an open log has a segment").bytes),
+            lacks_space: AtomicBool::new(log.spares.disk_is_full),
             is_mostly_live: AtomicBool::new(log.is_mostly_live()),
             pinning: Mutex::default(),
         });
@@ -331,6 +363,7 @@ impl Writer {
                 }
                 Item::Read(read, done) => reads.push((read, done)),
                 Item::Finished(task, result) => self.log.finish(task, result)?,
+                Item::Resize(bytes) => self.log.resize(bytes)?,
             }
         }
         self.flush()?;
@@ -380,7 +413,13 @@ impl Writer {
         if self.work.batches.is_empty() {
             return Ok(());
         }
-        let result = self.log.append(&self.work.batches);
+        let mut result = self.log.append(&self.work.batches);
+        let has_commands =
+            |batch: &Batch| batch.entries.iter().any(|it| matches!(it.payload, Payload::Command(_)));
+        if matches!(result, Err(StorageError::Full { .. })) && !self.work.batches.iter().any(has_commands) {
+            // Without elections, there would not even be reads.
+            result = self.log.append_within(&self.work.batches, Reserve::Use);
+        }
         self.shared.full.store(matches!(result, Err(StorageError::Full { .. })), Ordering::Relaxed);
         if result.is_err() {
             self.work.refused.extend(self.work.batches.iter().map(|batch| batch.shard));
@@ -409,6 +448,7 @@ impl Writer {
         }
         self.shared.disk_bytes.store(self.log.disk_bytes(), Ordering::Relaxed);
         self.shared.room_in_files.store(self.log.room_in_files(), Ordering::Relaxed);
+        self.shared.lacks_space.store(self.log.spares.disk_is_full, Ordering::Relaxed);
         self.shared.is_mostly_live.store(self.log.is_mostly_live(), Ordering::Relaxed);
         let mut pinning = self.shared.pinning.lock();
         *pinning = self.log.shards_pinning_segments().to_vec();
@@ -449,7 +489,7 @@ fn refuse(item: Item) {
         Item::Append(_, done) => done(Err(StorageError::Stopped)),
         Item::Reload(_, done) => done(Err(StorageError::Stopped)),
         Item::Read(_, done) => done(Err(StorageError::Stopped)),
-        Item::Finished(..) => {}
+        Item::Finished(..) | Item::Resize(_) => {}
     }
 }
 

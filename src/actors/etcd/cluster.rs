@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::kv::Pages;
 use super::{Client, REQUEST_TIMEOUT};
 use crate::actors::shard::watching::FollowLeader;
+use crate::logic::capacity::{Bound, size_text};
 use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{
     Done, HashKvResponse, HashResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
@@ -50,6 +51,12 @@ impl Client<'_> {
         if self.gateway.has_no_space().await {
             // As etcd prints the alarm, with the space at the end.
             errors.push(format!("memberID:{} alarm:NOSPACE ", catalog.member_id(me)));
+            // Clients recognize the error of a put by its exact text, so only this names the limit.
+            let limit = shard.limit.filter(|limit| limit.by != Bound::Configuration);
+            errors.extend(limit.map(|limit| {
+                let (most, name, remedy) = (size_text(limit.bytes), limit.name(me), limit.remedy(me));
+                format!("database space exceeded: the limit is {most}, {name}; {remedy}")
+            }));
         }
         // Kubernetes takes 0 for an error.
         let db_size = (shard.bytes + shard.history_bytes).max(1) as i64;

@@ -218,6 +218,7 @@ impl Applier {
         self.send_news();
         let machine = &self.state.machine;
         self.replica.size.set(stats.bytes);
+        self.replica.size.set_history(stats.history_bytes);
         let applied = Applied {
             outcomes,
             upto: self.state.last,

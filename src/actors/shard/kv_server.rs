@@ -60,6 +60,9 @@ const LOG: &str = "quorate::actors::kv_server";
 /// How often the leader checks for expired data in the store.
 const EXPIRY_TICK: Duration = Duration::from_millis(50);
 
+/// The limit with which the Raft core and the pacer refuse commands while the log is full.
+const LOG_LIMIT: &str = "raft.max_log_bytes";
+
 /// A decision with larger results takes its turn with the other commands.
 const URGENT_STEP_BYTES: usize = 4 << 10;
 
@@ -351,6 +354,11 @@ impl KvServer {
         self.parked.note_refusal();
         match refusal {
             ProposalError::NotLeader => self.redirect(caller),
+            // No snapshot will make room.
+            ProposalError::Busy(LOG_LIMIT) if self.full_disk().is_some() && !caller.is_none() => {
+                let error = self.error_of_growth(1);
+                self.reject(caller, error);
+            }
             ProposalError::Busy(limit) => caller.answer(Err(ServerError::Busy { limit: limit.into() })),
         }
     }
@@ -413,6 +421,12 @@ impl KvServer {
             return;
         }
         let in_flight = self.pending.bytes() - self.waiting_bytes;
+        if self.has_log_run_out(in_flight) {
+            self.waiting_bytes = 0;
+            let hopeless = std::mem::take(&mut self.proposals);
+            return self
+                .refuse(hopeless.iter().map(|proposal| (proposal.id, ProposalError::Busy(LOG_LIMIT))));
+        }
         let (now, log_space) = (self.replica.clock.now(), &self.replica.log_space);
         let uncommitted_bytes = self.spec.max_uncommitted_bytes.saturating_sub(in_flight);
         let room = Room { log_bytes: log_space.free(), snapshot: log_space.snapshot(), uncommitted_bytes };
@@ -576,6 +590,7 @@ impl KvServer {
     }
 
     fn note_applied(&mut self, applied: Applied, ctx: &mut Context<Self>) {
+        self.note_progress();
         self.complete(applied.outcomes);
         for caller in self.pending.skip_to(applied.upto.index) {
             caller.answer(Err(ServerError::Unknown));

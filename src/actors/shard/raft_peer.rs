@@ -109,6 +109,8 @@ pub struct RaftPeer {
     checked_map: u64,
     /// How large the store may grow on other members, and when they reported it.
     store_limits: BTreeMap<NodeId, (StoreLimit, Duration)>,
+    /// Since when the disk is full.
+    full_since: Option<Duration>,
 }
 
 /// Sent by the actor to itself, and handled after the messages that are already in its mailbox.
@@ -161,6 +163,7 @@ impl RaftPeer {
             handed_over: 0,
             checked_map: 0,
             store_limits: BTreeMap::new(),
+            full_since: None,
         }
     }
 
@@ -187,11 +190,7 @@ impl RaftPeer {
         let output = self.core.ready();
         let commit = self.core.commit();
         self.replica.observer.observe(self.replica.shard, || Observation::Output { commit, output: &output });
-        let role_changed = output.role.is_some();
         self.perform(output);
-        if role_changed {
-            self.report_limits();
-        }
         let (used, limit) = self.core.log_bytes();
         self.replica.log_space.set(used as u64, limit as u64, self.schedule.snapshot_time(self.last_tick));
         self.consider_snapshot();
@@ -244,7 +243,8 @@ impl RaftPeer {
         if let Some(meta) = load {
             let received = received.filter(|(mark, _)| mark.meta == meta);
             let (_, state) = received.expect("the core only loads a snapshot that was just received");
-            self.schedule.replaced(state.machine.stats().bytes);
+            let stats = state.machine.stats();
+            self.schedule.replaced(stats.bytes + stats.history_bytes);
             let _ = self.replica.applier.tell(ApplierMessage::Install(state));
         } else if received.is_some() {
             // The log has caught up without the snapshot.
@@ -287,11 +287,12 @@ impl RaftPeer {
             self.report_removal();
         }
         // The KV server starts last and may not be running yet. It needs this message to serve requests, so keep it
-        // until it is delivered.
-        if let Some(leadership) = self.unsent_leadership
-            && self.replica.server.tell(ServerMessage::Role(leadership)).is_ok()
-        {
-            self.unsent_leadership = None;
+        // until it is delivered. The limits must be there before the first write.
+        if let Some(leadership) = self.unsent_leadership {
+            self.report_limits();
+            if self.replica.server.tell(ServerMessage::Role(leadership)).is_ok() {
+                self.unsent_leadership = None;
+            }
         }
     }
 
@@ -403,6 +404,7 @@ impl Actor for RaftPeer {
         ctx.notify(Flush);
         ctx.run_interval(HOUSEKEEPING_INTERVAL, |peer, ctx| {
             peer.report_limits();
+            peer.leave_full_disk();
             peer.check_membership();
             peer.flush(ctx);
         });

@@ -19,6 +19,9 @@ const ROUND: u64 = 8;
 /// segment.
 const MAX_STATE_PER_LOG: u64 = 16;
 
+/// A snapshot is replaced when the state has shrunk to half its size, and by at least this many bytes.
+const LEAST_SAVING: u64 = 4 << 20;
+
 /// The log that all shards of a node share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeLog {
@@ -39,11 +42,15 @@ pub(crate) struct Schedule {
     state: u64,
     /// The part of the latest snapshot that was not records, in bytes.
     history: u64,
+    /// The size of the store with its history: now, and in the latest snapshot. `state` also has leases and replies.
+    store: u64,
+    store_of_snapshot: u64,
     /// When the snapshot in progress was started.
     started_at: Option<Duration>,
     /// How long the latest snapshot took.
     took: Duration,
     demanded: bool,
+    has_failed: bool,
     not_before: Duration,
     /// [`NodeLog::written`] at the start of the last snapshot, or of the replica.
     written: u64,
@@ -66,9 +73,12 @@ impl Schedule {
             most,
             state,
             history: 0,
+            store: state,
+            store_of_snapshot: state,
             started_at,
             took,
             demanded,
+            has_failed: false,
             not_before,
             written,
             head_start,
@@ -103,6 +113,24 @@ impl Schedule {
         is_over && log >= self.state / MAX_STATE_PER_LOG
     }
 
+    /// Returns the size on disk from which the node's log is too long for the stores. Its files have `file_bytes`.
+    pub(crate) fn ample_log(&self, node: NodeLog, file_bytes: u64) -> u64 {
+        10 * file_bytes + 4 * self.state.max(node.state)
+    }
+
+    /// Notes the size of the store with its history. After deletes, a new snapshot gives back the space of the last.
+    pub(crate) fn observe(&mut self, store: u64) {
+        self.store = store;
+        if self.store_of_snapshot.saturating_sub(store) >= store.max(LEAST_SAVING) {
+            self.demand();
+        }
+    }
+
+    /// Whether the last snapshot has failed, which most likely means that it does not fit on the disk.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
     /// Demands a snapshot regardless of the log size. One in progress satisfies the demand.
     pub(crate) fn demand(&mut self) {
         self.demanded = self.started_at.is_none();
@@ -112,9 +140,11 @@ impl Schedule {
     /// segments are kept only for this shard: the size of the node's log, and the size that is too large. A snapshot is
     /// also due when the node's log outgrows the state.
     pub(crate) fn is_due(&self, now: Duration, log: u64, node: NodeLog, pinned: Option<(u64, u64)>) -> bool {
-        let in_the_way = pinned.is_some_and(|(bytes, too_much)| bytes >= self.state.min(too_much));
-        let is_worth_it =
-            self.demanded || (log > 0 && (log >= self.worth() || self.has_turn(log, node) || in_the_way));
+        let in_the_way =
+            pinned.is_some_and(|(bytes, too_much)| bytes >= self.state.max(self.least / 2).min(too_much));
+        let is_worth_it = self.demanded
+            || self.has_failed
+            || (log > 0 && (log >= self.worth() || self.has_turn(log, node) || in_the_way));
         self.started_at.is_none() && now >= self.not_before && is_worth_it
     }
 
@@ -123,6 +153,7 @@ impl Schedule {
         self.share = (log as f64 / (node.written - self.written).max(1) as f64).min(1.0);
         (self.written, self.head_start) = (node.written, 0.0);
         self.started_at = Some(now);
+        self.store_of_snapshot = self.store;
         if std::mem::take(&mut self.demanded) {
             self.not_before = now + RETRY;
         }
@@ -133,6 +164,7 @@ impl Schedule {
         if let Some(started_at) = self.started_at.take() {
             self.took = now.saturating_sub(started_at);
             self.state = state;
+            self.has_failed = false;
         }
     }
 
@@ -140,6 +172,8 @@ impl Schedule {
     pub(crate) fn replaced(&mut self, state: u64) {
         self.started_at = None;
         self.state = state;
+        self.store_of_snapshot = state;
+        self.has_failed = false;
     }
 
     /// Returns how long a snapshot takes: the duration of the latest, or of the one in progress if that is longer.
@@ -151,6 +185,7 @@ impl Schedule {
     pub(crate) fn failed(&mut self, now: Duration) {
         self.started_at = None;
         self.not_before = now + RETRY;
+        self.has_failed = true;
     }
 }
 
@@ -194,6 +229,20 @@ mod tests {
         schedule.failed(NOW);
         assert!(!schedule.is_due(NOW, 10, IDLE, None));
         assert!(schedule.is_due(NOW + RETRY, 10, IDLE, None));
+    }
+
+    #[test]
+    fn a_snapshot_is_replaced_when_half_of_its_store_is_deleted() {
+        let mut schedule = Schedule::new(ShardId(1), 10, 1000, 4 * LEAST_SAVING, 0);
+        for (store, is_due) in [(3 * LEAST_SAVING, false), (2 * LEAST_SAVING, true)] {
+            schedule.observe(store);
+            assert_eq!(schedule.is_due(NOW, 1, IDLE, None), is_due);
+        }
+        schedule.begin(NOW, 1, IDLE);
+        // Leases make the snapshot larger than the store.
+        schedule.taken(NOW, 9 * LEAST_SAVING);
+        schedule.observe(2 * LEAST_SAVING);
+        assert!(!schedule.is_due(NOW + RETRY, 1, IDLE, None));
     }
 
     #[test]

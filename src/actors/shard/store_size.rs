@@ -9,19 +9,30 @@ use crate::logic::capacity::Stored;
 #[derive(Debug)]
 pub struct StoreSize {
     own: AtomicU64,
+    history: AtomicU64,
     node: Arc<AtomicU64>,
 }
 
 impl StoreSize {
     /// Creates the size of an empty store, which is counted in `node`.
     pub fn new(node: Arc<AtomicU64>) -> StoreSize {
-        StoreSize { own: AtomicU64::new(0), node }
+        StoreSize { own: AtomicU64::new(0), history: AtomicU64::new(0), node }
     }
 
     /// Sets the size of the store in bytes.
     pub fn set(&self, bytes: u64) {
         let before = self.own.swap(bytes, Ordering::Relaxed);
         self.node.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+    }
+
+    /// Sets the size of its history in bytes, which the node's total does not include.
+    pub(crate) fn set_history(&self, bytes: u64) {
+        self.history.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the size of the store with its history.
+    pub(crate) fn with_history(&self) -> u64 {
+        self.own.load(Ordering::Relaxed) + self.history.load(Ordering::Relaxed)
     }
 
     /// Returns the current sizes.

@@ -6,11 +6,8 @@ use super::given::Given;
 use super::translate::{Member, Places, translate};
 use crate::cli::text::counted;
 use crate::logic::capacity::size_text;
-use crate::logic::ids::NodeId;
 use crate::net::transport::TcpTransport;
-use crate::node::config::ClusterNode;
 use crate::node::exit::{Failure, REFUSED};
-use crate::node::machine::resources::Resources;
 use crate::node::machine::sizing::{Sizing, needs};
 use crate::node::maintenance::takeover::{FORCED_TOO_EARLY, Forecast};
 use crate::node::{etcd, security};
@@ -64,19 +61,16 @@ pub(super) fn run(mut given: Given, snapshot: Option<&Path>) -> Result<Report, F
 }
 
 fn check_space(member: Member, bytes: u64, lines: &mut Vec<String>) -> Result<(), Failure> {
-    const NODE: NodeId = NodeId(1);
-    let Member { mut config, bootstrap, places, .. } = member;
+    let Member { config, bootstrap, .. } = member;
     let (memory, disk) = needs(&config, bootstrap.members.len().saturating_sub(1), bytes);
     lines.push(format!("needs: {} of memory, and {} of free disk", size_text(memory), size_text(disk)));
-    config.cluster.nodes = vec![ClusterNode { id: NODE, ..ClusterNode::default() }];
-    let existing = places.data_dir.ancestors().find(|dir| dir.exists());
-    config.node.data_dir = existing.expect("the path is absolute").to_owned();
-    let resources = Resources::of_machine(&config, NODE);
-    let limit = Sizing::new(&mut config, resources)?.store_limit(bytes);
-    lines.push(format!("limit of the store here: {}", size_text(limit.bytes)));
-    if bytes < limit.bytes {
-        return Ok(());
+    let quota = config.limits.max_store_bytes;
+    let sizing = Sizing::before_first_start(config)?;
+    lines.push(format!("limit of the store here: {}", size_text(sizing.store_limit(bytes).bytes.min(quota))));
+    if bytes >= quota {
+        lines.push(
+            "warning: the store will exceed its quota, and refuse puts until keys are deleted".to_owned(),
+        );
     }
-    let text = format!("the store would be full, and refuse writes; {}", limit.remedy(NODE));
-    Err(Failure::new(REFUSED, text))
+    sizing.check_store(bytes)
 }

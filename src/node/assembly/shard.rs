@@ -242,7 +242,8 @@ impl Shard {
             async move {
                 let state = disk.read().await?;
                 let restored = restore_newest(&replica, &state).await?;
-                disk.state_bytes.store(restored.machine.stats().bytes, Ordering::Relaxed);
+                let stats = restored.machine.stats();
+                disk.state_bytes.store(stats.bytes + stats.history_bytes, Ordering::Relaxed);
                 let last = state.last().index;
                 disk.put(state);
                 let applier =

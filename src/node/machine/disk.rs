@@ -26,10 +26,12 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// Opens both, and returns what the log contains. Errors that must end the process are sent to `fatal_errors`.
+    /// Opens both, and returns what the log contains. Its smallest files have `segment_bytes`. Errors that must end the
+    /// process are sent to `fatal_errors`.
     pub(crate) fn open(
         config: &Config,
         id: NodeId,
+        segment_bytes: u64,
         environment: &dyn Environment,
         files: &dyn NodeFiles,
         timings: &Timings,
@@ -37,7 +39,7 @@ impl Storage {
     ) -> Result<(Storage, CloseLog, Recovered), Failure> {
         let disks = environment.disks(config, id).map_err(storage_failure)?;
         let Disks { log, snapshots, faults, bytes } = disks;
-        let (segment_bytes, must_exist) = (config.storage.segment_bytes, files.has_log()?);
+        let must_exist = files.has_log()?;
         let seed = environment.random();
         let durations = Some(timings.log_writes.clone());
         let options = LogOptions { segment_bytes, must_exist, seed, durations, ..LogOptions::new(id) };

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::disk::{bytes_below, closer};
 use super::identity::DataDir;
-use super::resources::{Resources, neighbours};
+use super::resources::{Resources, memory_of_one, neighbours};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
@@ -65,6 +65,12 @@ pub trait Environment {
     /// Returns the resources that the node can use.
     fn resources(&self, config: &Config, id: NodeId) -> Resources;
 
+    /// Returns how to read the limit of the memory again; `None` if it cannot change.
+    #[doc(hidden)]
+    fn memory_limit(&self, _config: &Config, _id: NodeId) -> Option<MemoryLimit> {
+        None
+    }
+
     /// Returns the number of processors that the node has to itself. With more than one, it may start arbiters, which
     /// need an actix `System`.
     fn processors(&self, _config: &Config, _id: NodeId) -> usize {
@@ -108,6 +114,10 @@ pub trait Environment {
     /// Returns the observer of the shards' actors.
     fn observer(&self) -> ObserverHandle;
 }
+
+/// Returns the bytes of memory that a node may use. May block.
+#[doc(hidden)]
+pub type MemoryLimit = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The identity of a node.
 pub struct NodeIdentity {
@@ -257,6 +267,11 @@ impl Environment for OperatingSystem {
 
     fn resources(&self, config: &Config, id: NodeId) -> Resources {
         Resources::of_machine(config, id)
+    }
+
+    fn memory_limit(&self, config: &Config, id: NodeId) -> Option<MemoryLimit> {
+        let nodes = neighbours(config, id).count() as u64;
+        Some(Arc::new(move || memory_of_one(nodes)))
     }
 
     fn processors(&self, config: &Config, id: NodeId) -> usize {

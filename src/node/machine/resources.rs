@@ -56,12 +56,17 @@ impl Resources {
         dirs.dedup();
         Resources {
             disk: Arc::new(move || disk_space(&dir, &dirs)),
-            memory_bytes: memory(Path::new("/"), std::process::id(), nodes)
-                .min(physical_memory() / nodes.max(1)),
+            memory_bytes: memory_of_one(nodes),
             memory_used,
             open_files: open_file_limit(),
         }
     }
+}
+
+/// Returns the memory for this process, if it is one of so many nodes on the machine.
+pub(super) fn memory_of_one(nodes: u64) -> u64 {
+    let nodes = nodes.max(1);
+    memory(Path::new("/"), std::process::id(), nodes).min(physical_memory() / nodes)
 }
 
 /// Returns the nodes on the same machine as node `id`, including itself.

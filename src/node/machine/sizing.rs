@@ -1,24 +1,20 @@
-//! Adapts a node to its machine: lowers configured sizes to what disk, memory and file descriptors allow, and tracks
-//! how large the stores may become. [`capacity`](crate::logic::capacity) does the calculations.
+//! Adapts a node to its machine: lowers configured sizes to what disk, memory and file descriptors allow. `tracking`
+//! follows later changes. [`capacity`](crate::logic::capacity) does the calculations.
 
+mod tracking;
+
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use parking_lot::Mutex;
-
+pub(crate) use self::tracking::Sources;
 use super::resources::{DiskSpace, Resources};
-use crate::actors::common::background::Background;
-use crate::actors::common::clock::NodeClock;
-use crate::logic::capacity::{self, Allowance, CapacityPlan, Sizes, StoreLimit, Stored};
+use crate::logic::capacity::{self, Bound, CapacityPlan, Sizes, StoreLimit, Stored, size_text};
+use crate::logic::ids::NodeId;
 use crate::net::budget::Memory;
 use crate::net::listener::Slots;
-use crate::node::config::{Config, settings};
-use crate::node::exit::{Failure, INTERNAL};
-use crate::storage::DiskFaults;
-
-/// How often the free disk space is checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+use crate::node::config::{ClusterNode, Config, settings};
+use crate::node::exit::{Failure, INTERNAL, REFUSED};
 
 /// A node that accepts fewer connections says so.
 const FEW_CONNECTIONS: u64 = 1024;
@@ -31,6 +27,9 @@ pub(crate) struct Sizing {
     pub(crate) connections: Slots,
     plan: CapacityPlan,
     most_disk: u64,
+    most_memory: u64,
+    /// The memory that the node may use now.
+    memory_bytes: Arc<AtomicU64>,
     disk_bytes: u64,
     free_bytes: u64,
     pub(crate) resources: Resources,
@@ -41,6 +40,7 @@ impl Sizing {
     pub(crate) fn new(config: &mut Config, resources: Resources) -> Result<Sizing, Failure> {
         let most = |bytes| if bytes == 0 { u64::MAX } else { bytes };
         let most_disk = most(config.node.max_disk_bytes);
+        let most_memory = most(config.node.max_memory_bytes);
         let space = (resources.disk)().map_err(|error| {
             Failure::new(INTERNAL, format!("cannot determine the free space for the data directory: {error}"))
         })?;
@@ -48,7 +48,7 @@ impl Sizing {
         let peers = config.cluster.nodes.len().saturating_sub(1);
         let available = capacity::Resources {
             disk_bytes,
-            memory_bytes: resources.memory_bytes.min(most(config.node.max_memory_bytes)),
+            memory_bytes: resources.memory_bytes.min(most_memory),
             open_files: resources.open_files,
         };
         let plan = CapacityPlan::new(sizes(config), config.cluster.shards, peers, available);
@@ -58,7 +58,30 @@ impl Sizing {
         let connections = Slots::new(usize::try_from(most_connections).unwrap_or(usize::MAX));
         let notes = notes(config, &plan, resources.open_files);
         set_sizes(config, plan.sizes);
-        Ok(Sizing { notes, connections, plan, most_disk, disk_bytes, free_bytes: space.free, resources })
+        let memory_bytes = Arc::new(AtomicU64::new(available.memory_bytes));
+        Ok(Sizing {
+            notes,
+            connections,
+            plan,
+            most_disk,
+            most_memory,
+            memory_bytes,
+            disk_bytes,
+            free_bytes: space.free,
+            resources,
+        })
+    }
+
+    /// Returns the sizes of a node that has this machine to itself. Its data directory need not exist, and its
+    /// store has no quota.
+    pub(crate) fn before_first_start(mut config: Config) -> Result<Sizing, Failure> {
+        const NODE: NodeId = NodeId(1);
+        config.limits.max_store_bytes = u64::MAX;
+        config.cluster.nodes = vec![ClusterNode { id: NODE, ..ClusterNode::default() }];
+        let existing = config.node.data_dir.ancestors().find(|dir| dir.exists());
+        config.node.data_dir = existing.unwrap_or(Path::new(".")).to_owned();
+        let resources = Resources::of_machine(&config, NODE);
+        Sizing::new(&mut config, resources)
     }
 
     /// Returns the limit of the only store of a node, if that has this size.
@@ -66,49 +89,34 @@ impl Sizing {
         self.plan.allowance(self.disk_bytes, Stored { shard: bytes, node: bytes }).store
     }
 
-    /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.
-    pub(crate) fn memory(&self, config: &Config, resident: Arc<AtomicU64>) -> Arc<Memory> {
-        let plan = self.plan;
-        let work = move || settings::bytes(plan.work_bytes(resident.load(Ordering::Relaxed)));
-        Memory::new(Arc::new(work), settings::bytes(config.etcd.max_request_bytes))
+    /// Fails if the only store of a node would be full with this size.
+    pub(crate) fn check_store(&self, bytes: u64) -> Result<(), Failure> {
+        let limit = self.store_limit(bytes);
+        if bytes < limit.bytes {
+            return Ok(());
+        }
+        let resource = if limit.by == Bound::Disk { "disk" } else { "memory" };
+        let (bytes, most) = (size_text(bytes), size_text(limit.bytes));
+        let text = format!(
+            "the store would be full, and refuse writes: it has {bytes}, and {most} fit; delete keys, or give this \
+             member more {resource}"
+        );
+        Err(Failure::new(REFUSED, text))
     }
 
-    /// Returns a function that says how much a shard may use on this node. It updates the free disk space regularly,
-    /// on `thread`.
-    pub(crate) fn watch(
-        &self,
-        clock: NodeClock,
-        thread: Background,
-        faults: DiskFaults,
-    ) -> Arc<dyn Fn(Stored) -> Allowance + Send + Sync> {
-        let (disk_bytes, free_bytes) = (self.disk_bytes, self.free_bytes);
-        let state = DiskState { disk_bytes, free_bytes, checked_at: clock.now(), is_checking: false };
-        let state = Arc::new(Mutex::new(state));
-        let (plan, most_disk, disk) = (self.plan, self.most_disk, self.resources.disk.clone());
-        Arc::new(move |stored| {
-            let mut watched = state.lock();
-            let mut allowance = plan.allowance(watched.disk_bytes, stored);
-            if watched.free_bytes < plan.sizes.segment_bytes {
-                allowance = allowance.on_full_disk();
-            }
-            let now = clock.now();
-            if !watched.is_checking && now.saturating_sub(watched.checked_at) >= CHECK_INTERVAL {
-                (watched.is_checking, watched.checked_at) = (true, now);
-                drop(watched);
-                let (state, disk, faults) = (state.clone(), disk.clone(), faults.clone());
-                thread.run(move || {
-                    let space = disk();
-                    let mut watched = state.lock();
-                    watched.is_checking = false;
-                    // If the check fails, the last result stays valid.
-                    if let Ok(space) = space {
-                        watched.disk_bytes = node_share(space, faults.space()).min(most_disk);
-                        watched.free_bytes = space.free.min(faults.space());
-                    }
-                });
-            }
-            allowance
-        })
+    /// Returns the size of the smallest segments of the log.
+    pub(crate) fn least_segment_bytes(&self) -> u64 {
+        self.plan.least_segment_bytes()
+    }
+
+    /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.
+    pub(crate) fn memory(&self, config: &Config, resident: Arc<AtomicU64>) -> Arc<Memory> {
+        let (plan, memory_bytes) = (self.plan, self.memory_bytes.clone());
+        let work = move || {
+            let plan = plan.with_memory(memory_bytes.load(Ordering::Relaxed));
+            settings::bytes(plan.work_bytes(resident.load(Ordering::Relaxed)))
+        };
+        Memory::new(Arc::new(work), settings::bytes(config.etcd.max_request_bytes))
     }
 }
 
@@ -126,14 +134,6 @@ pub(crate) fn needs(config: &Config, peers: usize, bytes: u64) -> (u64, u64) {
     let steps = || (1..PLENTY / STEP).map(|count| count * STEP);
     let memory = steps().find(|memory| suffice(*memory, PLENTY)).unwrap_or(PLENTY);
     (memory, steps().find(|disk| suffice(memory, *disk)).unwrap_or(PLENTY))
-}
-
-/// The result of the last check.
-struct DiskState {
-    disk_bytes: u64,
-    free_bytes: u64,
-    checked_at: Duration,
-    is_checking: bool,
 }
 
 /// Returns the part of the disk that one node may use. `free` is an upper bound for the free space, for fault
@@ -177,15 +177,9 @@ fn notes(config: &Config, plan: &CapacityPlan, open_files: u64) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::capacity::Bound;
-    use crate::logic::ids::{NodeId, ShardId};
+    use crate::logic::ids::ShardId;
 
     const MIB: u64 = 1 << 20;
-
-    fn disk(free: Arc<AtomicU64>) -> Resources {
-        let disk = move || Ok(DiskSpace { free: free.load(Ordering::Relaxed), stored: 30 * MIB, nodes: 3 });
-        Resources { disk: Arc::new(disk), ..Resources::unlimited() }
-    }
 
     #[test]
     fn a_small_disk_lowers_sizes_to_valid_settings() {
@@ -198,20 +192,5 @@ mod tests {
             let raft = settings::raft(&config, ShardId(1), NodeId(1), 1);
             assert_eq!(raft.validate(), Ok(()), "{disk_mib} MiB");
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_limit_of_the_store_follows_the_disk() {
-        let free = Arc::new(AtomicU64::new(1500 * MIB));
-        let sizing = Sizing::new(&mut Config::local(), disk(free.clone())).expect("the disk is readable");
-        let watched = sizing.watch(NodeClock::start(), Background::queue(|job| job()), DiskFaults::default());
-        let limit = || watched(Stored::default());
-        let before = limit().store;
-        assert!(before.by == Bound::Disk && before.bytes > 150 * MIB, "{before:?}");
-        free.store(300 * MIB, Ordering::Relaxed);
-        assert_eq!(limit().store, before, "it was checked just now");
-        tokio::time::advance(CHECK_INTERVAL).await;
-        limit();
-        assert!(limit().store.bytes < before.bytes / 10);
     }
 }

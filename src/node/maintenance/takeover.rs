@@ -37,6 +37,7 @@ use crate::logic::cluster::address_of;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::{Failure, INTERRUPTED, no_thread};
+use crate::node::machine::sizing::Sizing;
 use crate::node::process::member::Bootstrap;
 use crate::node::process::run::stop_signal;
 
@@ -94,6 +95,8 @@ async fn take_over(
     for warning in &data.warnings {
         tracing::warn!(target: LOG, "{warning}");
     }
+    // Afterwards, etcd could not start to delete keys.
+    Sizing::before_first_start(config.clone())?.check_store(data.machine.stats().bytes)?;
     // The log of a new member may not list any others yet, and that of an outdated one may list only former ones.
     let configured = bootstrap.members.iter().filter_map(|(name, urls)| Some((urls.iter().min()?, name)));
     let configured: BTreeMap<String, String> =

@@ -24,13 +24,15 @@ pub(super) struct Member {
     process: Option<Child>,
     /// Further flags, which replace earlier ones.
     pub(super) flags: Vec<String>,
+    /// Settings of Quorate, in TOML.
+    pub(super) settings: String,
 }
 
 impl Member {
     pub(super) fn new(name: &'static str) -> Member {
         let reserved = Reserved::addresses(3);
         let (peer, dir) = (reserved.addresses[1].clone(), tempfile::tempdir().expect("a directory"));
-        Member { name, reserved, peer, dir, process: None, flags: Vec::new() }
+        Member { name, reserved, peer, dir, process: None, flags: Vec::new(), settings: String::new() }
     }
 
     pub(super) fn peer_url(&self) -> String {
@@ -82,6 +84,11 @@ impl Member {
             command.arg(format!("--{flag}={value}"));
         }
         command.args(&self.flags);
+        if !self.settings.is_empty() {
+            let file = self.dir.path().join("settings.toml");
+            std::fs::write(&file, &self.settings).expect("the settings are written");
+            command.env("QUORATE_ETCD_SETTINGS", file);
+        }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a log"));
         self.process = Some(command.spawn().expect("the binary starts"));
     }

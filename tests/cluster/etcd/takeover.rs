@@ -270,10 +270,21 @@ async fn a_swap_is_tried_made_cleaned_up_and_undone_with_the_flags_of_etcd() {
 }
 
 #[test]
-fn a_dry_run_refuses_a_store_that_would_be_full() {
+fn a_store_that_the_machine_cannot_hold_is_refused_before_the_takeover() {
     let large = |key: &str| nested(4, &[nested(1, key.as_bytes()), nested(2, &vec![7; 1 << 20])].concat());
-    let member = Member::new(&[large("a"), large("b")]);
-    member.says(&["dry-run", "--quota-backend-bytes=1048576"], 1, "refused: the store would be full");
+    let member = Member::new(&Vec::from_iter((0..17).map(|number| large(&number.to_string()))));
+    member.says(&["dry-run", "--quota-backend-bytes=1048576"], 0, "warning: the store will exceed its quota");
+    member.write("small.toml", b"[node]\nmax_memory_bytes = \"128MiB\"");
+    for task in [&["dry-run"][..], &[]] {
+        let (code, stdout, stderr) =
+            common::run(member.task(task).env("QUORATE_ETCD_SETTINGS", member.path("small.toml")));
+        let output = stdout + &stderr;
+        assert!(
+            code == Some(1) && output.contains("give this member more memory"),
+            "{task:?}: {code:?} {output}"
+        );
+    }
+    assert!(member.path(DATABASE).exists() && !member.path("proxy").exists());
 }
 
 /// Returns all files below a directory.

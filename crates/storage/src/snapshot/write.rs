@@ -12,6 +12,10 @@ use quorate_logic::raft::entry::SnapshotMeta;
 /// Bytes to write between syncs. One large sync at the end would delay the log by a tenth of a second.
 const SYNC_EVERY: u64 = 1 << 20;
 
+/// A chunk takes longer while the processors or the disk are busy, and then so does the pause after it.
+const PAUSE_PER_WORK: u32 = 2;
+const MAX_PAUSE: Duration = Duration::from_millis(50);
+
 /// A snapshot file that grows chunk by chunk. Dropping it before it is finished deletes the file.
 pub struct SnapshotWriter {
     store: SnapshotStore,
@@ -32,6 +36,8 @@ pub struct SnapshotWriter {
     /// The minimum time that writing must have taken so far.
     due: Duration,
     started: Instant,
+    /// When the last pause ended.
+    resumed: Instant,
 }
 
 impl SnapshotWriter {
@@ -63,6 +69,7 @@ impl SnapshotWriter {
             urgency: 1.0,
             due: Duration::ZERO,
             started: Instant::now(),
+            resumed: Instant::now(),
         };
         disk.write(&name, 0, &header).map_err(of_write)?;
         Ok(writer)
@@ -118,14 +125,15 @@ impl SnapshotWriter {
         self.urgency = urgency.max(1.0);
     }
 
-    /// Sleeps while the file is ahead of the permitted rate.
+    /// Sleeps while the file is ahead of the permitted rate, and long enough to leave a busy machine to the log.
     fn keep_to_rate(&mut self, written: usize) {
         if let Some(rate) = self.store.bytes_per_second {
             let allowed = rate.max(1) as f64 * self.urgency;
             self.due += Duration::from_secs_f64(written as f64 / allowed);
-            if let Some(wait) = self.due.checked_sub(self.started.elapsed()) {
-                std::thread::sleep(wait);
-            }
+            let least =
+                (PAUSE_PER_WORK * self.resumed.elapsed()).min(MAX_PAUSE).div_f64(self.urgency.powi(2));
+            std::thread::sleep(self.due.saturating_sub(self.started.elapsed()).max(least));
+            self.resumed = Instant::now();
         }
     }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::*;
 use crate::SimDisk;
 use quorate_logic::ids::NodeId;
-use quorate_logic::raft::entry::{Entry, HardState, Payload};
+use quorate_logic::raft::entry::HardState;
 
 struct Running {
     writer: Option<LogWriter>,
@@ -162,4 +162,35 @@ fn entries_that_are_far_apart_are_read_in_separate_steps() {
     log.step().deliver();
     let far: Vec<_> = found.try_iter().collect();
     assert!(far.len() == 1 && far[0].1.starts_with(&[50]), "{far:?}");
+}
+
+#[test]
+fn files_grow_by_doubling_and_are_given_back_without_a_loss() {
+    let disk = Arc::new(SimDisk::new(4));
+    let open =
+        || SteppedLog::open(disk.clone(), options(), Box::new(|error| panic!("{error}"))).expect("a log");
+    let largest = || disk.files().into_iter().map(|(_, bytes)| bytes).max().expect("a log has files");
+    let (mut log, handle, _) = open();
+    handle.resize(256 << 10);
+    handle.submit(entries(1, 1..=3), Box::new(|written| written.expect("a healthy disk")));
+    for term in 1..=2000 {
+        let before = largest();
+        let batch = Batch { hard_state: Some(HardState { term, vote: None }), ..Batch::new(ShardId(2)) };
+        handle.submit(batch, Box::new(|written| written.expect("a healthy disk")));
+        log.step().deliver();
+        assert!(largest() <= 2 * before);
+    }
+    assert_eq!(largest(), 256 << 10);
+
+    // Nothing more is written.
+    for _ in 0..2 {
+        handle.resize(8192);
+        log.step().deliver();
+    }
+    assert!(disk.used_bytes() <= 7 * 8192, "{:?}", disk.files());
+    drop(log);
+    disk.power_loss();
+    let (_, _, recovered) = open();
+    assert_eq!(recovered.shards[&ShardId(1)].entries, entries(1, 1..=3).entries);
+    assert_eq!(recovered.shards[&ShardId(2)].hard_state.term, 2000);
 }

@@ -1,9 +1,11 @@
 //! The size limit of the store: refusing commands, and warning the operator before the store is full.
 
+use std::time::Duration;
+
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::capacity::{StoreLimit, common_limit};
-use crate::logic::ids::NodeId;
+use crate::logic::capacity::{Bound, StoreLimit, common_limit};
+use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Stats;
 use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::{Command, KvError};
@@ -13,11 +15,17 @@ use crate::messages::shard::StoreLimits;
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::kv_server::quota";
 
+/// If followers with full disks commit nothing for this time, they have used up the files of their logs.
+const STALL: Duration = Duration::from_millis(300);
+
 /// The limit in effect, and the warnings already logged.
 #[derive(Default)]
 pub(super) struct Quota {
     /// The node that imposes the limit; `None` until the Raft peer reports it: then the configured limit applies.
     limit: Option<(NodeId, StoreLimit)>,
+    full_disk: Option<NodeId>,
+    /// When an entry was last applied, or none was in flight.
+    progress_at: Duration,
     was_near: bool,
     was_full: bool,
 }
@@ -34,8 +42,15 @@ impl KvServer {
     }
 
     pub(super) fn set_limits(&mut self, StoreLimits { members, voters }: StoreLimits) {
+        let me = self.replica.router.me().node;
+        let own = members.iter().copied().find(|(node, _)| *node == me);
         let Some((node, limit)) = common_limit(self.stats.bytes, voters, members) else { return };
         self.quota.limit = Some((node, limit));
+        // Unless the others have space, none of them will lead instead of this node.
+        let needed = [self.quota.limit, own.filter(|_| limit.is_far_below(self.stats.bytes))];
+        let full =
+            needed.into_iter().flatten().find(|(_, limit)| limit.by == Bound::Disk && limit.bytes == 0);
+        self.quota.full_disk = full.map(|(node, _)| node);
         self.spec.limits.max_store_bytes = limit.bytes;
         self.spec.limits.store_limit = limit.name(node);
         let is_near = limit.is_near(self.stats.bytes);
@@ -50,25 +65,37 @@ impl KvServer {
         self.quota.was_full &= is_near;
     }
 
-    /// Whether a refused command may free as much space as it takes, which only the store can tell. If another program
-    /// has used up the space, the rest of the log is kept for deletes.
+    /// Whether a refused command may free as much space as it takes, which only the store can tell. On a full disk, the
+    /// rest of the log is kept for deletes.
     pub(super) fn may_still_fit(&self, command: &Command, error: &KvError) -> bool {
-        is_full(error)
-            && matches!(command, Command::Do(_) | Command::Txn(_))
-            && self.short_of_space().is_none()
+        is_full(error) && matches!(command, Command::Do(_) | Command::Txn(_)) && self.full_disk().is_none()
     }
 
-    /// Returns the node on which another program has used up the space of the store.
-    fn short_of_space(&self) -> Option<NodeId> {
-        self.quota.limit.filter(|(_, limit)| limit.is_far_below(self.stats.bytes)).map(|(node, _)| node)
+    /// Returns the node whose disk is full, if the shard cannot do without it.
+    pub(super) fn full_disk(&self) -> Option<NodeId> {
+        self.quota.full_disk
+    }
+
+    pub(super) fn note_progress(&mut self) {
+        self.quota.progress_at = self.replica.clock.now();
+    }
+
+    /// Whether full disks keep further commands from being committed. `in_flight` is the size of the proposed ones.
+    pub(super) fn has_log_run_out(&mut self, in_flight: usize) -> bool {
+        if in_flight == 0 {
+            self.note_progress();
+        }
+        self.full_disk().is_some()
+            && (self.replica.log_space.free() == 0
+                || self.replica.clock.now() >= self.quota.progress_at + STALL)
     }
 
     /// Answers a command that a limit does not allow.
     pub(super) fn reject(&mut self, caller: Caller, error: KvError) {
         if is_full(&error) {
             self.warn_of_full_store();
-            // The other program may free the space again, so the client should retry.
-            if let Some(node) = self.short_of_space() {
+            // The journal of a job must outlast a full disk, so the actors that write to this shard retry.
+            if let Some(node) = self.full_disk().filter(|_| self.replica.shard == ShardId::SYSTEM) {
                 return caller.answer(Err(ServerError::Busy { limit: format!("disk space on {node}") }));
             }
         }

@@ -4,19 +4,24 @@
 
 use std::time::Duration;
 
-use super::RaftPeer;
+use super::{INTERNAL_REQUEST, RaftPeer};
 use crate::logic::capacity::{Allowance, StoreLimit};
 use crate::logic::ids::NodeId;
-use crate::logic::raft::Role;
 use crate::logic::raft::message::{Births, Envelope, Message};
+use crate::logic::raft::{Input, Role};
 use crate::messages::shard::{ServerMessage, StoreLimits};
 
 /// Reports of other members expire after this time.
 const LIMIT_TTL: Duration = Duration::from_secs(5);
 
+/// If the disks of other members have filled up at the same time, they have reported it after this time.
+const NOTICING: Duration = Duration::from_millis(1500);
+
 impl RaftPeer {
     pub(super) fn allowance(&self) -> Allowance {
-        (self.spec.allowance)(self.replica.size.stored())
+        let allowance = (self.spec.allowance)(self.replica.size.stored());
+        // The log cannot be shortened before deletes have made the snapshot smaller, so it must take them.
+        if self.schedule.has_failed() { allowance.on_full_disk() } else { allowance }
     }
 
     /// Sets the size limit of the log from the free disk space. Small entries take more space on disk than in memory.
@@ -31,6 +36,20 @@ impl RaftPeer {
             limit = self.core.committed_log_bytes() as u64 + self.replica.wal.room_in_files();
         }
         self.core.limit_log(usize::try_from(limit).unwrap_or(usize::MAX));
+        // The rest of the files would not last until the next regular report.
+        if self.full_since.is_some() != is_disk_full {
+            self.full_since = is_disk_full.then_some(self.last_tick);
+            self.report_limits();
+        }
+    }
+
+    /// Lets a node with space lead instead of this one. If there is none, a transfer would only use up more of the log.
+    pub(super) fn leave_full_disk(&mut self) {
+        if self.full_since.is_some_and(|since| self.last_tick >= since + NOTICING)
+            && let Some(successor) = self.successor_with_space()
+        {
+            self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(successor) });
+        }
     }
 
     /// Returns a node that can lead instead of this one.
@@ -47,7 +66,12 @@ impl RaftPeer {
 
     /// Records how large the store may grow on another member.
     pub(super) fn note_limit(&mut self, from: NodeId, limit: StoreLimit) {
-        self.store_limits.insert(from, (limit, self.replica.clock.now()));
+        let before = self.store_limits.insert(from, (limit, self.replica.clock.now()));
+        // One full member counts only if the others cannot do without it, which needs their reports, too.
+        let have_all_reported = self.store_limits.len() + 1 >= self.core.membership().voters.len();
+        if have_all_reported && before.is_none_or(|(before, _)| (before.bytes == 0) != (limit.bytes == 0)) {
+            self.report_limits();
+        }
     }
 
     /// Reports the limits to the leader and the KV server, about once a second and after each role change.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::{INTERNAL_REQUEST, RaftPeer};
+use super::RaftPeer;
 use crate::actors::shard::snapshot_schedule::NodeLog;
 use crate::logic::ids::LogPosition;
 use crate::logic::raft::Input;
@@ -27,8 +27,10 @@ impl RaftPeer {
             self.check_segments_at = self.last_tick + SEGMENT_CHECK_INTERVAL;
             // Logs that are kept for followers may take half of the space. The last quarter is for entries that arrive
             // while snapshots are written.
-            self.pins_segments =
-                self.replica.wal.waits_for_snapshot(self.replica.shard, log_disk_bytes / 8 * 5);
+            let too_much =
+                self.schedule.ample_log(node, self.replica.wal.file_bytes()).min(log_disk_bytes / 8 * 5);
+            self.pins_segments = self.replica.wal.waits_for_snapshot(self.replica.shard, too_much);
+            self.schedule.observe(self.replica.size.with_history());
         }
         if self.pins_segments {
             self.trim();
@@ -149,15 +151,10 @@ impl RaftPeer {
         self.feed(Input::SnapshotTaken { position, keep_bytes }, ctx);
     }
 
-    /// A leader whose log is full and cannot be compacted cannot accept writes, so it transfers leadership to a node
-    /// that can. If there is none, a transfer would only use up more of the log.
+    /// Until a snapshot succeeds, the disk counts as full.
     pub(super) fn snapshot_failed(&mut self, error: &str, ctx: &mut Context<Self>) {
         self.schedule.failed(self.last_tick);
         tracing::warn!(target: LOG, shard = %self.replica.shard, error, "failed to take a snapshot");
-        if self.replica.log_space.urgency() > 2.0
-            && let Some(successor) = self.successor_with_space()
-        {
-            self.feed(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(successor) }, ctx);
-        }
+        self.join_batch(ctx);
     }
 }
