@@ -3,11 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use actix::{Actor, Context, Handler, Message};
+use actix::{Actor, Context, Handler, Message, Recipient};
 use tokio::sync::oneshot;
 
+use super::event::Events;
 use super::mailbox::{AnyMailbox, Mailbox, MailboxMetrics};
 use super::port::Gone;
+use super::relay::Relay;
 
 /// Sends messages to a child, from any thread. Get it from [`Child::address`](super::Child::address).
 ///
@@ -16,12 +18,18 @@ use super::port::Gone;
 /// sender stay in order. The mailbox is closed when the child has ended for good.
 pub struct Address<A: Actor> {
     name: Arc<str>,
-    mailbox: Arc<Mailbox<A>>,
+    pub(crate) mailbox: Arc<Mailbox<A>>,
 }
 
 impl<A: Actor<Context = Context<A>>> Address<A> {
     pub(crate) fn new(name: Arc<str>, mailbox: Arc<Mailbox<A>>) -> Self {
         Self { name, mailbox }
+    }
+
+    /// Creates an address before its child, which takes it with [`Child::at`](super::Child::at). So a factory can
+    /// capture the address of its own actor, and two factories those of each other. Until then, messages wait.
+    pub fn vacant(name: impl Into<Arc<str>>) -> Self {
+        Self::new(name.into(), Arc::default())
     }
 
     /// Queues a message without waiting.
@@ -74,6 +82,28 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
     /// Whether the actor is up.
     pub fn is_up(&self) -> bool {
         self.mailbox.is_up()
+    }
+
+    /// Returns an actix `Recipient` that stays valid across restarts, for code that takes one.
+    ///
+    /// A task on the current thread moves its messages into the mailbox, in order, as [`send`](Self::send) does. While
+    /// that is full, they wait in the recipient. The recipient is disconnected when this thread ends, or when a message
+    /// finds that the child has ended for good.
+    ///
+    /// # Panics
+    /// If there is no tokio runtime with a `LocalSet`. An actix `System` or arbiter has one.
+    pub fn recipient<M>(&self) -> Recipient<M>
+    where
+        A: Handler<M>,
+        M: Message<Result: Send> + Send + 'static,
+    {
+        Relay::new(self.mailbox.clone()).start().recipient()
+    }
+
+    /// Returns the starts, exits and planned restarts of this child from now on. The stream ends when the child has
+    /// ended for good.
+    pub fn monitor(&self) -> Events {
+        self.mailbox.monitor()
     }
 
     /// Returns the figures of the mailbox.

@@ -15,6 +15,7 @@ use super::future::FutureActor;
 use super::incarnation::{Incarnation, SupervisorLink};
 use super::mailbox::{AnyMailbox, Mailbox};
 use super::port::ActorSlot;
+use super::tree::Tree;
 
 /// When a child is restarted after it ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +48,10 @@ pub(crate) struct ChildOptions {
     pub shutdown: Option<Duration>,
     /// The supervisor restarts it without a limit.
     pub unlimited_restarts: bool,
+    /// A failure after it has taken a message leads to a restart at once, and is not counted.
+    pub tolerates_bad_messages: bool,
+    /// Each incarnation has a thread of its own, which it may block. This replaces `place`.
+    pub has_own_thread: bool,
     /// `None`: that of its supervisor.
     pub start_timeout: Option<Duration>,
     /// `None`: that of its supervisor.
@@ -185,6 +190,15 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
         Address::new(self.name.clone(), self.mailbox.0.clone())
     }
 
+    /// Gives this child an address from [`Address::vacant`]. Call it before [`address`](Self::address) and
+    /// [`capacity`](Self::capacity): an address that was taken earlier is closed.
+    pub fn at(mut self, address: &Address<A>) -> Self {
+        if !Arc::ptr_eq(&self.mailbox.0, &address.mailbox) {
+            self.mailbox = MailboxOwner(address.mailbox.clone());
+        }
+        self
+    }
+
     /// Sets how many messages may wait behind its [`address`](Self::address). The default is 1024.
     ///
     /// # Panics
@@ -196,7 +210,8 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
     }
 
     /// Sets whether the actor handles the messages behind its [`address`](Self::address) before it is stopped for good.
-    /// The default is true. The [shutdown timeout](Self::shutdown_timeout) includes this time.
+    /// The default is true. The [shutdown timeout](Self::shutdown_timeout) includes this time. Asynchronous handlers
+    /// get nine tenths of it, so that the hooks still run.
     pub fn drain(mut self, drain: bool) -> Self {
         self.drain = drain;
         self
@@ -244,6 +259,42 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
         self
     }
 
+    /// Blames failures on the messages behind its [`address`](Self::address). An incarnation that fails after it has
+    /// taken a message is restarted at once, and does not count towards the restart limit. So bad requests neither
+    /// delay good ones nor end the tree. A failure before the first message counts as usual.
+    pub fn tolerate_bad_messages(mut self) -> Self {
+        self.options.tolerates_bad_messages = true;
+        self
+    }
+
+    /// Turns this child into a pool for blocking work: a tree of its name, with `workers` actors from its factory. Each
+    /// has a thread of its own, and takes the next message behind the child's [`address`](Self::address) when it is
+    /// free. Their names are `1`, `2` and so on.
+    ///
+    /// A handler may block for any time. Only if it still blocks for the limit of the watchdog after its
+    /// [shutdown timeout](Self::shutdown_timeout) does the process end.
+    ///
+    /// # Panics
+    /// If `workers` is zero, or if the child has a [slot](Self::slot) or is not [`Permanent`](Restart::Permanent).
+    pub fn pool(mut self, workers: usize) -> Tree {
+        assert!(workers > 0, "the pool {} needs at least one worker", self.name);
+        assert!(self.slot.is_none(), "a slot cannot lead to the workers of {}; use its address", self.name);
+        // A worker that ends for good would close the mailbox of all.
+        assert_eq!(
+            self.options.restart,
+            Restart::Permanent,
+            "the workers of {} must be permanent",
+            self.name
+        );
+        self.options.has_own_thread = true;
+        let worker = AnyChild::from(self);
+        let mut pool = Tree::new(worker.name.clone());
+        for number in 1..=workers {
+            pool = pool.child(AnyChild { name: number.to_string().into(), ..worker.clone() });
+        }
+        pool
+    }
+
     /// Sets the slot that holds the address of the current incarnation.
     pub fn slot(mut self, slot: &ActorSlot<A>) -> Self {
         slot.bind();
@@ -282,9 +333,10 @@ impl<A: Actor<Context = Context<A>>> From<Child<A>> for AnyChild {
         // No address can be taken from here on, so an actor without one need not look at its mailbox.
         let owner = (Arc::strong_count(&mailbox.0) > 1).then_some(mailbox);
         let mailbox = owner.as_ref().map(|owner| owner.0.clone() as Arc<dyn AnyMailbox>);
+        let drain_for = drain.then(|| options.shutdown.map_or(Duration::MAX, |timeout| timeout / 10 * 9));
         let run = move |link: SupervisorLink| {
             let delivery =
-                owner.as_ref().map(|owner| Delivery::new(owner.0.clone(), drain, link.signals.clone()));
+                owner.as_ref().map(|owner| Delivery::new(owner.0.clone(), drain_for, link.signals.clone()));
             Incarnation::new(build(link.actor.clone()), slot.clone(), delivery, link)
         };
         AnyChild { mailbox, ..AnyChild::new(name, options, run) }

@@ -4,7 +4,7 @@
 //! ([`Core::advance`]). Each member has a desired state. `advance` takes the steps towards it that the start and stop
 //! order allows. A crash during a group restart therefore needs no special case: it only changes the desired states.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::restart::{Decision, Intensity, RestartPolicy, Streak};
@@ -13,10 +13,12 @@ use super::child::{ChildOptions, Restart};
 use super::exit::Exit;
 use super::tree::Strategy;
 
+use agenda::Agenda;
 pub(crate) use decision::{Action, Outcome};
 use member::Member;
 pub(crate) use member::Phase;
 
+mod agenda;
 mod decision;
 mod member;
 
@@ -45,8 +47,9 @@ pub(crate) struct Core {
     group_streak: Streak,
     group_not_before: Duration,
     members: BTreeMap<ChildId, Member>,
-    /// Members that may need an action. Running members are not in it, and so cost nothing.
-    pending: BTreeSet<ChildId>,
+    agenda: Agenda,
+    /// Whether all members have started once.
+    has_started: bool,
     /// Members that were removed since the last [`Core::take_removed`].
     removed: Vec<ChildId>,
     closing: Option<Closing>,
@@ -63,7 +66,8 @@ impl Core {
             group_streak: Streak::new(policy, seed),
             group_not_before: Duration::ZERO,
             members: BTreeMap::new(),
-            pending: BTreeSet::new(),
+            agenda: Agenda::default(),
+            has_started: false,
             removed: Vec::new(),
             closing: None,
         }
@@ -74,27 +78,54 @@ impl Core {
         // Any odd constant works. Children with equal seeds would restart after equal delays.
         let seed = self.seed ^ child.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let member = Member::new(options, dynamic, generation, Streak::new(&self.policy, seed));
+        self.agenda.insert(child, &member, self.is_group(), self.closing.as_ref());
         self.members.insert(child, member);
-        self.pending.insert(child);
+    }
+
+    fn is_group(&self) -> bool {
+        self.strategy != Strategy::OneForOne
+    }
+
+    /// Changes a member, and keeps the agenda up to date. A dynamic member that has ended for good is removed.
+    fn change<T>(&mut self, child: ChildId, change: impl FnOnce(&mut Member) -> T) -> T {
+        let is_group = self.is_group();
+        let member = self.members.get_mut(&child).expect("only known members are changed");
+        self.agenda.remove(child, member);
+        let result = change(member);
+        self.agenda.insert(child, member, is_group, self.closing.as_ref());
+        if member.dynamic {
+            self.remove_ended(child);
+        }
+        result
     }
 
     /// Handles that a member has started. Returns false if the event is outdated.
     pub fn up(&mut self, child: ChildId, generation: u64, now: Duration) -> bool {
-        let Some(member) = self.members.get_mut(&child) else { return false };
+        let Some(member) = self.members.get(&child) else { return false };
         if member.generation != generation || member.phase != Phase::Starting {
             return false;
         }
-        member.phase = Phase::Up;
-        (member.deadline, member.first_start) = (None, false);
-        member.up_since = now;
-        self.update_pending(child);
+        self.change(child, |member| {
+            member.phase = Phase::Up;
+            member.deadline = None;
+            member.first_start = false;
+            member.up_since = now;
+        });
         true
+    }
+
+    /// Notes that an incarnation has taken a message from its address. Call this before [`Core::exited`].
+    pub fn took_message(&mut self, child: ChildId, generation: u64) {
+        if let Some(member) = self.members.get_mut(&child)
+            && member.generation == generation
+        {
+            member.took_message = true;
+        }
     }
 
     /// Handles that a member has ended.
     pub fn exited(&mut self, child: ChildId, generation: u64, exit: &Exit, now: Duration) -> Outcome {
-        let closing = self.closing.is_some();
-        let Some(member) = self.members.get_mut(&child) else { return Outcome::Stale };
+        let Some(member) = self.members.get(&child) else { return Outcome::Stale };
         if member.generation != generation || !member.alive() {
             return Outcome::Stale;
         }
@@ -104,36 +135,58 @@ impl Core {
             now.saturating_sub(member.up_since)
         };
         let planned = member.restarting;
-        member.phase = Phase::Down;
-        (member.deadline, member.restarting, member.first_start) = (None, false, false);
         let restarts = match member.options.restart {
             Restart::Permanent => true,
             Restart::Transient => planned || exit.is_failure(),
             Restart::Temporary => false,
         };
-        let stopped = closing || !member.should_run;
-        if stopped || !restarts {
-            member.phase = Phase::Done;
-        }
-        let outcome = if stopped || planned {
+        let stopped = self.closing.is_some() || !member.should_run;
+        self.change(child, |member| {
+            member.phase = if stopped || !restarts { Phase::Done } else { Phase::Down };
+            member.deadline = None;
+            member.restarting = false;
+            member.first_start = false;
+        });
+        if stopped || planned {
             Outcome::Expected
         } else if restarts {
             self.restart(child, alive, exit, now)
         } else {
             Outcome::NotRestarted
-        };
-        self.update_pending(child);
-        outcome
+        }
     }
 
     /// Restarts a member that ended by itself, unless the restart limit is reached.
     fn restart(&mut self, child: ChildId, alive: Duration, exit: &Exit, now: Duration) -> Outcome {
-        let group = self.strategy != Strategy::OneForOne;
-        let alive = if group { alive.min(self.stable_for(now)) } else { alive };
+        let Decision::Restart(delay) = self.decide(child, alive, exit, now) else {
+            self.close(Exit::GaveUp(format!("{exit}")), false);
+            return Outcome::GiveUp;
+        };
+        let not_before = now.saturating_add(delay);
+        if self.is_group() {
+            self.group_not_before = self.group_not_before.max(not_before);
+            self.restart_group(if self.strategy == Strategy::RestForOne { child } else { 0 });
+        } else {
+            self.change(child, |member| member.not_before = not_before);
+        }
+        Outcome::Restart(delay)
+    }
+
+    /// Counts an exit towards the limits that apply to it.
+    fn decide(&mut self, child: ChildId, alive: Duration, exit: &Exit, now: Duration) -> Decision {
+        let is_group = self.is_group();
+        let alive = if is_group { alive.min(self.stable_for(now)) } else { alive };
         let member = self.members.get_mut(&child).expect("the member that ended exists");
-        let streak = if group { &mut self.group_streak } else { &mut member.streak };
-        let decision = if member.options.unlimited_restarts || !exit.is_failure() {
-            // An actor may stop itself any number of times, for example while it waits for free disk space.
+        let stopped_itself_before = std::mem::replace(&mut member.stopped_itself, !exit.is_failure());
+        if exit.is_failure() && member.took_message && member.options.tolerates_bad_messages {
+            // Each of these restarts uses up a message, so they cannot go on by themselves.
+            return Decision::Restart(Duration::ZERO);
+        }
+        // An actor may stop itself any number of times, for example while it waits for free disk space. But if that
+        // keeps the rest of its group from ever starting, the start must end.
+        let blocks_start = is_group && !self.has_started && stopped_itself_before;
+        let streak = if is_group { &mut self.group_streak } else { &mut member.streak };
+        if member.options.unlimited_restarts || !(exit.is_failure() || blocks_start) {
             Decision::Restart(streak.ended(alive))
         } else if matches!(exit, Exit::GaveUp(_)) {
             let delay = streak.ended(alive);
@@ -141,32 +194,20 @@ impl Core {
         } else {
             let decision = streak.failed(alive);
             if self.intensity.admit(now) { decision } else { Decision::GiveUp }
-        };
-        let Decision::Restart(delay) = decision else {
-            self.close(Exit::GaveUp(format!("{exit}")), false);
-            return Outcome::GiveUp;
-        };
-        let not_before = now.saturating_add(delay);
-        if group {
-            self.group_not_before = self.group_not_before.max(not_before);
-            self.restart_group(if self.strategy == Strategy::RestForOne { child } else { 0 });
-        } else {
-            member.not_before = not_before;
         }
-        Outcome::Restart(delay)
     }
 
     /// Marks the members from `first` on for a restart. Those that ended normally are started again, too.
     fn restart_group(&mut self, first: ChildId) {
-        for (&id, member) in self.members.range_mut(first..) {
-            if member.alive() {
-                member.restarting = true;
-            } else if member.should_run && member.options.restart != Restart::Temporary {
-                member.phase = Phase::Down;
-            }
-            if member.phase != Phase::Done {
-                self.pending.insert(id);
-            }
+        let group: Vec<ChildId> = self.members.range(first..).map(|(child, _)| *child).collect();
+        for child in group {
+            self.change(child, |member| {
+                if member.alive() {
+                    member.restarting = true;
+                } else if member.should_run && member.options.restart != Restart::Temporary {
+                    member.phase = Phase::Down;
+                }
+            });
         }
     }
 
@@ -182,15 +223,16 @@ impl Core {
 
     /// Stops a member for good. Returns whether it is still running.
     pub fn stop_child(&mut self, child: ChildId) -> bool {
-        let Some(member) = self.members.get_mut(&child) else { return false };
-        member.should_run = false;
-        let alive = member.alive();
-        if !alive {
-            member.phase = Phase::Done;
+        if !self.members.contains_key(&child) {
+            return false;
         }
-        self.pending.insert(child);
-        self.update_pending(child);
-        alive
+        self.change(child, |member| {
+            member.should_run = false;
+            if !member.alive() {
+                member.phase = Phase::Done;
+            }
+            member.alive()
+        })
     }
 
     /// Stops all members in order, and then ends with `exit`. `immediate`: kills all members at once instead.
@@ -201,12 +243,11 @@ impl Core {
         }
         let ids: Vec<_> = self.members.keys().copied().collect();
         for id in ids {
-            let member = self.members.get_mut(&id).expect("the member is listed above");
-            if !member.alive() {
-                member.phase = Phase::Done;
-            }
-            self.pending.insert(id);
-            self.update_pending(id);
+            self.change(id, |member| {
+                if !member.alive() {
+                    member.phase = Phase::Done;
+                }
+            });
         }
     }
 
@@ -217,12 +258,23 @@ impl Core {
     /// The exit of the supervisor, once all members have ended after [`Core::close`].
     pub fn ended(&self) -> Option<Exit> {
         let closing = self.closing.as_ref()?;
-        self.pending.is_empty().then(|| closing.exit.clone())
+        self.agenda.pending.is_empty().then(|| closing.exit.clone())
     }
 
     /// Whether every member is in its desired state.
+    #[cfg(test)]
     pub fn is_settled(&self) -> bool {
-        self.pending.is_empty() && self.closing.is_none()
+        self.agenda.pending.is_empty() && self.closing.is_none()
+    }
+
+    /// Whether the start of the supervisor is complete. A member that stops itself may never be seen up, and no limit
+    /// ends its restarts, so it is not waited for.
+    pub fn has_started(&mut self) -> bool {
+        if !self.has_started && self.closing.is_none() {
+            self.has_started =
+                self.agenda.pending.iter().rev().all(|child| self.members[child].stopped_itself);
+        }
+        self.has_started
     }
 
     pub fn phase(&self, child: ChildId) -> Phase {
@@ -243,25 +295,9 @@ impl Core {
         std::mem::take(&mut self.removed)
     }
 
-    fn update_pending(&mut self, child: ChildId) {
-        let Some(member) = self.members.get(&child) else { return };
-        let closing = self.closing.is_some();
-        if member.phase == Phase::Done || (member.settled() && !closing) {
-            self.pending.remove(&child);
-        } else {
-            self.pending.insert(child);
-        }
-        if member.dynamic {
-            self.remove_ended(child);
-        }
-    }
-
     /// Returns the next actions. Call this after every event, and at [`Core::next_deadline`].
     pub fn advance(&mut self, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
-        if self.pending.is_empty() {
-            return actions;
-        }
         self.check_deadlines(now, &mut actions);
         self.stop_members(now, &mut actions);
         self.start_members(now, &mut actions);
@@ -270,100 +306,82 @@ impl Core {
 
     /// Handles expired deadlines: kills members that do not stop, and reports those that start slowly.
     fn check_deadlines(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        for &child in &self.pending {
-            let member = self.members.get_mut(&child).expect("pending members exist");
-            if member.deadline.is_none_or(|deadline| now < deadline) {
-                continue;
-            }
-            if member.phase == Phase::Starting {
-                member.first_start = false;
-                member.deadline = Some(now.saturating_add(SLOW_START));
-                actions.push(Action::ReportSlowStart(child));
-            } else {
-                member.phase = Phase::Killing;
-                member.deadline = None;
-                actions.push(Action::Kill(child));
-            }
+        let expired: Vec<_> = self.agenda.deadlines.range(..=(now, ChildId::MAX)).copied().collect();
+        for (_, child) in expired {
+            self.change(child, |member| {
+                if member.phase == Phase::Starting {
+                    member.first_start = false;
+                    member.deadline = Some(now.saturating_add(SLOW_START));
+                    actions.push(Action::ReportSlowStart(child));
+                } else {
+                    member.phase = Phase::Killing;
+                    member.deadline = None;
+                    actions.push(Action::Kill(child));
+                }
+            });
         }
     }
 
     /// Stops members in reverse start order, each after the next one is down. Dynamic members, and those that do not
     /// depend on each other, are stopped together.
     fn stop_members(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        let closing = self.closing.is_some();
         let immediate = self.closing.as_ref().is_some_and(|closing| closing.immediate);
-        let independent = immediate || (self.strategy == Strategy::OneForOne && !closing);
-        let mut waiting = false;
-        for &child in self.pending.iter().rev() {
-            let member = self.members.get_mut(&child).expect("pending members exist");
-            if !member.alive() || !(closing || member.restarting || !member.should_run) {
-                continue;
-            }
-            if waiting && !independent && !member.dynamic {
+        let independent = immediate || (!self.is_group() && self.closing.is_none());
+        while let Some(&child) = self.agenda.unsignalled.last() {
+            let is_next = self.agenda.leaving.last() == Some(&child);
+            if !is_next && !independent && !self.members[&child].dynamic {
                 break;
             }
-            waiting = true;
-            if immediate && member.phase != Phase::Killing {
-                member.phase = Phase::Killing;
-                member.deadline = None;
-                actions.push(Action::Kill(child));
-            } else if matches!(member.phase, Phase::Starting | Phase::Up) {
-                member.phase = Phase::Stopping;
-                member.deadline = member.options.shutdown.map(|timeout| now.saturating_add(timeout));
-                actions.push(Action::Stop(child));
-            }
+            self.change(child, |member| {
+                if immediate {
+                    member.phase = Phase::Killing;
+                    member.deadline = None;
+                    actions.push(Action::Kill(child));
+                } else {
+                    member.phase = Phase::Stopping;
+                    member.deadline = member.options.shutdown.map(|timeout| now.saturating_add(timeout));
+                    actions.push(Action::Stop(child));
+                }
+            });
         }
     }
 
     /// Starts members in order.
     fn start_members(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        if self.closing.is_some() {
+        if self.closing.is_some() || (self.is_group() && !self.agenda.leaving.is_empty()) {
             return;
         }
-        let group = self.strategy != Strategy::OneForOne;
-        if group && self.pending.iter().any(|child| self.is_stopping(*child)) {
-            return;
+        let independent = self.agenda.independent.range(..=(now, ChildId::MAX));
+        let mut due: Vec<ChildId> = independent.map(|(_, child)| *child).collect();
+        if let Some((not_before, child)) = self.next_in_line()
+            && now >= not_before
+        {
+            due.push(child);
         }
-        let mut blocked = false;
-        for &child in &self.pending {
-            let not_before = self.not_before(child);
-            let member = self.members.get_mut(&child).expect("pending members exist");
-            // Whether it waits for earlier members, and later members wait for it.
-            let ordered = group || (member.first_start && !member.dynamic);
-            match member.phase {
-                Phase::Starting => blocked |= ordered,
-                Phase::Down if member.should_run && !(blocked && ordered) => {
-                    blocked |= ordered;
-                    if now >= not_before {
-                        member.phase = Phase::Starting;
-                        member.deadline = Some(now.saturating_add(SLOW_START));
-                        member.generation += 1;
-                        actions.push(Action::Start { child, generation: member.generation });
-                    }
-                }
-                _ => {}
-            }
+        due.sort_unstable();
+        for child in due {
+            self.change(child, |member| {
+                member.phase = Phase::Starting;
+                member.deadline = Some(now.saturating_add(SLOW_START));
+                member.generation += 1;
+                member.took_message = false;
+                actions.push(Action::Start { child, generation: member.generation });
+            });
         }
     }
 
-    fn is_stopping(&self, child: ChildId) -> bool {
+    /// Returns the first of the members that start in order, with its earliest time, unless it is starting.
+    fn next_in_line(&self) -> Option<(Duration, ChildId)> {
+        let child = *self.agenda.in_line.first()?;
         let member = &self.members[&child];
-        member.alive() && (member.restarting || matches!(member.phase, Phase::Stopping | Phase::Killing))
-    }
-
-    fn not_before(&self, child: ChildId) -> Duration {
-        let own = self.members[&child].not_before;
-        if self.strategy == Strategy::OneForOne { own } else { own.max(self.group_not_before) }
+        (member.phase == Phase::Down).then_some((member.not_before.max(self.group_not_before), child))
     }
 
     /// When [`Core::advance`] must be called even without an event.
     pub fn next_deadline(&self, now: Duration) -> Option<Duration> {
-        let due = |child: &ChildId| {
-            let member = &self.members[child];
-            let start = (member.phase == Phase::Down).then(|| self.not_before(*child)).filter(|at| *at > now);
-            member.deadline.or(start)
-        };
-        self.pending.iter().filter_map(due).min()
+        let starts = self.agenda.independent.first().copied().into_iter().chain(self.next_in_line());
+        let starts = starts.filter(|(at, _)| *at > now);
+        starts.chain(self.agenda.deadlines.first().copied()).map(|(at, _)| at).min()
     }
 }
 

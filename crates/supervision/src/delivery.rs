@@ -1,19 +1,23 @@
 //! Delivers the messages of a [mailbox](super::mailbox) to one incarnation of its actor.
 
-use std::cell::Cell;
-use std::pin::Pin;
+use std::cell::{Cell, RefCell};
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
+use std::time::Duration;
 
-use actix::dev::EnvelopeProxy;
 use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context};
+use tokio::time::{Instant, Sleep, sleep};
 
+use super::letter::Owed;
 use super::mailbox::Mailbox;
 use super::signals::Signals;
 
-/// The number of messages after which an actor yields to its timers, its supervisor and the other tasks of its thread.
+/// After this many messages or this time, an actor yields to its timers, its supervisor and the other tasks of its
+/// thread.
 const MESSAGES_PER_TURN: u32 = 128;
+const TIME_PER_TURN: Duration = Duration::from_millis(1);
 
 /// The incarnation's side of the delivery.
 pub(crate) struct Delivery<A: Actor>(Rc<Shared<A>>);
@@ -24,21 +28,29 @@ pub(crate) struct Pump<A: Actor>(Rc<Shared<A>>);
 struct Shared<A: Actor> {
     mailbox: Arc<Mailbox<A>>,
     signals: Arc<Signals>,
-    may_drain: bool,
-    /// The actor is stopped when the mailbox is empty.
-    draining: Cell<bool>,
-    /// The messages left in this turn. The first turn has none, so that a bad message is not taken for a failed start.
-    budget: Cell<u32>,
+    owed: Rc<Owed>,
+    /// How long a drain waits for asynchronous handlers; `None`: the actor does not drain.
+    drain_for: Option<Duration>,
+    /// Set during a drain. The actor is stopped when its mailbox is empty, and it owes no answer or this time is over.
+    drain_ends: RefCell<Option<Pin<Box<Sleep>>>>,
+    is_up: Cell<bool>,
+    /// The messages that were handled in this turn; [`MESSAGES_PER_TURN`] when it is over.
+    handled: Cell<u32>,
+    /// When the turn first found more than one message.
+    busy_since: Cell<Option<Instant>>,
 }
 
 impl<A: Actor> Delivery<A> {
-    pub fn new(mailbox: Arc<Mailbox<A>>, may_drain: bool, signals: Arc<Signals>) -> Self {
+    pub fn new(mailbox: Arc<Mailbox<A>>, drain_for: Option<Duration>, signals: Arc<Signals>) -> Self {
         Self(Rc::new(Shared {
+            owed: Owed::new(mailbox.clone()),
             mailbox,
             signals,
-            may_drain,
-            draining: Cell::new(false),
-            budget: Cell::new(0),
+            drain_for,
+            drain_ends: RefCell::new(None),
+            is_up: Cell::new(false),
+            handled: Cell::new(0),
+            busy_since: Cell::new(None),
         }))
     }
 
@@ -48,18 +60,51 @@ impl<A: Actor> Delivery<A> {
 
     /// Called for each poll of the task. actix may poll the pump several times in it.
     pub fn begin_turn(&self) {
-        self.0.budget.set(MESSAGES_PER_TURN);
+        self.0.handled.set(0);
+        self.0.busy_since.set(None);
     }
 
     pub fn set_up(&self, up: bool) {
-        self.0.mailbox.set_up(up);
+        if self.0.is_up.replace(up) != up {
+            self.0.mailbox.count_up(up);
+        }
     }
 
     /// Refuses further messages. Returns whether the pump will stop the actor, after the waiting ones.
     pub fn drain(&self) -> bool {
         self.0.mailbox.seal();
-        self.0.draining.set(self.0.may_drain);
-        self.0.may_drain
+        let Some(time) = self.0.drain_for else { return false };
+        self.0.drain_ends.replace(Some(Box::pin(sleep(time))));
+        true
+    }
+}
+
+impl<A: Actor> Shared<A> {
+    /// Whether a drain has ended, given that the mailbox is empty.
+    fn is_drained(&self, cx: &mut TaskContext<'_>) -> bool {
+        let mut ends = self.drain_ends.borrow_mut();
+        let has_ended = |ends: &mut Pin<Box<Sleep>>| {
+            self.owed.is_settled(cx.waker()) || ends.as_mut().poll(cx).is_ready()
+        };
+        ends.take_if(has_ended).is_some()
+    }
+
+    /// Counts a message, before it is handled. `more`: others wait behind it.
+    fn count_message(&self, more: bool) {
+        self.signals.poll_advances();
+        self.handled.set(self.handled.get() + 1);
+        if more && self.busy_since.get().is_none() {
+            self.busy_since.set(Some(Instant::now()));
+        }
+    }
+
+    /// Ends the turn if its time is over. Reading the clock after every message would make quick ones slower.
+    fn check_time(&self) {
+        if self.handled.get().is_power_of_two()
+            && self.busy_since.get().is_some_and(|since| since.elapsed() >= TIME_PER_TURN)
+        {
+            self.handled.set(MESSAGES_PER_TURN);
+        }
     }
 }
 
@@ -72,25 +117,31 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
         context: &mut Context<A>,
         cx: &mut TaskContext<'_>,
     ) -> Poll<()> {
-        let Shared { mailbox, signals, draining, budget, .. } = &*self.0;
+        let shared = &*self.0;
+        // The first turn has no messages, so that a bad message is not taken for a failed start.
+        if !shared.is_up.get() {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         // actix polls this again when the wait is over.
         while !context.waiting() {
-            if budget.get() == 0 {
-                cx.waker().wake_by_ref();
+            if shared.handled.get() >= MESSAGES_PER_TURN {
+                // This wakes the task after the runtime has fired its timers. A task that wakes itself runs first.
+                let _ = pin!(tokio::task::yield_now()).poll(cx);
                 break;
             }
-            let Some((mut envelope, more)) = mailbox.pop(cx.waker()) else {
-                if draining.take() {
+            let Some((letter, more)) = shared.mailbox.pop(cx.waker()) else {
+                if shared.is_drained(cx) {
                     context.stop();
                 }
                 break;
             };
-            budget.set(budget.get() - 1);
-            signals.poll_advances();
-            envelope.handle(actor, context);
-            if !more && !draining.get() {
+            shared.count_message(more);
+            letter.deliver(actor, context, &shared.owed);
+            if !more && shared.drain_ends.borrow().is_none() {
                 break;
             }
+            shared.check_time();
         }
         Poll::Pending
     }

@@ -74,7 +74,7 @@ impl Stream for Events {
     }
 }
 
-/// The readers of the events of a registry.
+/// The readers of the events of a registry, or of one child.
 #[derive(Default)]
 pub(crate) struct Subscribers(Mutex<Vec<Subscriber>>);
 
@@ -94,6 +94,11 @@ impl Subscribers {
         subscribers.retain(|subscriber| !subscriber.sender.is_closed());
         subscribers.push(Subscriber { sender, missed: 0 });
         Events(receiver)
+    }
+
+    /// Ends all streams, after the events that they already have.
+    pub fn clear(&self) {
+        self.lock().clear();
     }
 
     pub fn publish(&self, actor: &ActorId, kind: &EventKind) {

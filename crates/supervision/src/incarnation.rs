@@ -202,7 +202,7 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
         loop {
             match &mut self.state {
                 ActorState::Running { future, .. } => {
-                    if let Some(delivery) = self.delivery.as_ref().filter(|_| self.reported_up) {
+                    if let Some(delivery) = &self.delivery {
                         delivery.begin_turn();
                     }
                     ready!(Pin::new(&mut **future).poll(cx));

@@ -45,7 +45,8 @@
 //! The implementation:
 //!
 //! * `incarnation.rs`: the future that runs one incarnation of an actor and catches its panics.
-//! * `mailbox.rs`, `delivery.rs`: the queue behind an address, and how it reaches the handlers.
+//! * `mailbox.rs`, `letter.rs`, `delivery.rs`: the queue behind an address, and how it reaches the handlers.
+//! * `relay.rs`: the actix `Recipient` of an address.
 //! * `hang.rs`: the start timeout and the hang timeout.
 //! * `signals.rs`: control signals from a supervisor to a child, which bypass the mailbox.
 //! * `core.rs`: all decisions of a supervisor, as a state machine without tasks or clocks.
@@ -90,9 +91,11 @@ mod future;
 mod handle;
 mod hang;
 mod incarnation;
+mod letter;
 mod mailbox;
 mod port;
 mod registry;
+mod relay;
 mod runner;
 mod signals;
 mod status;

@@ -10,12 +10,13 @@ use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
-use actix::dev::Envelope;
 use actix::{Actor, Context, Handler, Message};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use super::address::TellError;
-use super::current;
+use super::current::{self, ActorId};
+use super::event::{self, EventKind, Events, Subscribers};
+use super::letter::{Letter, ReplyTo};
 use super::port::Gone;
 
 const DEFAULT_CAPACITY: usize = 1024;
@@ -36,7 +37,8 @@ pub struct MailboxMetrics {
     pub delivered: u64,
     /// The messages that were returned to their senders.
     pub refused: u64,
-    /// The messages that were still waiting when the child ended for good.
+    /// The messages that were still waiting when the child ended for good, and those whose asynchronous handler was
+    /// dropped before it had finished.
     pub dropped: u64,
 }
 
@@ -47,6 +49,10 @@ pub(crate) trait AnyMailbox: Send + Sync {
     /// Refuses further messages, and drops the waiting ones.
     fn close(&self);
     fn metrics(&self) -> MailboxMetrics;
+    /// Counts a message whose handler was dropped.
+    fn count_dropped(&self);
+    /// Tells the monitors of the address.
+    fn publish(&self, actor: &ActorId, kind: &EventKind);
 }
 
 pub(crate) struct Mailbox<A: Actor> {
@@ -55,16 +61,22 @@ pub(crate) struct Mailbox<A: Actor> {
     line: tokio::sync::Mutex<()>,
     /// Notified when the actor is up, and when the mailbox is closed.
     changes: Notify,
+    monitors: Subscribers,
 }
 
 struct Inner<A: Actor> {
-    queue: VecDeque<Envelope<A>>,
+    queue: VecDeque<Box<dyn Letter<A>>>,
     /// All figures but `queued`.
     metrics: MailboxMetrics,
     closed: bool,
-    up: bool,
+    /// The child has ended for good. During a drain, the mailbox is only closed.
+    ended: bool,
+    /// The number of actors that are up: at most one, except in a pool.
+    up: usize,
     /// The actor, if it waits for a message.
     receiver: Option<Waker>,
+    /// The further actors that wait, in a pool.
+    other_receivers: Vec<Waker>,
     /// The first sender in the line, if it waits for room.
     sender: Option<Waker>,
 }
@@ -72,14 +84,24 @@ struct Inner<A: Actor> {
 impl<A: Actor> Default for Mailbox<A> {
     fn default() -> Self {
         let metrics = MailboxMetrics { capacity: DEFAULT_CAPACITY, ..MailboxMetrics::default() };
-        let inner =
-            Inner { queue: VecDeque::new(), metrics, closed: false, up: false, receiver: None, sender: None };
-        Self { inner: Mutex::new(inner), line: tokio::sync::Mutex::new(()), changes: Notify::new() }
+        let inner = Inner {
+            queue: VecDeque::new(),
+            metrics,
+            closed: false,
+            ended: false,
+            up: 0,
+            receiver: None,
+            other_receivers: Vec::new(),
+            sender: None,
+        };
+        Self {
+            inner: Mutex::new(inner),
+            line: tokio::sync::Mutex::new(()),
+            changes: Notify::new(),
+            monitors: Subscribers::default(),
+        }
     }
 }
-
-/// Where the answer to a message goes, if it is wanted.
-pub(crate) type ReplyTo<M> = Option<oneshot::Sender<<M as Message>::Result>>;
 
 /// Counts a waiting sender until it is dropped.
 struct InLine<'a, A: Actor>(&'a Mailbox<A>);
@@ -98,6 +120,22 @@ impl<A: Actor> Inner<A> {
     /// Whether a new sender has to wait: for room, or behind those who wait already.
     fn must_wait(&self) -> bool {
         !self.closed && (self.is_full() || self.metrics.waiting_senders > 0)
+    }
+
+    /// Lets the next message wake `receiver`.
+    fn add_receiver(&mut self, receiver: &Waker) {
+        if self.receiver.is_none() {
+            self.receiver = Some(receiver.clone());
+        } else if !self.receiver.iter().chain(&self.other_receivers).any(|known| known.will_wake(receiver)) {
+            self.other_receivers.push(receiver.clone());
+        }
+    }
+
+    /// Wakes all actors of a pool, because any one of them may be busy, or may have ended.
+    fn wake_other_receivers(&mut self) {
+        if !self.other_receivers.is_empty() {
+            self.other_receivers.drain(..).for_each(Waker::wake);
+        }
     }
 }
 
@@ -158,8 +196,9 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
             inner.metrics.refused += 1;
             return Err(message);
         }
-        inner.queue.push_back(Envelope::new(message, reply));
+        inner.queue.push_back(Box::new((message, reply)));
         inner.metrics.peak = inner.metrics.peak.max(inner.queue.len());
+        inner.wake_other_receivers();
         let receiver = inner.receiver.take();
         drop(inner);
         wake(receiver);
@@ -173,19 +212,19 @@ impl<A: Actor> Mailbox<A> {
     }
 
     /// Returns the next message, and whether more are waiting. If none are, the next one wakes `receiver`.
-    pub fn pop(&self, receiver: &Waker) -> Option<(Envelope<A>, bool)> {
+    pub fn pop(&self, receiver: &Waker) -> Option<(Box<dyn Letter<A>>, bool)> {
         let mut inner = self.inner();
-        let envelope = inner.queue.pop_front();
+        let letter = inner.queue.pop_front();
         let more = !inner.queue.is_empty();
-        if !more && !inner.receiver.as_ref().is_some_and(|known| known.will_wake(receiver)) {
-            inner.receiver = Some(receiver.clone());
+        if !more {
+            inner.add_receiver(receiver);
         }
-        let envelope = envelope?;
+        let letter = letter?;
         inner.metrics.delivered += 1;
         let sender = inner.sender.take();
         drop(inner);
         wake(sender);
-        Some((envelope, more))
+        Some((letter, more))
     }
 
     pub fn set_capacity(&self, capacity: usize) {
@@ -206,16 +245,33 @@ impl<A: Actor> Mailbox<A> {
         self.changes.notify_waiters();
     }
 
-    pub fn set_up(&self, up: bool) {
-        self.inner().up = up;
+    /// Counts an actor that is up, or one that no longer is.
+    pub fn count_up(&self, up: bool) {
         if up {
+            self.inner().up += 1;
             self.changes.notify_waiters();
+            return;
         }
+        let mut inner = self.inner();
+        inner.up -= 1;
+        // The wakers of ended actors must not pile up. The actors that still run add theirs again.
+        inner.wake_other_receivers();
+        let receiver = inner.receiver.take();
+        drop(inner);
+        wake(receiver);
+    }
+
+    pub fn monitor(&self) -> Events {
+        let events = self.monitors.add(event::BUFFER);
+        if self.inner().ended {
+            self.monitors.clear();
+        }
+        events
     }
 
     pub fn is_up(&self) -> bool {
         let inner = self.inner();
-        inner.up && !inner.closed
+        inner.up > 0 && !inner.closed
     }
 
     pub async fn up(&self) -> Result<(), Gone> {
@@ -223,7 +279,7 @@ impl<A: Actor> Mailbox<A> {
             let change = pin!(self.changes.notified());
             match *self.inner() {
                 Inner { closed: true, .. } => return Err(Gone),
-                Inner { up: true, .. } => return Ok(()),
+                Inner { up: 1.., .. } => return Ok(()),
                 _ => {}
             }
             change.await;
@@ -233,19 +289,23 @@ impl<A: Actor> Mailbox<A> {
 
 impl<A: Actor> AnyMailbox for Mailbox<A> {
     fn open(&self) {
-        self.inner().closed = false;
+        let mut inner = self.inner();
+        inner.closed = false;
+        inner.ended = false;
     }
 
     fn close(&self) {
         self.seal();
         let waiting = {
             let mut inner = self.inner();
+            inner.ended = true;
             inner.metrics.dropped += inner.queue.len() as u64;
             mem::take(&mut inner.queue)
         };
-        for envelope in waiting {
+        self.monitors.clear();
+        for letter in waiting {
             // The destructor of a message must not end the supervisor.
-            if let Err(text) = current::catch_panic(&mut None, || drop(envelope)) {
+            if let Err(text) = current::catch_panic(&mut None, || drop(letter)) {
                 tracing::error!("dropping a message panicked: {text}");
             }
         }
@@ -254,5 +314,13 @@ impl<A: Actor> AnyMailbox for Mailbox<A> {
     fn metrics(&self) -> MailboxMetrics {
         let inner = self.inner();
         MailboxMetrics { queued: inner.queue.len(), ..inner.metrics }
+    }
+
+    fn count_dropped(&self) {
+        self.inner().metrics.dropped += 1;
+    }
+
+    fn publish(&self, actor: &ActorId, kind: &EventKind) {
+        self.monitors.publish(actor, kind);
     }
 }

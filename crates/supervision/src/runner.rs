@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
+use actix::System;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -58,21 +60,40 @@ pub(crate) fn start_root(spec: Arc<TreeSpec>, options: &ChildOptions, registry: 
     let timeouts = Timeouts::DEFAULT.overridden_by(options);
     let link = SupervisorLink::new(registry, &record, generation, Report::for_root(), timeouts);
     // It is created on this thread, so that it accepts requests at once.
+    let signals = link.signals.clone();
     let runner = Runner::new(spec, link);
-    spawn(&options.place, registry, move || runner.run());
+    spawn(options, registry, signals, move || runner.run());
 }
 
-/// Starts a task in a place. If that is an arbiter that has stopped, `task` is dropped with the link in it, which
-/// reports `Lost`.
-fn spawn<F>(place: &Place, registry: &Registry, task: impl FnOnce() -> F + Send + 'static)
-where
+/// Starts a task in its place. If that is an arbiter that has stopped, or if no thread can be started, `task` is dropped
+/// with the link in it, which reports `Lost`.
+fn spawn<F>(
+    options: &ChildOptions,
+    registry: &Registry,
+    signals: Arc<Signals>,
+    task: impl FnOnce() -> F + Send + 'static,
+) where
     F: Future<Output = ()> + 'static,
 {
-    match place {
-        Place::On(arbiter) if !registry.single_thread => {
-            arbiter.spawn_fn(move || drop(tokio::task::spawn_local(task())));
+    let has_own_thread = options.has_own_thread && !registry.single_thread;
+    if has_own_thread {
+        signals.allow_blocking();
+    }
+    let task = move || {
+        signals.enter_thread();
+        task()
+    };
+    if has_own_thread {
+        let run = move || System::new().block_on(async { task().await });
+        if let Err(error) = thread::Builder::new().name("pool-worker".to_owned()).spawn(run) {
+            tracing::error!("cannot start the thread of a worker: {error}");
         }
-        _ => drop(tokio::task::spawn_local(task())),
+    } else if let Place::On(arbiter) = &options.place
+        && !registry.single_thread
+    {
+        arbiter.spawn_fn(move || drop(tokio::task::spawn_local(task())));
+    } else {
+        tokio::task::spawn_local(task());
     }
 }
 
@@ -227,7 +248,7 @@ impl Runner {
             Signal::Drain => self.shut_down(),
             Signal::Kill => self.close(Exit::Killed, true),
             Signal::Crash(text) => self.close(Exit::Panicked(text), true),
-            Signal::Block(duration) => std::thread::sleep(duration),
+            Signal::Block(duration) => thread::sleep(duration),
             Signal::Stall(duration) => tokio::time::sleep(duration).await,
         }
     }
@@ -289,7 +310,7 @@ impl Runner {
         entry.child.open_mailboxes();
         (entry.actor, entry.signals) = (link.actor.clone(), link.signals.clone());
         let run = entry.child.run.clone();
-        spawn(&entry.child.options.place, &self.link.registry, move || run(link));
+        spawn(&entry.child.options, &self.link.registry, entry.signals.clone(), move || run(link));
     }
 
     /// Removes the children that have ended for good.
@@ -307,7 +328,7 @@ impl Runner {
     }
 
     fn report_up(&mut self) {
-        if !self.reported_up && self.core.is_settled() {
+        if !self.reported_up && self.core.has_started() {
             self.reported_up = true;
             self.link.record.set_state(State::Running);
             self.spec.handle.up();

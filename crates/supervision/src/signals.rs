@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -24,6 +24,11 @@ pub(crate) enum Signal {
     Stall(Duration),
 }
 
+thread_local! {
+    /// The number of messages that the actors of this thread have taken from their addresses.
+    static THREAD_MESSAGES: Arc<AtomicU64> = Arc::default();
+}
+
 /// The signals to one incarnation. Every incarnation has its own, so that a late signal cannot reach the wrong one.
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
@@ -31,6 +36,11 @@ pub(crate) struct Signals {
     inner: Mutex<Inner>,
     /// Odd while the actor is being polled. Only its own thread writes this.
     polls: AtomicU64,
+    has_taken_message: AtomicBool,
+    /// The count of its thread, once it has one.
+    thread_messages: OnceLock<Arc<AtomicU64>>,
+    /// The watchdog leaves it alone, until it is killed.
+    may_block: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +55,9 @@ impl Signals {
     }
 
     pub fn send(&self, signal: Signal) {
+        if signal == Signal::Kill {
+            self.may_block.store(false, Ordering::Relaxed);
+        }
         let waker = {
             let mut inner = self.inner();
             inner.queue.push_back(signal);
@@ -100,6 +113,32 @@ impl Signals {
     /// Counts as the end of a poll and the beginning of the next, so that many slow messages are not one long poll.
     pub fn poll_advances(&self) {
         self.polls.store(self.polls.load(Ordering::Relaxed).wrapping_add(2), Ordering::Release);
+        self.has_taken_message.store(true, Ordering::Relaxed);
+        if let Some(count) = self.thread_messages.get() {
+            count.store(count.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
+        }
+    }
+
+    pub fn has_taken_message(&self) -> bool {
+        self.has_taken_message.load(Ordering::Relaxed)
+    }
+
+    /// Notes that the incarnation runs on the current thread.
+    pub fn enter_thread(&self) {
+        self.thread_messages.get_or_init(|| THREAD_MESSAGES.with(Arc::clone));
+    }
+
+    /// The number of messages that any actor has taken on the thread of the incarnation.
+    pub fn thread_messages(&self) -> u64 {
+        self.thread_messages.get().map_or(0, |count| count.load(Ordering::Relaxed))
+    }
+
+    pub fn allow_blocking(&self) {
+        self.may_block.store(true, Ordering::Relaxed);
+    }
+
+    pub fn may_block(&self) -> bool {
+        self.may_block.load(Ordering::Relaxed)
     }
 
     /// The number of times that a poll began or ended.

@@ -1,5 +1,6 @@
 //! The specification of a supervisor: its strategy, restart policy and children.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,7 @@ pub enum Strategy {
 pub struct Tree {
     pub(crate) spec: TreeSpec,
     options: ChildOptions,
+    names: HashSet<Arc<str>>,
 }
 
 /// What every incarnation of a supervisor starts from.
@@ -63,7 +65,7 @@ impl Tree {
             on_give_up: None,
             watchdog: None,
         };
-        Self { spec, options: ChildOptions::default() }
+        Self { spec, options: ChildOptions::default(), names: HashSet::new() }
     }
 
     /// Sets which children restart when one of them fails.
@@ -92,8 +94,8 @@ impl Tree {
     pub fn child(mut self, child: impl Into<AnyChild>) -> Self {
         let child = child.into();
         assert!(child.has_valid_name(), "{:?} is not a valid name for a child", child.name);
-        let duplicate = self.spec.children.iter().any(|other| other.name == child.name);
-        assert!(!duplicate, "{} has two children named {}", self.spec.name, child.name);
+        let is_new = self.names.insert(child.name.clone());
+        assert!(is_new, "{} has two children named {}", self.spec.name, child.name);
         self.spec.children.push(child);
         self
     }
@@ -137,7 +139,8 @@ impl Tree {
         self.spec.handle.clone()
     }
 
-    /// Starts this tree as the root, and waits until all of its children are up.
+    /// Starts this tree as the root, and waits until all of its children are up. A child that stops itself counts as
+    /// started; one that fails with [unlimited restarts](super::Child::unlimited_restarts) is waited for.
     ///
     /// Two faults cannot be repaired by a restart. They end the process with [`EXIT_CODE`](super::EXIT_CODE):
     /// * A thread of the tree is blocked for 60 s.

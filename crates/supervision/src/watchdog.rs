@@ -12,7 +12,7 @@ use super::registry::{Record, Registry};
 ///
 /// An actor or supervisor blocks its thread if a single poll takes longer than `limit`. Any other task that blocks a
 /// thread is detected by means of the supervisors on it: they are woken regularly, and must be polled within one and
-/// a half times `limit`. The cost for actors is two atomic stores per poll.
+/// a half times `limit`, unless actors on that thread keep taking messages. The cost for actors is two atomic stores per poll.
 ///
 /// The watchdog uses real time and a real thread, so simulations cannot use it.
 #[derive(Debug)]
@@ -59,24 +59,35 @@ struct Sample {
     generation: u64,
     /// Odd while it is being polled.
     polls: u64,
+    /// While this grows, the thread is busy and not blocked.
+    thread_messages: u64,
     /// The actor was woken after this sample, so it should be polled before the next one.
     woken: bool,
 }
 
 impl Sample {
-    /// Returns `None` if the actor is not running.
+    /// Returns `None` if the actor is not running, or may block.
     fn take(record: &Record) -> Option<Sample> {
         let (generation, woken, signals) = {
             let inner = record.inner();
             (inner.generation, inner.supervisor, inner.signals.clone()?)
         };
+        if signals.may_block() {
+            return None;
+        }
         let polls = signals.polls();
         // A new task is as good as woken. Its thread may be blocked with no supervisor on it yet.
         let woken = woken || polls == 0;
         if woken {
             signals.request_poll();
         }
-        Some(Sample { path: record.path.clone(), generation, polls, woken })
+        Some(Sample {
+            path: record.path.clone(),
+            generation,
+            polls,
+            thread_messages: signals.thread_messages(),
+            woken,
+        })
     }
 }
 
@@ -127,7 +138,7 @@ mod tests {
     }
 
     fn check(detector: &mut Detector, elapsed: u64, polls: u64) -> Vec<Arc<str>> {
-        let sample = Sample { path: "a/b".into(), generation: 1, polls, woken: false };
+        let sample = Sample { path: "a/b".into(), generation: 1, polls, thread_messages: 0, woken: false };
         detector.check(ms(elapsed), [sample].into_iter())
     }
 
@@ -168,7 +179,7 @@ mod tests {
     fn a_supervisor_that_is_not_polled_after_waking_counts_as_blocked() {
         let mut detector = Detector::new(ms(100), ms(25));
         let mut check = |polls| {
-            let sample = Sample { path: "a".into(), generation: 1, polls, woken: true };
+            let sample = Sample { path: "a".into(), generation: 1, polls, thread_messages: 0, woken: true };
             detector.check(ms(25), [sample].into_iter())
         };
         for turn in 0..20 {

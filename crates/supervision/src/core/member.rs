@@ -36,6 +36,10 @@ pub(super) struct Member {
     /// When a stop becomes a kill, or a slow start is reported.
     pub deadline: Option<Duration>,
     pub streak: Streak,
+    /// Its current incarnation has taken a message from its address.
+    pub took_message: bool,
+    /// Its last incarnation stopped itself.
+    pub stopped_itself: bool,
 }
 
 impl Member {
@@ -52,6 +56,8 @@ impl Member {
             not_before: Duration::ZERO,
             deadline: None,
             streak,
+            took_message: false,
+            stopped_itself: false,
         }
     }
 

@@ -7,6 +7,7 @@ use crate::current::ActorId;
 use crate::event::EventKind;
 use crate::exit::Exit;
 use crate::handle::{ChildError, Reply};
+use crate::registry::Registry;
 use crate::status::State;
 
 impl Runner {
@@ -20,12 +21,15 @@ impl Runner {
         if let Some(reply) = entry.start.take() {
             let _ = reply.send(Ok(generation));
         }
-        self.link.registry.publish(&entry.actor, EventKind::Started);
+        entry.publish(&self.link.registry, EventKind::Started);
         tracing::debug!(actor = &*entry.record.path, generation, "up");
     }
 
     pub(super) fn child_exited(&mut self, child: ChildId, generation: u64, exit: Exit) {
         let now = self.now();
+        if self.entries.get(&child).is_some_and(|entry| entry.signals.has_taken_message()) {
+            self.core.took_message(child, generation);
+        }
         let outcome = self.core.exited(child, generation, &exit, now);
         if outcome == Outcome::Stale {
             return;
@@ -43,9 +47,9 @@ impl Runner {
             };
         }
         log_exit(&entry.actor, &exit, &outcome);
-        self.link.registry.publish(&entry.actor, EventKind::Exited(exit.clone()));
+        entry.publish(&self.link.registry, EventKind::Exited(exit.clone()));
         if let Outcome::Restart(delay) = outcome {
-            self.link.registry.publish(&entry.actor, EventKind::Restarting(delay));
+            entry.publish(&self.link.registry, EventKind::Restarting(delay));
         }
         // A child that ends with its supervisor may also start again with it.
         if done && (!self.core.is_closing() || !entry.stops.is_empty()) {
@@ -93,6 +97,13 @@ impl Runner {
 }
 
 impl ChildEntry {
+    fn publish(&self, registry: &Registry, kind: EventKind) {
+        if let Some(mailbox) = &self.child.mailbox {
+            mailbox.publish(&self.actor, &kind);
+        }
+        registry.publish(&self.actor, kind);
+    }
+
     /// Answers the request to start the child with an error, if it is still open.
     fn fail_start(&mut self, exit: Exit) {
         if let Some(reply) = self.start.take() {

@@ -115,3 +115,19 @@ fn a_thread_that_is_blocked_before_its_supervisor_starts() {
         });
     });
 }
+
+#[test]
+fn a_worker_of_a_pool_that_blocks_a_shutdown() {
+    assert_ends("top/pool/1: a thread is blocked", || {
+        System::new().block_on(async {
+            let (child, pool) = worker("pool");
+            let tree = Tree::new("top").child(child.shutdown_timeout(ms(10)).pool(1));
+            let app = tree.start_with_watchdog(SECOND).await.expect("it starts");
+            pool.tell(Do::BlockThread(LONG)).expect("there is room");
+            while pool.metrics().queued > 0 {
+                sleep(ms(1)).await;
+            }
+            app.shutdown().await.expect("it stops");
+        });
+    });
+}
