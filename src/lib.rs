@@ -3,7 +3,9 @@
 //! | to | see |
 //! |---|---|
 //! | read and write keys, or hold a lock | [`client`], [`Client`] |
-//! | run nodes in a program, or a whole cluster in a test | [Embed a node](#embed-a-node) |
+//! | replicate a state machine of your own | [`rsm`] |
+//! | run nodes in a program | [Embed a node](#embed-a-node) |
+//! | run a whole cluster in a test | [`sim::TestCluster`] |
 //! | restart your own actors when they fail | the crate [`actix_supervision`] |
 //! | write MapReduce functions in Rust | [`mapreduce::function`] |
 //! | find bugs with simulated clusters | [`sim`] |
@@ -123,6 +125,7 @@
 //! * `actors`: a thin actor around each state machine.
 //! * `compat`: the formats and types of earlier releases. Other layers use it only at their edges.
 //! * [`client`]: the client library.
+//! * [`rsm`]: state machines of the user, whose log is in the store. It uses the client.
 //! * [`node`]: configuration, and the assembly of a node.
 //! * `launcher`: runs several node processes and restarts them when they fail.
 //! * [`sim`]: deterministic simulation of whole clusters in virtual time.
@@ -149,6 +152,7 @@ pub mod messages;
 pub mod net;
 #[cfg(feature = "server")]
 pub mod node;
+pub mod rsm;
 #[cfg(feature = "simulation")]
 pub mod sim;
 

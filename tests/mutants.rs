@@ -50,6 +50,7 @@ const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watche
 const ETCD: Suite = suite("simulated clients of etcd", "store", "simulation::clients_of_etcd");
 const RIGHTS: Suite = suite("simulated changes of rights", "store", "simulation::rights_hold");
 const OPERATIONS: Suite = suite("simulated changes of members", "store", "simulation::members_keep");
+const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of");
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
 const RESERVATIONS: Suite = suite("failures in transactions", "store", "transactions::");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
@@ -84,6 +85,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::ReadyWithoutCopy, &[OPERATIONS]),
     (Mutant::LeavesQueueForOthers, &[ETCD]),
     (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
+    (Mutant::QueriesWithoutWaiting, &[MACHINES]),
 ];
 
 fn suites(mutant: Mutant) -> &'static [Suite] {

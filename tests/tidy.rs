@@ -17,8 +17,9 @@ const MODULES: &[(&str, &[&str])] = &[
     ("compat", &["net", "storage", "messages", "logic"]),
     ("client", &["actors", "net", "messages", "logic"]),
     ("node", &["client", "compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    ("rsm", &["client", "net", "logic"]),
     ("launcher", &["node", "logic"]),
-    ("sim", &["node", "client", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    ("sim", &["node", "rsm", "client", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
     (
         "cli",
         &[
@@ -40,6 +41,9 @@ const MODULES: &[(&str, &[&str])] = &[
 /// Where the pure cores are.
 const CORES: &[&str] = &[
     "src/logic/",
+    "src/rsm/calls.rs",
+    "src/rsm/format.rs",
+    "src/rsm/state.rs",
     "crates/logic/src/",
     "crates/mapreduce/src/logic/",
     "crates/supervision/src/core",
@@ -116,9 +120,15 @@ const IMPURE: &[&str] = &[
     "rustix",
 ];
 
-/// Exceptions from [`IMPURE`]: immutable shared data, a cursor over bytes in memory, seeded randomness, and
-/// the pure restart policy.
-const PURE: &[&str] = &["std::sync::Arc", "std::io::Cursor", "fastrand::Rng", "actix_supervision::restart"];
+/// Exceptions from [`IMPURE`]: immutable shared data, a cursor over bytes in memory, seeded randomness, the
+/// pure restart policy, and the text of a panic.
+const PURE: &[&str] = &[
+    "std::sync::Arc",
+    "std::io::Cursor",
+    "fastrand::Rng",
+    "actix_supervision::restart",
+    "actix_supervision::panic_text",
+];
 
 /// actix's own supervision and registries do not survive a panic; `actix_supervision` replaces them. tokio's
 /// `watch::Receiver::changed` wakes tasks in random order, so simulations could not be repeated; `net::wait` does not.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::{Client, reply, unexpected_response};
+use super::{Client, IntoBytes, reply, unexpected_response};
 use crate::actors::clerk::renewer::Renew;
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::op::{
@@ -25,18 +25,18 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`]. A read never ends in `Maybe`.
-    pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<Record>, ClerkError> {
-        found(self.read(Op::Get { key: key.into().into() }).await?.result)
+    pub async fn get<K>(&self, key: impl IntoBytes<K>) -> Result<Option<Record>, ClerkError> {
+        found(self.read(Op::Get { key: key.into_bytes() }).await?.result)
     }
 
     /// Puts a value unconditionally. Returns the new version of the key.
     ///
     /// # Errors
     /// See [`ClerkError`].
-    pub async fn put(
+    pub async fn put<K, V>(
         &self,
-        key: impl Into<Vec<u8>>,
-        value: impl Into<Vec<u8>>,
+        key: impl IntoBytes<K>,
+        value: impl IntoBytes<V>,
     ) -> Result<Version, ClerkError> {
         self.put_for(key, value, Lifetime::Forever).await
     }
@@ -45,13 +45,13 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`]; [`LeaseExpired`](ClerkError::LeaseExpired) if the lease does not exist.
-    pub async fn put_for(
+    pub async fn put_for<K, V>(
         &self,
-        key: impl Into<Vec<u8>>,
-        value: impl Into<Vec<u8>>,
+        key: impl IntoBytes<K>,
+        value: impl IntoBytes<V>,
         lifetime: Lifetime,
     ) -> Result<Version, ClerkError> {
-        version(self.execute(Op::Put { key: key.into().into(), value: value.into().into(), lifetime }).await?)
+        version(self.execute(Op::Put { key: key.into_bytes(), value: value.into_bytes(), lifetime }).await?)
     }
 
     /// Compare and set: puts a value if the key has the expected version (0: the key does not exist). Returns the new
@@ -60,25 +60,25 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]; [`VersionMismatch`](ClerkError::VersionMismatch) if it has another version,
     /// [`NotFound`](ClerkError::NotFound) if it does not exist but should.
-    pub async fn put_if(
+    pub async fn put_if<K, V>(
         &self,
-        key: impl Into<Vec<u8>>,
-        value: impl Into<Vec<u8>>,
+        key: impl IntoBytes<K>,
+        value: impl IntoBytes<V>,
         expected: Version,
     ) -> Result<Version, ClerkError> {
-        version(self.execute_if(expected, Op::put(key, value)).await?)
+        version(self.execute_if(expected, Op::put(key.into_bytes(), value.into_bytes())).await?)
     }
 
     /// Appends bytes to a value. A missing key counts as empty. Returns the new version.
     ///
     /// # Errors
     /// See [`ClerkError`].
-    pub async fn append(
+    pub async fn append<K, V>(
         &self,
-        key: impl Into<Vec<u8>>,
-        value: impl Into<Vec<u8>>,
+        key: impl IntoBytes<K>,
+        value: impl IntoBytes<V>,
     ) -> Result<Version, ClerkError> {
-        version(self.execute(Op::Append { key: key.into().into(), value: value.into().into() }).await?)
+        version(self.execute(Op::Append { key: key.into_bytes(), value: value.into_bytes() }).await?)
     }
 
     /// Adds to the decimal number in the value of a key. A missing key counts as 0. Returns the sum.
@@ -86,8 +86,8 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the value is not an integer, or the sum does not fit
     /// in 64 bits.
-    pub async fn incr(&self, key: impl Into<Vec<u8>>, by: i64) -> Result<i64, ClerkError> {
-        let record = found(self.execute(Op::Incr { key: key.into().into(), by }).await?)?;
+    pub async fn incr<K>(&self, key: impl IntoBytes<K>, by: i64) -> Result<i64, ClerkError> {
+        let record = found(self.execute(Op::Incr { key: key.into_bytes(), by }).await?)?;
         let sum = record.and_then(|record| std::str::from_utf8(&record.value).ok()?.parse().ok());
         sum.ok_or_else(unexpected_response)
     }
@@ -96,8 +96,8 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
-    pub async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<bool, ClerkError> {
-        match self.execute(Op::Delete { key: key.into().into() }).await? {
+    pub async fn delete<K>(&self, key: impl IntoBytes<K>) -> Result<bool, ClerkError> {
+        match self.execute(Op::Delete { key: key.into_bytes() }).await? {
             OpResult::Deleted(existed) => Ok(existed),
             _ => Err(unexpected_response()),
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::kv::{lease, version};
-use super::{Client, Lease, RequestError, unexpected_response};
+use super::{Client, IntoBytes, Lease, RequestError, unexpected_response};
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Command, LeaseId, LeaseStatus, Lifetime, Op, OpResult, Range, Version};
 
@@ -15,24 +15,24 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`]; [`NotFound`](ClerkError::NotFound) if the key does not exist.
-    pub async fn set_value(
+    pub async fn set_value<K, V>(
         &self,
-        key: impl Into<Vec<u8>>,
-        value: impl Into<Vec<u8>>,
+        key: impl IntoBytes<K>,
+        value: impl IntoBytes<V>,
     ) -> Result<Version, ClerkError> {
-        version(self.execute(Op::SetValue { key: key.into().into(), value: value.into().into() }).await?)
+        version(self.execute(Op::SetValue { key: key.into_bytes(), value: value.into_bytes() }).await?)
     }
 
     /// Sets the lifetime of an existing key, and keeps its value. Returns the new version.
     ///
     /// # Errors
     /// As for [`set_value`](Self::set_value) and [`put_for`](Self::put_for).
-    pub async fn set_lifetime(
+    pub async fn set_lifetime<K>(
         &self,
-        key: impl Into<Vec<u8>>,
+        key: impl IntoBytes<K>,
         lifetime: Lifetime,
     ) -> Result<Version, ClerkError> {
-        version(self.execute(Op::SetLifetime { key: key.into().into(), lifetime }).await?)
+        version(self.execute(Op::SetLifetime { key: key.into_bytes(), lifetime }).await?)
     }
 
     /// Like [`grant_lease`](Self::grant_lease), with an ID of the caller's choice: a shard, and a number above 0.

@@ -98,9 +98,13 @@
 //! | `admin` | status and administration of nodes |
 //! | `mapreduce` | MapReduce jobs |
 //! | `runtime` | the thread and the supervisor behind a client |
+//! | `host` | the thread and the supervisor for [replicated machines](crate::rsm) |
+//! | `into_bytes` | the types that can be keys and values |
 
 mod admin;
 mod errors;
+mod host;
+mod into_bytes;
 mod kv;
 mod lifetimes;
 mod load;
@@ -125,6 +129,8 @@ pub use bytes::Bytes;
 use tokio::sync::oneshot;
 
 pub use self::errors::RequestError;
+pub(crate) use self::host::Guest;
+pub use self::into_bytes::IntoBytes;
 pub use self::kv::Lease;
 pub(crate) use self::load::Loader;
 pub use self::lock::{

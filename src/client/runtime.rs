@@ -1,13 +1,14 @@
 //! Runs a client: a supervised clerk, on its own thread or on the caller's.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, Exit, Port, Registry, Tree};
 use futures_util::future::join_all;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot, watch};
 
+use super::host::{Host, Simulated};
 use super::watch::Lanes;
 use super::{ClientOptions, Token};
 use crate::actors::clerk::renewer::{Renew, Renewer};
@@ -41,6 +42,10 @@ pub(super) struct ClerkRuntime {
     pub(super) lanes: Lanes,
     addresses: Port<KnownAddresses>,
     options: ClientOptions,
+    /// Runs the copies of replicated machines.
+    pub(super) host: OnceCell<Host>,
+    pub(super) simulated: OnceLock<Simulated>,
+    has_own_thread: bool,
     /// Starts tasks. Dropping it stops the clerk and its thread.
     tasks: mpsc::UnboundedSender<Task>,
 }
@@ -58,6 +63,22 @@ impl ClerkRuntime {
             drop(running);
         };
         self.tasks.send(Box::pin(task)).map_err(|_| unavailable("the client's thread has ended"))
+    }
+
+    /// Runs a task on a new thread with this name, or beside the clerk if that has no thread of its own.
+    pub(super) fn run_beside(
+        &self,
+        name: &str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), ClerkError> {
+        if !self.has_own_thread {
+            return self.tasks.send(Box::pin(task)).map_err(|_| unavailable("the client's thread has ended"));
+        }
+        let thread = std::thread::Builder::new().name(name.to_owned());
+        let spawned = thread.spawn(move || actix::System::new().block_on(task));
+        spawned
+            .map(drop)
+            .map_err(|error| unavailable(format!("the thread {name} could not be started: {error}")))
     }
 
     /// Returns how keys are distributed over shards, if already known.
@@ -121,6 +142,9 @@ impl ClerkRuntime {
             lanes: Lanes::new(max_in_flight),
             addresses: slot.port(),
             options: options.clone(),
+            host: OnceCell::new(),
+            simulated: OnceLock::new(),
+            has_own_thread: own_thread,
             tasks,
         })
     }
@@ -157,7 +181,7 @@ async fn run(
     clerk.shutdown().await;
 }
 
-fn unavailable(text: impl Into<String>) -> ClerkError {
+pub(super) fn unavailable(text: impl Into<String>) -> ClerkError {
     ClerkError::Unavailable(text.into())
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Client;
+use super::{Client, IntoBytes};
 use crate::logic::backoff;
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Compare, Lifetime, Op, Record, Target, Txn};
@@ -72,6 +72,19 @@ impl Client {
         }
     }
 
+    /// Like [`transact`](Self::transact), for a closure that owns what it uses, such as an `async move` closure with a
+    /// `String`. Each run gets a clone of the closure.
+    ///
+    /// # Errors
+    /// As for [`transact`](Self::transact).
+    pub async fn transact_cloned<T, E, F>(&self, work: impl FnOnce(Transaction) -> F + Clone) -> Result<T, E>
+    where
+        E: From<ClerkError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.transact(move |txn| work.clone()(txn)).await
+    }
+
     /// Makes the writes of a run, unless a key that it has read has changed. Returns whether it has made them.
     async fn commit(&self, Run { reads, writes }: Run) -> Result<bool, ClerkError> {
         let only_reads = writes.is_empty();
@@ -99,7 +112,7 @@ impl Client {
 #[derive(Debug, Default)]
 struct Run {
     reads: BTreeMap<Bytes, Option<Record>>,
-    /// The last put or deletion of each key.
+    /// The last change of each key.
     writes: BTreeMap<Bytes, Op>,
 }
 
@@ -116,8 +129,8 @@ impl Transaction {
     ///
     /// # Errors
     /// As for [`Client::get`].
-    pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<Bytes>, ClerkError> {
-        let key = Bytes::from(key.into());
+    pub async fn get<K>(&self, key: impl IntoBytes<K>) -> Result<Option<Bytes>, ClerkError> {
+        let key = key.into_bytes();
         let is_known = self.run.lock().value(&key).is_some();
         if !is_known {
             let found = self.client.get(key.clone()).await?;
@@ -126,19 +139,44 @@ impl Transaction {
         Ok(self.run.lock().value(&key).flatten())
     }
 
-    /// Puts a value when the transaction commits.
-    pub fn put(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
+    /// Puts a value when the transaction commits. Like [`Client::put`], this ends the time to live or the lease of the
+    /// key; [`set_value`](Self::set_value) keeps it.
+    pub fn put<K, V>(&self, key: impl IntoBytes<K>, value: impl IntoBytes<V>) {
         self.put_for(key, value, Lifetime::Forever);
     }
 
     /// Like [`put`](Self::put), with a time to live or under a lease.
-    pub fn put_for(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, lifetime: Lifetime) {
-        self.write(Op::Put { key: key.into().into(), value: value.into().into(), lifetime });
+    pub fn put_for<K, V>(&self, key: impl IntoBytes<K>, value: impl IntoBytes<V>, lifetime: Lifetime) {
+        self.write(Op::Put { key: key.into_bytes(), value: value.into_bytes(), lifetime });
+    }
+
+    /// Sets the value of an existing key when the transaction commits, and keeps its time to live or lease. This reads
+    /// the key.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get); [`NotFound`](ClerkError::NotFound) if the key does not exist.
+    pub async fn set_value<K, V>(
+        &self,
+        key: impl IntoBytes<K>,
+        value: impl IntoBytes<V>,
+    ) -> Result<(), ClerkError> {
+        let key = key.into_bytes();
+        let value = value.into_bytes();
+        if self.get(&key).await?.is_none() {
+            return Err(ClerkError::NotFound { key });
+        }
+        let mut run = self.run.lock();
+        if let Some(Op::Put { value: earlier, .. }) = run.writes.get_mut(&key) {
+            *earlier = value;
+        } else {
+            run.writes.insert(key.clone(), Op::SetValue { key, value });
+        }
+        Ok(())
     }
 
     /// Deletes a key when the transaction commits.
-    pub fn delete(&self, key: impl Into<Vec<u8>>) {
-        self.write(Op::Delete { key: key.into().into() });
+    pub fn delete<K>(&self, key: impl IntoBytes<K>) {
+        self.write(Op::Delete { key: key.into_bytes() });
     }
 
     fn write(&self, op: Op) {

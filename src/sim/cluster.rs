@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actix_supervision::Registry;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use super::machine::Machine;
 use super::process::ProcessTasks;
@@ -17,6 +18,7 @@ use super::shard_view::Replica;
 use super::trace::{Kind, Who};
 use super::watch::Watch;
 use crate::actors::cluster::admin::PeerLinkFaults;
+use crate::actors::shard::observer::ObserverHandle;
 use crate::client::{Client, ClientOptions};
 use crate::compat;
 use crate::logic::clerk::ClerkError;
@@ -113,6 +115,15 @@ impl Cluster {
     /// # Panics
     /// Outside of [`simulate`](super::simulate).
     pub fn start(options: ClusterOptions) -> Cluster {
+        Cluster::start_with(options, Watch::observer)
+    }
+
+    /// Like [`start`](Self::start), but the monitor sees no replica, and so neither checks nor records them.
+    pub(super) fn start_unobserved(options: ClusterOptions) -> Cluster {
+        Cluster::start_with(options, |_, _| ObserverHandle::default())
+    }
+
+    fn start_with(options: ClusterOptions, observer: fn(&Watch, NodeId) -> ObserverHandle) -> Cluster {
         let ClusterOptions { seed, nodes, groups, spares, mut config, timeline } = options;
         let mut random = fastrand::Rng::with_seed(seed);
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
@@ -126,7 +137,7 @@ impl Cluster {
         let watch = Watch::new(timeline);
         let server = |id: NodeId| {
             let transport = network.host(&id.to_string());
-            let machine = Rc::new(Machine::new(random.u64(..), transport, watch.observer(id)));
+            let machine = Rc::new(Machine::new(random.u64(..), transport, observer(&watch, id)));
             let is_node = Cell::new(id.0 <= nodes);
             (id, Server { machine, is_node, process: RefCell::new(None) })
         };
@@ -216,10 +227,13 @@ impl Cluster {
     ) -> Result<Client, ClerkError> {
         let mut options = ClientOptions::new(self.nodes().into_iter().map(address));
         options.transport = self.shared.network.host(host);
-        options.seed = Some(self.random());
+        let seed = self.random();
+        options.seed = Some(seed);
         options.attempt_timeout = Duration::from_millis(400);
         adjust(&mut options);
-        Client::local(options).await
+        let client = Client::local(options).await?;
+        client.simulate(Instant::now() - self.watch().now(), seed);
+        Ok(client)
     }
 
     /// Waits for this virtual time.

@@ -38,7 +38,9 @@
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
 //! * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
-//!   members. `limits`: one in which memory and disk shrink. `scenario`: selects the kind of run.
+//!   members. `limits`: one in which memory and disk shrink. `machines`: one in which processes call the replicated
+//!   machine of `chain`. `scenario`: selects the kind of run.
+//! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
 //! Invariants:
 //! 1. The same seed gives the same run, with the same hash, in any process.
@@ -48,6 +50,8 @@
 //! Not simulated: TCP below the byte stream, several processes that share a page cache, and parallel threads. (In
 //! production, a node also runs on one thread by default, except for work that may block.)
 
+#[doc(hidden)]
+pub mod chain;
 pub mod cluster;
 pub mod disk;
 mod etcd;
@@ -57,6 +61,7 @@ mod ledger;
 mod limits;
 mod liveness;
 pub mod machine;
+mod machines;
 mod members;
 mod nemesis;
 mod oracle;
@@ -67,6 +72,7 @@ mod rights;
 mod run;
 mod scenario;
 pub mod shard_view;
+mod test_cluster;
 pub mod timeline;
 pub mod trace;
 mod transactors;
@@ -84,6 +90,7 @@ pub use nemesis::Nemesis;
 pub use run::{Outcome, RunPlan, run};
 #[doc(hidden)]
 pub use scenario::Scenario;
+pub use test_cluster::TestCluster;
 pub use watch::{Violation, Watch};
 
 /// Runs a scenario in virtual time: whenever no task can run, the clock jumps to the next timer. Returns the result

@@ -8,7 +8,7 @@ use clap::ValueEnum;
 
 use super::run::{Outcome, RunPlan, simulate_run};
 use super::watch::Violation;
-use super::{limits, members, rights};
+use super::{limits, machines, members, rights};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -23,6 +23,8 @@ pub enum Scenario {
     Members,
     /// Memory and disk shrink and grow, while clients fill and empty the store
     Limits,
+    /// Processes call a replicated state machine, while they and the nodes fail
+    Machines,
 }
 
 impl Scenario {
@@ -33,6 +35,7 @@ impl Scenario {
             Scenario::Rights => rights::simulate_run(plan),
             Scenario::Members => members::simulate_run(plan),
             Scenario::Limits => limits::simulate_run(plan),
+            Scenario::Machines => machines::simulate_run(plan),
         };
         catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {
             let rule = "the simulation completes".to_owned();
@@ -48,6 +51,7 @@ impl Scenario {
             Scenario::Rights => format!("{} --scenario rights", plan.command()),
             Scenario::Members => format!("{} --scenario members", plan.command()),
             Scenario::Limits => format!("{} --scenario limits", plan.command()),
+            Scenario::Machines => format!("{} --scenario machines", plan.command()),
         }
     }
 }

@@ -3,10 +3,15 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use crate::common::skip::skip_without;
-use crate::common::{Cluster, project_file, run};
+use crate::common::wait::{block_until, with_details};
+use crate::common::{Cluster, Reserved, cluster_id, project_file, run};
+
+#[path = "../../examples/job_queue.rs"]
+#[allow(dead_code, reason = "only its test runs here")]
+mod job_queue;
 
 /// Builds an example with the profile of the binary, and returns its path.
 pub(super) fn example(name: &str) -> std::path::PathBuf {
@@ -38,6 +43,49 @@ fn the_transfers_of_the_example_keep_the_total() {
         let (code, stdout, stderr) = run(Command::new(&program).args(&cluster.addresses));
         assert_eq!((code, stdout.lines().last(), &*stderr), (Some(0), Some("total: 500"), ""));
     }
+}
+
+/// Kills its process when it is dropped.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn the_job_queue_retries_jobs_and_survives_the_death_of_a_process() {
+    let program = example("job_queue");
+    let directory = tempfile::tempdir().expect("a directory can be created");
+    let reserved = Reserved::addresses(3);
+    let mut config = format!("[cluster]\nid = \"{}\"\n", cluster_id());
+    for (id, address) in (1..).zip(&reserved.addresses) {
+        config += &format!("[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n");
+    }
+    std::fs::write(directory.path().join("cluster.toml"), config).expect("it is writable");
+    let output = directory.path().join("output");
+    let start = |id| {
+        let output =
+            std::fs::File::options().append(true).create(true).open(&output).expect("it is writable");
+        let mut command = Command::new(&program);
+        command.args(["cluster.toml", id]).current_dir(directory.path()).stdin(Stdio::piped()).stdout(output);
+        Process(command.spawn().expect("it starts"))
+    };
+    let mut processes = ["1", "2", "3"].map(start);
+    let printed = || std::fs::read_to_string(&output).expect("it is readable");
+    let mut add_and_expect = |jobs: &str, lines: &[&str]| {
+        let input = processes[0].0.stdin.as_mut().expect("it is a pipe");
+        input.write_all(jobs.as_bytes()).expect("the process reads");
+        block_until(with_details("the jobs", printed), || lines.iter().all(|line| printed().contains(line)));
+    };
+    add_and_expect(
+        "good true\ngood false\nbad false\nflaky ! mkdir tried 2>/dev/null\n",
+        &["good: attempt 1 succeeded", "bad: attempt 3 failed", "flaky: attempt 2 succeeded"],
+    );
+    add_and_expect("fatal ! mkdir killed 2>/dev/null || kill -9 $PPID\n", &["fatal: attempt 2 succeeded"]);
+    assert_eq!(printed().lines().count(), 7, "{}", printed());
 }
 
 pub(super) fn has_msgpack() -> bool {

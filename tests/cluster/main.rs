@@ -18,6 +18,7 @@ mod members;
 mod random_faults;
 mod raw_connection;
 mod reads;
+mod rsm;
 mod security;
 mod snapshots;
 mod threads;

@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod closures;
 mod coordinator;
 #[path = "../net/counting.rs"]
 mod counting;
@@ -13,6 +14,7 @@ mod labs;
 mod locks;
 mod members;
 mod reads;
+mod rsm;
 mod scale;
 mod simulation;
 mod support;

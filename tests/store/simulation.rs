@@ -379,6 +379,24 @@ fn writes_are_acknowledged_or_refused_under_shrinking_limits() {
     assert!(acknowledged > 100 * runs && refused > runs, "{acknowledged} writes, {refused} refusals");
 }
 
+/// It runs 40 seeds, unless `QUORATE_MACHINES_SEEDS` is set.
+#[test]
+fn copies_of_a_machine_agree_and_are_linearizable() {
+    let runs = std::env::var("QUORATE_MACHINES_SEEDS").map_or(40, |text| text.parse().expect("a number"));
+    let outcomes: Vec<Outcome> =
+        (0..runs).map(|seed| run_scenario(Scenario::Machines, &members_plan(seed))).collect();
+    let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    let failed = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
+    assert!(acknowledged > 100 * runs && failed > runs, "{acknowledged} answers, {failed} failures");
+    for outcome in outcomes.iter().take(4) {
+        assert_eq!(
+            Scenario::Machines.run(&members_plan(outcome.seed)).hash,
+            outcome.hash,
+            "a seed repeats its run"
+        );
+    }
+}
+
 /// The IDs of new members differ between two runs, and must not influence them.
 #[test]
 fn the_same_seed_gives_the_same_changes_of_members() {

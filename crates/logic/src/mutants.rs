@@ -150,6 +150,10 @@ mutants! {
     LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";
     // MapReduce.
     UnstartedReducersHoldSlots: "reducers that cannot start keep their slots from the map tasks that they wait for";
+    // Replicated machines of the user.
+    QueriesWithoutWaiting: "a query runs before its copy has reached the head of the log";
+    FreesLogEarly: "a snapshot also deletes the entries that were written while it was taken";
+    SubmitsAgain: "a copy writes commands again although the outcome of their first write is unknown";
 }
 
 /// Whether this mutant is the selected one.

@@ -21,6 +21,7 @@
 
 mod appends;
 mod controller;
+mod counter;
 mod groups;
 mod lab;
 mod locks;
@@ -153,6 +154,16 @@ scenarios! {
     TestRestartSubmit4A: 3, reliable, NONE => rsm::restart_submit;
     TestSnapshot4C: 3, reliable, MAX_1000 => rsm::snapshot;
     ShutdownWithPendingSubmits: 3, reliable, NONE => rsm::shutdown_pending;
+    // The same with a counter of the user
+    CounterBasic4A: 3, reliable, NONE => counter::basic;
+    CounterConcurrent4A: 3, reliable, NONE => counter::concurrent;
+    CounterLeaderFailure4A: 3, reliable, NONE => counter::leader_failure;
+    CounterLeaderPartition4A: 3, reliable, NONE => counter::leader_partition[true];
+    CounterOutlastsLeaderPartition: 3, reliable, NONE => counter::leader_partition[false];
+    CounterRestartReplay4A: 3, reliable, NONE => counter::restart_replay;
+    CounterShutdown4A: 3, reliable, NONE => counter::shutdown;
+    CounterRestartSubmit4A: 3, reliable, NONE => counter::restart_submit;
+    CounterSnapshot4C: 3, reliable, MAX_1000 => counter::snapshot;
     // 2025: the replicated store
     TestBasic4B: 5, reliable, NONE => versioned::generic[load(1, false, false, false)];
     TestSpeed4B: 3, quick, NONE => versioned::speed;

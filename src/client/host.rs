@@ -1,0 +1,99 @@
+//! Runs actors that have code of the user, and gives them time and random numbers.
+//!
+//! Such code may be slow. So it gets a second thread, where it delays neither requests nor the renewal of locks.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use actix_supervision::{AnyChild, Registry, Tree, TreeRef};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::Client;
+use super::runtime::{ClerkRuntime, unavailable};
+use crate::logic::clerk::ClerkError;
+use crate::net::tls::random_secret;
+
+/// The supervisor of these actors. Dropping this stops it, and its thread.
+#[derive(Debug)]
+pub(super) struct Host {
+    tree: TreeRef,
+    guests: AtomicU64,
+    _stop: oneshot::Sender<()>,
+}
+
+/// An actor that a client runs. Dropping this stops it.
+pub(crate) struct Guest {
+    tree: TreeRef,
+    name: String,
+}
+
+impl Drop for Guest {
+    fn drop(&mut self) {
+        drop(self.tree.stop_child(&*self.name));
+    }
+}
+
+/// Replaces the clock and the random numbers of the operating system.
+#[derive(Debug)]
+pub(super) struct Simulated {
+    epoch: Instant,
+    random: Mutex<fastrand::Rng>,
+}
+
+impl Host {
+    async fn start(runtime: &ClerkRuntime) -> Result<Host, ClerkError> {
+        // The user's program may starve the thread, and its process must not end.
+        let tree = Tree::new("machines").hang_timeout(Duration::MAX).on_give_up(|_| {});
+        let (started, ready) = oneshot::channel();
+        let (stop, stopped) = oneshot::channel::<()>();
+        let run = async move {
+            let tree = tree.start_in(&Registry::new(0));
+            // If the caller was dropped, so was `stop`.
+            let _ = started.send(tree.clone());
+            let _ = stopped.await;
+            tree.shutdown().await;
+        };
+        runtime.run_beside("quorate-machines", run)?;
+        let tree = ready.await.map_err(|_| unavailable("the client's thread has ended"))?;
+        Ok(Host { tree, guests: AtomicU64::new(0), _stop: stop })
+    }
+}
+
+impl Client {
+    /// Starts an actor. `child` gets its name.
+    pub(crate) async fn host(&self, child: impl FnOnce(String) -> AnyChild) -> Result<Guest, ClerkError> {
+        let host = self.runtime.host.get_or_try_init(|| Host::start(&self.runtime)).await?;
+        let name = host.guests.fetch_add(1, Ordering::Relaxed).to_string();
+        let started = host.tree.start_child(child(name.clone()));
+        let guest = Guest { tree: host.tree.clone(), name };
+        started.await.map_err(|error| unavailable(format!("the client cannot run the machine: {error}")))?;
+        Ok(guest)
+    }
+
+    /// Makes the client repeatable: its Unix time begins at `epoch`, and `seed` determines its random numbers.
+    pub(crate) fn simulate(&self, epoch: Instant, seed: u64) {
+        self.runtime
+            .simulated
+            .get_or_init(|| Simulated { epoch, random: fastrand::Rng::with_seed(seed).into() });
+    }
+
+    pub(crate) fn unix_time_ms(&self) -> u64 {
+        let time = match self.runtime.simulated.get() {
+            Some(simulated) => simulated.epoch.elapsed(),
+            None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+        };
+        time.as_millis() as u64
+    }
+
+    /// Returns a number that no other client gets, even if it has the same `seed` in its options.
+    pub(crate) fn random(&self) -> u64 {
+        match self.runtime.simulated.get() {
+            Some(simulated) => simulated.random.lock().u64(..),
+            None => {
+                u64::from_le_bytes(*random_secret().first_chunk().expect("a secret has more than 8 bytes"))
+            }
+        }
+    }
+}

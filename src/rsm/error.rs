@@ -1,0 +1,106 @@
+//! Why a call to a replicated machine fails.
+
+use thiserror::Error;
+
+use crate::logic::clerk::ClerkError;
+
+/// Why a call to a replicated machine has failed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The store has refused the call, or has not answered in time.
+    #[error(transparent)]
+    Store(#[from] ClerkError),
+    /// The command has taken effect, but this copy has caught up from a snapshot, and so has not computed its reply.
+    #[error("the command has taken effect, but its reply is lost; query the machine")]
+    ReplyLost,
+    /// This copy has stopped for good. Nothing is lost: correct the cause, and open the machine again.
+    #[error(
+        "this copy of the machine {machine:?} has stopped: {reason}{}",
+        if *.maybe { " (the submitted command may still take effect)" } else { "" }
+    )]
+    #[non_exhaustive]
+    Stopped {
+        /// The name of the machine.
+        machine: String,
+        /// Why the copy has stopped.
+        reason: Reason,
+        /// Whether the command of this call may be in the log.
+        maybe: bool,
+    },
+}
+
+impl Error {
+    /// Whether the command may have taken effect, or may still do so. Otherwise it is safe to submit it again.
+    pub fn is_maybe(&self) -> bool {
+        match self {
+            Error::Store(error) => error.is_maybe(),
+            Error::ReplyLost => true,
+            Error::Stopped { maybe, .. } => *maybe,
+        }
+    }
+}
+
+impl From<Error> for ClerkError {
+    fn from(error: Error) -> ClerkError {
+        match error {
+            Error::Store(error) => error,
+            error if error.is_maybe() => ClerkError::Maybe,
+            error => ClerkError::Invalid(error.to_string()),
+        }
+    }
+}
+
+/// Why a copy has stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum Reason {
+    /// The machine has panicked in a command.
+    #[error("command {position} panicked: {message}; correct the code of the machine")]
+    #[non_exhaustive]
+    Panicked {
+        /// The position of the command.
+        position: u64,
+        /// The message of the panic.
+        message: String,
+    },
+    /// A command cannot be decoded.
+    #[error("command {position} cannot be decoded: {message}; run a program that knows this command")]
+    #[non_exhaustive]
+    UnknownCommand {
+        /// The position of the command.
+        position: u64,
+        /// What is wrong with it.
+        message: String,
+    },
+    /// The machine has a later version than this program.
+    #[error("the machine has version {version}, and this program only {supported}; upgrade the program")]
+    #[non_exhaustive]
+    NewerVersion {
+        /// The version of the machine.
+        version: u32,
+        /// The [`VERSION`](super::StateMachine::VERSION) of this program.
+        supported: u32,
+    },
+    /// The snapshot is intact, but cannot be decoded as the type of this program.
+    #[error(
+        "the snapshot after command {position} cannot be decoded: {message}; run a program that reads the old form \
+         of the state"
+    )]
+    #[non_exhaustive]
+    UnknownSnapshot {
+        /// The position of the last command in the snapshot.
+        position: u64,
+        /// What is wrong with it.
+        message: String,
+    },
+    /// Keys of the machine are missing or were changed, or a later release of Quorate has written them.
+    #[error(
+        "{0}. Unless a later release of Quorate has written this, let a running copy take its next snapshot, or \
+         restore the keys of the machine"
+    )]
+    Damaged(String),
+    /// The store no longer lets this client read the machine.
+    #[error("{0}")]
+    Refused(ClerkError),
+}

@@ -1,0 +1,214 @@
+//! The handle through which a program uses its copy of a machine.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use actix_supervision::{Address, Child, TellError};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use tokio::sync::oneshot;
+
+use super::StateMachine;
+use super::calls::Look;
+use super::copy::{Call, Copy, Shared};
+use super::error::Error;
+use super::format::Keys;
+use super::state::encode;
+use super::store::Store;
+use crate::client::{Client, Consistency, Guest};
+use crate::logic::clerk::ClerkError;
+use crate::net::wait::wait_until;
+
+/// The longest name of a machine. Each of its keys has the name twice.
+const MAX_NAME_BYTES: usize = 1024;
+
+/// The calls that may wait until the copy takes them.
+const MAX_CALLS: usize = 1 << 20;
+
+impl Client {
+    /// Opens a copy of the replicated machine with this name, and returns when it has caught up. A machine that does
+    /// not exist begins as `M::default()`. The user needs the right to the keys that begin with the name and `/`.
+    ///
+    /// All machines of a client from [`connect`](Self::connect) share one thread of their own. Those of a
+    /// [`local`](Self::local) client run on its thread.
+    ///
+    /// # Errors
+    /// [`Error::Store`] if the store refuses or does not answer, or if the name is empty, has braces or has more than
+    /// 1024 bytes. [`Error::Stopped`] if this code cannot apply what is stored.
+    pub async fn replicate<M: StateMachine>(&self, name: impl AsRef<str>) -> Result<Replicated<M>, Error> {
+        let name = name.as_ref();
+        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(['{', '}']) {
+            let text = format!("the name of a machine must have 1 to {MAX_NAME_BYTES} bytes, and no braces");
+            return Err(ClerkError::Invalid(text).into());
+        }
+        let store = Store { client: self.with_consistency(Consistency::Linearizable), keys: Keys::new(name) };
+        let shared =
+            Arc::new(Shared { name: name.to_owned(), status: None.into(), changed: Default::default() });
+        let address = Address::vacant(name);
+        let for_copy = shared.clone();
+        let child = |name: String| {
+            let build = move |_: &_| Copy::<M>::new(store.clone(), for_copy.clone());
+            Child::new(name, build).at(&address).capacity(MAX_CALLS).drain(false).unlimited_restarts().into()
+        };
+        let guest = self.host(child).await?;
+        wait_until(&shared.changed, || shared.status.lock().clone()).await?;
+        Ok(Replicated { address, shared, deadline: self.deadline(), _guest: Arc::new(guest) })
+    }
+}
+
+/// A handle to this process's copy of a replicated machine; see [`Client::replicate`]. Clones share the copy, which ends
+/// with the last of them. Any number of calls may run at once, from any thread.
+pub struct Replicated<M: StateMachine> {
+    address: Address<Copy<M>>,
+    shared: Arc<Shared>,
+    deadline: Option<Duration>,
+    _guest: Arc<Guest>,
+}
+
+impl<M: StateMachine> Replicated<M> {
+    /// Executes a command exactly once in every copy, and returns the reply of this one. Commands that wait at the
+    /// same time share a write to the store. Dropping the future cancels the call, but the command may still take
+    /// effect.
+    ///
+    /// # Errors
+    /// See [`Error`]. Unless [`Error::is_maybe`] holds, the command has no effect.
+    pub async fn submit(&self, command: M::Command) -> Result<M::Reply, Error> {
+        let bytes = encode(&command);
+        let bytes = bytes
+            .map_err(|message| ClerkError::Invalid(format!("the command cannot be stored: {message}")))?;
+        Ok(self.write(Some(bytes.into())).await?.expect("a command has a reply"))
+    }
+
+    /// Raises the version of the machine to [`StateMachine::VERSION`], unless it is as high. Later commands get it in
+    /// their [`Meta`](super::Meta). Call this when every process has the new code: copies with older code stop here.
+    ///
+    /// # Errors
+    /// See [`Error`]. It is safe to repeat.
+    pub async fn upgrade(&self) -> Result<(), Error> {
+        self.write(None).await.map(drop)
+    }
+
+    async fn write(&self, command: Option<Bytes>) -> Result<Option<M::Reply>, Error> {
+        let (reply, replied) = oneshot::channel();
+        self.send(Call::Submit(command, reply, self.deadline))?;
+        replied.await.unwrap_or(Err(ClerkError::Maybe.into()))
+    }
+
+    /// Runs a function on the state, once this copy has every command that was acknowledged before the call. It runs on
+    /// the thread of the copy, so it should be quick.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    ///
+    /// # Panics
+    /// If the function panics. The copy is not affected.
+    pub async fn query<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&M) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        self.look(Call::Query, look).await
+    }
+
+    /// Like [`query`](Self::query), but without asking the store. The state has the commands that this copy has replied
+    /// to, and may lack others.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    ///
+    /// # Panics
+    /// If the function panics. The copy is not affected.
+    pub async fn query_stale<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&M) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        self.look(Call::StaleQuery, look).await
+    }
+
+    async fn look<R: Send + 'static>(
+        &self,
+        call: fn(Look<M>, Option<Duration>) -> Call<M>,
+        look: impl FnOnce(&M) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let (reply, replied) = oneshot::channel();
+        let look = move |machine: Result<&M, Error>| {
+            // The caller may have given up.
+            let _ = reply.send(machine.map(|machine| catch_unwind(AssertUnwindSafe(|| look(machine)))));
+        };
+        self.send(call(Box::new(look), self.deadline))?;
+        let restarted =
+            |_| ClerkError::Unavailable("the copy of the machine was restarted; try again".to_owned());
+        Ok(replied.await.map_err(restarted)??.unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+
+    fn send(&self, call: Call<M>) -> Result<(), ClerkError> {
+        self.address.tell(call).map_err(|error| match error {
+            TellError::Full(_) => ClerkError::Overloaded { limit: MAX_CALLS },
+            TellError::Closed(_) => ClerkError::Unavailable("the client's thread has ended".to_owned()),
+        })
+    }
+
+    /// Returns a stream that yields the position of this copy: at once, and then whenever it has changed. A slow reader
+    /// skips positions. The stream keeps the copy running, and ends after the error that stops the copy.
+    pub fn changes(&self) -> Changes {
+        let next = |(copy, last): (Replicated<M>, Option<Result<u64, Error>>)| async move {
+            if matches!(last, Some(Err(_))) {
+                return None;
+            }
+            let changed = || copy.shared.status.lock().clone().filter(|now| Some(now) != last.as_ref());
+            let status = wait_until(&copy.shared.changed, changed).await;
+            Some((status.clone(), (copy, Some(status))))
+        };
+        Changes(stream::unfold((self.clone(), None), next).fuse().boxed())
+    }
+
+    /// Returns a clone of this handle with another timeout for calls than that of the client; `None` for no timeout.
+    pub fn with_deadline(&self, deadline: impl Into<Option<Duration>>) -> Replicated<M> {
+        Replicated { deadline: deadline.into(), ..self.clone() }
+    }
+}
+
+impl<M: StateMachine> Clone for Replicated<M> {
+    fn clone(&self) -> Self {
+        Replicated {
+            address: self.address.clone(),
+            shared: self.shared.clone(),
+            deadline: self.deadline,
+            _guest: self._guest.clone(),
+        }
+    }
+}
+
+impl<M: StateMachine> fmt::Debug for Replicated<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Replicated").field(&self.shared.name).finish()
+    }
+}
+
+/// The positions of a copy; see [`Replicated::changes`].
+#[must_use = "a stream does nothing unless it is read"]
+pub struct Changes(BoxStream<'static, Result<u64, Error>>);
+
+impl Changes {
+    /// Returns the next position, as the stream does. Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Option<Result<u64, Error>> {
+        self.0.next().await
+    }
+}
+
+impl Stream for Changes {
+    type Item = Result<u64, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(context)
+    }
+}
+
+impl fmt::Debug for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Changes")
+    }
+}

@@ -1,0 +1,210 @@
+//! A cluster for the tests of a program, in real or in virtual time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{LocalBoxFuture, join_all};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{Cluster, ClusterOptions, address};
+use crate::client::{Client, ClientOptions};
+use crate::logic::ids::NodeId;
+use crate::node::config::Config;
+
+/// How long [`TestCluster::leader`] waits.
+const ELECTION_LIMIT: Duration = Duration::from_secs(60);
+
+/// How long it waits for the status of a node, and between two attempts.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+const STATUS_PAUSE: Duration = Duration::from_millis(20);
+
+/// The longest delay of a packet between two nodes in a simulation.
+const MAX_DELAY: Duration = Duration::from_millis(10);
+
+/// Runs on the thread of the nodes.
+type Request = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static, ()> + Send>;
+
+/// A cluster of real nodes for a test. Its network and disks are in memory, so it needs no ports and leaves no files.
+/// Clones refer to the same cluster, which ends with the last of them.
+///
+/// ```
+/// use quorate::sim::TestCluster;
+///
+/// async fn survives(cluster: TestCluster) {
+///     let client = cluster.client().await;
+///     client.put("greeting", "hello").await.unwrap();
+///     cluster.kill(cluster.leader().await).await;
+///     assert!(client.get("greeting").await.unwrap().is_some());
+/// }
+///
+/// // In real time, under `#[tokio::test]` or `#[actix::test]`:
+/// # actix::System::new().block_on(async {
+/// survives(TestCluster::start(3).await).await;
+/// # });
+///
+/// // In virtual time, under `#[test]`:
+/// for seed in 0..3 {
+///     TestCluster::simulate(seed, 3, survives);
+/// }
+/// ```
+///
+/// Its methods panic instead of returning errors, for example if a node does not exist.
+#[derive(Clone, Debug)]
+pub struct TestCluster {
+    requests: mpsc::UnboundedSender<Request>,
+    nodes: u64,
+    is_simulated: bool,
+    clients: Arc<AtomicU64>,
+}
+
+impl TestCluster {
+    /// Starts nodes on a thread of their own, and waits until they have a leader.
+    pub async fn start(nodes: u64) -> TestCluster {
+        let (cluster, requests) = TestCluster::new(nodes, false);
+        let run = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+            let runtime = runtime.expect("a runtime without I/O can always be built");
+            LocalSet::new().block_on(&runtime, async {
+                serve(Cluster::start_unobserved(options(fastrand::u64(..), nodes)), requests).await;
+            });
+        };
+        std::thread::Builder::new()
+            .name("test-cluster".to_owned())
+            .spawn(run)
+            .expect("a thread can be started");
+        cluster.leader().await;
+        cluster
+    }
+
+    /// Runs a test in the [simulation](super), where waiting takes no time. The seed determines all delays, the clock of
+    /// replicated machines and their random numbers, so it repeats a run exactly unless the test has threads, clocks or
+    /// random numbers of its own.
+    ///
+    /// # Panics
+    /// Within a tokio runtime, if the test panics, or if the nodes violate a rule of Raft.
+    pub fn simulate<T>(seed: u64, nodes: u64, test: impl AsyncFnOnce(TestCluster) -> T) -> T {
+        super::simulate(async || {
+            let (cluster, requests) = TestCluster::new(nodes, true);
+            let simulated = Cluster::start(options(seed, nodes));
+            for from in simulated.nodes() {
+                simulated
+                    .nodes()
+                    .into_iter()
+                    .for_each(|to| simulated.delay(from, to, Duration::ZERO..=MAX_DELAY));
+            }
+            spawn_local(serve(simulated.clone(), requests));
+            cluster.leader().await;
+            let result = test(cluster.clone()).await;
+            assert_eq!(simulated.watch().violations(), [], "with seed {seed}");
+            result
+        })
+    }
+
+    fn new(nodes: u64, is_simulated: bool) -> (TestCluster, mpsc::UnboundedReceiver<Request>) {
+        assert!(nodes > 0, "a cluster needs at least one node");
+        let (requests, receiver) = mpsc::unbounded_channel();
+        (TestCluster { requests, nodes, is_simulated, clients: Arc::default() }, receiver)
+    }
+
+    /// Runs a function on the thread of the nodes.
+    async fn run<T: Send + 'static>(&self, work: impl AsyncFnOnce(Cluster) -> T + Send + 'static) -> T {
+        let (reply, replied) = oneshot::channel();
+        // If the thread has ended, the reply is dropped.
+        let _ = self
+            .requests
+            .send(Box::new(move |cluster| Box::pin(async { drop(reply.send(work(cluster).await)) })));
+        replied.await.expect("the nodes must not panic")
+    }
+
+    /// The IDs of the nodes: 1, 2 and so on.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        (1..=self.nodes).map(NodeId).collect()
+    }
+
+    /// Returns a new client, which can reach all nodes.
+    pub async fn client(&self) -> Client {
+        let host = format!("c{}", self.clients.fetch_add(1, Ordering::Relaxed));
+        let client = if self.is_simulated {
+            self.run(async move |cluster| cluster.client(&host, |_| {}).await).await
+        } else {
+            let transport = self.run(async move |cluster| cluster.network().host(&host)).await;
+            Client::connect(ClientOptions {
+                transport,
+                ..ClientOptions::new(self.nodes().into_iter().map(address))
+            })
+            .await
+        };
+        client.expect("a client can be started")
+    }
+
+    /// Waits until a majority follows one leader, and returns it.
+    ///
+    /// # Panics
+    /// If there is none within a minute.
+    pub async fn leader(&self) -> NodeId {
+        let client = self.client().await.with_deadline(STATUS_TIMEOUT).failing_fast();
+        let began = Instant::now();
+        loop {
+            let statuses = join_all(self.nodes().into_iter().map(|node| client.status(node))).await;
+            let leaders: Vec<Option<NodeId>> =
+                statuses.into_iter().map(|status| status.ok()?.shards.first()?.leader).collect();
+            for (node, leader) in self.nodes().into_iter().zip(&leaders) {
+                let followers = leaders.iter().filter(|other| **other == Some(node)).count();
+                if *leader == Some(node) && followers > leaders.len() / 2 {
+                    return node;
+                }
+            }
+            assert!(
+                began.elapsed() < ELECTION_LIMIT,
+                "no leader after {ELECTION_LIMIT:?}; is a majority running?"
+            );
+            sleep(STATUS_PAUSE).await;
+        }
+    }
+
+    /// Kills a node. It keeps its disk, except for what it had not synced.
+    pub async fn kill(&self, node: NodeId) {
+        self.check(node);
+        self.run(async move |cluster| cluster.lose_power(node)).await;
+    }
+
+    /// Starts a node again. One that is running is killed first.
+    pub async fn restart(&self, node: NodeId) {
+        self.kill(node).await;
+        self.run(async move |cluster| cluster.start_node(node)).await;
+    }
+
+    /// Separates a node from the other nodes, until [`reconnect`](Self::reconnect). Clients still reach it.
+    pub async fn cut_off(&self, node: NodeId) {
+        self.check(node);
+        self.run(async move |cluster| cluster.isolate(node, true)).await;
+    }
+
+    /// Connects a node with all other nodes again.
+    pub async fn reconnect(&self, node: NodeId) {
+        self.check(node);
+        self.run(async move |cluster| cluster.isolate(node, false)).await;
+    }
+
+    fn check(&self, node: NodeId) {
+        assert!((1..=self.nodes).contains(&node.0), "the cluster has no node {node}");
+    }
+}
+
+/// The limits are the defaults, so that a test meets those of production.
+fn options(seed: u64, nodes: u64) -> ClusterOptions {
+    let mut config = Config::default();
+    config.storage.segment_bytes = 4 << 20;
+    ClusterOptions { config, ..ClusterOptions::new(seed, nodes) }
+}
+
+/// Carries out requests until the last handle is dropped.
+async fn serve(cluster: Cluster, mut requests: mpsc::UnboundedReceiver<Request>) {
+    while let Some(request) = requests.recv().await {
+        request(cluster.clone()).await;
+    }
+    cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
+}
