@@ -126,7 +126,8 @@ impl Link {
                 address.clear();
             }
             let expected = Some((self.to, &*self.router));
-            let dialled = dial(&*self.transport, &address, &self.hello, expected, &self.settings);
+            let hello = self.current_hello();
+            let dialled = dial(&*self.transport, &address, &hello, expected, &self.settings);
             match dialled.await {
                 Ok((mut connection, _)) => {
                     connection.traffic = self.router.traffic(self.to);
@@ -181,6 +182,16 @@ impl Link {
                 () = pause => {}
             }
         }
+    }
+
+    /// If the map decides the address of this node, that may have changed since the node started.
+    fn current_hello(&self) -> Hello {
+        let me = self.router.me().node;
+        let mut hello = self.hello.clone();
+        if self.router.catalog().fixes_address(me) {
+            hello.address = self.router.address(me);
+        }
+        hello
     }
 
     /// Passes responses to the router, and returns the packets that it did not take.

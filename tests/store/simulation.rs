@@ -368,6 +368,14 @@ fn members_keep_one_cluster_that_survives_what_they_promise() {
     assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} writes, {faults} faults");
 }
 
+/// In 377 and 1423, all other members move while one is down. In 1664, a removed member is asked whether it is ready.
+#[test]
+fn members_survive_the_rare_cases_that_long_runs_have_found() {
+    for seed in [377, 1423, 1664] {
+        run_scenario(Scenario::Members, &members_plan(seed));
+    }
+}
+
 /// It runs 24 seeds, unless `QUORATE_LIMITS_SEEDS` is set.
 #[test]
 fn writes_are_acknowledged_or_refused_under_shrinking_limits() {

@@ -44,6 +44,10 @@ impl Gateway {
         self.is_learner(self.spec.router.me().node, self.membership().await.as_ref())
     }
 
+    fn is_removed(&self) -> bool {
+        self.spec.router.map().is_some_and(|map| map.is_removed(self.spec.router.me().node))
+    }
+
     /// Waits a limited time until the replica on this node has a revision. Returns whether it has.
     pub(super) async fn reaches(&self, revision: Revision) -> bool {
         let wait = async {
@@ -57,6 +61,8 @@ impl Gateway {
     pub(super) async fn check(&self, check: Check) -> Result<(), Unhealthy> {
         match check {
             Check::Alive if !self.own().is_alive().await => Err(Unhealthy::Silent),
+            // A removed node keeps running for a moment, and forwards calls.
+            Check::Voter | Check::Copy if self.is_removed() => Err(Unhealthy::Removed),
             Check::Voter if self.is_learner_itself().await => Err(Unhealthy::Learner),
             Check::Alive | Check::Voter => Ok(()),
             Check::Leader => self.leader_revision().await.map(drop),

@@ -40,6 +40,8 @@ pub(crate) enum Unhealthy {
     Behind,
     #[error("this member is a learner, or has not caught up yet")]
     Learner,
+    #[error("this member was removed from the cluster")]
+    Removed,
 }
 
 /// etcd's name of a check; `None` for one that always passes.

@@ -116,8 +116,12 @@ impl Router {
             return;
         }
         entry.other_addresses.clear();
-        if entry.address == address || self.catalog().fixes_address(node) {
+        if entry.address == address {
             return;
+        }
+        if self.catalog().fixes_address(node) {
+            // This node may have missed the change of the map, and gets the new one only from a node that it reaches.
+            return entry.suggest_address(address);
         }
         entry.address = address.to_owned();
         drop(peers);
