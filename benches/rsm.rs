@@ -22,6 +22,8 @@ use serde::{Deserialize, Serialize};
 
 const PAIRS: usize = 5;
 const TIME: Duration = Duration::from_secs(2);
+const BLOBS: usize = 2000;
+const BLOB_BYTES: usize = 100_000;
 const PAYLOAD: Bytes = Bytes::from_static(&[b'v'; 100]);
 
 /// Counts its commands.
@@ -38,7 +40,7 @@ impl StateMachine for Counter {
     }
 }
 
-/// Keeps its commands.
+/// Keeps its first commands.
 #[derive(Default, Serialize, Deserialize)]
 struct Blobs(Vec<Bytes>);
 
@@ -47,7 +49,9 @@ impl StateMachine for Blobs {
     type Reply = ();
 
     fn apply(&mut self, blob: Bytes, _: &Meta) {
-        self.0.push(blob);
+        if self.0.len() < BLOBS {
+            self.0.push(blob);
+        }
     }
 }
 
@@ -151,29 +155,25 @@ async fn history(client: &Client) {
 }
 
 async fn large(client: &Client) {
-    const BLOB_BYTES: usize = 100_000;
     let blobs = open::<Blobs>(client, "blobs").await;
-    let began = Instant::now();
-    let mut count = 0;
-    // The last snapshot has at least 200 MB.
+    // The commands go on until a snapshot has the whole state.
     let chunks = Range::prefix("blobs/{blobs}/chunk/");
     let has_snapshot = async || {
         let is_writing = client.get("blobs/{blobs}/writing").await.expect("the store serves").is_some();
         !is_writing
-            && client.count(chunks.clone(), 0).await.expect("the store serves") > 200_000_000 / (512 << 10)
+            && client.count(chunks.clone(), 0).await.expect("the store serves")
+                > (BLOBS * BLOB_BYTES / (512 << 10)) as u64
     };
     while !has_snapshot().await {
         let blob = |_| Bytes::from_iter(std::iter::repeat_with(|| fastrand::u8(..)).take(BLOB_BYTES));
         try_join_all((0..10).map(blob).map(|blob| blobs.submit(blob))).await.expect("the store serves");
-        count += 10;
     }
-    let filled = began.elapsed();
     let (keys, bytes) = stored(client, "blobs").await;
     let began = Instant::now();
     let copy = open::<Blobs>(client, "blobs").await;
     println!(
-        "a state of {} MB: filled in {filled:.1?}; {keys} keys of {} MB; a new copy in {:.1?}",
-        count * BLOB_BYTES / 1_000_000,
+        "a state of {} MB: {keys} keys of {} MB; a new copy in {:.1?}",
+        BLOBS * BLOB_BYTES / 1_000_000,
         bytes / 1_000_000,
         began.elapsed()
     );
