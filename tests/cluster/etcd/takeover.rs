@@ -159,6 +159,7 @@ async fn a_single_member_goes_on_after_its_last_entry_until_the_files_of_etcd_ch
 
     member.write(DATABASE, &[&SNAPSHOT[..SNAPSHOT.len() - 32], &[0; PAGE]].concat());
     member.is_refused(65, "has changed or appeared");
+    member.says(&["dry-run"], 65, "has changed or appeared");
     fs::rename(member.path("member"), member.path("member.old")).expect("moved");
     let (running, etcd) = member.start().await;
     assert_eq!(number(&etcd.call("kv/range", range("~new", "")).await["count"]), 1);
@@ -225,11 +226,23 @@ fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written()
     }
     check(&Member::new(&[nested(77, b"")]), 65, "a version after 3.6");
     check(&Member::new(&[put_request("_quorate/cluster", 0)]), 65, "reserved");
+    check(&Member::new(&[put_request(&"k".repeat(65_537), 0)]), 65, "exceeds 64 KiB");
+    let alarm = nested(10, &[integer(1, 1), integer(2, 0xa1), integer(3, 2)].concat());
+    check(&Member::new(&[alarm]), 65, "the alarm CORRUPT");
+    let member = Member::new(&[]);
+    member.write(LOG, &log("no port", &[]));
+    check(&member, 65, "does not have the form");
 
     let member = Member::new(&[]);
     let database = fs::File::open(member.path(DATABASE)).expect("a file");
     database.lock().expect("locked");
     check(&member, 3, "etcd still runs");
+
+    // A takeover has begun, and has promised nothing yet.
+    member.write("quorate/takeover", format!("{:08x} {{}}\n", crc32fast::hash(b"{}")).as_bytes());
+    fs::remove_dir_all(member.path("member")).expect("removed");
+    member.is_refused(2, "is missing now");
+    member.says(&["dry-run"], 2, "is missing now");
 }
 
 #[tokio::test]
