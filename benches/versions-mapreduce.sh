@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Compares the word count and the sort of two binaries: benches/versions-mapreduce.sh OLD NEW [PAIRS] [SIZE]
+# Compares the word count, the sort and a job of many small files of two binaries:
+# benches/versions-mapreduce.sh OLD NEW [PAIRS] [SIZE]
 #
 # The binaries take turns, and the order changes from pair to pair. Their outputs must be equal. Needs GNU time.
 set -euo pipefail
@@ -28,4 +29,23 @@ for job in "wc text" "sort records"; do
     sort -n -k4 "$dir/pairs" | awk -v job="$application" '{ ratios[NR] = $4 }
         END { printf "%s median ratio %.3f\n", job, (ratios[int((NR + 1) / 2)] + ratios[int(NR / 2) + 1]) / 2 }'
     rm "$dir/input"
+done
+
+echo "10,000 small files through Hadoop Streaming. seconds: old, new; processor seconds: old, new; their ratio"
+mkdir "$dir/small" "$dir/empty"
+for ((file = 0; file < 10000; file++)); do echo "line $file" > "$dir/small/$file"; done
+for ((pair = 0; pair < ${3:-5}; pair++)); do
+    for side in $((pair % 2)) $((1 - pair % 2)); do
+        (
+            binary=$(realpath "${binaries[$side]}")
+            cd "$dir/empty"
+            eval "$("$binary" hadoop setup "$dir/hadoop$side")"
+            command time -f '%e %U %S' -o "$dir/time$side" mapred streaming \
+                -input "file://$dir/small" -output "file://$dir/out" -mapper cat -reducer 'wc -l' > /dev/null 2>&1
+        )
+        grep -q '^10000' "$dir"/out/part*
+        rm -r "$dir/out"
+    done
+    paste "$dir/time0" "$dir/time1" |
+        awk '{ printf "small %7.2f %7.2f %7.2f %7.2f %6.3f\n", $1, $4, $2 + $3, $5 + $6, ($5 + $6) / ($2 + $3) }'
 done
