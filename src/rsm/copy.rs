@@ -23,8 +23,9 @@ use super::state::State;
 use super::store::{Failure, Store, is_too_large};
 use crate::logic::clerk::ClerkError;
 
-/// The entries that are written at a time. Further commands wait, and so share the next entry.
-const MAX_WRITES: usize = 2;
+/// The entries that are written at a time. Further commands wait, and so share the next entry. With fewer, most callers
+/// wait for two writes in a row.
+const MAX_WRITES: usize = 8;
 
 /// How often calls are compared with their deadlines.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);

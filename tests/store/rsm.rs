@@ -296,15 +296,16 @@ fn without_a_majority_calls_time_out_and_stale_queries_are_answered() {
         sum.submit(1).await.expect("the store serves");
         cluster.kill(NodeId(1)).await;
         cluster.kill(NodeId(2)).await;
+        // The first eight commands use all writes of the copy, so the others stay in its queue.
         let late = |number: u32| {
-            let sum = sum.with_deadline(if number < 2 { 10 * SECOND } else { SECOND });
+            let sum = sum.with_deadline(if number < 8 { 10 * SECOND } else { SECOND });
             async move {
                 sleep(SECOND / 10 * number).await;
                 sum.submit(10).await.expect_err("there is no majority")
             }
         };
-        let errors = join_all((0..5).map(late)).await;
-        assert!(errors[2..].iter().all(|error| !error.is_maybe()), "these were never written: {errors:?}");
+        let errors = join_all((0..11).map(late)).await;
+        assert!(errors[8..].iter().all(|error| !error.is_maybe()), "these were never written: {errors:?}");
         assert!(total(&sum).await.is_err_and(|error| !error.is_maybe()));
         assert_eq!(sum.query_stale(|sum| sum.total).await, Ok(1));
 
