@@ -14,7 +14,7 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::chain::{self, Answer, Call, Chain, Request};
-use super::cluster::{Cluster, ClusterOptions};
+use super::cluster::{Cluster, ClusterOptions, address};
 use super::faults::Fault;
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
@@ -23,7 +23,8 @@ use super::run::{Outcome, RunPlan};
 use super::scenario::Scenario;
 use super::simulate;
 use super::trace::{Kind, Who};
-use crate::client::Client;
+use crate::client::{Client, ClientOptions};
+use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
 use crate::rsm::{Error, Replicated};
 
@@ -172,7 +173,13 @@ impl World {
         tasks.spawn(async move {
             let deadline =
                 Some(Duration::from_millis([300, 2000, 10_000][world.random.borrow_mut().usize(..3)]));
-            let client = world.cluster.client(&host(number), |options| options.deadline = deadline).await;
+            // The operator may replace all nodes that a paused process knows, so it also gets those that join later.
+            let machines = (world.cluster.nodes().len() + world.cluster.spares()) as u64;
+            let adjust = |options: &mut ClientOptions| {
+                options.deadline = deadline;
+                options.endpoints = (1..=machines).map(NodeId).map(address).collect();
+            };
+            let client = world.cluster.client(&host(number), adjust).await;
             let client = client.expect("a simulated client starts");
             match persist(async || client.replicate::<Chain>(NAME).await).await {
                 Ok(copy) => {
