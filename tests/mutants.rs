@@ -52,6 +52,7 @@ const RIGHTS: Suite = suite("simulated changes of rights", "store", "simulation:
 const OPERATIONS: Suite = suite("simulated changes of members", "store", "simulation::members_keep");
 const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of");
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
+const PROGRESS: Suite = suite("simulated lasting faults", "store", "simulation::shards_make");
 const RESERVATIONS: Suite = suite("failures in transactions", "store", "transactions::");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
 const FOLLOWERS: Suite = suite("reads at followers", "store", "reads::a_follower");
@@ -79,6 +80,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::HandsOverToDeadNode, &[FAILOVER]),
     (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
     (Mutant::LatePrepareReserves, &[TRANSACTIONS, RESERVATIONS]),
+    (Mutant::AnswersLapsedReads, &[RESERVATIONS, PROGRESS]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
     (Mutant::ServesBeforeReplay, &[RIGHTS]),

@@ -74,6 +74,15 @@ pub enum Packet {
         #[serde(default)]
         visitor: Option<Visitor>,
     },
+    /// From a node to a node, from feature level 10 on: a step of a transaction for another node, which the sender
+    /// cannot reach. The response comes back the same way.
+    #[doc(hidden)]
+    Relay {
+        /// The node that gets the request.
+        to: NodeId,
+        /// The request.
+        request: Box<Request>,
+    },
 }
 
 /// A client of an etcd port that is not a user.

@@ -134,6 +134,7 @@ impl<'a> Gate<'a> {
             match packet {
                 Packet::Raft(envelope) => envelopes.push(self.check_envelope(envelope)?),
                 Packet::Request(request) => asks.extend(self.admit(request, &rights)?),
+                Packet::Relay { to, request } => self.relay(to, *request, &rights)?,
                 Packet::Within { map, visitor } => {
                     self.within = Some((map, visitor));
                     self.refresh(&rights);
@@ -174,6 +175,18 @@ impl<'a> Gate<'a> {
             }
             Peer::Node { .. } => Ok(envelope),
         }
+    }
+
+    /// Passes a step of a transaction on to another node.
+    fn relay(&mut self, to: NodeId, request: Request, rights: &Rights) -> Result<(), String> {
+        let is_step = matches!(&request.body, RequestBody::Write { command: Command::Step(_), .. });
+        if self.peer == Peer::Client || !is_step {
+            return Err("only a node may have a request relayed, and only a step of a transaction".to_owned());
+        }
+        if let Some(Ask { request, .. }) = self.admit(request, rights)? {
+            self.router.relay(to, request, &self.outbound);
+        }
+        Ok(())
     }
 
     /// Admits a request, or answers it with an error.

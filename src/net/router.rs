@@ -1,11 +1,12 @@
 //! Routes messages to actors, on this node and on other nodes.
 //!
-//! This file delivers them. `ask` has the requests, `peers` the other nodes, `cluster` the cluster map, and `rights`
-//! its users.
+//! This file delivers them. `ask` has the requests, `relay` those that go through a third node, `peers` the other
+//! nodes, `cluster` the cluster map, and `rights` its users.
 
 mod ask;
 mod cluster;
 mod peers;
+mod relay;
 mod rights;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ pub(crate) use self::rights::Grounds;
 use self::rights::RightsState;
 use super::budget::Memory;
 use super::handshake::Identity;
+use super::outbound::Outbound;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
@@ -56,6 +58,8 @@ pub struct Router {
 struct Asked {
     /// The recipients of their responses, by request ID.
     recipients: BTreeMap<u64, UnboundedSender<Response>>,
+    /// Those that it relays, by request ID: the connection of the sender, and the ID that the sender has chosen.
+    relayed: BTreeMap<u64, (Outbound, u64)>,
     last_id: u64,
 }
 
@@ -145,7 +149,7 @@ impl Router {
         let (reply, responses) = unbounded_channel();
         let request = Request { id: 0, shard: ShardId::SYSTEM, body: RequestBody::Admin(request) };
         let (peers, mut asked) = (self.peers.read(), self.asked.lock());
-        let Asked { recipients, last_id } = &mut *asked;
+        let Asked { recipients, last_id, .. } = &mut *asked;
         recipients.retain(|_, reply| !reply.is_closed());
         for link in peers.values().filter_map(|entry| entry.link.as_ref()).filter(|link| link.is_connected())
         {
@@ -190,7 +194,8 @@ impl Router {
 
     /// Passes on a response to a request of this node. Returns it if no recipient expects it.
     pub(super) fn deliver_response(&self, response: Response) -> Option<Response> {
-        let Some(reply) = self.asked.lock().recipients.remove(&response.id) else { return Some(response) };
+        let recipient = self.asked.lock().recipients.remove(&response.id);
+        let Some(reply) = recipient else { return self.return_relayed(response) };
         // The recipient may have stopped waiting.
         let _ = reply.send(response);
         None

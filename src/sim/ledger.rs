@@ -2,10 +2,11 @@
 //!
 //! * When a transaction commits, all its participants have reserved their parts, and its result is what it returns on
 //!   the keys of all shards at that moment. So its conditions hold then, also a fence in another shard.
+//! * A transaction that only reads may release its parts earlier, but commits only if all were reserved at once.
 //! * Each participant applies the committed branch once, and nothing of an attempt that has not committed.
 //! * A client gets only a result that is committed, and its transaction takes effect at most once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -24,6 +25,9 @@ pub(super) struct Ledger {
     committed: u64,
     /// The branch of each committed part that is not applied yet.
     owed: BTreeMap<(TxnId, ShardId), bool>,
+    /// The attempts that only read and have released a part, and those of them that have reserved another afterwards.
+    ended_reads: BTreeSet<TxnId>,
+    torn_reads: BTreeSet<TxnId>,
     /// The results of each numbered transaction. Without a session, a client repeats what is harmless.
     results: BTreeMap<u64, Vec<OpResult>>,
 }
@@ -66,6 +70,16 @@ impl Ledger {
     ) -> Result<(), String> {
         let decided = match milestone {
             Milestone::Decided(decided) => decided,
+            Milestone::ReadBegun(id) => {
+                if self.ended_reads.contains(&id) {
+                    self.torn_reads.insert(id);
+                }
+                return Ok(());
+            }
+            Milestone::ReadEnded(id) => {
+                self.ended_reads.insert(id);
+                return Ok(());
+            }
             Milestone::Released { id, branch } => {
                 let owed = self.owed.remove(&(id, shard));
                 return (owed == branch)
@@ -73,10 +87,18 @@ impl Ledger {
                     .ok_or_else(|| format!("{shard} applies branch {branch:?} of {id:?}, not {owed:?}"));
             }
         };
+        if self.torn_reads.contains(&decided.id) {
+            return Err(format!(
+                "{:?} is decided, although its parts were never reserved at once",
+                decided.id
+            ));
+        }
         decided.check(model).map_err(|what| format!("{:?} of {:?} {what}", decided.id, decided.txn))?;
         let Ok(result @ OpResult::Txn { succeeded, .. }) = &decided.outcome else { return Ok(()) };
         self.committed += 1;
-        self.owed.extend(decided.participants.iter().map(|shard| ((decided.id, *shard), *succeeded)));
+        if !decided.can_lapse {
+            self.owed.extend(decided.participants.iter().map(|shard| ((decided.id, *shard), *succeeded)));
+        }
         let Some(number) = number_of_txn(&decided.txn) else { return Ok(()) };
         let results = self.results.entry(number).or_default();
         results.push(result.clone());

@@ -40,6 +40,7 @@
 //! * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
 //!   members. `limits`: one in which memory and disk shrink. `machines`: one in which processes call the replicated
 //!   machine of `chain`. `scenario`: selects the kind of run.
+//! * `shards`: a run in which a link stays cut, or a replica group stays dead.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
 //! Invariants:
@@ -72,6 +73,7 @@ mod rights;
 mod run;
 mod scenario;
 pub mod shard_view;
+mod shards;
 mod test_cluster;
 pub mod timeline;
 pub mod trace;

@@ -284,7 +284,7 @@ async fn execute(
 }
 
 /// Checks the calls of a run that has ended. The error has the name of the rule.
-fn check_calls(watch: &Watch, shards: u32) -> Result<(), (&'static str, String)> {
+pub(super) fn check_calls(watch: &Watch, shards: u32) -> Result<(), (&'static str, String)> {
     check_fence(watch, Sharding::new(shards)).map_err(|what| ("fencing", what))?;
     let calls = watch.calls();
     let calls = watch.oracle(|oracle| oracle.ledger.settle(calls)).map_err(|what| (ledger::RULE, what))?;
@@ -351,7 +351,7 @@ fn unsettled(cluster: &Cluster, shard: ShardId, lost: &BTreeSet<NodeId>) -> Opti
 }
 
 /// Waits after the last fault until all keys can be read and all replicas are equal.
-async fn recover(cluster: &Cluster, nemesis: &Nemesis, limit: Duration) -> Result<(), String> {
+pub(super) async fn recover(cluster: &Cluster, nemesis: &Nemesis, limit: Duration) -> Result<(), String> {
     let client = cluster.client("c0", |options| options.deadline = Some(limit)).await;
     let client = client.map_err(|error| format!("cannot start a client: {error}"))?;
     read_all(cluster.watch(), &client).await?;

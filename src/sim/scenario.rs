@@ -8,7 +8,7 @@ use clap::ValueEnum;
 
 use super::run::{Outcome, RunPlan, simulate_run};
 use super::watch::Violation;
-use super::{limits, machines, members, rights};
+use super::{limits, machines, members, rights, shards};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -17,6 +17,8 @@ pub enum Scenario {
     /// Clients use keys, transactions, leases, locks and watches
     #[default]
     Store,
+    /// Transactions over several shards go on while a link stays cut, or a replica group stays dead
+    Shards,
     /// Users, roles and logins change, and clients keep using their old credentials
     Rights,
     /// An operator changes the members with the calls of etcd, loses disks, and recovers the cluster
@@ -32,6 +34,7 @@ impl Scenario {
     pub fn run(self, plan: &RunPlan) -> Outcome {
         let simulate = || match self {
             Scenario::Store => simulate_run(plan),
+            Scenario::Shards => shards::simulate_run(plan),
             Scenario::Rights => rights::simulate_run(plan),
             Scenario::Members => members::simulate_run(plan),
             Scenario::Limits => limits::simulate_run(plan),
@@ -48,6 +51,7 @@ impl Scenario {
     pub fn command(self, plan: &RunPlan) -> String {
         match self {
             Scenario::Store => plan.command(),
+            Scenario::Shards => format!("{} --scenario shards", plan.command()),
             Scenario::Rights => format!("{} --scenario rights", plan.command()),
             Scenario::Members => format!("{} --scenario members", plan.command()),
             Scenario::Limits => format!("{} --scenario limits", plan.command()),

@@ -28,7 +28,7 @@ use crate::logic::kv::op::{
 use crate::messages::client::Consistency;
 
 const KEYS: &str = "txn/";
-const ACCOUNTS: &str = "account/";
+pub(super) const ACCOUNTS: &str = "account/";
 /// The number of keys with each of these prefixes.
 const COUNT: u8 = 6;
 

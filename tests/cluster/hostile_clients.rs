@@ -838,9 +838,15 @@ async fn a_client_cannot_send_the_steps_of_a_transaction() {
     let (id, txn) =
         (TxnId { home: ShardId(2), number: 1 }, Txn { then: vec![Op::put("bar", "")], ..Txn::default() });
     let steps = [
-        Step::Begin { txn: txn.clone(), shards: 2, reserve: true },
-        Step::Prepare { attempt: Attempt { age: 1, id }, part: txn, user: String::new(), is_first: true },
-        Step::Finish { id, branch: Some(true), over_below: u64::MAX },
+        Step::Begin { txn: txn.clone(), shards: 2, reserve: true, lapse_ms: 0 },
+        Step::Prepare {
+            attempt: Attempt { age: 1, id },
+            part: txn,
+            user: String::new(),
+            is_first: true,
+            lapse_ms: 0,
+        },
+        Step::Finish { id, branch: Some(true).into(), over_below: u64::MAX },
         Step::Forget { numbers: vec![1] },
     ];
     let mut raw = RawConnection::client(&cluster.addresses[0]).await;

@@ -179,19 +179,21 @@ fn txn(rng: &mut Rng) -> Txn {
 fn step(rng: &mut Rng) -> Step {
     let id = TxnId { home: ShardId(rng.u32(0..3)), number: number(rng) };
     let decisions = [Decision::Commit(op_result(rng)), Decision::Repeat { first: id.home }];
-    match rng.u8(0..6) {
-        0 => Step::Begin { txn: txn(rng), shards: number(rng) as u32, reserve: rng.bool() },
+    let lapse_ms = if rng.bool() { number(rng) } else { 0 };
+    match rng.u8(0..7) {
+        0 => Step::Begin { txn: txn(rng), shards: number(rng) as u32, reserve: rng.bool(), lapse_ms },
         1 => {
             let attempt = two_phase::Attempt { age: number(rng), id };
-            Step::Prepare { attempt, part: txn(rng), user: text(rng), is_first: rng.bool() }
+            Step::Prepare { attempt, part: txn(rng), user: text(rng), is_first: rng.bool(), lapse_ms }
         }
         2 => Step::Decide {
             number: id.number,
             clock: number(rng),
             decision: rng.choice(decisions).expect("two"),
         },
-        3 => Step::Finish { id, branch: some(rng, Rng::bool), over_below: number(rng) },
+        3 => Step::Finish { id, branch: some(rng, Rng::bool).into(), over_below: number(rng) },
         4 => Step::Forget { numbers: list(rng, number) },
+        5 => Step::Release { id },
         _ => Step::Remind { number: id.number, participant: id.home },
     }
 }
@@ -217,6 +219,7 @@ pub fn command(rng: &mut Rng) -> Command {
         10 => Command::Load { attempt: number(rng), step: Box::new(load_step(rng)) },
         11 if rng.bool() => Command::UseLevel { level: number(rng) as u32, closed: rng.bool() },
         11 if rng.bool() => Command::RequireRights { map: number(rng) },
+        11 if rng.bool() => Command::SetReadOnly { on: rng.bool() },
         11 => Command::RenewMany { leases: list(rng, lease) },
         _ => Command::Do(op(rng)),
     }

@@ -185,6 +185,13 @@ fn transactions_over_several_shards_are_strictly_serializable() {
 
 /// With three nodes and one of them dead, each mistake of the cluster costs its majority.
 #[test]
+fn shards_make_progress_with_a_cut_link_and_beside_a_dead_group() {
+    let outcomes: Vec<Outcome> =
+        (0..seeds().div_ceil(4)).map(|seed| run_scenario(Scenario::Shards, &RunPlan::new(seed))).collect();
+    assert!(outcomes.iter().all(|outcome| outcome.transactions > 0));
+}
+
+#[test]
 fn any_command_of_an_operator_is_safe_while_nodes_are_dead() {
     for seed in 0..seeds() {
         run_checked(&RunPlan {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::client::{Command, Compare, Consistency, Lifetime, Op, OpResult, Range, Sharding, Target, Txn};
 use quorate::logic::cluster::ClusterChange;
+use quorate::logic::features::{Level, NEWEST, RIGHTS};
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
 use quorate::logic::kv::TxnStatus;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
@@ -59,7 +60,12 @@ async fn connect(cluster: &Cluster, host: &str) -> Client {
 
 /// Starts a cluster whose messages are slow enough to fail between any two steps.
 async fn start() -> (Cluster, Client) {
+    start_at(NEWEST).await
+}
+
+async fn start_at(level: Level) -> (Cluster, Client) {
     let mut options = ClusterOptions::new(1, 9);
+    options.config.internal.level = level;
     options.config.cluster.shards = SHARDS;
     options.groups = (0..9).map(|at| GroupId(1 + at / 3)).collect();
     let cluster = Cluster::start(options);
@@ -353,6 +359,159 @@ fn overlapping_fenced_transactions_do_not_keep_an_expired_lock() {
         let counts = join_all((0..5).map(write)).await;
         assert!(counts.iter().all(|count| *count > 3), "{counts:?}");
         assert_eq!(client.get(lock).await, Ok(None));
+        assert_eq!(cluster.watch().violations(), []);
+    });
+}
+
+fn moment() -> Command {
+    Command::Txn(Txn { then: vec![Op::Moment { start: "".into(), end: "".into() }], ..Txn::default() })
+}
+
+fn spawn_moment(client: &Client) -> JoinHandle<Result<(), Error>> {
+    let client = client.with_shard(HOME);
+    spawn_local(async move { client.write(moment()).await.map(drop) })
+}
+
+#[test]
+fn a_moment_whose_home_dies_holds_up_no_write_and_no_expiry() {
+    simulate(async || {
+        let (cluster, client) = start().await;
+        client.put_for(key("ttl", OTHER), "", Lifetime::Ttl(1000)).await.expect("the write succeeds");
+        let _moment = spawn_moment(&client);
+        wait_until(&cluster, AT_ONCE, "the reservations", || phase(&cluster) == PREPARED).await;
+        cluster.replicas(HOME).into_iter().for_each(|node| cluster.crash(node));
+        let hasty = client.with_deadline(2 * SECOND);
+        hasty.batch(increments(&[OTHER, THIRD])).await.expect("the reservations lapse");
+        cluster.run_for(SECOND).await;
+        assert_eq!(hasty.get(key("ttl", OTHER)).await, Ok(None));
+        assert_eq!(cluster.watch().violations(), []);
+    });
+}
+
+#[test]
+fn a_read_whose_part_has_lapsed_is_repeated() {
+    simulate(async || {
+        let (cluster, client) = start().await;
+        let freeze =
+            |frozen| cluster.replicas(THIRD).into_iter().for_each(|node| cluster.freeze(node, frozen));
+        freeze(true);
+        let gets = [HOME, OTHER, THIRD].map(|shard| Op::Get { key: key("counter", shard).into() });
+        let reader = connect(&cluster, "reader").await;
+        let read = spawn_local(async move { reader.batch(gets.into()).await });
+        wait_until(&cluster, AT_ONCE, "the reservations", || phase(&cluster) == PREPARED).await;
+        let hasty = client.with_deadline(SECOND);
+        hasty.batch(increments(&[HOME, OTHER])).await.expect("a paused shard holds up no other");
+        freeze(false);
+        let results = read.await.expect("it does not panic").expect("the read succeeds");
+        let found: Vec<bool> = results.iter().map(|it| matches!(it, OpResult::Record(Some(_)))).collect();
+        assert_eq!(found, [true, true, false]);
+        assert_eq!(cluster.watch().violations(), []);
+    });
+}
+
+#[test]
+fn steps_are_relayed_around_a_cut_link() {
+    for is_connected in [false, true] {
+        simulate(async || {
+            let (cluster, client) = start().await;
+            let [from, to] = [HOME, OTHER].map(|shard| cluster.leader_of(shard).expect("there is a leader"));
+            if is_connected {
+                cluster.link_faults(from, to).expect("there is a link").set_drop_permille(1000);
+            } else {
+                cluster.reject(from, to, true);
+            }
+            let hasty = client.with_deadline(3 * SECOND);
+            hasty.batch(increments(&[HOME, OTHER])).await.expect("the first transaction finds a relay");
+            let hasty = client.with_deadline(AT_ONCE);
+            hasty.batch(increments(&[HOME, OTHER])).await.expect("the next one uses it at once");
+            hasty.with_shard(HOME).write(moment()).await.expect("so does a moment");
+            assert_eq!([HOME, OTHER].map(|shard| cluster.leader_of(shard)), [Some(from), Some(to)]);
+            assert_eq!(cluster.watch().violations(), []);
+        });
+    }
+}
+
+#[test]
+fn an_error_names_a_leader_that_cannot_be_reached() {
+    simulate(async || {
+        // Below level 10, no node relays.
+        let (cluster, client) = start_at(RIGHTS).await;
+        // The leaders move to their preferred nodes first.
+        cluster.run_for(20 * SECOND).await;
+        let [from, to] = [HOME, OTHER].map(|shard| cluster.leader_of(shard).expect("there is a leader"));
+        cluster.reject(from, to, true);
+        let failed = client.with_deadline(8 * SECOND).batch(increments(&[HOME, OTHER])).await;
+        let text = failed.expect_err("the link is cut").to_string();
+        assert!(
+            text.contains(&format!("leader {to} cannot be reached")) && !text.contains("majority"),
+            "{text}"
+        );
+    });
+}
+
+#[test]
+fn a_write_that_waits_for_a_reserved_key_is_not_overtaken_by_its_session() {
+    simulate(async || {
+        let (cluster, client) = start().await;
+        let writer = connect(&cluster, "writer").await;
+        let (reserved, free) = (key("counter", OTHER), key("free", OTHER));
+        writer.put(free.clone(), "").await.expect("the write succeeds");
+        for round in 0..20 {
+            let transaction = spawn_increments(&client, &[HOME, OTHER]);
+            cluster.run_for(2 * round * MS).await;
+            let put = |key: &String| writer.write(Command::Do(Op::put(key.clone(), "0")));
+            let (first, second) = tokio::join!(biased; put(&reserved), put(&free));
+            let [first, second] = [first, second].map(|reply| reply.expect("the write succeeds").revision);
+            assert!(first < second, "round {round}: revisions {first} and {second}");
+            transaction.await.expect("it does not panic").expect("the transaction succeeds");
+        }
+        assert_eq!(cluster.watch().violations(), []);
+    });
+}
+
+#[test]
+fn transactions_on_a_hot_key_queue_for_seconds_and_none_fails() {
+    simulate(async || {
+        const CLIENTS: u32 = 200;
+        let (cluster, client) = start().await;
+        let applied = || {
+            let applied =
+                |shard| cluster.watch().replica_of(shard, cluster.leader_of(shard)?, |it| it.applied);
+            [HOME, OTHER, THIRD].into_iter().filter_map(applied).sum::<u64>()
+        };
+        let before = applied();
+        let transfer = |number: u32| {
+            let account = key(&format!("account-{number}-"), [HOME, THIRD][number as usize % 2]);
+            let mut ops = vec![Op::Incr { key: account.into(), by: -1 }];
+            ops.extend(increments(&[OTHER]));
+            client.batch(ops)
+        };
+        for result in join_all((0..CLIENTS).map(transfer)).await {
+            result.expect("the transfer succeeds");
+        }
+        assert_eq!(counter(&client, OTHER).await, u64::from(CLIENTS));
+        // Two attempts take 8 entries.
+        let entries = (applied() - before) / u64::from(CLIENTS);
+        assert!(entries <= 10, "{entries} entries for each transfer");
+        assert_eq!(cluster.watch().violations(), []);
+    });
+}
+
+#[test]
+fn transactions_that_exceed_the_reserved_ranges_together_all_end() {
+    simulate(async || {
+        let (cluster, client) = start().await;
+        let ranges = |number: usize| {
+            let mut ops =
+                vec![Op::put(key(&format!("home-{number}-"), [HOME, OTHER, THIRD][number % 3]), "")];
+            ops.extend((0..1000).map(|at| Op::Range(Range::prefix(format!("user/{number}/{at}/")))));
+            // No attempt has the time to be given up.
+            let hasty = client.with_deadline(4 * SECOND);
+            async move { hasty.batch(ops).await }
+        };
+        for result in join_all((0..9).map(ranges)).await {
+            result.expect("the transaction succeeds");
+        }
         assert_eq!(cluster.watch().violations(), []);
     });
 }

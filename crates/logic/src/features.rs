@@ -35,5 +35,8 @@ pub const TRANSACTIONS: Level = 8;
 /// Orders each change of rights in the log of every shard, and signs the tokens of logins with a secret. The keys of
 /// the cluster itself take no revision. A role covers the queues of its locks in every shard.
 pub const RIGHTS: Level = 9;
+/// Lets the reservations of transactions that only read lapse, and nodes relay the steps of transactions. A store can
+/// be read-only. A replica stops at a committed part that it cannot apply.
+pub const PROGRESS: Level = 10;
 /// The highest level that this program supports.
-pub const NEWEST: Level = RIGHTS;
+pub const NEWEST: Level = PROGRESS;

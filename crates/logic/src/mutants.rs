@@ -132,6 +132,10 @@ mutants! {
     ReadsPassReservations: "a linearizable read does not wait for a key that is reserved for writing";
     ReservedKeysExpire: "keys and leases expire while a transaction has reserved them";
     AnswersBeforeDecision: "a transaction over several shards is answered before its decision is committed";
+    AnswersLapsedReads: "a transaction that only reads commits without asking whether its parts have lapsed";
+    ReadsNeverLapse: "the reservations of a transaction that only reads stay until its home ends them";
+    NeverRelays: "the steps of a transaction are only sent directly";
+    WritesWhileReadOnly: "a store that is read-only accepts writes";
     // Changes of the cluster.
     RemovesReplacedAtOnce: "a replaced node is removed from the cluster while it still votes or leads";
     RemovesVoters: "the shard controller removes a node that still votes or leads";

@@ -68,6 +68,8 @@ pub struct Applier {
     applying: bool,
     /// Whether an entry could not be decoded. Nothing more is applied then.
     is_stuck: bool,
+    /// Whether the store lacks a committed part of a transaction. Nothing may show that state, or save it.
+    lacks_part: bool,
     /// A requested snapshot that waits until its index is applied.
     snapshot_wanted: Option<TakeSnapshot>,
     status: SharedJob<ApplierStatus>,
@@ -104,6 +106,7 @@ impl Applier {
             answering: false,
             applying: false,
             is_stuck: false,
+            lacks_part: false,
             snapshot_wanted: None,
             status: SharedJob::default(),
             feed: Feed::default(),
@@ -143,6 +146,9 @@ impl Applier {
             effort += self.state.machine.effort();
             report.deleted.extend(deleted(&self.state.machine));
             self.note_applied(position, outcome, &mut report);
+        }
+        if self.lacks_part {
+            return;
         }
         self.report(report);
         self.send_journal();
@@ -288,6 +294,7 @@ impl Applier {
         let applied = self.state.last.index;
         if let Some(TakeSnapshot { generation, .. }) =
             self.snapshot_wanted.take_if(|wanted| wanted.upto <= applied)
+            && !self.lacks_part
         {
             self.take_snapshot(generation);
         }

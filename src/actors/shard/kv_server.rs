@@ -205,7 +205,10 @@ impl KvServer {
                 let is_repeatable = stamp.is_some()
                     || matches!(
                         command,
-                        Command::RenewMany { .. } | Command::Step(_) | Command::RequireRights { .. }
+                        Command::RenewMany { .. }
+                            | Command::Step(_)
+                            | Command::RequireRights { .. }
+                            | Command::SetReadOnly { .. }
                     );
                 let kind = if is_repeatable { Kind::Stamped } else { Kind::Stateless };
                 self.handle_write(caller(kind).timed(&self.spec.timings.writes), stamp, command);
@@ -313,6 +316,17 @@ impl KvServer {
     }
 
     fn propose(&mut self, caller: Caller, user: Option<String>, stamp: Option<Stamp>, command: Command) {
+        self.propose_or_park(caller, user, stamp, command);
+    }
+
+    /// Returns the ID of the proposal, unless the command waits for reserved keys or is refused.
+    fn propose_or_park(
+        &mut self,
+        caller: Caller,
+        user: Option<String>,
+        stamp: Option<Stamp>,
+        command: Command,
+    ) -> Option<u64> {
         let is_ending = command.step().is_some_and(Step::is_ending) && command.payload() <= URGENT_STEP_BYTES;
         // Nothing may pass the entry that starts the history, because that entry may also close the store.
         let is_urgent = (command.is_renewal() || is_ending) && self.stats.oldest_revision > 0;
@@ -321,7 +335,11 @@ impl KvServer {
             Some(grounds) if user.is_some() && self.stats.rights > 0 => command.judged_by(grounds.map),
             _ => command,
         };
-        self.propose_encoded(caller, self.encode(user, stamp, command), is_urgent);
+        if !is_urgent && let Some((want, claims)) = self.wait_of_write(stamp, &command) {
+            self.park(Parked::Write(caller, self.encode(user, stamp, command)), want, claims);
+            return None;
+        }
+        self.propose_encoded(caller, self.encode(user, stamp, command), is_urgent)
     }
 
     fn encode(&self, user: Option<String>, stamp: Option<Stamp>, command: Command) -> Bytes {
@@ -330,19 +348,26 @@ impl KvServer {
         LogCommand { time_ms, stamp, max_value_bytes, command, user }.encode()
     }
 
-    fn propose_encoded(&mut self, caller: Caller, encoded: Bytes, is_urgent: bool) {
+    /// Returns the ID of the proposal, unless it is refused.
+    fn propose_encoded(&mut self, caller: Caller, encoded: Bytes, is_urgent: bool) -> Option<u64> {
         let admit = if is_urgent { Pending::admit_urgent } else { Pending::admit };
-        match admit(&mut self.pending, caller, encoded.len()) {
-            Ok(id) if is_urgent => self.renewals.push(Proposal { id, command: encoded }),
-            Ok(id) => {
-                if let Some(gathering) = &mut self.gathering {
-                    gathering.arrive(self.replica.clock.now(), self.pending.len());
-                }
-                self.waiting_bytes += encoded.len();
-                self.proposals.push(Proposal { id, command: encoded });
+        let id = match admit(&mut self.pending, caller, encoded.len()) {
+            Ok(id) => id,
+            Err((caller, limit)) => {
+                self.refuse_caller(caller, ProposalError::Busy(limit));
+                return None;
             }
-            Err((caller, limit)) => self.refuse_caller(caller, ProposalError::Busy(limit)),
+        };
+        if is_urgent {
+            self.renewals.push(Proposal { id, command: encoded });
+            return Some(id);
         }
+        if let Some(gathering) = &mut self.gathering {
+            gathering.arrive(self.replica.clock.now(), self.pending.len());
+        }
+        self.waiting_bytes += encoded.len();
+        self.proposals.push(Proposal { id, command: encoded });
+        Some(id)
     }
 
     /// Answers a caller whose command was not accepted.
@@ -351,7 +376,7 @@ impl KvServer {
         if caller.is_none() {
             self.expiry.abandon_advance();
         }
-        self.parked.note_refusal();
+        self.forget_proposed_parts();
         match refusal {
             ProposalError::NotLeader => self.redirect(caller),
             // No snapshot will make room.
@@ -478,6 +503,7 @@ impl KvServer {
 
     fn handle_replies(&mut self, replies: ProposalResults) {
         for (id, position) in replies.accepted {
+            self.note_begin_placed(id, position.index);
             if let Some(displaced) = self.pending.place(id, position) {
                 // Its entry is gone from this log, but another node may still commit it.
                 displaced.answer(Err(ServerError::Unknown));
@@ -508,7 +534,7 @@ impl KvServer {
         }
         match &outcome {
             // A closed store has no news of the parts that it refuses.
-            Err(KvError::Loading) => self.parked.note_refusal(),
+            Err(KvError::Loading) => self.forget_proposed_parts(),
             Err(error @ (KvError::NotOwner { .. } | KvError::NotWriter { .. })) => {
                 let text = error.to_string();
                 self.log_denial(&caller, &text);
@@ -605,6 +631,7 @@ impl KvServer {
         self.retention.observe(self.stats, self.replica.clock.now());
         self.catch_up(applied.upto.index);
         self.note_deleted(&applied.deleted, self.stats.revision);
+        self.note_begins_applied(applied.upto.index);
         // One entry does not remove everything that has expired.
         if self.expiry.is_due(self.store_time_ms) {
             self.advance();
@@ -705,11 +732,9 @@ impl Handler<ServerMessage> for KvServer {
             ServerMessage::Role(now) => self.change_role(now),
             ServerMessage::Limits(limits) => self.set_limits(limits),
             ServerMessage::Applied(applied) => self.note_applied(applied, ctx),
-            ServerMessage::Answers { id, outcomes } => {
-                self.answer_reads(id, outcomes);
-                self.review_if_due(ctx);
-            }
+            ServerMessage::Answers { id, outcomes } => self.answer_reads(id, outcomes),
         }
+        self.review_if_due(ctx);
         self.limit_history(ctx);
         self.schedule_check(ctx);
     }

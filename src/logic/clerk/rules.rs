@@ -38,6 +38,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
             | Command::Load { .. }
             | Command::UseLevel { .. }
             | Command::RequireRights { .. }
+            | Command::SetReadOnly { .. }
             | Command::LimitHistory { .. },
         ) => true,
         // A retry could grant it again after its end.

@@ -117,6 +117,7 @@ fn name_of(body: &RequestBody) -> &'static str {
             Command::Restricted { .. } => "Restricted",
             Command::Step(_) => "Step",
             Command::RequireRights { .. } => "RequireRights",
+            Command::SetReadOnly { .. } => "SetReadOnly",
         },
         RequestBody::Admin(request) => match request {
             AdminRequest::Status => "Status",
@@ -180,6 +181,7 @@ fn native_requests() -> Vec<RequestBody> {
         Command::Txn(txn()).restricted(Restrictions { no_growth: true, ..Restrictions::default() }),
         Command::Step(Box::new(Step::Recall { reason: String::new() })),
         Command::RequireRights { map: u64::MAX },
+        Command::SetReadOnly { on: false },
     ];
     let no_role = CatalogChange::Account(AccountChange::RemoveRole { role: "none".to_owned() });
     let admin = [

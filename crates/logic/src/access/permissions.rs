@@ -70,6 +70,7 @@ impl Permissions {
             | Command::UseLevel { .. }
             | Command::Restricted { .. }
             | Command::Step(_)
+            | Command::SetReadOnly { .. }
             | Command::RequireRights { .. } => Err(ADMINISTER.to_owned()),
         }
     }

@@ -205,6 +205,7 @@ impl Limits {
             // The server checks the transaction and its parts before it makes steps of them.
             Command::Step(_) => 0,
             Command::Advance | Command::RaiseRevision { .. } | Command::RequireRights { .. } => 0,
+            Command::SetReadOnly { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
         };
         let asked = stats.bytes.saturating_add(growth);

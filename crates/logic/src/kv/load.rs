@@ -90,6 +90,9 @@ pub struct LoadStatus {
     /// The first of them.
     #[serde(with = "blob")]
     pub first_key: Bytes,
+    /// Whether the store is read-only.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub read_only: bool,
 }
 
 impl LoadStatus {
@@ -162,7 +165,7 @@ impl Command {
             Command::UseLevel { .. } | Command::RequireRights { .. } => true,
             Command::Grant { .. } | Command::GrantWithId { .. } | Command::Compact { .. } => false,
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
-            Command::RenewMany { .. } => false,
+            Command::RenewMany { .. } | Command::SetReadOnly { .. } => false,
             Command::Step(step) => step.is_ending(),
             Command::Restricted { command, .. } => command.passes_load(),
         }
@@ -179,6 +182,7 @@ impl Machine {
             closed: self.last_load.is_closed(),
             has_keys: first.is_some(),
             first_key,
+            read_only: self.is_read_only,
         }
     }
 
@@ -293,10 +297,7 @@ impl Machine {
         if self.rows.leased_from(first).any(|(lease, _)| !self.leases.table().contains_key(&lease)) {
             return Err(KvError::LeaseExpired);
         }
-        // No client could renew while the store was closed.
-        for lease in self.leases.table().keys().copied().collect::<Vec<_>>() {
-            self.leases.renew(lease, self.time_ms, 0);
-        }
+        self.renew_all_leases();
         // The history begins before the first revision that is served, so a client that has seen all of the loaded
         // state can continue its watch.
         self.revision = self.revision.max(after.min(caps::LOADED_REVISION));

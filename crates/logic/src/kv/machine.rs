@@ -49,6 +49,8 @@ pub struct Machine {
     /// The highest number that the shard has chosen for a lease, once it has a history.
     pub(super) last_lease: u64,
     pub(super) last_load: LastLoad,
+    /// Whether the last [`Command::SetReadOnly`] has stopped all changes.
+    pub(super) is_read_only: bool,
     pub(super) transactions: Transactions,
     /// What the last entry has done to these transactions.
     pub(super) news: Vec<News>,
@@ -136,6 +138,7 @@ impl Machine {
             rights: 0,
             last_lease: 0,
             last_load: LastLoad::default(),
+            is_read_only: false,
             transactions: Transactions::default(),
             news: Vec::new(),
             expiry_paused_until: 0,
@@ -239,6 +242,7 @@ impl Machine {
                 self.ends_reserved_history(*level) && self.history.journal().changes.len() > QUICK_REMOVALS
             }
             Command::RequireRights { .. } => false,
+            Command::SetReadOnly { .. } => self.leases.table().len() > QUICK_REMOVALS,
             Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
             Command::Load { step, .. } => matches!(**step, LoadStep::Begin { .. } | LoadStep::Open { .. }),
             Command::RaiseRevision { .. } => self.history.journal().changes.len() > QUICK_REMOVALS,
@@ -296,9 +300,12 @@ impl Machine {
     /// Returns the log time at which the next key or lease expires, if any does. If it is not after
     /// [`Stats::time_ms`], something has expired and will be removed by an [`Advance`](Command::Advance).
     pub fn next_deadline(&self) -> Option<u64> {
+        if self.last_load.is_closed() || self.is_read_only {
+            return None;
+        }
         let key = self.rows.next_deadline();
         let lease = self.leases.next_deadline().map(|(deadline_ms, _)| deadline_ms);
-        let first = key.into_iter().chain(lease).min().filter(|_| !self.last_load.is_closed());
+        let first = key.into_iter().chain(lease).min();
         first.map(|deadline_ms| deadline_ms.max(self.expiry_paused_until))
     }
 
@@ -433,6 +440,7 @@ impl Machine {
     }
 
     fn execute(&mut self, command: Command, stamp: Option<Stamp>) -> Outcome {
+        self.check_writable(&command)?;
         if let Command::Renew { lease } | Command::Revoke { lease } = command {
             self.check_owner(lease)?;
         }
@@ -466,6 +474,11 @@ impl Machine {
                     return Err(KvError::LeaseExpired);
                 }
                 self.effort += self.end_lease(lease) as u64 * RECORD_OVERHEAD;
+                OpResult::Done
+            }
+            Command::Advance if self.is_read_only => OpResult::Done,
+            Command::SetReadOnly { on } => {
+                self.set_read_only(on)?;
                 OpResult::Done
             }
             Command::Advance => {

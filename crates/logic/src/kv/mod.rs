@@ -63,6 +63,7 @@ mod mirror;
 pub mod op;
 mod query;
 mod read;
+mod read_only;
 pub mod reply;
 mod restrictions;
 mod row;
@@ -89,6 +90,7 @@ pub(crate) use load::CLOSED_AT_START;
 pub use machine::{HeldLock, Machine, Stats};
 #[doc(hidden)]
 pub use mirror::Mirror;
+pub(crate) use read_only::READ_ONLY;
 #[doc(hidden)]
 pub use seed::{Seed, SeedSession};
 pub use slot::Sharding;

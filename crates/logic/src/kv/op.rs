@@ -543,6 +543,12 @@ impl Txn {
         Nested::new(&self.then, &self.or_else).without_transactions()
     }
 
+    /// Whether neither branch writes.
+    #[doc(hidden)]
+    pub fn only_reads(&self) -> bool {
+        self.ops().all(Op::is_read)
+    }
+
     /// Returns all conditions, including those of nested transactions.
     pub fn conditions(&self) -> impl Iterator<Item = &Compare> {
         self.compare.iter().chain(Nested::new(&self.then, &self.or_else).conditions())
@@ -644,6 +650,9 @@ pub enum Command {
     /// away. Only the shard controller sends this.
     #[doc(hidden)]
     RequireRights { map: u64 },
+    /// Stops or resumes all changes of keys and leases.
+    #[doc(hidden)]
+    SetReadOnly { on: bool },
 }
 
 impl Command {
@@ -676,7 +685,8 @@ impl Command {
             Command::RenewMany { .. } => features::REPLICAS,
             Command::Restricted { command, restrictions } => command.level().max(restrictions.level()),
             Command::RequireRights { .. } => features::RIGHTS,
-            Command::Step(_) => features::TRANSACTIONS,
+            Command::Step(step) => step.level(),
+            Command::SetReadOnly { .. } => features::PROGRESS,
         }
     }
 
@@ -722,7 +732,7 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => (&[], &[]),
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::Load { .. } => (&[], &[]),
             Command::UseLevel { .. } | Command::RequireRights { .. } => (&[], &[]),
-            Command::RenewMany { .. } | Command::Step(_) => (&[], &[]),
+            Command::RenewMany { .. } | Command::Step(_) | Command::SetReadOnly { .. } => (&[], &[]),
             Command::Restricted { command, .. } => return command.nested(),
         };
         Nested::new(first, second)
@@ -748,7 +758,7 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
             Command::Load { step, .. } => step.payload(),
-            Command::RequireRights { .. } => 0,
+            Command::RequireRights { .. } | Command::SetReadOnly { .. } => 0,
             Command::Step(step) => step.payload(),
             Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,
             Command::Restricted { command, restrictions } => {

@@ -85,7 +85,9 @@ impl Sharding {
             Command::Restricted { command, .. } => return self.only_shard_of(command),
             Command::GrantWithId { lease, .. } => return Ok(Some(lease.shard)),
             Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
-            Command::Step(_) | Command::RequireRights { .. } => return Ok(None),
+            Command::Step(_) | Command::RequireRights { .. } | Command::SetReadOnly { .. } => {
+                return Ok(None);
+            }
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => {
                 return Ok(None);
             }

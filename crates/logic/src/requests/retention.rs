@@ -1,5 +1,6 @@
 //! Decides when the leader starts and shortens the history of the store, and raises its feature level.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::features::Level;
@@ -8,6 +9,12 @@ use crate::kv::{Limits, Stats};
 /// The history may keep what deletions have freed for at least this time, and at most twice as long. So watchers
 /// receive a deletion that is larger than the budget, and the node needs hardly more memory than before it.
 const GRACE: Duration = Duration::from_secs(60);
+
+/// The history keeps the revision of a moment for this time, in which a backup takes its copies of the shards.
+const MOMENT_TIME: Duration = Duration::from_secs(10);
+
+/// Moments within this time count as one, which limits their number.
+const MOMENT_STEP: Duration = Duration::from_secs(1);
 
 /// A proposal that has had no effect after this time is repeated.
 const RETRY: Duration = Duration::from_millis(200);
@@ -27,6 +34,10 @@ pub struct Retention {
     period_start: Duration,
     /// The time of the last proposal, until the history changes.
     proposed: Option<Duration>,
+    /// The bytes that were ever added to the history.
+    added: u64,
+    /// The times of the recent moments, each with the value of `added` then.
+    moments: VecDeque<(Duration, u64)>,
 }
 
 impl Retention {
@@ -37,10 +48,20 @@ impl Retention {
         if stats.oldest_revision != self.stats.oldest_revision || stats.level != self.stats.level {
             self.proposed = None;
         }
+        self.added += stats.history_bytes.saturating_sub(self.stats.history_bytes);
         self.stats = stats;
     }
 
+    /// Notes that a client takes a moment, and will read the store at the current revision.
+    #[doc(hidden)]
+    pub fn keep_moment(&mut self, now: Duration) {
+        if self.moments.back().is_none_or(|(last, _)| now >= *last + MOMENT_STEP) {
+            self.moments.push_back((now, self.added));
+        }
+    }
+
     fn pass_time(&mut self, now: Duration) {
+        while self.moments.pop_front_if(|(at, _)| now >= *at + MOMENT_TIME + MOMENT_STEP).is_some() {}
         let passed = now.saturating_sub(self.period_start);
         if passed >= GRACE {
             let previous = if passed >= 2 * GRACE { self.stats.bytes } else { self.peaks[1] };
@@ -69,7 +90,9 @@ impl Retention {
         // The history of a deleted record needs less than twice its size.
         let grace = 2 * self.peaks[0].max(self.peaks[1]).saturating_sub(bytes);
         let free = limits.max_store_bytes.saturating_sub(bytes).max(limits.max_store_bytes / LEAST_PART);
-        let allowed = limits.history_bytes.saturating_add(grace).min(free);
+        // Twice what has changed since the moment, because more is written before a limit reaches the log.
+        let for_moments = self.moments.front().map_or(0, |(_, added)| 2 * (self.added - added));
+        let allowed = limits.history_bytes.saturating_add(grace).saturating_add(for_moments).min(free);
         if self.is_waiting(now) || (oldest_revision > 0 && history_bytes <= allowed) {
             return None;
         }
@@ -121,6 +144,18 @@ mod tests {
         assert!(retention.due(&limits(), RETRY).is_some());
         retention.observe(Stats { oldest_revision: 9, ..stats(0, 1700) }, RETRY);
         assert!(retention.due(&limits(), RETRY).is_some());
+    }
+
+    #[test]
+    fn a_moment_keeps_its_history_for_a_while_unless_the_store_is_full() {
+        let mut retention = Retention::default();
+        retention.observe(stats(100, 1600), Duration::ZERO);
+        retention.keep_moment(Duration::ZERO);
+        retention.observe(stats(100, 20_000), MOMENT_TIME);
+        assert_eq!(retention.due(&limits(), MOMENT_TIME), None);
+        retention.observe(stats(20_000, 20_000), MOMENT_TIME);
+        assert_eq!(retention.due(&limits(), MOMENT_TIME), Some(11_900));
+        assert_eq!(retention.due(&limits(), 2 * MOMENT_TIME), Some(1500));
     }
 
     #[test]

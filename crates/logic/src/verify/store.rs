@@ -10,14 +10,14 @@ use bytes::Bytes;
 pub use self::steps::{Decided, Milestone};
 use super::model::{is_between, is_reserved};
 use crate::access::begins_with_any;
-use crate::features::{HISTORY, Level, RIGHTS, TRANSACTIONS};
+use crate::features::{HISTORY, Level, PROGRESS, RIGHTS, TRANSACTIONS};
 use crate::ids::ShardId;
-use crate::kv::CLOSED_AT_START;
 use crate::kv::op::{
     Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome,
     RIGHTS_HAVE_CHANGED, Record, Renewal, Reply, Restrictions, Revision, Select, Stamp,
 };
 use crate::kv::two_phase::Step;
+use crate::kv::{CLOSED_AT_START, READ_ONLY};
 use crate::verify::Model;
 
 /// A model of a whole store.
@@ -43,6 +43,7 @@ pub struct StoreModel {
     attempt: u64,
     /// The number of its writes so far; `None` if the store is open.
     loaded: Option<u64>,
+    is_read_only: bool,
     transactions: steps::Transactions,
 }
 
@@ -73,6 +74,7 @@ impl StoreModel {
             events: Vec::new(),
             attempt: 0,
             loaded: None,
+            is_read_only: false,
             transactions: steps::Transactions::default(),
         }
     }
@@ -386,6 +388,10 @@ impl StoreModel {
 
     fn execute_in(&mut self, stamp: Option<&Stamp>, command: &Command) -> Outcome {
         self.check_open(command)?;
+        let is_session = |id| self.leases.get(&id).is_some_and(|lease| lease.window > 0);
+        if self.is_read_only && !command.passes_read_only(is_session) {
+            return Err(KvError::Deferred(READ_ONLY.to_owned()));
+        }
         match command {
             Command::Renew { lease } | Command::Revoke { lease } => self.check_owner(*lease)?,
             _ => command.ops().try_for_each(|op| match op.lifetime() {
@@ -431,6 +437,19 @@ impl StoreModel {
                 self.end_lease(*lease);
                 OpResult::Done
             }
+            Command::SetReadOnly { .. } if self.level < PROGRESS => {
+                return Err(KvError::Deferred("requests before the shard has their level".to_owned()));
+            }
+            Command::SetReadOnly { on } => {
+                if self.is_read_only && !on {
+                    self.leases
+                        .values_mut()
+                        .for_each(|lease| lease.deadline_ms = self.model.now_ms + lease.ttl_ms);
+                }
+                self.is_read_only = *on;
+                OpResult::Done
+            }
+            Command::Advance if self.is_read_only => OpResult::Done,
             Command::Advance => {
                 self.remove_expired();
                 OpResult::Done

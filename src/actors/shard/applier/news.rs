@@ -61,9 +61,18 @@ impl Applier {
 
     /// Keeps the news of the entry that was just applied.
     pub(super) fn collect_news(&mut self, position: LogPosition, encoded: &Bytes) {
-        self.reporter
-            .news
-            .extend(self.state.machine.take_news().map(|news| (position, encoded.clone(), news)));
+        for news in self.state.machine.take_news() {
+            if let News::Unappliable { id, error } = &news {
+                self.is_stuck = true;
+                self.lacks_part = true;
+                (self.replica.stop_node)(format!(
+                    "entry {position} of {} commits a part of transaction {} of {} that cannot be applied: {error}. \
+                     This is damage or a bug. If the other replicas run, replace this node; else restore a backup",
+                    self.replica.shard, id.number, id.home
+                ));
+            }
+            self.reporter.news.push((position, encoded.clone(), news));
+        }
     }
 
     pub(super) fn send_news(&mut self) {

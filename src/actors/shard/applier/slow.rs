@@ -30,6 +30,9 @@ impl Applier {
             let (machine, outcome, deleted) = applied.expect("applying an entry does not panic");
             applier.state.machine = machine;
             applier.collect_news(position, &encoded);
+            if applier.lacks_part {
+                return;
+            }
             let mut report = Report { deleted, ..Report::default() };
             applier.note_applied(position, outcome, &mut report);
             applier.report(report);

@@ -12,12 +12,13 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use super::{Caller, KvServer, quota};
 use crate::actors::shard::transactions::{TxnMessage, TxnReport};
 use crate::logic::admission::Refusal;
-use crate::logic::features::TRANSACTIONS;
-use crate::logic::ids::{LogPosition, NodeId, ShardId};
+use crate::logic::features::{PROGRESS, TRANSACTIONS};
+use crate::logic::ids::{Index, LogPosition, NodeId, ShardId};
 use crate::logic::kv::TxnStatus;
-use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp};
+use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp, Txn};
 use crate::logic::kv::two_phase::{
-    Claim, Coordinator, Decision, Delivery, Network, News, Split, Step, Ticket,
+    Attempt, Claim, Coordinator, Decision, Delivery, FIRST_LAPSE_MS, Network, News, Split, Step, Ticket,
+    TxnId,
 };
 use crate::logic::requests::pending::Fate;
 use crate::messages::client::{Answer, RequestBody, Response, ServerError};
@@ -45,6 +46,23 @@ pub(super) struct Coordinating {
     sent: BTreeMap<u64, Ticket>,
     /// Receives the answers, once the actor has started.
     answers: Option<UnboundedSender<Response>>,
+    /// The proposals that begin a transaction and reserve keys, each with its index once it has one.
+    begins: BTreeMap<u64, Option<Index>>,
+}
+
+impl Coordinating {
+    /// Whether another shard has stopped answering the steps of this one.
+    pub(super) fn is_silent(&self, shard: ShardId, now: Duration) -> bool {
+        self.coordinator.as_ref().is_some_and(|coordinator| coordinator.is_silent(shard, now))
+    }
+}
+
+/// The first entry of a transaction.
+struct FirstStep {
+    step: Step,
+    restrictions: Restrictions,
+    /// The home's part with its claims, if the entry reserves it.
+    reserved: Option<(Txn, Vec<Claim>)>,
 }
 
 /// The answers to steps that have arrived together.
@@ -66,7 +84,15 @@ impl Network for Nodes<'_> {
     }
 
     fn reaches(&self, node: NodeId) -> bool {
-        node == self.router.me().node || self.router.outbound(node).is_some_and(|link| link.is_connected())
+        self.is_local(node) || self.router.outbound(node).is_some_and(|link| link.is_connected())
+    }
+
+    fn is_local(&self, node: NodeId) -> bool {
+        node == self.router.me().node
+    }
+
+    fn relays(&self) -> Vec<NodeId> {
+        if self.router.level() >= PROGRESS { self.router.connected() } else { Vec::new() }
     }
 }
 
@@ -116,22 +142,59 @@ impl KvServer {
         if !(is_enabled && is_txn && matches!(error, ServerError::Refused(_))) {
             return caller.answer(Err(error));
         }
-        match self.first_step(command, caller.user()) {
-            Ok((step, restrictions)) => {
-                let user = Some(caller.user().unwrap_or_default().to_owned());
-                self.propose(caller, user, stamp, Command::Step(Box::new(step)).restricted(restrictions));
-            }
-            Err(ServerError::Refused(error)) => self.reject(caller, error),
-            Err(error) => caller.answer(Err(error)),
+        let FirstStep { step, restrictions, reserved } = match self.first_step(command, caller.user(), stamp)
+        {
+            Ok(first) => first,
+            Err(ServerError::Refused(error)) => return self.reject(caller, error),
+            Err(error) => return caller.answer(Err(error)),
+        };
+        let user = Some(caller.user().unwrap_or_default().to_owned());
+        let command = Command::Step(Box::new(step)).restricted(restrictions);
+        let proposal = self.propose_or_park(caller, user, stamp, command);
+        if let (Some(proposal), Some((part, claims))) = (proposal, reserved) {
+            self.keep_moment(&part);
+            let attempt = Attempt { age: self.transactions.next_age(), id: self.id_of_begin(proposal) };
+            self.parked.note_proposed(attempt, &part, claims, self.replica.clock.now());
+            self.coordinating.begins.insert(proposal, None);
         }
+    }
+
+    /// Returns what stands for an attempt in the queue, until its first entry is applied and gives it a number. No
+    /// attempt gets such a high one.
+    fn id_of_begin(&self, proposal: u64) -> TxnId {
+        TxnId { home: self.replica.shard, number: u64::MAX - proposal }
+    }
+
+    pub(super) fn note_begin_placed(&mut self, proposal: u64, index: Index) {
+        if let Some(place) = self.coordinating.begins.get_mut(&proposal) {
+            *place = Some(index);
+        }
+    }
+
+    /// Notes that the state shows the reservations of all entries up to this one.
+    pub(super) fn note_begins_applied(&mut self, upto: Index) {
+        while let Some((&proposal, &Some(index))) = self.coordinating.begins.first_key_value()
+            && index <= upto
+        {
+            self.coordinating.begins.remove(&proposal);
+            self.parked.note_applied(self.id_of_begin(proposal));
+        }
+    }
+
+    /// Notes that a proposal has failed, which may be that of any part.
+    pub(super) fn forget_proposed_parts(&mut self) {
+        self.coordinating.begins.clear();
+        self.parked.note_refusal();
     }
 
     fn first_step(
         &self,
         mut command: Command,
         user: Option<&str>,
-    ) -> Result<(Step, Restrictions), ServerError> {
-        let (sharding, here) = (self.spec.sharding, self.replica.shard);
+        stamp: Option<Stamp>,
+    ) -> Result<FirstStep, ServerError> {
+        let sharding = self.spec.sharding;
+        let here = self.replica.shard;
         let home = sharding.shard_of_command(&command).map_err(ServerError::Refused)?.unwrap_or(here);
         self.check_started(|| false)?;
         match self.spec.limits.check(&mut command, &self.stats) {
@@ -152,18 +215,26 @@ impl KvServer {
         let coordinator = self.coordinating.coordinator.as_ref();
         if let Some(reason) = coordinator.and_then(|it| it.obstacle(&participants, self.replica.clock.now()))
         {
-            return Ok((Step::Recall { reason }, Restrictions::default()));
+            let step = Step::Recall { reason };
+            return Ok(FirstStep { step, restrictions: Restrictions::default(), reserved: None });
         }
         let mut part = Command::Txn(Split { txn: &txn, sharding, home: here }.part(here));
         let restrictions = self.check_limits(&mut part, user, true).map_err(ServerError::Refused)?;
-        let reserve = self.parked.is_free(&Claim::of_command(&part), &self.transactions);
-        Ok((Step::Begin { txn, shards: sharding.all().count() as u32, reserve }, restrictions))
+        let is_in_turn = self.wait_of_write(stamp, &Command::Txn(Txn::default())).is_none();
+        let Command::Txn(part) = part else { unreachable!("a check keeps the kind of a command") };
+        let claims = Claim::of_txn(&part);
+        let reserve = is_in_turn && self.parked.is_free(&part, &claims, &self.transactions);
+        let can_lapse = self.replica.router.level() >= PROGRESS && txn.only_reads();
+        let lapse_ms = if can_lapse { FIRST_LAPSE_MS } else { 0 };
+        let step = Step::Begin { txn, shards: sharding.all().count() as u32, reserve, lapse_ms };
+        Ok(FirstStep { step, restrictions, reserved: reserve.then_some((part, claims)) })
     }
 
     /// Starts or stops coordinating, after the role or the term has changed.
     pub(super) fn restart_transactions(&mut self) {
         // They are told that the outcome is unknown.
         self.coordinating.callers.clear();
+        self.coordinating.begins.clear();
         for parked in self.parked.take_all() {
             self.redirect(parked.into_caller());
         }
@@ -212,7 +283,8 @@ impl KvServer {
                         coordinator.vote(number, home, vote, now);
                     }
                 }
-                News::Voted { .. } => {}
+                // The applier stops the node.
+                News::Voted { .. } | News::Unappliable { .. } => {}
                 News::Ended { age, outcome } => self.answer_callers(age, outcome),
             }
         }
@@ -257,11 +329,14 @@ impl KvServer {
                 unreachable!("a leader has started");
             };
             let body = RequestBody::Write { stamp: None, command: Command::Step(Box::new(step)) };
-            match router.ask(ticket.node, ticket.shard, body, answers) {
+            let node = ticket.route.node;
+            let asked = match ticket.route.via {
+                Some(relay) => router.ask_through(relay, node, ticket.shard, body, answers),
+                None => router.ask(node, ticket.shard, body, answers),
+            };
+            match asked {
                 Some(id) => drop(sent.insert(id, ticket)),
-                None => {
-                    coordinator.deliver(ticket, Delivery::Busy(format!("requests to {}", ticket.node)), now)
-                }
+                None => coordinator.deliver(ticket, Delivery::Busy(format!("requests to {node}")), now),
             }
         }
     }
@@ -286,6 +361,7 @@ impl KvServer {
             coordinator.tick(&self.transactions, time_ms, now, &Nodes { router, home: self.replica.shard });
         }
         self.send_steps();
+        self.parked.tick(now);
         self.review_parked();
         self.publish_status();
     }

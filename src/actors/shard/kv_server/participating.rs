@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::reading::ReadBatch;
 use super::{Caller, KvServer, quota};
 use crate::logic::admission::Refusal;
-use crate::logic::kv::op::{Command, KvError, LogCommand, Op, OpResult, Reply};
-use crate::logic::kv::two_phase::{Attempt, Blocker, Claim, MAX_WAIT, Step, Verdict, Vote, Want};
+use crate::logic::kv::op::{Command, KvError, LogCommand, Op, OpResult, Reply, Stamp, Txn};
+use crate::logic::kv::two_phase::{Attempt, Blocker, Claim, Departure, MAX_WAIT, Step, Vote, Want};
 use crate::messages::client::{Answer, ServerError};
 
 /// A request that waits for reserved keys.
@@ -37,8 +37,10 @@ fn answer_vote(caller: Caller, vote: Vote) {
 impl KvServer {
     /// Handles a step from the coordinator of this or another shard.
     pub(super) fn handle_step(&mut self, caller: Caller, step: Step) {
-        let (attempt, mut part, user, is_first) = match step {
-            Step::Prepare { attempt, part, user, is_first } => (attempt, Command::Txn(part), user, is_first),
+        let (attempt, mut part, user, is_first, lapse_ms) = match step {
+            Step::Prepare { attempt, part, user, is_first, lapse_ms } => {
+                (attempt, Command::Txn(part), user, is_first, lapse_ms)
+            }
             Step::Begin { .. } | Step::Recall { .. } => return caller.answer(Err(Refusal::Step.into())),
             step => return self.propose(caller, None, None, Command::Step(Box::new(step))),
         };
@@ -51,12 +53,44 @@ impl KvServer {
         };
         let claims = Claim::of_command(&part);
         let Command::Txn(part) = part else { unreachable!("a check keeps the kind of a command") };
-        let step = Step::Prepare { attempt, part, user: String::new(), is_first };
-        let encoded = self.encode(Some(user), None, Command::Step(Box::new(step)).restricted(restrictions));
-        match self.parked.admits(attempt.id, &claims, &self.transactions, self.replica.clock.now()) {
-            true => self.propose_encoded(caller, encoded, false),
-            false => self.park(Parked::Part(caller, encoded), Want::Reserve { attempt, is_first }, claims),
+        self.keep_moment(&part);
+        let want = Want::of_part(attempt, is_first, &part);
+        let must_wait =
+            self.parked.is_proposed(attempt.id) || !self.parked.is_free(&part, &claims, &self.transactions);
+        let mut waits_for = None;
+        if must_wait {
+            waits_for = Some(claims);
+        } else {
+            self.parked.note_proposed(attempt, &part, claims, self.replica.clock.now());
         }
+        let step = Step::Prepare { attempt, part, user: String::new(), is_first, lapse_ms };
+        let encoded = self.encode(Some(user), None, Command::Step(Box::new(step)).restricted(restrictions));
+        match waits_for {
+            Some(claims) => self.park(Parked::Part(caller, encoded), want, claims),
+            None => drop(self.propose_encoded(caller, encoded, false)),
+        }
+    }
+
+    /// Keeps the history for the reads that follow a moment, if the part takes one.
+    pub(super) fn keep_moment(&mut self, part: &Txn) {
+        if part.ops().any(|op| matches!(op, Op::Moment { .. })) {
+            self.retention.keep_moment(self.replica.clock.now());
+        }
+    }
+
+    /// Returns how a new write of a session waits in the queue, if it must.
+    pub(super) fn wait_of_write(
+        &self,
+        stamp: Option<Stamp>,
+        command: &Command,
+    ) -> Option<(Want, Vec<Claim>)> {
+        if self.parked.is_empty() && !self.transactions.has_parts() {
+            return None;
+        }
+        let session = stamp?.session;
+        let claims = Claim::of_command(command);
+        let behind = self.parked.obstacle(session, &claims, &self.transactions, self.time_of_reads())?;
+        Some((Want::Use { behind, session: Some(session) }, claims))
     }
 
     /// Adds to a vote of the store what only the server knows.
@@ -76,10 +110,10 @@ impl KvServer {
 
     /// Keeps a command whose entry has met a reservation.
     pub(super) fn park_write(&mut self, caller: Caller, encoded: Bytes, by: Attempt, claims: Vec<Claim>) {
-        let LogCommand { command, time_ms, .. } =
+        let LogCommand { command, time_ms, stamp, .. } =
             LogCommand::decode(&encoded).expect("the entry was applied");
-        if let Some(Step::Prepare { attempt, is_first, .. }) = command.step() {
-            let want = Want::Reserve { attempt: *attempt, is_first: *is_first };
+        if let Some(Step::Prepare { attempt, is_first, part, .. }) = command.step() {
+            let want = Want::of_part(*attempt, *is_first, part);
             return self.park(Parked::Part(caller, encoded), want, claims);
         }
         // It may have waited before, and its client has sent it again by now.
@@ -87,19 +121,22 @@ impl KvServer {
             let limit = format!("requests for keys that transactions of shard {} reserve", by.id.home.0);
             return caller.answer(Err(ServerError::Busy { limit }));
         }
-        self.park(Parked::Write(caller, encoded), Want::Use(by), claims);
+        let want = Want::Use { behind: by, session: stamp.map(|stamp| stamp.session) };
+        self.park(Parked::Write(caller, encoded), want, claims);
     }
 
     /// Keeps a read that has met a reservation. Only the leader can hold back the next one.
     pub(super) fn park_read(&mut self, caller: Caller, op: Op) {
         let claims = Vec::from_iter(Claim::of_op(&op));
         match self.transactions.blocker(&claims) {
-            Some(blocker) => self.park(Parked::Read(caller, op), Want::Use(blocker.attempt), claims),
+            Some(Blocker { attempt, .. }) => {
+                self.park(Parked::Read(caller, op), Want::Use { behind: attempt, session: None }, claims);
+            }
             None => self.redirect(caller),
         }
     }
 
-    fn park(&mut self, request: Parked, want: Want, claims: Vec<Claim>) {
+    pub(super) fn park(&mut self, request: Parked, want: Want, claims: Vec<Claim>) {
         if !self.leadership.leads {
             return self.redirect(request.into_caller());
         }
@@ -107,10 +144,7 @@ impl KvServer {
             Parked::Read(_, op) => op.payload(),
             Parked::Write(_, encoded) | Parked::Part(_, encoded) => encoded.len(),
         };
-        if let Err(request) = self.parked.add(request, want, claims, bytes, self.replica.clock.now()) {
-            let limit = "requests that wait for reserved keys".to_owned();
-            request.into_caller().answer(Err(ServerError::Busy { limit }));
-        }
+        self.parked.add(request, want, claims, bytes, self.replica.clock.now());
     }
 
     pub(super) fn review_if_due(&mut self, ctx: &mut Context<Self>) {
@@ -122,30 +156,34 @@ impl KvServer {
 
     /// Continues the requests whose keys are free, and answers those that cannot wait any longer.
     pub(super) fn review_parked(&mut self) {
-        if self.parked.is_empty() {
+        if !self.parked.is_review_due() {
             return;
         }
         let mut reads = ReadBatch::default();
-        let (time_ms, now) = (self.time_of_reads(), self.replica.clock.now());
-        for (request, verdict) in self.parked.review(&self.transactions, time_ms, now) {
-            match (request, verdict) {
-                (Parked::Read(caller, op), Verdict::Go) => {
+        let now = self.replica.clock.now();
+        let time_ms = self.time_of_reads();
+        let is_silent = |shard| self.coordinating.is_silent(shard, now);
+        for (request, departure) in self.parked.review(&self.transactions, time_ms, now, &is_silent) {
+            match (request, departure) {
+                (Parked::Read(caller, op), Departure::Go) => {
                     self.count_read(caller).into_iter().for_each(|caller| reads.push(caller, op.clone()));
                 }
-                (Parked::Write(caller, encoded) | Parked::Part(caller, encoded), Verdict::Go) => {
+                (Parked::Write(caller, encoded) | Parked::Part(caller, encoded), Departure::Go) => {
                     self.propose_encoded(caller, encoded, false);
                 }
-                (request, Verdict::Conflict) => {
+                (request, Departure::Conflict) => {
                     answer_vote(request.into_caller(), Vote::Conflict { clock: self.parked.clock() });
                 }
-                (request @ Parked::Part(..), Verdict::Late(_)) | (request, Verdict::Copy) => {
-                    answer_vote(request.into_caller(), Vote::Waiting);
-                }
-                (Parked::Part(caller, _), Verdict::Stuck(blocker)) => {
+                (request, Departure::Waiting) => answer_vote(request.into_caller(), Vote::Waiting),
+                (Parked::Part(caller, _), Departure::Blocked(blocker)) => {
                     answer_vote(caller, Vote::Stuck(self.describe(blocker)));
                 }
-                (request, Verdict::Late(blocker) | Verdict::Stuck(blocker)) => {
+                (request, Departure::Blocked(blocker)) => {
                     request.into_caller().answer(Err(ServerError::Busy { limit: self.describe(blocker) }));
+                }
+                (request, Departure::Full) => {
+                    let limit = "requests that wait for reserved keys".to_owned();
+                    request.into_caller().answer(Err(ServerError::Busy { limit }));
                 }
             }
         }
@@ -156,9 +194,9 @@ impl KvServer {
     fn describe(&self, blocker: Blocker) -> String {
         let home = blocker.attempt.id.home;
         let text = KvError::from(blocker).to_string();
-        match self.unreachable_shards().contains(&home) {
-            true => format!("{text}; shard {} has no reachable leader and may lack a majority", home.0),
-            false => text,
+        if self.unreachable_shards().contains(&home) {
+            return format!("{text}; shard {} has no reachable leader and may lack a majority", home.0);
         }
+        text
     }
 }

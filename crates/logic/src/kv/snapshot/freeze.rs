@@ -41,6 +41,7 @@ pub struct Frozen {
     history: History,
     level: Level,
     rights: u64,
+    is_read_only: bool,
     last_lease: u64,
     last_load: LastLoad,
     transactions: Transactions,
@@ -63,6 +64,7 @@ impl Machine {
             history: self.history.clone(),
             level: self.level,
             rights: self.rights,
+            is_read_only: self.is_read_only,
             last_lease: self.last_lease,
             last_load: self.last_load,
             transactions: self.transactions.clone(),
@@ -285,8 +287,11 @@ fn put_header(out: &mut Vec<u8>, frozen: &Frozen) {
 
 fn put_level(out: &mut Vec<u8>, frozen: &Frozen) {
     out.extend_from_slice(&frozen.level.to_le_bytes());
-    if frozen.rights > 0 {
+    if frozen.rights > 0 || frozen.is_read_only {
         out.extend_from_slice(&frozen.rights.to_le_bytes());
+    }
+    if frozen.is_read_only {
+        out.extend_from_slice(&1_u32.to_le_bytes());
     }
 }
 

@@ -9,7 +9,7 @@
 //! 1 HEADER := MAGIC(4) format(u32) shard(u32) applied(u64) time_ms(u64) [revision(u64)]         once, first
 //! 6 HISTORY := last lease(u64) floor(u64) oldest(u64)                      once, if the shard keeps a history
 //!             [attempt(u64) backup(u64) next write(u64)]                                    if a load has begun
-//! 8 LEVEL  := feature level(u32) [required map(u64)]                once, if the store follows level 7 or above
+//! 8 LEVEL  := feature level(u32) [required map(u64) [read-only(u32)]]              once, from level 7 on
 //! 9 TXN    := kind(u8) contents(MessagePack): see `two_phase/state.rs`           transactions over several shards
 //! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)
 //!             [owner(MessagePack)]                                                             in order of IDs

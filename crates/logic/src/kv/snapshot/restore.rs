@@ -175,6 +175,9 @@ impl Restorer {
                 if !body.0.is_empty() {
                     machine.rights = body.u64()?;
                 }
+                if !body.0.is_empty() {
+                    machine.is_read_only = body.u32()? != 0;
+                }
                 Previous::History
             }
             (TXN, Previous::History) => {

@@ -126,6 +126,10 @@ fn any_command() -> impl Strategy<Value = Command> {
             Just(Command::use_level(crate::features::RIGHTS)),
             (0..3u64).prop_map(|map| Command::RequireRights { map }),
         ],
+        1 => prop_oneof![
+            Just(Command::use_level(crate::features::PROGRESS)),
+            proptest::bool::weighted(0.4).prop_map(|on| Command::SetReadOnly { on }),
+        ],
         1 => (0..8000u64).prop_map(|bytes| Command::LimitHistory { bytes }),
         1 => renewals(),
         8 => (prop_oneof![8 => command(), 1 => renewals()], restrictions())

@@ -2,13 +2,15 @@
 
 use super::claims::Claim;
 use super::split::check_reply;
-use super::state::{Held, Open, Request, Transactions, footprint, leases_of};
-use super::step::{Attempt, Decision, Step, Trial, TxnId, Vote};
+use super::state::{Held, Open, Request, Transactions, exceeds_limits, footprint, leases_of};
+use super::step::{Attempt, Decision, Resolution, Step, Trial, TxnId, Vote};
+use crate::features;
 use crate::ids::ShardId;
 use crate::kv::execute::check_size;
 use crate::kv::limits::caps;
 use crate::kv::machine::Machine;
 use crate::kv::op::{KvError, Op, OpResult, Record, Reply, Revision, Stamp, Txn};
+use crate::kv::read_only::READ_ONLY;
 use crate::kv::reply::Outcome;
 
 /// What the leader must learn about an entry, beside its outcome.
@@ -24,6 +26,8 @@ pub enum News {
     Voted { number: u64, vote: Vote },
     /// The transaction with this age has ended.
     Ended { age: u64, outcome: Outcome },
+    /// The part of this attempt is committed, but has failed. The store lacks it, so the replica must stop.
+    Unappliable { id: TxnId, error: KvError },
 }
 
 /// The outcome of an entry whose caller has [joined](News::Joined) a transaction.
@@ -63,21 +67,27 @@ impl Machine {
 
     pub(in crate::kv) fn step(&mut self, step: Step, stamp: Option<Stamp>) -> Result<OpResult, KvError> {
         match step {
-            Step::Begin { txn, shards, reserve } => {
+            Step::Begin { txn, shards, reserve, lapse_ms } => {
+                check_lapse(&txn, lapse_ms)?;
                 let stamp = stamp.map(|stamp| (stamp.session, stamp.seq));
                 let user = self.user.clone().unwrap_or_default();
-                self.begin(Request { txn, shards, stamp, user, first: None, is_in_doubt: false }, reserve)?;
+                let request = Request { txn, shards, stamp, user, first: None, is_in_doubt: false, lapse_ms };
+                self.begin(request, reserve)?;
+                // The caller gets its outcome from the entry that decides.
                 return Err(in_progress());
             }
             Step::Recall { reason } => return Err(KvError::Deferred(reason)),
-            Step::Prepare { attempt, part, .. } => {
+            Step::Prepare { attempt, part, lapse_ms, .. } => {
                 self.news.push(News::Changed(attempt.id));
+                check_lapse(&part, lapse_ms)?;
                 let claims = Claim::of_txn(&part);
                 if self.needs_keys(attempt.id) {
                     self.check_free(self.transactions.blocker(&claims), |_| claims.clone())?;
                 }
-                return Ok(OpResult::Vote(Box::new(self.prepare(attempt, part, &claims)?)));
+                let held = Held { attempt, since_ms: self.time_ms, part, lapse_ms };
+                return Ok(OpResult::Vote(Box::new(self.prepare(held, &claims)?)));
             }
+            Step::Release { id } => return Ok(OpResult::Vote(Box::new(self.release_early(id)))),
             Step::Decide { number, clock, decision } => {
                 self.transactions.observe(clock);
                 self.decide(number, decision);
@@ -85,8 +95,9 @@ impl Machine {
             Step::Finish { id, branch, over_below } if id.home != self.shard => {
                 self.transactions.observe(id.number);
                 self.finish(id, branch);
+                // The home has finished all its commits below that number here, so what is left there was aborted.
                 for aborted in self.transactions.note_finished(id, over_below) {
-                    self.finish(aborted, None);
+                    self.finish(aborted, Resolution::Abort);
                 }
             }
             Step::Finish { .. } => return Err(KvError::Malformed("a home finishes by deciding".to_owned())),
@@ -107,26 +118,47 @@ impl Machine {
     }
 
     fn begin(&mut self, mut request: Request, reserve: bool) -> Result<(), KvError> {
+        let home = self.shard;
         check_size(&request.txn)?;
-        let (home, known) = (self.shard, &self.transactions);
         request.split(home).check()?;
+        let known = &self.transactions;
         let bytes = known.open_bytes + footprint(&request.txn);
         let is_full = known.undecided >= caps::OPEN_TXNS || known.open.len() >= caps::UNFINISHED_TXNS;
         if is_full || (bytes > caps::OPEN_TXN_BYTES && known.undecided > 0) {
             return Err(KvError::Deferred(format!("open transactions of shard {}", home.0)));
         }
-        let part = request.split(home).part(home);
-        let others = request.split(home).participants().into_iter().filter(|shard| *shard != home).collect();
-        let (number, claims) = (self.next_number(), Claim::of_txn(&part));
+
+        // The number of the first attempt is the age of the transaction, which all later attempts keep.
+        let number = self.next_number();
         let attempt = Attempt { age: number, id: TxnId { home, number } };
-        let is_free = reserve && self.transactions.blocker(&claims).is_none();
-        let vote = is_free.then(|| self.reserve(attempt, part, &claims).ok()).flatten();
-        request.first = vote.is_none().then_some(home);
-        let open = Open { age: number, since_ms: self.time_ms, others, request: Some(request), branch: None };
-        self.set_open(number, open);
+
+        // Preparing the home's part now saves an entry. If that fails, the part waits in the queue like any other.
+        let part = request.split(home).part(home);
+        let claims = Claim::of_txn(&part);
+        let mut vote = None;
+        if reserve && self.needs_no_wait(attempt.id, &claims) {
+            let held = Held { attempt, since_ms: self.time_ms, part, lapse_ms: request.lapse_ms };
+            vote = self.reserve(held, &claims).ok();
+        }
+        if vote.is_none() {
+            request.first = Some(home);
+        }
+
+        let others = request.split(home).participants().into_iter().filter(|shard| *shard != home).collect();
+        let request = Some(request);
+        self.set_open(
+            number,
+            Open { age: number, since_ms: self.time_ms, others, request, branch: Resolution::Abort },
+        );
         self.news.push(News::Joined { age: number });
-        self.news.extend(vote.map(|vote| News::Voted { number, vote }));
+        if let Some(vote) = vote {
+            self.news.push(News::Voted { number, vote });
+        }
         Ok(())
+    }
+
+    fn needs_no_wait(&self, id: TxnId, claims: &[Claim]) -> bool {
+        !self.transactions.held.contains_key(&id) && self.transactions.blocker(claims).is_none()
     }
 
     /// Whether an attempt is neither prepared nor over.
@@ -136,31 +168,49 @@ impl Machine {
     }
 
     /// Prepares a part that no reservation blocks, or votes again.
-    fn prepare(&mut self, attempt: Attempt, part: Txn, claims: &[Claim]) -> Result<Vote, KvError> {
-        self.transactions.observe(attempt.id.number);
-        if self.needs_keys(attempt.id) {
-            return self.reserve(attempt, part, claims);
+    fn prepare(&mut self, new: Held, claims: &[Claim]) -> Result<Vote, KvError> {
+        let id = new.attempt.id;
+        self.transactions.observe(id.number);
+        if self.needs_keys(id) {
+            return self.reserve(new, claims);
         }
-        Ok(match self.transactions.held.get(&attempt.id).cloned() {
+        // A new leader of the home lacks the votes. The keys have not changed, so the vote is the same.
+        Ok(match self.transactions.held.get(&id).cloned() {
             Some(held) => self.vote(&held.part),
             None => Vote::Over,
         })
     }
 
-    fn reserve(&mut self, attempt: Attempt, part: Txn, claims: &[Claim]) -> Result<Vote, KvError> {
+    fn reserve(&mut self, new: Held, claims: &[Claim]) -> Result<Vote, KvError> {
         let known = &self.transactions;
-        let ranges = known.claims.ranges() + claims.iter().filter(|claim| claim.is_range()).count();
-        let is_full =
-            known.held_bytes + footprint(&part) > caps::OPEN_TXN_BYTES || ranges > caps::RESERVED_RANGES;
-        if is_full && known.has_parts() {
+        // A part that exceeds the limits by itself is prepared when it is alone.
+        if known.has_parts()
+            && exceeds_limits(known.held_bytes + footprint(&new.part), known.claims.ranges(), claims)
+        {
             return Err(KvError::Deferred(format!("reserved keys of shard {}", self.shard.0)));
         }
-        self.check_not_overdue(&part, claims)?;
-        let vote = self.vote(&part);
+        self.check_not_overdue(&new.part, claims)?;
+        let revision = self.revision;
+        let vote = self.vote(&new.part);
+        assert!(
+            self.revision == revision || mutant!(TxnByHalves) || mutant!(UndoneTxnEmits),
+            "a trial changes nothing"
+        );
         if matches!(vote, Vote::Prepared { .. }) {
-            self.transactions.hold(Held { attempt, since_ms: self.time_ms, part }, claims);
+            self.transactions.hold(new, claims);
         }
         Ok(vote)
+    }
+
+    /// Ends a part of a transaction that only reads, before the decision.
+    fn release_early(&mut self, id: TxnId) -> Vote {
+        if self.transactions.held.get(&id).is_none_or(|held| held.lapse_ms == 0) {
+            return Vote::Over;
+        }
+        self.finish(id, Resolution::Abort);
+        // If a late `Prepare` reserved the keys again, the home would not notice that they were free in between.
+        self.transactions.finished.insert(id);
+        Vote::Released { revision: self.revision }
     }
 
     fn vote(&mut self, part: &Txn) -> Vote {
@@ -183,39 +233,59 @@ impl Machine {
         Ok(Trial { truths, then: try_branch(&part.then), or_else: try_branch(&part.or_else) })
     }
 
+    /// Ends an attempt. If it commits, this entry is the moment at which the transaction takes effect in all shards.
     fn decide(&mut self, number: u64, decision: Decision) {
+        // Only the first decision counts. Others come from an earlier leader, or are copies.
         let Some(open) = self.transactions.open.get(&number).cloned() else { return };
-        let Open { age, since_ms, others, request: Some(request), .. } = &*open else { return };
-        let (age, since_ms) = (*age, *since_ms);
+        let Some(request) = &open.request else { return };
+        let id = TxnId { home: self.shard, number };
+
+        // The coordinator has chosen by the votes. The entries since then may overrule it.
         let wanted = self.check_wanted(request);
-        let stamp = request.stamp.filter(|_| wanted.is_ok());
+        let is_wanted = wanted.is_ok();
+        let may_commit = !self.is_read_only || request.txn.only_reads();
         let decision = match (wanted, decision) {
-            (Ok(()), commit @ Decision::Commit(_)) => commit,
+            (Ok(()), commit @ Decision::Commit(_)) if may_commit => commit,
             _ if request.is_in_doubt => Decision::Fail(KvError::Duplicate),
+            (Ok(()), Decision::Commit(_)) => Decision::GiveUp(READ_ONLY.to_owned()),
             (Ok(()), decision) => decision,
             (Err(error), _) => Decision::Fail(error),
         };
         let branch = match &decision {
-            Decision::Commit(OpResult::Txn { succeeded, .. }) => Some(*succeeded),
-            _ => None,
+            Decision::Commit(OpResult::Txn { succeeded: true, .. }) => Resolution::CommitThen,
+            Decision::Commit(OpResult::Txn { succeeded: false, .. }) => Resolution::CommitElse,
+            _ => Resolution::Abort,
         };
-        self.set_open(number, Open { age, since_ms, others: others.clone(), request: None, branch });
-        self.finish(TxnId { home: self.shard, number }, branch);
+
+        // The attempt stays open without its request, until all other participants have finished it.
+        self.set_open(number, Open { others: open.others.clone(), request: None, branch, ..*open });
+        self.transactions.finished.remove(&id);
+        self.finish(id, branch);
+
         let outcome = match decision {
             Decision::Commit(result) => Ok(Reply { revision: self.revision, result }),
+            Decision::Read { result, revision } => Ok(Reply { revision, result }),
             Decision::Fail(error) => Err(error),
             Decision::GiveUp(reason) => Err(KvError::Deferred(reason)),
             Decision::Repeat { first } => {
-                self.transactions.conflicts = self.transactions.conflicts.saturating_add(1);
-                let request = Some(Request { first: Some(first), ..request.clone() });
-                let next = self.next_number();
-                return self.set_open(next, Open { age, since_ms, others: others.clone(), request, branch });
+                return self.repeat(&open, Request { first: Some(first), ..request.clone() });
+            }
+            Decision::Lapsed { first } => {
+                let lapse_ms = request.lapse_ms.saturating_mul(2);
+                return self.repeat(&open, Request { first: Some(first), lapse_ms, ..request.clone() });
             }
         };
-        if let Some((session, seq)) = stamp {
+        if is_wanted && let Some((session, seq)) = request.stamp {
             self.leases.remember_final(session, seq, &outcome);
         }
-        self.news.push(News::Ended { age, outcome });
+        self.news.push(News::Ended { age: open.age, outcome });
+    }
+
+    /// Opens the next attempt of a transaction. It has a new number, so that late steps of the last one cannot harm it.
+    fn repeat(&mut self, last: &Open, request: Request) {
+        self.transactions.conflicts = self.transactions.conflicts.saturating_add(1);
+        let number = self.next_number();
+        self.set_open(number, Open { others: last.others.clone(), request: Some(request), ..*last });
     }
 
     /// Checks that the session has space for the reply, and that the client has not given up: its later commands must
@@ -228,14 +298,22 @@ impl Machine {
     }
 
     /// Releases the part of an attempt, if it is prepared, and executes one of its branches or none.
-    fn finish(&mut self, id: TxnId, branch: Option<bool>) {
+    fn finish(&mut self, id: TxnId, resolution: Resolution) {
         self.news.push(News::Changed(id));
         let Some(held) = self.transactions.release(id) else { return };
         self.expiry_paused_until = 0;
-        let Some(succeeded) = branch else { return };
-        let then = writes_of(if succeeded { &held.part.then } else { &held.part.or_else });
-        // The trial has succeeded with the same keys and leases. Only a forged entry commits a branch that fails.
-        let _ = self.txn(&Txn { then, ..Txn::default() });
+        let ops = match resolution {
+            Resolution::Abort => return,
+            Resolution::CommitThen => &held.part.then,
+            Resolution::CommitElse => &held.part.or_else,
+        };
+        // The trial has succeeded with the same keys and leases, so a failure is a bug or damage. Earlier releases went
+        // on without the part, and the logs that they wrote must still lead to the same state.
+        if let Err(error) = self.txn(&Txn { then: writes_of(ops), ..Txn::default() })
+            && self.level >= features::PROGRESS
+        {
+            self.news.push(News::Unappliable { id, error });
+        }
     }
 
     fn forget(&mut self, number: u64) {
@@ -252,10 +330,24 @@ impl Machine {
             let others = vec![participant];
             self.set_open(
                 number,
-                Open { age: number, since_ms: self.time_ms, others, request: None, branch: None },
+                Open {
+                    age: number,
+                    since_ms: self.time_ms,
+                    others,
+                    request: None,
+                    branch: Resolution::Abort,
+                },
             );
         }
     }
+}
+
+/// Checks that only a transaction without writes can lapse.
+fn check_lapse(txn: &Txn, lapse_ms: u64) -> Result<(), KvError> {
+    if lapse_ms > 0 && !txn.only_reads() {
+        return Err(KvError::Malformed("a transaction that writes cannot lapse".to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns operations without their reads, whose results are known, and which could fail after a compaction.

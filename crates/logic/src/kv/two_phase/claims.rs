@@ -1,10 +1,8 @@
-//! The keys and ranges that a request needs, and an index of those that transactions have reserved.
+//! The keys and ranges that a request needs.
 
 use bytes::Bytes;
-use imbl::OrdSet;
 
-use super::step::{Attempt, TxnId};
-use crate::ids::ShardId;
+use super::step::Attempt;
 use crate::kv::op::{Command, Compare, KvError, Op, Txn};
 
 /// A key or a range that is needed for reading, which others can share, or for writing.
@@ -40,10 +38,10 @@ impl Claim {
     }
 
     fn of_compare(Compare { key, range_end, .. }: &Compare) -> Option<Claim> {
-        match range_end.is_empty() {
-            true => Some(Claim::of_key(key.clone(), false)),
-            false => Claim::of_range(key, range_end, false),
+        if range_end.is_empty() {
+            return Some(Claim::of_key(key.clone(), false));
         }
+        Claim::of_range(key, range_end, false)
     }
 
     /// Returns what the conditions and both branches of a transaction need.
@@ -69,14 +67,23 @@ impl Claim {
     }
 
     pub(super) fn covers(&self, key: &[u8]) -> bool {
+        *key >= *self.start && self.ends_after(key)
+    }
+
+    /// Whether the key is within the claim or before it.
+    pub(super) fn ends_after(&self, key: &[u8]) -> bool {
         match &self.end {
-            None => *key == *self.start,
-            Some(end) => *key >= *self.start && (end.is_empty() || *key < **end),
+            None => *key <= *self.start,
+            Some(end) => end.is_empty() || *key < **end,
         }
     }
 
-    fn conflicts_with(&self, other: &Claim) -> bool {
-        (self.writes || other.writes) && (self.covers(&other.start) || other.covers(&self.start))
+    /// Returns a value that sorts claims by their ends: whether there is none, a key, and whether that is included.
+    pub(super) fn end_order(&self) -> (bool, &[u8], bool) {
+        match &self.end {
+            None => (false, &self.start, true),
+            Some(end) => (end.is_empty(), end, false),
+        }
     }
 }
 
@@ -93,47 +100,8 @@ impl From<Blocker> for KvError {
     }
 }
 
-/// Claims by key. A clone is cheap.
-#[derive(Clone, Default)]
-pub(super) struct Claims {
-    keys: OrdSet<Blocker>,
-    /// Every search looks at all of these, so their number is limited.
-    ranges: OrdSet<Blocker>,
-}
-
-impl Claims {
-    fn set_of(&mut self, claim: &Claim) -> &mut OrdSet<Blocker> {
-        if claim.is_range() { &mut self.ranges } else { &mut self.keys }
-    }
-
-    pub(super) fn add(&mut self, attempt: Attempt, claims: &[Claim]) {
-        for claim in claims {
-            self.set_of(claim).insert(Blocker { claim: claim.clone(), attempt });
-        }
-    }
-
-    pub(super) fn remove(&mut self, attempt: Attempt, claims: Vec<Claim>) {
-        for claim in claims {
-            self.set_of(&claim).remove(&Blocker { claim, attempt });
-        }
-    }
-
-    pub(super) fn ranges(&self) -> usize {
-        self.ranges.len()
-    }
-
-    pub(super) fn all(&self) -> impl Iterator<Item = &Blocker> {
-        self.keys.iter().chain(&self.ranges)
-    }
-
-    /// Returns the claims that conflict with any of these.
-    pub(super) fn conflicts<'a>(&'a self, claims: &'a [Claim]) -> impl Iterator<Item = &'a Blocker> {
-        claims.iter().flat_map(move |claim| {
-            let oldest = Attempt { age: 0, id: TxnId { home: ShardId(0), number: 0 } };
-            // A reader of a key passes over the other readers.
-            let first = Blocker { claim: Claim::of_key(claim.start.clone(), !claim.writes), attempt: oldest };
-            let keys = self.keys.range(first..).take_while(move |other| claim.covers(&other.claim.start));
-            keys.chain(&self.ranges).filter(move |other| claim.conflicts_with(&other.claim))
-        })
+impl From<(&Claim, Attempt)> for Blocker {
+    fn from((claim, attempt): (&Claim, Attempt)) -> Blocker {
+        Blocker { claim: claim.clone(), attempt }
     }
 }

@@ -7,16 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::STUCK_MS;
 use super::link::{Delivery, Link, Network, Ticket, Topic};
 use super::state::{Open, Request, Transactions};
-use super::step::{Attempt, Decision, Step, Trial, TxnId, Vote};
+use super::step::{Attempt, Decision, Resolution, Step, Trial, TxnId, Vote};
 use crate::ids::ShardId;
 use crate::kv::limits::{Limit, at_most};
-use crate::kv::op::KvError;
+use crate::kv::op::{KvError, Revision};
 
 /// An attempt is given up if no participant has voted or reported that it waits for this long.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An attempt that has reserved keys waits this long for a participant that is at a limit. The limit may be reached
+/// because of an older transaction that waits for these keys.
+const LIMIT_PATIENCE: Duration = Duration::from_millis(200);
+
+/// A transaction that only reads is given up if its parts lapse although they have this many milliseconds.
+const LAST_LAPSE_MS: u64 = 4000;
 
 /// The time between two reminders of a home whose attempts are stuck here.
 const REMIND_EVERY: Duration = Duration::from_millis(500);
@@ -35,7 +41,7 @@ pub struct Coordinator {
     /// The decisions that are not applied yet, each with the size of the votes that it has replaced.
     deciding: BTreeMap<u64, (Step, u64)>,
     /// For each decided attempt, its branch, and the number of participants that have not finished it.
-    finishing: BTreeMap<u64, (Option<bool>, usize)>,
+    finishing: BTreeMap<u64, (Resolution, usize)>,
     /// The attempts that all participants have finished.
     finished: BTreeSet<u64>,
     /// For each participant, the open attempts that it has not finished.
@@ -43,6 +49,8 @@ pub struct Coordinator {
     /// The stuck attempt of each other home.
     stuck: BTreeMap<ShardId, u64>,
     next_reminder: Duration,
+    /// The parts in this shard that can lapse, each with the time at which it does.
+    lapses: BTreeMap<TxnId, Duration>,
     vote_bytes: u64,
     links: BTreeMap<ShardId, Link>,
     /// The shards whose links may have steps to send.
@@ -53,7 +61,11 @@ pub struct Coordinator {
 /// An attempt that collects its votes.
 struct Voting {
     open: Arc<Open>,
-    /// The participants that have been asked and have not voted.
+    /// Whether all have voted, and are asked to confirm that their parts have not lapsed.
+    is_releasing: bool,
+    /// The revision at which the home has released its part.
+    read_at: Option<Revision>,
+    /// The participants that have been asked and have not answered.
     asked: BTreeSet<ShardId>,
     trials: BTreeMap<ShardId, Trial>,
     bytes: u64,
@@ -62,18 +74,42 @@ struct Voting {
     conflict: Option<ShardId>,
     /// The time of the last sign of progress.
     heard: Duration,
-    /// The last limit that a participant has reported.
-    limit: Option<(ShardId, String)>,
+    /// The participant that has voted last.
+    slowest: ShardId,
+    /// A limit that keeps a participant from voting.
+    limit: Option<Limited>,
+}
+
+struct Limited {
+    shard: ShardId,
+    limit: String,
+    since: Duration,
 }
 
 impl Voting {
     fn request(&self) -> &Request {
         self.open.request.as_ref().expect("an attempt that votes is undecided")
     }
-}
 
-fn without_leader(shard: ShardId) -> String {
-    format!("transactions with shard {}, which has no reachable leader and may lack a majority", shard.0)
+    /// Returns the decision after a part has lapsed.
+    fn after_lapse(&self) -> Decision {
+        if self.request().lapse_ms < LAST_LAPSE_MS {
+            return Decision::Lapsed { first: self.slowest };
+        }
+        let shard = self.slowest.0;
+        Decision::GiveUp(format!("reads of several shards while shard {shard} takes seconds to answer"))
+    }
+
+    /// Returns the participant at which the next attempt should wait, if this one must release its keys.
+    fn must_yield_at(&self, now: Duration) -> Option<ShardId> {
+        if let Some(Limited { shard, since, .. }) = self.limit
+            && self.request().first != Some(shard)
+            && now >= since + LIMIT_PATIENCE
+        {
+            return self.conflict.or(Some(shard));
+        }
+        self.conflict
+    }
 }
 
 impl Coordinator {
@@ -90,6 +126,7 @@ impl Coordinator {
             unfinished: BTreeSet::new(),
             stuck: BTreeMap::new(),
             next_reminder: Duration::ZERO,
+            lapses: BTreeMap::new(),
             vote_bytes: 0,
             links: BTreeMap::new(),
             ready: BTreeSet::new(),
@@ -150,10 +187,21 @@ impl Coordinator {
     }
 
     fn start_voting(&mut self, number: u64, open: Arc<Open>, now: Duration) {
-        let (asked, trials) = (BTreeSet::new(), BTreeMap::new());
-        let voting =
-            Voting { open, asked, trials, bytes: 0, clock: 0, conflict: None, heard: now, limit: None };
-        self.voting.insert(number, voting);
+        let voting = Voting {
+            open,
+            is_releasing: false,
+            read_at: None,
+            asked: BTreeSet::new(),
+            trials: BTreeMap::new(),
+            bytes: 0,
+            clock: 0,
+            conflict: None,
+            heard: now,
+            slowest: self.home,
+            limit: None,
+        };
+        let earlier = self.voting.insert(number, voting);
+        assert!(earlier.is_none(), "an attempt collects its votes once");
         self.ask(number);
     }
 
@@ -173,7 +221,8 @@ impl Coordinator {
 
     fn stop_voting(&mut self, number: u64) -> Option<Voting> {
         let voting = self.voting.remove(&number)?;
-        voting.asked.iter().for_each(|shard| self.cancel(*shard, Topic::Prepare(number)));
+        let topic = if voting.is_releasing { Topic::Release(number) } else { Topic::Prepare(number) };
+        voting.asked.iter().for_each(|shard| self.cancel(*shard, topic));
         self.vote_bytes -= voting.bytes;
         Some(voting)
     }
@@ -182,9 +231,26 @@ impl Coordinator {
     fn decide(&mut self, number: u64, decision: Option<Decision>) {
         let Some(mut voting) = self.stop_voting(number) else { return };
         let trials = std::mem::take(&mut voting.trials);
-        let merged = || voting.request().split(self.home).merge(trials, self.max_reply_bytes);
-        let decision = decision.unwrap_or_else(|| merged().map_or_else(Decision::Fail, Decision::Commit));
-        let bytes = if matches!(decision, Decision::Commit(_)) { voting.bytes } else { 0 };
+        if decision.is_none() {
+            assert_eq!(
+                trials.len(),
+                voting.open.others.len() + 1,
+                "a commit needs the votes of all participants"
+            );
+            assert!(
+                voting.asked.is_empty() && voting.conflict.is_none(),
+                "a commit needs all parts reserved"
+            );
+        }
+        let decision = decision.unwrap_or_else(|| {
+            match (voting.request().split(self.home).merge(trials, self.max_reply_bytes), voting.read_at) {
+                (Ok(result), None) => Decision::Commit(result),
+                (Ok(result), Some(revision)) => Decision::Read { result, revision },
+                (Err(error), _) => Decision::Fail(error),
+            }
+        });
+        let has_results = matches!(decision, Decision::Commit(_) | Decision::Read { .. });
+        let bytes = if has_results { voting.bytes } else { 0 };
         self.vote_bytes += bytes;
         self.deciding.insert(number, (Step::Decide { number, clock: voting.clock, decision }, bytes));
         self.push(self.home, Topic::Decide(number));
@@ -192,13 +258,16 @@ impl Coordinator {
 
     /// Counts the vote of a participant.
     pub fn vote(&mut self, number: u64, shard: ShardId, vote: Vote, now: Duration) {
-        let Some(voting) = self.voting.get_mut(&number).filter(|it| it.asked.contains(&shard)) else {
+        let Some(voting) = self.voting.get_mut(&number) else { return };
+        if voting.is_releasing || !voting.asked.contains(&shard) {
             return;
-        };
+        }
         voting.heard = now;
+        voting.slowest = shard;
+        voting.limit.take_if(|limited| limited.shard == shard);
         let bytes = vote.size() as u64;
         let decision = match vote {
-            Vote::Waiting => return,
+            Vote::Waiting | Vote::Released { .. } => return,
             Vote::Prepared { clock, trial } => {
                 voting.clock = voting.clock.max(clock);
                 voting.trials.insert(shard, trial);
@@ -217,6 +286,7 @@ impl Coordinator {
             }
             Vote::Refused(error) => Decision::Fail(error),
             Vote::Stuck(reason) => Decision::GiveUp(reason),
+            Vote::Over if voting.request().lapse_ms > 0 => voting.after_lapse(),
             // A recovery has lost the decision. The participant may have applied its part, so do not repeat it.
             Vote::Over => Decision::Fail(KvError::Duplicate),
         };
@@ -235,10 +305,48 @@ impl Coordinator {
             if voting.asked.first().is_none_or(|lower| *lower > first) {
                 self.decide(number, Some(Decision::Repeat { first }));
             }
-        } else if voting.trials.len() > voting.open.others.len() {
+        } else if voting.trials.len() <= voting.open.others.len() {
+            if voting.asked.is_empty() {
+                self.ask(number);
+            }
+        } else if voting.request().lapse_ms > 0 && !mutant!(AnswersLapsedReads) {
+            self.start_releasing(number);
+        } else {
             self.decide(number, None);
-        } else if voting.asked.is_empty() {
-            self.ask(number);
+        }
+    }
+
+    /// Releases the home's part, and after it the others. If none has lapsed, all were reserved at that entry of the
+    /// home. So the transaction takes effect there, and its reply has the revision of that entry.
+    fn start_releasing(&mut self, number: u64) {
+        let voting = self.voting.get_mut(&number).expect("the attempt votes");
+        voting.is_releasing = true;
+        voting.asked = BTreeSet::from([self.home]);
+        self.push(self.home, Topic::Release(number));
+    }
+
+    fn note_release(&mut self, number: u64, shard: ShardId, vote: &Vote, now: Duration) {
+        let Some(voting) = self.voting.get_mut(&number) else { return };
+        if !voting.is_releasing || !voting.asked.contains(&shard) {
+            return;
+        }
+        let Vote::Released { revision } = *vote else {
+            let decision = voting.after_lapse();
+            return self.decide(number, Some(decision));
+        };
+        voting.heard = now;
+        voting.asked.remove(&shard);
+        let mut next = Vec::new();
+        if shard == self.home {
+            voting.read_at = Some(revision);
+            next.clone_from(&voting.open.others);
+            voting.asked.extend(&next);
+        }
+        let is_complete = voting.asked.is_empty();
+        self.cancel(shard, Topic::Release(number));
+        next.into_iter().for_each(|other| self.push(other, Topic::Release(number)));
+        if is_complete {
+            self.decide(number, None);
         }
     }
 
@@ -250,10 +358,16 @@ impl Coordinator {
         match (topic, delivery) {
             (Topic::Prepare(number), Delivery::Voted(vote)) => self.vote(number, shard, vote, now),
             (Topic::Prepare(number), Delivery::Busy(limit)) => {
-                if let Some(voting) = self.voting.get_mut(&number) {
-                    voting.limit = Some((shard, limit));
+                if let Some(voting) = self.voting.get_mut(&number)
+                    && !voting.is_releasing
+                    && voting.asked.contains(&shard)
+                {
+                    let since = voting.limit.as_ref().map_or(now, |earlier| earlier.since);
+                    voting.limit = Some(Limited { shard, limit, since });
                 }
             }
+            (Topic::Release(number), Delivery::Voted(vote)) => self.note_release(number, shard, &vote, now),
+            (Topic::Lapse(_), Delivery::Voted(_)) => self.cancel(shard, topic),
             (Topic::Finish(number), Delivery::Done) => {
                 self.cancel(shard, topic);
                 if self.unfinished.remove(&(shard, number))
@@ -281,7 +395,7 @@ impl Coordinator {
         self.ready.extend(self.links.iter().filter(|(_, link)| !link.is_idle()).map(|(shard, _)| *shard));
         self.is_idle = self.ready.is_empty();
         let ended = self.voting.iter().filter_map(|(number, voting)| {
-            let repeat = voting.conflict.map(|first| Decision::Repeat { first });
+            let repeat = voting.must_yield_at(now).map(|first| Decision::Repeat { first });
             Some((*number, self.why_late(voting, now).map(Decision::GiveUp).or(repeat)?))
         });
         for (number, decision) in ended.collect::<Vec<_>>() {
@@ -290,6 +404,7 @@ impl Coordinator {
         if !self.finished.is_empty() {
             self.push(self.home, Topic::Forget);
         }
+        self.end_lapsed(state, now);
         if now >= self.next_reminder {
             self.next_reminder = now + REMIND_EVERY;
             self.remind(state, time_ms);
@@ -300,21 +415,39 @@ impl Coordinator {
         self.obstacle(&voting.asked, now).or_else(|| {
             let shard = voting.asked.first().filter(|_| now >= voting.heard + PREPARE_TIMEOUT)?;
             Some(match &voting.limit {
-                Some((shard, limit)) => format!("{limit} (in shard {})", shard.0),
-                None => format!(
-                    "transactions with shard {}, which does not answer and may lack a majority",
-                    shard.0
-                ),
+                Some(Limited { shard, limit, .. }) => format!("{limit} (in shard {})", shard.0),
+                None => self.describe(*shard, "does not answer", now),
             })
         })
     }
 
+    /// Describes why no answer of a shard arrives. `symptom` is all that is known if no node names its leader.
+    fn describe(&self, shard: ShardId, symptom: &str, now: Duration) -> String {
+        let number = shard.0;
+        match self.links.get(&shard).and_then(|link| link.named_leader(now)) {
+            Some(leader) => format!(
+                "transactions with shard {number}, whose leader {leader} cannot be reached from the leader of shard {}",
+                self.home.0
+            ),
+            None => format!("transactions with shard {number}, which {symptom} and may lack a majority"),
+        }
+    }
+
+    /// Releases the parts in this shard whose time is over. It counts from when this leader has first seen them, so
+    /// that a slow disk does not use it up.
+    fn end_lapsed(&mut self, state: &Transactions, now: Duration) {
+        self.lapses.retain(|id, _| state.held.contains_key(id));
+        for (id, held) in state.held.iter().filter(|(_, held)| held.lapse_ms > 0) {
+            let time = Duration::from_millis(held.lapse_ms.min(LAST_LAPSE_MS));
+            if now >= *self.lapses.entry(*id).or_insert(now + time) && !mutant!(ReadsNeverLapse) {
+                self.push(self.home, Topic::Lapse(*id));
+            }
+        }
+    }
+
     /// Reminds each home of its last stuck attempt. If the home has lost it, its `Finish` ends the earlier ones, too.
     fn remind(&mut self, state: &Transactions, time_ms: u64) {
-        let held = state
-            .held
-            .iter()
-            .filter(|(id, held)| id.home != self.home && time_ms.saturating_sub(held.since_ms) >= STUCK_MS);
+        let held = state.held.iter().filter(|(id, held)| id.home != self.home && held.is_stuck(time_ms));
         let stuck: BTreeMap<ShardId, u64> = held.map(|(id, _)| (id.home, id.number)).collect();
         for home in std::mem::take(&mut self.stuck).into_keys().filter(|home| !stuck.contains_key(home)) {
             self.cancel(home, Topic::Remind);
@@ -331,8 +464,12 @@ impl Coordinator {
             .iter()
             .filter(|shard| **shard != self.home)
             .find(is_unreachable)
-            .copied()
-            .map(without_leader)
+            .map(|shard| self.describe(*shard, "has no reachable leader", now))
+    }
+
+    /// Whether another shard has stopped answering the steps of this one.
+    pub fn is_silent(&self, shard: ShardId, now: Duration) -> bool {
+        shard != self.home && self.links.get(&shard).is_some_and(|link| link.is_silent(now))
     }
 
     /// Returns the other shards for whose leaders steps have long been waiting.
@@ -358,18 +495,22 @@ impl Coordinator {
         match topic {
             Topic::Prepare(number) => {
                 let voting = &self.voting[&number];
-                let (request, age) = (voting.request(), voting.open.age);
+                let request = voting.request();
                 Step::Prepare {
-                    attempt: Attempt { age, id: TxnId { home, number } },
+                    attempt: Attempt { age: voting.open.age, id: TxnId { home, number } },
                     part: request.split(home).part(shard),
                     user: request.user.clone(),
                     is_first: request.first == Some(shard),
+                    lapse_ms: request.lapse_ms,
                 }
             }
+            Topic::Release(number) => Step::Release { id: TxnId { home, number } },
+            Topic::Lapse(id) => Step::Release { id },
             Topic::Decide(number) => self.deciding[&number].0.clone(),
             Topic::Finish(number) => {
                 let (_, lowest) =
                     self.unfinished.range((shard, 0)..).next().expect("this attempt is unfinished");
+                assert!(*lowest <= number, "a participant must not drop a part that it has yet to apply");
                 Step::Finish {
                     id: TxnId { home, number },
                     branch: self.finishing[&number].0,

@@ -1,9 +1,10 @@
 //! Delivers the steps of a coordinator to the leader of one shard: finds that leader, and repeats what is lost.
+//! If the leader cannot be reached, or does not answer, another node relays the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::step::Vote;
+use super::step::{TxnId, Vote};
 use crate::ids::{NodeId, ShardId};
 
 /// A step without an answer is sent again after this time. A participant answers sooner while a part waits.
@@ -11,6 +12,12 @@ const RESEND_AFTER: Duration = Duration::from_secs(1);
 
 /// A shard for which no leader was found in this time is unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_millis(500);
+
+/// A shard that has not answered for this time is silent. That leaves time to try a relay.
+const SILENT_AFTER: Duration = Duration::from_millis(1500);
+
+/// A node that has not answered is tried directly again after this time, even if its relay works.
+const RETRY_DIRECTLY_AFTER: Duration = Duration::from_secs(60);
 
 /// The number of redirections that are followed before a pause, because nodes may name each other.
 const MAX_HOPS: u8 = 3;
@@ -24,6 +31,10 @@ pub trait Network {
     fn candidates(&self, shard: ShardId) -> Vec<NodeId>;
     /// Whether this node is the other one, or is connected to it.
     fn reaches(&self, node: NodeId) -> bool;
+    /// Whether this node is the other one.
+    fn is_local(&self, node: NodeId) -> bool;
+    /// Returns the other nodes that are connected, and can relay steps.
+    fn relays(&self) -> Vec<NodeId>;
 }
 
 /// A step without its contents, in the order of urgency. The numbers are those of attempts.
@@ -31,16 +42,34 @@ pub trait Network {
 pub(super) enum Topic {
     Decide(u64),
     Finish(u64),
+    /// Asks whether a part that can lapse is still reserved.
+    Release(u64),
+    /// Ends a part of any home in this shard, because its time is over.
+    Lapse(TxnId),
     Forget,
     Remind,
     Prepare(u64),
+}
+
+/// The way to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub node: NodeId,
+    /// The node that relays the step, if any.
+    pub via: Option<NodeId>,
+}
+
+impl Route {
+    fn first_hop(self) -> NodeId {
+        self.via.unwrap_or(self.node)
+    }
 }
 
 /// Identifies a step that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     pub shard: ShardId,
-    pub node: NodeId,
+    pub route: Route,
     pub at: Duration,
     pub(super) topic: Topic,
 }
@@ -61,9 +90,16 @@ pub enum Delivery {
 /// The steps for one shard.
 #[derive(Default)]
 pub(super) struct Link {
-    /// The node to send to, unless the next candidate has its turn.
-    node: Option<NodeId>,
+    /// The way to the leader, unless the next candidate has its turn.
+    route: Option<Route>,
     turn: usize,
+    relay_turn: usize,
+    /// The nodes that seem connected but have not answered, each with the time at which that was noticed.
+    mute: BTreeMap<NodeId, Duration>,
+    /// The last node that another one has named as the leader, and the time of that.
+    named: Option<(NodeId, Duration)>,
+    /// The time of the first step since the last answer of a leader.
+    unanswered_since: Option<Duration>,
     hops: u8,
     /// Whether nothing is sent before the next tick.
     is_paused: bool,
@@ -101,9 +137,52 @@ impl Link {
         !self.is_idle() && self.failing_since.is_some_and(|since| now >= since + UNREACHABLE_AFTER)
     }
 
+    /// Whether steps wait for a leader that has not been found, or has not answered, for a while.
+    pub(super) fn is_silent(&self, now: Duration) -> bool {
+        let is_late = self.unanswered_since.is_some_and(|since| now >= since + SILENT_AFTER);
+        self.is_unreachable(now) || (is_late && !self.is_idle())
+    }
+
+    /// Returns the node that others have lately named as the leader, although no answer of it has arrived.
+    pub(super) fn named_leader(&self, now: Duration) -> Option<NodeId> {
+        let (leader, at) = self.named?;
+        (now < at + RESEND_AFTER + UNREACHABLE_AFTER).then_some(leader)
+    }
+
     fn fail(&mut self, now: Duration) {
         self.failing_since.get_or_insert(now);
-        (self.node, self.hops, self.is_paused) = (None, 0, true);
+        self.route = None;
+        self.hops = 0;
+        self.is_paused = true;
+    }
+
+    /// Returns the way to a node: the direct one if that works, and else one through a relay.
+    fn route_to(&self, node: NodeId, network: &dyn Network) -> Option<Route> {
+        let direct = network.reaches(node).then_some(Route { node, via: None });
+        if direct.is_some() && !self.mute.contains_key(&node) {
+            return direct;
+        }
+        let mut relays = if mutant!(NeverRelays) { Vec::new() } else { network.relays() };
+        relays.retain(|relay| *relay != node && !self.mute.contains_key(relay));
+        if relays.is_empty() {
+            return direct;
+        }
+        Some(Route { node, via: Some(relays[self.relay_turn % relays.len()]) })
+    }
+
+    fn next_route(&mut self, shard: ShardId, network: &dyn Network) -> Option<Route> {
+        if let Some(route) = self.route.and_then(|known| self.route_to(known.node, network)) {
+            return Some(route);
+        }
+        let candidates = network.candidates(shard);
+        for _ in 0..candidates.len() {
+            let node = candidates[self.turn % candidates.len()];
+            self.turn += 1;
+            if let Some(route) = self.route_to(node, network) {
+                return Some(route);
+            }
+        }
+        None
     }
 
     /// Returns the steps to send now.
@@ -111,20 +190,16 @@ impl Link {
         if self.is_paused || self.unsent.is_empty() {
             return Vec::new();
         }
-        self.node = self.node.filter(|node| network.reaches(*node)).or_else(|| {
-            let mut nodes = network.candidates(shard);
-            nodes.retain(|node| network.reaches(*node));
-            self.turn += 1;
-            nodes.get((self.turn - 1) % nodes.len().max(1)).copied()
-        });
-        let Some(node) = self.node else {
+        self.route = self.next_route(shard, network);
+        let Some(route) = self.route else {
             self.fail(now);
             return Vec::new();
         };
+        self.unanswered_since.get_or_insert(now);
         self.is_paused = self.failing_since.is_some();
         let topics = std::iter::from_fn(|| self.unsent.pop_first());
         let topics = topics.take(if self.is_paused { PROBES } else { usize::MAX });
-        let tickets: Vec<Ticket> = topics.map(|topic| Ticket { shard, node, at: now, topic }).collect();
+        let tickets: Vec<Ticket> = topics.map(|topic| Ticket { shard, route, at: now, topic }).collect();
         self.sent.extend(tickets.iter().map(|ticket| (ticket.topic, *ticket)));
         tickets
     }
@@ -136,31 +211,59 @@ impl Link {
             let is_busy = matches!(delivery, Delivery::Busy(_));
             if is_busy { &mut self.postponed } else { &mut self.unsent }.insert(ticket.topic);
         }
-        match delivery {
-            // After a change of the leader, only the first of these answers is news.
-            Delivery::Elsewhere(_) if self.node != Some(ticket.node) => {}
-            Delivery::Elsewhere(Some(leader)) if *leader != ticket.node && self.hops < MAX_HOPS => {
-                (self.node, self.hops, self.is_paused) = (Some(*leader), self.hops + 1, false);
-            }
-            Delivery::Elsewhere(_) => self.fail(now),
-            Delivery::Done | Delivery::Voted(_) | Delivery::Busy(_) => {
-                (self.node, self.hops, self.is_paused) = (Some(ticket.node), 0, false);
-                (self.failing_since, self.heard, self.turn) = (None, now, 0);
-            }
+        self.mute.remove(&ticket.route.first_hop());
+        let Delivery::Elsewhere(leader) = *delivery else {
+            self.route = Some(ticket.route);
+            self.heard = now;
+            self.is_paused = false;
+            (self.hops, self.turn) = (0, 0);
+            (self.failing_since, self.unanswered_since, self.named) = (None, None, None);
+            return;
+        };
+        // After a change of the leader, only the first of these answers is news.
+        if self.route != Some(ticket.route) {
+            return;
         }
+        let leader = leader.filter(|leader| *leader != ticket.route.node);
+        if let Some(leader) = leader {
+            self.named = Some((leader, now));
+        }
+        let is_relayed = ticket.route.via.is_some();
+        if is_relayed {
+            self.relay_turn += 1;
+        }
+        // A relay mostly fails because the node has died, so the next candidate need not wait.
+        if self.hops >= MAX_HOPS || (leader.is_none() && !is_relayed) {
+            return self.fail(now);
+        }
+        self.route = leader.map(|node| Route { node, via: None });
+        self.hops += 1;
+        self.is_paused = false;
     }
 
     /// Ends the pauses, and queues the steps whose answers are lost.
     pub(super) fn tick(&mut self, now: Duration, network: &dyn Network) {
         if self.is_idle() {
-            self.failing_since = None;
+            (self.failing_since, self.unanswered_since) = (None, None);
         }
         self.is_paused = false;
         self.unsent.append(&mut self.postponed);
-        let is_lost = |ticket: &Ticket| now >= ticket.at + RESEND_AFTER || !network.reaches(ticket.node);
+        self.mute.retain(|_, since| now < *since + RETRY_DIRECTLY_AFTER);
+        let is_lost =
+            |ticket: &Ticket| now >= ticket.at + RESEND_AFTER || !network.reaches(ticket.route.first_hop());
         for (topic, ticket) in self.sent.extract_if(.., |_, ticket| is_lost(ticket)) {
             self.unsent.insert(topic);
-            self.node.take_if(|node| *node == ticket.node && self.heard <= ticket.at);
+            if self.route != Some(ticket.route) || self.heard > ticket.at {
+                continue;
+            }
+            // Nothing has come back this way. Either the node has failed, or the way to it: so change both.
+            self.route = None;
+            if ticket.route.via.is_some() {
+                self.mute.remove(&ticket.route.node);
+                self.relay_turn += 1;
+            } else if network.reaches(ticket.route.node) && !network.is_local(ticket.route.node) {
+                self.mute.insert(ticket.route.node, now);
+            }
         }
     }
 }

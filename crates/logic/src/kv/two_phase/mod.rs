@@ -10,7 +10,7 @@
 //! |---|---|---|
 //! | `step` | the log entries, and the votes | |
 //! | `split` | from a transaction to its parts, and from their votes to its result | |
-//! | `claims` | the keys and ranges that a request needs, and who has reserved them | |
+//! | `claims`, `index` | the keys and ranges that a request needs; finding those that conflict | |
 //! | `state` | the replicated state, and its items in snapshots | every replica |
 //! | `apply`, `reserved` | applying the steps; what reservations mean for other commands | every replica |
 //! | `coordinator`, `link` | choosing the next steps; delivering them to the leaders of shards | the home's leader |
@@ -21,6 +21,8 @@
 //!
 //! * A transaction commits at the entry that decides it. At that moment all its parts are reserved, and until a part
 //!   is finished, nothing writes its keys or reads those that it may write. So transactions are strictly serializable.
+//! * A transaction that only reads takes effect earlier, when the home releases its part after all votes. Its parts
+//!   lapse after a short time, so it commits only if each participant then confirms that it still has its own.
 //! * A part that has voted can carry out either branch, whatever else its shard applies in the meantime.
 //! * Each attempt has a number of its own. A participant never reserves for an attempt that it has finished.
 //! * A transaction that has reserved keys waits only for younger ones (*wait-die*), so there is no deadlock. It keeps
@@ -29,6 +31,7 @@
 mod apply;
 mod claims;
 mod coordinator;
+mod index;
 mod link;
 mod queue;
 mod reserved;
@@ -42,12 +45,15 @@ mod tests;
 pub use apply::News;
 pub use claims::{Blocker, Claim};
 pub use coordinator::Coordinator;
-pub use link::{Delivery, Network, Ticket};
-pub use queue::{MAX_WAIT, Queue, Verdict, Want};
+pub use link::{Delivery, Network, Route, Ticket};
+pub use queue::{Departure, MAX_WAIT, Queue, Want};
 pub use split::Split;
 pub use state::Transactions;
 pub use status::{StuckTxn, TxnStatus};
-pub use step::{Attempt, Decision, Step, Trial, TxnId, Vote};
+pub use step::{Attempt, Decision, Resolution, Step, Trial, TxnId, Vote};
 
 /// A reservation of this age in milliseconds belongs to a transaction that is stuck. Requests do not wait for it.
 pub const STUCK_MS: u64 = 2000;
+
+/// The parts of a transaction that only reads lapse after this many milliseconds, in its first attempt.
+pub const FIRST_LAPSE_MS: u64 = 500;

@@ -73,8 +73,8 @@ impl Machine {
         self.transactions.pin_of(lease).or_else(|| match keys().nth(FEW_KEYS) {
             None => keys().find_map(|key| self.blocker_of_key(key, writes)),
             Some(_) => {
-                let mut conflicting = self.transactions.claims.all().filter(|it| writes || it.claim.writes);
-                conflicting.find(|it| self.has_key_within(lease, &it.claim)).cloned()
+                let conflicts = |claim: &Claim| (writes || claim.writes) && self.has_key_within(lease, claim);
+                self.transactions.claims.find(conflicts).map(Blocker::from)
             }
         })
     }
@@ -100,6 +100,10 @@ impl Machine {
 
     /// Checks that a part would not keep a key or lease that should have expired.
     pub(super) fn check_not_overdue(&self, part: &Txn, claims: &[Claim]) -> Result<(), KvError> {
+        // Nothing expires in a read-only store, so the part would wait forever.
+        if self.is_read_only {
+            return Ok(());
+        }
         let Some(then_ms) = self.time_ms.checked_sub(OVERDUE_MS) else { return Ok(()) };
         let keeps_key = |key: &Key| claims.iter().any(|claim| claim.covers(key.as_slice()));
         let keeps_lease = |lease| {

@@ -6,11 +6,15 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use super::claims::{Blocker, Claim, Claims};
+use super::STUCK_MS;
+use super::claims::{Blocker, Claim};
+use super::index::Claims;
 use super::split::Split;
-use super::step::{Attempt, TxnId};
+use super::step::{Attempt, Resolution, TxnId};
 use crate::ids::ShardId;
+use crate::is_default;
 use crate::kv::Sharding;
+use crate::kv::limits::caps;
 use crate::kv::op::{LeaseId, Lifetime, Txn};
 use crate::kv::row::RECORD_OVERHEAD;
 use crate::messagepack;
@@ -28,10 +32,11 @@ pub struct Transactions {
     pub(super) held: OrdMap<TxnId, Arc<Held>>,
     /// For each other home, the number below which all its attempts are over here, and the finished ones from there on.
     pub(super) over_below: OrdMap<ShardId, u64>,
-    finished: OrdSet<TxnId>,
+    /// It also has the undecided attempts of this home whose part here was released.
+    pub(super) finished: OrdSet<TxnId>,
 
     // The rest is derived.
-    pub(super) claims: Claims,
+    pub(super) claims: Claims<Attempt>,
     /// The leases under which the parts may put keys, each with one of these keys.
     pins: OrdMap<(LeaseId, Attempt), Bytes>,
     /// The age of each undecided transaction, by its session and sequence number.
@@ -51,8 +56,8 @@ pub(super) struct Open {
     pub(super) others: Vec<ShardId>,
     /// What the client has asked for; `None` once the attempt is decided.
     pub(super) request: Option<Request>,
-    /// The branch that is committed, if any.
-    pub(super) branch: Option<bool>,
+    /// What the participants must do, once the attempt is decided.
+    pub(super) branch: Resolution,
 }
 
 /// A transaction as its client has sent it.
@@ -66,6 +71,9 @@ pub(super) struct Request {
     pub(super) first: Option<ShardId>,
     /// Whether a recovery may have lost a decision, which some participants have applied. It must not be repeated.
     pub(super) is_in_doubt: bool,
+    /// The time after which the parts of this attempt lapse; 0: never.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) lapse_ms: u64,
 }
 
 impl Request {
@@ -81,6 +89,22 @@ pub(super) struct Held {
     /// The log time at which it was prepared.
     pub(super) since_ms: u64,
     pub(super) part: Txn,
+    /// The time after which the leader releases it; 0: never.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) lapse_ms: u64,
+}
+
+impl Held {
+    /// Whether it is old at this log time, and only its home can end it.
+    pub(super) fn is_stuck(&self, time_ms: u64) -> bool {
+        self.lapse_ms == 0 && time_ms.saturating_sub(self.since_ms) >= STUCK_MS
+    }
+}
+
+/// Whether the parts of a shard exceed its limits, if they have this size, and these claims beside so many ranges.
+pub(super) fn exceeds_limits(bytes: u64, ranges: usize, claims: &[Claim]) -> bool {
+    let ranges = ranges + claims.iter().filter(|claim| claim.is_range()).count();
+    bytes > caps::OPEN_TXN_BYTES || ranges > caps::RESERVED_RANGES
 }
 
 /// Returns the memory of a transaction. It is at least what either branch adds to the records.
@@ -103,13 +127,18 @@ impl Transactions {
     }
 
     /// Whether any part is prepared.
-    pub(in crate::kv) fn has_parts(&self) -> bool {
+    pub fn has_parts(&self) -> bool {
         !self.held.is_empty()
     }
 
     /// Returns the memory of the transactions and parts. Counting it for the store reserves the space for the parts.
     pub(in crate::kv) fn bytes(&self) -> u64 {
         self.open_bytes + self.held_bytes
+    }
+
+    /// Returns the age that the next transaction of this home gets, unless the shard sees another attempt first.
+    pub fn next_age(&self) -> u64 {
+        self.clock.saturating_add(1)
     }
 
     /// Returns the age of an open attempt of this home.
@@ -138,22 +167,36 @@ impl Transactions {
 
     /// Returns a reservation that conflicts with these claims.
     pub fn blocker(&self, claims: &[Claim]) -> Option<Blocker> {
-        self.claims.conflicts(claims).next().cloned()
+        self.claims.conflict(claims, None).map(Blocker::from)
+    }
+
+    /// Whether an attempt has a part here that is stuck at this log time.
+    pub(super) fn is_stuck(&self, id: TxnId, time_ms: u64) -> bool {
+        self.held.get(&id).is_some_and(|held| held.is_stuck(time_ms))
+    }
+
+    /// Returns a reservation of any attempt for which a condition holds.
+    pub(super) fn any_claim_of(&self, is_wanted: &dyn Fn(TxnId) -> bool) -> Option<Blocker> {
+        let mut wanted = self.held.values().filter(|held| is_wanted(held.attempt.id));
+        wanted
+            .find_map(|held| Some(Blocker { claim: Claim::of_txn(&held.part).pop()?, attempt: held.attempt }))
     }
 
     /// Returns a reservation of a key that may be put under this lease.
     pub(super) fn pin_of(&self, lease: LeaseId) -> Option<Blocker> {
-        let oldest = Attempt { age: 0, id: TxnId { home: ShardId(0), number: 0 } };
-        let ((found, attempt), key) = self.pins.range((lease, oldest)..).next()?;
+        let ((found, attempt), key) = self.pins.range((lease, Attempt::OLDEST)..).next()?;
         (*found == lease).then(|| Blocker { claim: Claim::of_key(key.clone(), true), attempt: *attempt })
     }
 
     /// Whether an attempt must not be prepared at the shard `here` any more.
     pub(super) fn is_over(&self, id: TxnId, here: ShardId) -> bool {
+        if self.finished.contains(&id) {
+            return true;
+        }
         if id.home == here {
             return self.open.get(&id.number).is_none_or(|open| open.request.is_none());
         }
-        self.finished.contains(&id) || self.over_below.get(&id.home).is_some_and(|below| id.number < *below)
+        self.over_below.get(&id.home).is_some_and(|below| id.number < *below)
     }
 
     /// Notes that an attempt is finished, and that all of its home below a number are over. Returns those of them that
@@ -187,13 +230,14 @@ impl Transactions {
             if let Some(stamp) = &request.stamp {
                 self.by_stamp.remove(stamp);
             }
+            assert!(self.undecided > 0 || self.open_bytes == 0, "only undecided attempts take space");
         }
         Some(open)
     }
 
     /// Reserves the claims of a part.
     pub(super) fn hold(&mut self, held: Held, claims: &[Claim]) {
-        self.release(held.attempt.id);
+        assert!(!self.held.contains_key(&held.attempt.id), "an attempt has one part in a shard");
         self.claims.add(held.attempt, claims);
         self.pins.extend(leases_of(&held.part).map(|(lease, key)| ((lease, held.attempt), key.clone())));
         self.held_bytes += footprint(&held.part);
@@ -202,11 +246,15 @@ impl Transactions {
 
     pub(super) fn release(&mut self, id: TxnId) -> Option<Arc<Held>> {
         let held = self.held.remove(&id)?;
-        self.claims.remove(held.attempt, Claim::of_txn(&held.part));
+        self.claims.remove(held.attempt, &Claim::of_txn(&held.part));
         for (lease, _) in leases_of(&held.part) {
             self.pins.remove(&(lease, held.attempt));
         }
         self.held_bytes -= footprint(&held.part);
+        if self.held.is_empty() {
+            assert!(self.claims.oldest().is_none(), "only parts reserve keys");
+            assert!(self.pins.is_empty() && self.held_bytes == 0, "only parts keep leases and space");
+        }
         Some(held)
     }
 }
@@ -250,6 +298,9 @@ impl Transactions {
             }
             HELD => {
                 let held: Held = messagepack::from_slice(contents).ok()?;
+                if self.held.contains_key(&held.attempt.id) {
+                    return None;
+                }
                 let claims = Claim::of_txn(&held.part);
                 self.hold(held, &claims);
             }

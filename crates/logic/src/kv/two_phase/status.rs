@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::STUCK_MS;
 use super::claims::Claim;
 use super::state::{Held, Transactions};
 use crate::ids::ShardId;
@@ -56,7 +55,7 @@ impl Transactions {
             let keys = claims.iter().rev().take(STUCK_KEYS).map(|claim| quoted(&claim.start)).collect();
             StuckTxn { home: held.attempt.id.home, keys, wait_ms: time_ms.saturating_sub(held.since_ms) }
         };
-        let stuck = held.iter().take_while(|held| time_ms.saturating_sub(held.since_ms) >= STUCK_MS);
+        let stuck = held.iter().filter(|held| held.is_stuck(time_ms));
         TxnStatus {
             open: self.open.len() as u64,
             reserving: self.held.len() as u64,

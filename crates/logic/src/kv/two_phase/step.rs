@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::features::{self, Level};
 use crate::ids::ShardId;
-use crate::kv::op::{KvError, OpResult, Txn};
+use crate::is_default;
+use crate::kv::op::{KvError, OpResult, Revision, Txn};
 
 /// Identifies an attempt of a transaction in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,9 +23,45 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// Whether this is an attempt of an older transaction than the other.
-    pub(super) fn is_older_than(self, other: Attempt) -> bool {
-        (self.age, self.id.home) < (other.age, other.id.home)
+    /// Sorts before all attempts.
+    pub(super) const OLDEST: Attempt = Attempt { age: 0, id: TxnId { home: ShardId(0), number: 0 } };
+
+    /// Returns a bound that sorts after all attempts of older transactions, and before all others.
+    pub(super) fn first_of_transaction(self) -> Attempt {
+        Attempt { age: self.age, id: TxnId { home: self.id.home, number: 0 } }
+    }
+}
+
+/// What becomes of the parts of an attempt that is decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Option<bool>", into = "Option<bool>")]
+pub enum Resolution {
+    /// They are dropped.
+    Abort,
+    /// The conditions have held, so they execute the operations `then`.
+    CommitThen,
+    /// They execute the operations `else`.
+    CommitElse,
+}
+
+/// Logs and snapshots have whether the conditions have held, or nothing after an abort.
+impl From<Option<bool>> for Resolution {
+    fn from(succeeded: Option<bool>) -> Resolution {
+        match succeeded {
+            None => Resolution::Abort,
+            Some(true) => Resolution::CommitThen,
+            Some(false) => Resolution::CommitElse,
+        }
+    }
+}
+
+impl From<Resolution> for Option<bool> {
+    fn from(resolution: Resolution) -> Option<bool> {
+        match resolution {
+            Resolution::Abort => None,
+            Resolution::CommitThen => Some(true),
+            Resolution::CommitElse => Some(false),
+        }
     }
 }
 
@@ -38,6 +76,9 @@ pub enum Step {
         shards: u32,
         /// Whether to prepare the home's part at once. The leader knows whether other requests wait for its keys.
         reserve: bool,
+        /// If not 0, the transaction only reads, and each part of its first attempt lapses after this time.
+        #[serde(default, skip_serializing_if = "is_default")]
+        lapse_ms: u64,
     },
     /// Instead of `Begin`, if the transaction cannot succeed now: only a retry gets a result, all else this reason.
     Recall { reason: String },
@@ -49,6 +90,9 @@ pub enum Step {
         user: String,
         /// Whether the attempt has reserved nothing else, so that it may wait for older transactions, too.
         is_first: bool,
+        /// If not 0, the whole transaction only reads, and the participant releases the part after this time.
+        #[serde(default, skip_serializing_if = "is_default")]
+        lapse_ms: u64,
     },
     /// At the home: ends an attempt, and finishes the home's part.
     Decide {
@@ -60,8 +104,7 @@ pub enum Step {
     /// At the other participants: applies or drops the part, and releases its keys.
     Finish {
         id: TxnId,
-        /// Whether the conditions have held; `None` if the attempt was aborted.
-        branch: Option<bool>,
+        branch: Resolution,
         /// The participant has finished all committed attempts of this home with lower numbers; the others are aborted.
         over_below: u64,
     },
@@ -70,6 +113,9 @@ pub enum Step {
     /// At the home, from a participant that has long been prepared. Aborts the attempt if the home does not know it,
     /// which happens after the recovery of a cluster.
     Remind { number: u64, participant: ShardId },
+    /// At any participant: ends a part that can lapse, and answers whether it was still reserved. The coordinator sends
+    /// this when it has all votes, and the participant's own leader when the time is over.
+    Release { id: TxnId },
 }
 
 impl Step {
@@ -81,6 +127,17 @@ impl Step {
         }
     }
 
+    /// Returns the feature level that the step requires.
+    pub(in crate::kv) fn level(&self) -> Level {
+        match self {
+            Step::Begin { lapse_ms: 1.., .. }
+            | Step::Prepare { lapse_ms: 1.., .. }
+            | Step::Decide { decision: Decision::Lapsed { .. } | Decision::Read { .. }, .. }
+            | Step::Release { .. } => features::PROGRESS,
+            _ => features::TRANSACTIONS,
+        }
+    }
+
     /// Whether the step ends work instead of adding some. Limits and loads do not delay it.
     pub fn is_ending(&self) -> bool {
         !matches!(self, Step::Begin { .. } | Step::Recall { .. } | Step::Prepare { .. })
@@ -89,7 +146,9 @@ impl Step {
     /// Returns the size of the keys and values in bytes.
     pub(in crate::kv) fn payload(&self) -> usize {
         match self {
-            Step::Decide { decision: Decision::Commit(result), .. } => result.payload(),
+            Step::Decide { decision: Decision::Commit(result) | Decision::Read { result, .. }, .. } => {
+                result.payload()
+            }
             step => step.txn().map_or(0, Txn::payload),
         }
     }
@@ -107,9 +166,13 @@ pub enum Decision {
     Repeat { first: ShardId },
     /// The transaction cannot go on for this reason. Its client may try again with the same stamp.
     GiveUp(String),
+    /// A part has lapsed before all had voted. The next attempt has twice the time, and asks the slowest shard first.
+    Lapsed { first: ShardId },
+    /// The transaction has only read, and has released its parts. All were reserved when the home had this revision.
+    Read { result: OpResult, revision: Revision },
 }
 
-/// The answer to [`Step::Prepare`].
+/// The answer to [`Step::Prepare`] and [`Step::Release`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Vote {
@@ -125,6 +188,8 @@ pub enum Vote {
     Stuck(String),
     /// The participant has finished this attempt.
     Over,
+    /// The part was reserved from its vote until this step, at which the shard has this revision.
+    Released { revision: Revision },
 }
 
 /// What a part does.
@@ -160,7 +225,7 @@ impl Vote {
             }
             Vote::Refused(error) => of_error(error),
             Vote::Stuck(text) => text.len(),
-            Vote::Conflict { .. } | Vote::Waiting | Vote::Over => 0,
+            Vote::Conflict { .. } | Vote::Waiting | Vote::Over | Vote::Released { .. } => 0,
         }
     }
 }

@@ -27,6 +27,9 @@ pub(super) struct Transactions {
     /// The attempts of this home, each with its request until it is decided.
     open: BTreeMap<u64, Option<Request>>,
     prepared: BTreeMap<TxnId, Txn>,
+    /// The attempts whose parts can lapse, and the records at the time at which such a part was released.
+    lapsing: BTreeSet<TxnId>,
+    released: BTreeMap<TxnId, BTreeMap<Bytes, Record>>,
     /// All attempts that were ever finished here, and for each home the number below which all are over.
     finished: BTreeSet<TxnId>,
     over_below: BTreeMap<ShardId, u64>,
@@ -37,6 +40,7 @@ struct Request {
     txn: Txn,
     sharding: Sharding,
     stamp: Option<Stamp>,
+    can_lapse: bool,
 }
 
 /// What an entry has done to a transaction.
@@ -45,6 +49,10 @@ pub enum Milestone {
     Decided(Box<Decided>),
     /// The shard has applied this branch of its part, or none.
     Released { id: TxnId, branch: Option<bool> },
+    /// The shard has reserved a part that can lapse.
+    ReadBegun(TxnId),
+    /// The shard has released such a part.
+    ReadEnded(TxnId),
 }
 
 /// A transaction at its decision.
@@ -53,6 +61,8 @@ pub struct Decided {
     pub txn: Txn,
     pub participants: BTreeSet<ShardId>,
     pub outcome: Result<OpResult, KvError>,
+    /// Whether it only reads, and releases its parts before the decision.
+    pub can_lapse: bool,
     /// The records of the home before its part was applied, if that was prepared.
     home: Option<BTreeMap<Bytes, Record>>,
 }
@@ -130,9 +140,12 @@ impl StoreModel {
         std::mem::take(&mut self.transactions.milestones)
     }
 
-    /// Returns the records, if the attempt is prepared.
+    /// Returns the records, if the attempt is prepared, or as they were when it was released.
     fn records_for(&self, id: TxnId) -> Option<BTreeMap<Bytes, Record>> {
-        self.transactions.prepared.contains_key(&id).then(|| self.model.records.clone())
+        if self.transactions.prepared.contains_key(&id) {
+            return Some(self.model.records.clone());
+        }
+        self.transactions.released.get(&id).cloned()
     }
 
     fn is_reserved(&self, uses: &[Use]) -> bool {
@@ -179,16 +192,17 @@ impl StoreModel {
     pub(super) fn step(&mut self, step: &Step, stamp: Option<&Stamp>) -> Result<OpResult, KvError> {
         let (home, known) = (self.shard, &mut self.transactions);
         match step {
-            Step::Begin { txn, shards, reserve } => {
+            Step::Begin { txn, shards, reserve, lapse_ms } => {
+                let can_lapse = *lapse_ms > 0;
                 let sharding = Sharding::new(*shards);
-                let id = self.open(Request { txn: txn.clone(), sharding, stamp: stamp.copied() });
+                let id = self.open(Request { txn: txn.clone(), sharding, stamp: stamp.copied(), can_lapse });
                 if *reserve {
-                    self.prepare(id, &Split { txn, sharding, home }.part(home));
+                    self.prepare(id, &Split { txn, sharding, home }.part(home), can_lapse);
                 }
                 return Err(deferred());
             }
             Step::Recall { .. } => return Err(deferred()),
-            Step::Prepare { attempt, part, .. } => {
+            Step::Prepare { attempt, part, lapse_ms, .. } => {
                 let id = attempt.id;
                 let is_over = known.finished.contains(&id)
                     || known.over_below.get(&id.home).is_some_and(|below| id.number < *below);
@@ -198,7 +212,13 @@ impl StoreModel {
                 }
                 self.transactions.clock = self.transactions.clock.max(id.number);
                 if is_new {
-                    self.prepare(id, part);
+                    self.prepare(id, part, *lapse_ms > 0);
+                }
+            }
+            Step::Release { id } => {
+                if known.lapsing.contains(id) && known.prepared.contains_key(id) {
+                    known.released.insert(*id, self.model.records.clone());
+                    self.finish(*id, None);
                 }
             }
             Step::Decide { number, clock, decision } => {
@@ -213,7 +233,7 @@ impl StoreModel {
                 *below = (*below).max(*over_below);
                 let over = TxnId { number: 0, ..*id }..TxnId { number: *below, ..*id };
                 let aborted: Vec<TxnId> = known.prepared.range(over).map(|(id, _)| *id).collect();
-                self.finish(*id, *branch);
+                self.finish(*id, (*branch).into());
                 aborted.into_iter().for_each(|id| self.finish(id, None));
             }
             Step::Forget { numbers } => {
@@ -234,9 +254,10 @@ impl StoreModel {
     }
 
     /// Reserves a part, unless that is not allowed now.
-    fn prepare(&mut self, id: TxnId, part: &Txn) {
+    fn prepare(&mut self, id: TxnId, part: &Txn, can_lapse: bool) {
         let used = uses_of_part(part);
-        let is_overdue = |deadline_ms: u64| deadline_ms + OVERDUE_MS <= self.model.now_ms;
+        let is_overdue =
+            |deadline_ms: u64| !self.is_read_only && deadline_ms + OVERDUE_MS <= self.model.now_ms;
         let has_overdue_key = self.model.records.values().any(|record| {
             matches!(record.lifetime, Lifetime::Ttl(deadline_ms) if is_overdue(deadline_ms))
                 && conflict(&used, &[use_of_key(&record.key, true)])
@@ -247,6 +268,10 @@ impl StoreModel {
         });
         if !(has_overdue_key || has_bad_lease || self.is_reserved(&used)) {
             self.transactions.prepared.insert(id, part.clone());
+            if can_lapse {
+                self.transactions.lapsing.insert(id);
+                self.transactions.milestones.push(Milestone::ReadBegun(id));
+            }
         }
     }
 
@@ -254,20 +279,34 @@ impl StoreModel {
         let is_wanted = request.stamp.is_none_or(|Stamp { session, seq, .. }| {
             self.leases.get(&session).is_some_and(|lease| lease.window > 0 && seq >= lease.acked_below)
         });
+        // The client may have settled the transaction, which stores another reply under its number.
+        let is_wanted = is_wanted
+            && request
+                .stamp
+                .is_none_or(|stamp| !self.leases[&stamp.session].replies.contains_key(&stamp.seq));
         let outcome = match decision {
-            Decision::Commit(result) if is_wanted => Ok(result.clone()),
+            Decision::Commit(_) if self.is_read_only && !request.txn.only_reads() => {
+                return self.finish(id, None);
+            }
+            Decision::Commit(result) | Decision::Read { result, .. } if is_wanted => Ok(result.clone()),
             Decision::Fail(error) if is_wanted => Err(error.clone()),
-            Decision::Repeat { .. } if is_wanted => {
+            Decision::Repeat { .. } | Decision::Lapsed { .. } if is_wanted => {
                 self.open(request);
                 return self.finish(id, None);
             }
             _ => return self.finish(id, None),
         };
-        let Request { txn, sharding, stamp } = request;
+        let Request { txn, sharding, stamp, can_lapse } = request;
         if matches!(outcome, Ok(_) | Err(KvError::Operation { .. })) {
             let participants = Split { txn: &txn, sharding, home: id.home }.participants();
-            let decided =
-                Decided { id, txn, participants, outcome: outcome.clone(), home: self.records_for(id) };
+            let decided = Decided {
+                id,
+                txn,
+                participants,
+                outcome: outcome.clone(),
+                can_lapse,
+                home: self.records_for(id),
+            };
             self.transactions.milestones.push(Milestone::Decided(Box::new(decided)));
         }
         self.finish(
@@ -275,7 +314,9 @@ impl StoreModel {
             if let Ok(OpResult::Txn { succeeded, .. }) = &outcome { Some(*succeeded) } else { None },
         );
         if let Some(Stamp { session, seq, .. }) = stamp {
-            let outcome = outcome.map(|result| Reply { revision: self.model.revision, result });
+            let revision =
+                if let Decision::Read { revision, .. } = decision { *revision } else { self.model.revision };
+            let outcome = outcome.map(|result| Reply { revision, result });
             self.leases.get_mut(&session).expect("the client waits").replies.insert(seq, outcome);
         }
     }
@@ -283,6 +324,9 @@ impl StoreModel {
     fn finish(&mut self, id: TxnId, branch: Option<bool>) {
         self.transactions.finished.insert(id);
         let Some(Txn { then, or_else, .. }) = self.transactions.prepared.remove(&id) else { return };
+        if self.transactions.lapsing.remove(&id) {
+            return self.transactions.milestones.push(Milestone::ReadEnded(id));
+        }
         self.transactions.milestones.push(Milestone::Released { id, branch });
         if let Some(succeeded) = branch {
             let mut then = if succeeded { then } else { or_else };

@@ -1,5 +1,6 @@
 //! Tests of single rules, and of random schedules against one store with all keys.
 
+mod index;
 mod queue;
 mod random;
 mod steps;
@@ -23,9 +24,9 @@ fn step(step: Step) -> Command {
 }
 
 fn prepare(number: u64, part: Txn) -> Command {
-    step(Step::Prepare { attempt: attempt(number), part, user: String::new(), is_first: false })
+    step(Step::Prepare { attempt: attempt(number), part, user: String::new(), is_first: false, lapse_ms: 0 })
 }
 
 fn finish(number: u64, branch: Option<bool>, over_below: u64) -> Command {
-    step(Step::Finish { id: attempt(number).id, branch, over_below })
+    step(Step::Finish { id: attempt(number).id, branch: branch.into(), over_below })
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::*;
-use crate::features::TRANSACTIONS;
+use crate::features::PROGRESS;
 use crate::ids::NodeId;
 use crate::kv::tests::restored;
 use crate::kv::{Machine, Sharding};
@@ -91,6 +91,14 @@ impl Network for OneNode {
     fn reaches(&self, _: NodeId) -> bool {
         true
     }
+
+    fn is_local(&self, _: NodeId) -> bool {
+        true
+    }
+
+    fn relays(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
 }
 
 /// A step, and the home that has sent it.
@@ -116,7 +124,7 @@ impl Cluster {
     fn new() -> Cluster {
         let machine = |shard| {
             let mut machine = Machine::new(shard);
-            apply(&mut machine, 0, Command::use_level(TRANSACTIONS)).expect("the level is known");
+            apply(&mut machine, 0, Command::use_level(PROGRESS)).expect("the level is known");
             machine
         };
         let shard = |id| {
@@ -169,6 +177,7 @@ impl Cluster {
                     }
                 }
                 News::Blocked { .. } => {}
+                News::Unappliable { error, .. } => panic!("a committed part fails: {error}"),
             }
         }
         outcome
@@ -178,7 +187,7 @@ impl Cluster {
         let (sharding, command) = (Sharding::new(SHARDS), Command::Txn(txn.clone()));
         let home = sharding.shard_of_command(&command).expect("it is valid").expect("it has keys");
         if sharding.only_shard_of(&command).is_err() {
-            drop(self.apply(home, step(Step::Begin { txn, shards: SHARDS, reserve: true })));
+            drop(self.apply(home, step(Step::Begin { txn, shards: SHARDS, reserve: true, lapse_ms: 0 })));
             return;
         }
         match self.apply(home, command) {
@@ -199,9 +208,8 @@ impl Cluster {
             Ok(_) => Delivery::Done,
             Err(error) => {
                 let Step::Prepare { attempt, part, is_first, .. } = sent else { panic!("{error}") };
-                let (want, now) = (Want::Reserve { attempt, is_first }, self.now);
-                let added = self.shard(ticket.shard).queue.add(message, want, Claim::of_txn(&part), 0, now);
-                return added.expect("the queue has space");
+                let (want, now) = (Want::of_part(attempt, is_first, &part), self.now);
+                return self.shard(ticket.shard).queue.add(message, want, Claim::of_txn(&part), 0, now);
             }
         };
         self.answer(home, ticket, delivery);
@@ -215,19 +223,20 @@ impl Cluster {
             let Shard { machine, coordinator, queue } = self.shard(id);
             if !elapsed.is_zero() {
                 coordinator.tick(machine.transactions(), time_ms, now, &OneNode);
+                queue.tick(now);
             }
             let steps = coordinator.flush(now, &OneNode);
-            let leaving = queue.review(machine.transactions(), time_ms, now);
+            let leaving = queue.review(machine.transactions(), time_ms, now, &|_| false);
             self.in_flight.extend(steps.into_iter().map(|(ticket, step)| (id, ticket, step)));
-            for (message, verdict) in leaving {
-                let vote = match verdict {
-                    Verdict::Go => {
+            for (message, departure) in leaving {
+                let vote = match departure {
+                    Departure::Go => {
                         self.receive(message);
                         continue;
                     }
-                    Verdict::Conflict => Vote::Conflict { clock: 0 },
-                    Verdict::Late(_) | Verdict::Copy => Vote::Waiting,
-                    Verdict::Stuck(_) => Vote::Stuck("stuck".to_owned()),
+                    Departure::Conflict => Vote::Conflict { clock: 0 },
+                    Departure::Waiting | Departure::Full => Vote::Waiting,
+                    Departure::Blocked(_) => Vote::Stuck("stuck".to_owned()),
                 };
                 self.answer(message.0, message.1, Delivery::Voted(vote));
             }

@@ -1,7 +1,7 @@
 //! The steps at one shard.
 
 use super::*;
-use crate::features::TRANSACTIONS;
+use crate::features::{PROGRESS, TRANSACTIONS};
 use crate::kv::Sharding;
 use crate::kv::limits::caps;
 use crate::kv::tests::{CommandResult, Rig, SHARD, append, bytes, delete, put, put_for, value};
@@ -179,7 +179,7 @@ fn begin() -> (Command, String) {
     let here = keys().find(is_here).expect("there is one");
     let there = keys().find(|key| !is_here(key)).expect("there is one");
     let txn = batch(vec![append(&here, "x"), append(&there, "x")]);
-    (step(Step::Begin { txn, shards: SHARDS, reserve: true }), here)
+    (step(Step::Begin { txn, shards: SHARDS, reserve: true, lapse_ms: 0 }), here)
 }
 
 fn decide(number: u64, decision: Decision) -> Command {
@@ -219,7 +219,7 @@ fn a_transaction_is_aborted_if_its_client_has_moved_on() {
         .expect("it is free");
     rig.run(decide(1, Decision::Commit(committed()))).expect("it is decided");
     assert_eq!(rig.get(&key), None);
-    assert_eq!(rig.machine.transactions().open[&1].branch, None);
+    assert_eq!(rig.machine.transactions().open[&1].branch, Resolution::Abort);
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_home_that_is_recovered_aborts_the_attempts_that_it_has_lost() {
     }
     let open = home.machine.transactions().open.iter();
     let open: Vec<_> = open.map(|(number, open)| (*number, open.request.is_some(), open.branch)).collect();
-    assert_eq!(open, [(9, false, None), (1001, true, None)]);
+    assert_eq!(open, [(9, false, Resolution::Abort), (1001, true, Resolution::Abort)]);
 
     let mut participant = rig();
     reserve(&mut participant, 8, batch(vec![put("a", "")]));
@@ -281,7 +281,10 @@ fn decisions_do_not_fill_a_session_beyond_its_limit() {
     let large = OpResult::Record(Some(Record { value: vec![0; 1 << 20].into(), ..Record::default() }));
     let result = OpResult::Txn { succeeded: true, results: vec![large] };
     (1..=40).for_each(|number| drop(rig.run(decide(number, Decision::Commit(result.clone())))));
-    assert_eq!(rig.machine.transactions().open.values().filter(|open| open.branch.is_some()).count(), 16);
+    assert_eq!(
+        rig.machine.transactions().open.values().filter(|open| open.branch != Resolution::Abort).count(),
+        16
+    );
 }
 
 #[test]
@@ -300,4 +303,75 @@ fn a_revocation_waits_for_all_keys_of_its_lease_however_many() {
         rig.run(finish(2, None, 0)).expect("it is finished");
         assert_eq!(rig.run(Command::Revoke { lease }), Ok(OpResult::Done));
     }
+}
+
+fn prepare_lapsing(number: u64, part: Txn) -> Command {
+    step(Step::Prepare {
+        attempt: attempt(number),
+        part,
+        user: String::new(),
+        is_first: false,
+        lapse_ms: 500,
+    })
+}
+
+#[test]
+fn a_part_that_only_reads_is_released_once_and_never_reserved_again() {
+    let mut rig = rig();
+    let release = |number| step(Step::Release { id: attempt(number).id });
+    assert!(matches!(vote(rig.run(prepare_lapsing(1, guard("k")))), Vote::Prepared { .. }));
+    rig.restart_from_snapshot(64);
+    assert!(is_reserved(rig.op(put("k", ""))));
+    assert_eq!(
+        [vote(rig.run(release(1))), vote(rig.run(release(1)))],
+        [Vote::Released { revision: 1 }, Vote::Over]
+    );
+    rig.restart_from_snapshot(64);
+    assert_eq!(vote(rig.run(prepare_lapsing(1, guard("k")))), Vote::Over);
+    rig.op(put("k", "")).expect("the key is free");
+
+    reserve(&mut rig, 2, guard("k"));
+    assert_eq!(vote(rig.run(release(2))), Vote::Over, "the transaction may write in another shard");
+    assert!(is_reserved(rig.op(put("k", ""))));
+    assert!(matches!(rig.run(prepare_lapsing(3, batch(vec![put("w", "")]))), Err(KvError::Malformed(_))));
+}
+
+#[test]
+fn a_committed_part_that_fails_is_reported_from_its_level_on() {
+    for (level, is_reported) in [(TRANSACTIONS, false), (PROGRESS, true)] {
+        let mut rig = rig();
+        rig.run(Command::use_level(level)).expect("the level is known");
+        reserve(&mut rig, 1, batch(vec![Op::SetValue { key: bytes("missing"), value: bytes("") }]));
+        rig.run(finish(1, Some(true), 1)).expect("it is applied");
+        assert_eq!(rig.machine.take_news().any(|news| matches!(news, News::Unappliable { .. })), is_reported);
+    }
+}
+
+#[test]
+fn a_read_only_store_finishes_what_has_committed_and_aborts_the_rest() {
+    let mut rig = rig();
+    rig.run(Command::use_level(PROGRESS)).expect("the level is known");
+    let lease = rig.grant(100, 0);
+    rig.op(put_for("lock", "", Lifetime::Lease(lease))).expect("it is put");
+    let (begin, key) = begin();
+    rig.run(begin.clone()).expect_err("it is in progress");
+    reserve(&mut rig, 9, batch(vec![put("committed", "")]));
+    rig.run(Command::SetReadOnly { on: true }).expect("it is applied");
+    rig.restart_from_snapshot(64);
+
+    rig.run(decide(1, Decision::Commit(committed()))).expect("it is decided");
+    rig.run(finish(9, Some(true), 9)).expect("it is finished");
+    rig.advance(10_000);
+    assert_eq!([&key, "committed", "lock"].map(|key| rig.get(key).is_some()), [false, true, true]);
+    for refused in [begin, Command::Do(put("k", "")), Command::Renew { lease }, Command::Revoke { lease }] {
+        assert!(matches!(rig.run(refused), Err(KvError::Deferred(text)) if text.contains("read-only")));
+    }
+    assert!(matches!(vote(rig.run(prepare_lapsing(10, guard("lock")))), Vote::Prepared { .. }));
+    rig.run(finish(10, None, 10)).expect("it is finished");
+
+    rig.run(Command::SetReadOnly { on: false }).expect("it is applied");
+    rig.advance(99);
+    assert!(rig.get("lock").is_some(), "the lease has its full time again");
+    rig.advance(1);
+    assert_eq!(rig.get("lock"), None);
 }

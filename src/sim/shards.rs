@@ -1,0 +1,287 @@
+//! A run in which transactions over several shards meet faults that last. After some ordinary faults, three rules are
+//! checked in turn, and at the end the history:
+//!
+//! * With any one link cut, every transaction ends, and so does what a backup does: a moment, and reads at it.
+//! * While the cluster is read-only, no revision changes.
+//! * With a replica group dead, the other groups write every key that no writing transaction holds.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::{sleep, timeout};
+
+use super::cluster::{Cluster, ClusterOptions};
+use super::faults::Fault;
+use super::nemesis::Nemesis;
+use super::panics::PanicCollector;
+use super::run::{Outcome, RunPlan, check_calls, recover};
+use super::scenario::Scenario;
+use super::simulate;
+use super::transactors::{ACCOUNTS, Transactor};
+use super::workload::{WorkloadOptions, call};
+use crate::client::Client;
+use crate::logic::clerk::ClerkError;
+use crate::logic::ids::{GroupId, NodeId, ShardId};
+use crate::logic::kv::Sharding;
+use crate::logic::kv::op::{Command, Op, Range, Select, Txn};
+
+/// The ordinary faults of this scenario.
+const FAULTS: [Fault; 6] =
+    [Fault::Crash, Fault::Freeze, Fault::Partition, Fault::SlowLink, Fault::SlowDisk, Fault::Reset];
+
+/// How long a cluster may take to recover when all faults are healed.
+const RECOVERY: Duration = Duration::from_secs(60);
+
+/// How long a transaction may take while a fault lasts.
+const TRANSACTION_TIME: Duration = Duration::from_secs(15);
+
+/// How long a write may take after a group has died. The longest reservation of a reader lapses after 4 s.
+const WRITE_TIME: Duration = Duration::from_secs(6);
+
+/// The number of clients that make transactions. One more only reads.
+const TRANSACTORS: u32 = 2;
+
+/// The rule that is violated, and how.
+type Broken = (&'static str, String);
+
+struct Run {
+    cluster: Cluster,
+    sharding: Sharding,
+    /// The client of the checks. Its keys are not in the history.
+    client: Client,
+    random: fastrand::Rng,
+}
+
+pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
+    let panics = PanicCollector::start();
+    simulate(async || {
+        let mut random = fastrand::Rng::with_seed(plan.seed);
+        let mut kinds = plan.faults.draw(&mut random);
+        kinds.retain(|kind| FAULTS.contains(kind));
+        let options = options(plan, &mut random);
+        let sharding = Sharding::new(options.config.cluster.shards);
+        let cluster = Cluster::start(options);
+        let watch = cluster.watch();
+        watch.start_oracle();
+        let nemesis = Nemesis::new(&cluster, kinds.clone());
+        let client = cluster.client("checker", |options| options.deadline = Some(TRANSACTION_TIME)).await;
+        let client = client.expect("the client has endpoints");
+        let mut run = Run { cluster: cluster.clone(), sharding, client, random };
+        if let Err((rule, what)) = run.execute(&nemesis, plan.duration / 5).await {
+            watch.violation(rule, what);
+        }
+        for text in panics.take() {
+            watch.violation("no unexpected panics", text);
+        }
+        let calls = watch.calls();
+        let outcome = Outcome {
+            seed: plan.seed,
+            violations: watch.violations(),
+            hash: watch.hash(),
+            time: watch.now(),
+            steps: watch.steps(),
+            calls: calls.len() as u64,
+            acknowledged: calls.iter().filter(|call| call.reply.is_ok()).count() as u64,
+            transactions: watch.oracle(|oracle| oracle.ledger.committed()),
+            faults: nemesis.injected(),
+            kinds,
+            timeline: watch.take_timeline(),
+            scenario: Scenario::Shards,
+        };
+        cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
+        outcome
+    })
+}
+
+/// Chooses one group of three nodes, two such groups, or three groups of one node.
+fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
+    let (groups, size) = [(1, 3), (2, 3), (3, 1)][random.usize(..3)];
+    let mut options = ClusterOptions::new(random.u64(..), u64::from(groups * size));
+    options.timeline = plan.timeline;
+    options.groups = (0..groups * size).map(|at| GroupId(1 + at / size)).collect();
+    options.config.cluster.shards = plan.shards.unwrap_or_else(|| random.u32(2..=4)).max(groups).max(2);
+    options.config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
+    options
+}
+
+fn batch(then: Vec<Op>) -> Command {
+    Command::Txn(Txn { then, ..Txn::default() })
+}
+
+fn moment() -> Op {
+    Op::Moment { start: "".into(), end: "".into() }
+}
+
+impl Run {
+    async fn execute(&mut self, nemesis: &Nemesis, faulty_time: Duration) -> Result<(), Broken> {
+        let progress = |what| ("progress", what);
+        let stopped = Rc::new(Cell::new(false));
+        let clients = self.start_clients(&stopped).await.map_err(|error| ("clients", error.to_string()))?;
+        nemesis.run(faulty_time).await;
+        self.cluster.wait_for_leader(RECOVERY).await.map_err(progress)?;
+
+        let link = self.cut_a_link();
+        self.check_transactions().await.map_err(|what| progress(format!("with {link} cut, {what}")))?;
+        self.check_read_only().await.map_err(|what| ("a read-only cluster does not change", what))?;
+        self.cluster.heal_network();
+        self.check_dead_group().await.map_err(progress)?;
+
+        stopped.set(true);
+        for client in clients {
+            let ended =
+                timeout(RECOVERY, client).await.map_err(|_| progress("a client still waits".to_owned()))?;
+            ended.map_err(|error| ("clients", error.to_string()))?;
+        }
+        recover(&self.cluster, nemesis, RECOVERY).await.map_err(progress)?;
+        let watch = self.cluster.watch();
+        if watch.is_violated() {
+            return Ok(());
+        }
+        watch.end();
+        check_calls(watch, self.sharding.all().count() as u32)
+    }
+
+    async fn start_clients(&mut self, stopped: &Rc<Cell<bool>>) -> Result<Vec<JoinHandle<()>>, ClerkError> {
+        let workload =
+            WorkloadOptions { think: Duration::from_secs(1), leases: true, lease_reads: false, padding: 0 };
+        let mut clients = Vec::new();
+        for number in 1..=TRANSACTORS {
+            let transactor = Transactor::new(&self.cluster, number, self.sharding, workload).await?;
+            clients.push(spawn_local(transactor.run(stopped.clone())));
+        }
+        let reader = self.cluster.client("reader", |options| options.deadline = Some(WRITE_TIME)).await?;
+        let (watch, stopped) = (self.cluster.watch().clone(), stopped.clone());
+        let mut random = self.random.fork();
+        clients.push(spawn_local(async move {
+            while !stopped.get() {
+                sleep(Duration::from_millis(random.u64(..600))).await;
+                // The first key chooses the home.
+                let first = Op::Get { key: format!("{ACCOUNTS}{}", random.u8(..6)).into() };
+                let accounts = batch(vec![first, Op::Range(Range::prefix(ACCOUNTS))]);
+                // The history has the result.
+                let _ = call(&watch, TRANSACTORS + 1, &reader, accounts).await;
+            }
+        }));
+        Ok(clients)
+    }
+
+    fn shards(&self) -> Vec<ShardId> {
+        self.sharding.all().collect()
+    }
+
+    fn any_shard(&mut self) -> ShardId {
+        self.random.choice(self.shards()).expect("there are shards")
+    }
+
+    /// Returns a write of a key in this shard that no other client writes.
+    fn write_in(&self, shard: ShardId) -> Op {
+        let mut keys = (0..).map(|number| format!("probe/{number}"));
+        let key =
+            keys.find(|key| self.sharding.shard_of(key.as_bytes()) == shard).expect("each shard has keys");
+        Op::Incr { key: key.into(), by: 1 }
+    }
+
+    /// Cuts the link between the leaders of two shards if they differ, and else another one. Returns its name.
+    fn cut_a_link(&mut self) -> String {
+        let mut leaders: Vec<NodeId> =
+            self.sharding.all().filter_map(|it| self.cluster.leader_of(it)).collect();
+        let mut others = self.cluster.nodes();
+        self.random.shuffle(&mut leaders);
+        self.random.shuffle(&mut others);
+        let mut nodes = leaders.into_iter().chain(others);
+        let one = nodes.next().expect("there are nodes");
+        let other = nodes.find(|node| *node != one).expect("there are three nodes");
+        match self.random.u8(..4) {
+            0 => self.cluster.reject(one, other, true),
+            1 => self.cluster.cut(one, other, true),
+            2 => self.cluster.partition(&[one], &[other], true),
+            // The connections stay up, and lose everything.
+            _ => {
+                let links = [(one, other), (other, one)].map(|(from, to)| self.cluster.link_faults(from, to));
+                links.into_iter().flatten().for_each(|link| link.set_drop_permille(1000));
+            }
+        }
+        format!("the link between {one} and {other}")
+    }
+
+    async fn check_transactions(&mut self) -> Result<(), String> {
+        for home in self.shards() {
+            let writes = self.sharding.all().map(|shard| self.write_in(shard)).collect();
+            let written = self.client.with_shard(home).write(batch(writes)).await;
+            written.map_err(|error| format!("a transaction of {home} fails: {error}"))?;
+        }
+        let moment =
+            self.client.moment_of_cluster().await.map_err(|error| format!("a moment fails: {error}"))?;
+        for (shard, at) in moment {
+            let select = Op::Select(Box::new(Select { at, ..Select::default() }));
+            let read = self.client.with_shard(shard).read(select).await;
+            read.map_err(|error| format!("{shard} cannot be read at the moment: {error}"))?;
+        }
+        Ok(())
+    }
+
+    async fn set_read_only(&self, on: bool) -> Result<(), ClerkError> {
+        for shard in self.shards() {
+            self.client.with_shard(shard).write(Command::SetReadOnly { on }).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_read_only(&mut self) -> Result<(), String> {
+        let failed = |error: ClerkError| format!("a request fails: {error}");
+        self.set_read_only(true).await.map_err(failed)?;
+        let before = self.client.moment_of_cluster().await.map_err(failed)?;
+        let shard = self.any_shard();
+        let hasty = self.client.with_deadline(Duration::from_millis(self.random.u64(100..1500)));
+        if hasty.write(Command::Do(self.write_in(shard))).await.is_ok() {
+            return Err(format!("{shard} has accepted a write"));
+        }
+        let after = self.client.moment_of_cluster().await.map_err(failed)?;
+        if before != after {
+            return Err(format!("the revisions have changed from {before:?} to {after:?}"));
+        }
+        self.set_read_only(false).await.map_err(failed)
+    }
+
+    /// Kills a group while each of its shards takes a moment, and starts it again after the check.
+    async fn check_dead_group(&mut self) -> Result<(), String> {
+        let victim = self.any_shard();
+        let dead: BTreeSet<NodeId> = self.cluster.replicas(victim);
+        let (lost, healthy): (Vec<_>, Vec<_>) =
+            self.sharding.all().partition(|it| self.cluster.replicas(*it) == dead);
+        if healthy.is_empty() {
+            return Ok(());
+        }
+        // A slow way back keeps the moment open for longer.
+        for from in self.cluster.nodes() {
+            let delay = Duration::from_millis(self.random.u64(5..50));
+            dead.iter().for_each(|to| self.cluster.delay(from, *to, delay..=delay));
+        }
+        let take_moment = |home: &ShardId| {
+            let client = self.client.with_shard(*home);
+            spawn_local(async move { client.write(batch(vec![moment()])).await })
+        };
+        let moments: Vec<_> = lost.iter().map(take_moment).collect();
+        sleep(Duration::from_millis(self.random.u64(..200))).await;
+        dead.iter().for_each(|node| self.cluster.crash(*node));
+        moments.iter().for_each(JoinHandle::abort);
+
+        let failed = |what: &str, error| format!("with {dead:?} dead, {what} fails: {error}");
+        for shard in &healthy {
+            let written =
+                self.client.with_deadline(WRITE_TIME).write(Command::Do(self.write_in(*shard))).await;
+            written.map_err(|error| failed("a write to another group", error))?;
+        }
+        let writes = healthy.iter().map(|shard| self.write_in(*shard)).collect();
+        self.client
+            .write(batch(writes))
+            .await
+            .map_err(|error| failed("a transaction of the others", error))?;
+        self.cluster.heal_network();
+        dead.iter().for_each(|node| self.cluster.start_node(*node));
+        Ok(())
+    }
+}
