@@ -247,6 +247,7 @@ class Client:
         self.connections = {}  # by address
         self.ids = itertools.count(1)
         self.sessions = {}  # by shard
+        self.shards = 0  # until a node has told
         until = time.monotonic() + deadline
         while True:
             address = self.next_address()
@@ -321,6 +322,11 @@ class Client:
                     raise Refused("rejected", str(error)) from error
                 raise
             self.rejected_since = None
+        shards = self.connections[address].welcome["shards"]
+        # Listings and watches would cover only the shards that this client knows.
+        if self.shards not in (0, shards):
+            self.disconnect(address)
+            raise Refused("rejected", f"the cluster was replaced by one with {shards} shards; start this client again")
         self.nodes = dict(self.connections[address].welcome["nodes"])
         self.level = self.connections[address].welcome.get("level", 0)
         return self.connections[address]

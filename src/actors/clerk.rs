@@ -23,7 +23,7 @@ use crate::logic::clerk::{Action, Call, CallId, Clerk, ClerkOptions, EndpointId,
 use crate::logic::features::RIGHTS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::LeaseId;
+use crate::logic::kv::op::{LeaseId, Stamp};
 use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::{Hello, Packet, Visitor, Welcome};
 use crate::net::faults::LinkFaults;
@@ -70,6 +70,16 @@ pub struct Invoke {
     /// Receives the result.
     pub reply: oneshot::Sender<Outcome>,
 }
+
+/// Like [`Invoke`], for a write with a stamp of a session that the caller has opened.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(crate) struct InvokeStamped(pub(crate) Invoke, pub(crate) Stamp);
+
+/// Returns the sessions and sequence numbers of the latest changes whose outcome is unknown, and leaves these sessions.
+#[derive(Debug, Message)]
+#[rtype(result = "Vec<(LeaseId, u64)>")]
+pub(crate) struct TakeUnsettled;
 
 /// Returns how keys are assigned to shards; `None` until the clerk has connected to a node.
 #[derive(Debug, Message)]
@@ -381,6 +391,28 @@ impl Handler<Invoke> for ClerkActor {
         self.step(Input::Call(Call { id, shard, action, deadline, fail_fast }));
         self.carry_out(ctx);
         self.fair.handled(ctx);
+    }
+}
+
+impl Handler<InvokeStamped> for ClerkActor {
+    type Result = ();
+
+    fn handle(&mut self, InvokeStamped(invoke, stamp): InvokeStamped, ctx: &mut Context<Self>) {
+        let Invoke { shard, action, deadline, fail_fast, reply } = invoke;
+        let call = Call { id: self.callers.insert(reply), shard, action, deadline, fail_fast };
+        self.clerk.call_stamped(self.started.elapsed(), call, stamp, &mut self.out);
+        self.carry_out(ctx);
+        self.fair.handled(ctx);
+    }
+}
+
+impl Handler<TakeUnsettled> for ClerkActor {
+    type Result = Vec<(LeaseId, u64)>;
+
+    fn handle(&mut self, _: TakeUnsettled, ctx: &mut Context<Self>) -> Self::Result {
+        let unsettled = self.clerk.take_unsettled(&mut self.out);
+        self.carry_out(ctx);
+        unsettled
     }
 }
 

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use super::cluster::ClusterArgs;
-use super::import::parse_port;
 use super::input;
 use super::output::{self, unwritable};
 use super::progress::Progress;
+use super::reshard::PortArgs;
 use super::signals::Signals;
 use super::text::counted;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Summary, Target};
+use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, PortMove, Summary, Target};
 use crate::node::maintenance::check::{self, Checked};
 use crate::node::maintenance::import::{self, Snapshot, Stage};
 
@@ -53,9 +53,8 @@ pub(super) enum Command {
     Restore {
         /// File to read; `-` for standard input
         file: PathBuf,
-        /// For a snapshot in etcd's format: name of the port that will serve the keys; needed with several shards
-        #[arg(long, value_name = "NAME", value_parser = parse_port)]
-        port: Option<String>,
+        #[command(flatten)]
+        port: PortArgs,
         #[command(flatten)]
         cluster: ClusterArgs,
     },
@@ -80,7 +79,7 @@ impl Command {
     pub(super) fn run(self) -> Result<u8, Failure> {
         match self {
             Self::Backup { file, stale, cluster } => save(&file, stale, &cluster),
-            Self::Restore { file, port, cluster } => restore(&file, port.as_deref(), &cluster),
+            Self::Restore { file, port, cluster } => restore(&file, &port, &cluster),
             Self::Check { dir, json } if dir.is_file() => check_file(&dir, json),
             Self::Check { dir, json } => check(&dir, json),
         }
@@ -125,14 +124,14 @@ fn save(file: &Path, is_stale: bool, cluster: &ClusterArgs) -> Result<u8, Failur
     output::print(cluster.json, text, &value)
 }
 
-fn contents(summary: &Summary) -> String {
+pub(super) fn contents(summary: &Summary) -> String {
     match summary.users {
         0 => counted(summary.keys, "key"),
         users => format!("{} and {}", counted(summary.keys, "key"), counted(users, "user")),
     }
 }
 
-fn warn(summary: &Summary) {
+pub(super) fn warn(summary: &Summary) {
     for warning in &summary.warnings {
         // The work is done, so a failure to print the warning does not matter.
         let _ = writeln!(io::stderr(), "quorate: warning: {warning}");
@@ -192,15 +191,15 @@ fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<File>>, Failure> {
     Snapshot::open(file).map(Some)
 }
 
-fn restore(file: &Path, port: Option<&str>, cluster: &ClusterArgs) -> Result<u8, Failure> {
-    let restored = match (open_etcd_snapshot(file)?, port) {
-        (Some(snapshot), port) => restore_etcd_snapshot(snapshot, port.unwrap_or_default(), cluster)?,
-        (None, None) => restore_backup(file, cluster)?,
-        (None, Some(_)) => {
+fn restore(file: &Path, port: &PortArgs, cluster: &ClusterArgs) -> Result<u8, Failure> {
+    let restored = match open_etcd_snapshot(file)? {
+        Some(_) if !port.port_prefix.is_empty() => {
             return Err(Failure::usage(
-                "--port is only for a file in etcd's format; a backup knows its port",
+                "--port-prefix is only for a backup; all keys of this file belong to the port",
             ));
         }
+        Some(snapshot) => restore_etcd_snapshot(snapshot, port.port.as_deref().unwrap_or_default(), cluster)?,
+        None => restore_backup(file, port.port_move(), cluster)?,
     };
     warn(&restored);
     let value = json!({"keys": restored.keys, "users": restored.users, "warnings": restored.warnings});
@@ -226,7 +225,11 @@ fn restore_etcd_snapshot(
     Ok(Summary { keys: imported.keys, users: imported.users, warnings: imported.warnings })
 }
 
-fn restore_backup(file: &Path, cluster: &ClusterArgs) -> Result<Summary, Failure> {
+fn restore_backup(
+    file: &Path,
+    port_move: Option<PortMove>,
+    cluster: &ClusterArgs,
+) -> Result<Summary, Failure> {
     let mut surveyed = Contents::default();
     if file != Path::new("-") {
         // Check the whole file first, so that a damaged one is not restored in part.
@@ -236,7 +239,9 @@ fn restore_backup(file: &Path, cluster: &ClusterArgs) -> Result<Summary, Failure
     let from = BufReader::new(input::open(Some(file))?.1);
     let progress = Progress::bar("restoring", surveyed.keys);
     let report = |keys: u64| progress.set(keys, format!("{keys} keys"));
-    cluster.run(async |client| Ok(backup::restore_with_summary(client, from, &surveyed, &report).await?))
+    cluster.run(async |client| {
+        Ok(backup::restore_with_summary(client, from, &surveyed, port_move, &report).await?)
+    })
 }
 
 impl From<BackupError> for Failure {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 
+use super::settle;
 use super::text::parse_duration;
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
@@ -195,7 +196,11 @@ impl ClusterArgs {
         let mut result = None;
         let slot = &mut result;
         let work = async move |client: Client| {
-            *slot = Some(work(&client).await);
+            let mut result = work(&client).await;
+            if let Err(failure) = &mut result {
+                settle::name_receipts(&client, failure).await;
+            }
+            *slot = Some(result);
             client
         };
         self.run_boxed(target, Box::new(|client| Box::pin(work(client))))?;

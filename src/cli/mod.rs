@@ -7,7 +7,8 @@
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`, `password.rs`: user; `role.rs`: role;
 //!   `backup.rs`: backup, restore, check;
-//!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import.
+//!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import;
+//!   `reshard.rs`: reshard, read-only; `settle.rs`: settle.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
 //! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals), `init.rs`
@@ -52,7 +53,9 @@ mod process_tree;
 mod progress;
 mod range;
 mod relay;
+mod reshard;
 mod role;
+mod settle;
 mod shard;
 mod signals;
 mod sim;
@@ -111,8 +114,8 @@ Exit codes:
        nodes down
   2    invalid command line or configuration
   3    the cluster or another resource is unavailable; retrying may help
-  4    the change may or may not have taken effect, or `batch --no-atomic` applied only some lines; read
-       the key to find out
+  4    the change may or may not have taken effect, or `batch --no-atomic` applied only some lines; the
+       message names a receipt, with which `quorate settle` finds out
   65   data on disk is damaged or lost, or was written by a newer version
   66   the node was removed from its cluster
   67   the cluster was recovered without this node, so its data is outdated
@@ -147,6 +150,7 @@ enum Command {
     Range(range::Args),
     Watch(watch::Args),
     Batch(batch::Args),
+    Settle(settle::Args),
     Compact(compact::Args),
     Lease(lease::Args),
     Lock(lock::Args),
@@ -165,6 +169,8 @@ enum Command {
     Role(role::Args),
     #[command(flatten)]
     Backup(backup::Command),
+    Reshard(reshard::Args),
+    ReadOnly(reshard::ReadOnlyArgs),
     Import(import::Args),
     Migrate(migrate::Args),
     Generate(generate::Args),
@@ -307,6 +313,7 @@ impl Command {
             Self::Range(args) => args.run(),
             Self::Watch(args) => args.run(),
             Self::Batch(args) => args.run(),
+            Self::Settle(args) => args.run(),
             Self::Compact(args) => args.run(),
             Self::Lease(args) => args.run(),
             Self::Lock(args) => args.run(),
@@ -324,6 +331,8 @@ impl Command {
             Self::User(args) => args.run(),
             Self::Role(args) => args.run(),
             Self::Backup(command) => command.run(),
+            Self::Reshard(args) => args.run(),
+            Self::ReadOnly(args) => args.run(),
             Self::Import(args) => args.run(),
             Self::Migrate(args) => args.run(),
             Self::Generate(args) => args.run(),
@@ -345,9 +354,12 @@ fn report(failure: &Failure, json: bool) {
     if failure.code == exit::STDOUT_CLOSED {
         return;
     }
-    let error = json!({"error": {
+    let mut error = json!({"error": {
         "kind": failure.kind(), "message": failure.message, "code": failure.code,
     }});
+    if let Some(receipts) = settle::RECEIPTS.get() {
+        error["error"]["receipts"] = json!(receipts);
+    }
     if !json || writeln!(std::io::stdout(), "{}", output::printable_json(error.to_string())).is_err() {
         // If standard error is closed, too, the failure cannot be reported.
         let _ =

@@ -1,6 +1,9 @@
-//! Loads records with their versions and revisions into an empty shard, for restores and imports.
+//! Loads records with their versions and revisions into an empty shard, for restores and imports, and keeps the
+//! source of a copy from changing.
 
 use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
 
 use super::{Client, unexpected_response};
 use crate::logic::clerk::ClerkError;
@@ -102,5 +105,18 @@ impl Loader {
     pub(crate) async fn open(mut self, after: Revision) -> Result<Revision, ClerkError> {
         self.flush().await?;
         Ok(self.step(LoadStep::Open { after }).await?.revision)
+    }
+}
+
+impl Client {
+    /// Returns the state of the last load of each shard.
+    pub(crate) async fn load_statuses(&self) -> Result<Vec<LoadStatus>, ClerkError> {
+        try_join_all(self.sharding().await?.all().map(|shard| self.load_status(shard))).await
+    }
+
+    /// Stops or resumes all changes of keys and leases. After an error, some shards may have switched.
+    pub(crate) async fn set_read_only(&self, on: bool) -> Result<(), ClerkError> {
+        let switch = async |shard| self.with_shard(shard).write(Command::SetReadOnly { on }).await.map(drop);
+        join_all(self.sharding().await?.all().map(switch)).await.into_iter().collect()
     }
 }

@@ -23,11 +23,12 @@ pub use self::election::{Election, Leader, Leadership, Observer};
 use self::keeper::{Keeper, SharedState, State};
 use super::Client;
 use crate::logic::clerk::ClerkError;
-use crate::logic::kv::op::{Compare, LeaseId, Op, Range, Record, Relation, Revision, Target};
+use crate::logic::kv::Sharding;
+use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, Range, Record, Relation, Revision, Target};
 use crate::messages::client::Consistency;
 
 /// Separates the name of a lock from the leases in its queue.
-const SEPARATOR: &[u8] = b"//";
+pub(crate) const SEPARATOR: &[u8] = b"//";
 
 /// The default time to live of a lock whose holder has stopped responding.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -147,8 +148,8 @@ impl Client {
         let entries = self.lock(name).entries().await?;
         let waiting = entries.len().saturating_sub(1) as u64;
         let holder = entries.into_iter().next().and_then(|entry| {
-            let lease = entry.key.rsplit(|byte| *byte == b'/').next()?;
-            let lease = std::str::from_utf8(lease).ok()?.parse().ok()?;
+            // After a restore to another number of shards, the key names the former ID of the lease.
+            let Lifetime::Lease(lease) = entry.lifetime else { return None };
             Some(LockHolder { token: entry.created, lease, owner: entry.value })
         });
         Ok(LockStatus { holder, waiting })
@@ -196,8 +197,7 @@ impl Lock {
         Ok(fence.map(|fence| LockGuard { fence, state, release, clock: self.clock }))
     }
 
-    /// Returns the common prefix of all keys in the queue. With several shards, these keys must be in one: if the
-    /// name has no part in braces, the whole name is put in braces.
+    /// Checks the name, and returns the common prefix of all keys in the queue.
     async fn prefix(&self) -> Result<Bytes, ClerkError> {
         if self.name.is_empty() {
             return Err(ClerkError::Invalid("a lock needs a name".to_owned()));
@@ -206,10 +206,7 @@ impl Lock {
             let text = "the name of a lock must not end with `/` or contain `//`";
             return Err(ClerkError::Invalid(text.to_owned()));
         }
-        let plain: Bytes = [&self.name[..], SEPARATOR].concat().into();
-        let entries = Op::Range(Range::prefix(plain.clone()));
-        let share_a_slot = self.client.sharding().await?.shard_of_read(&entries).is_some();
-        Ok(if share_a_slot { plain } else { [b"{", &self.name[..], b"}", SEPARATOR].concat().into() })
+        Ok(queue_of_lock(&self.name, self.client.sharding().await?))
     }
 
     /// Returns all entries of the queue. The first one holds the lock.
@@ -218,6 +215,14 @@ impl Lock {
         entries.sort_unstable_by_key(|entry| entry.created);
         Ok(entries)
     }
+}
+
+/// Returns the common prefix of all keys in the queue of a lock. With several shards, these keys must be in one: if the
+/// name has no part in braces, the whole name is put in braces.
+pub(crate) fn queue_of_lock(name: &[u8], sharding: Sharding) -> Bytes {
+    let plain: Bytes = [name, SEPARATOR].concat().into();
+    let share_a_slot = sharding.shard_of_read(&Op::Range(Range::prefix(plain.clone()))).is_some();
+    if share_a_slot { plain } else { [b"{", name, b"}", SEPARATOR].concat().into() }
 }
 
 fn client_closed() -> ClerkError {

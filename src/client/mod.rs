@@ -95,6 +95,7 @@
 //! | `watch` | the changes of keys as a stream |
 //! | `load` | filling an empty shard, for restores and imports |
 //! | `errors` | requests with more detailed errors |
+//! | `receipt` | finding out whether a change has taken effect |
 //! | `admin` | status and administration of nodes |
 //! | `mapreduce` | MapReduce jobs |
 //! | `runtime` | the thread and the supervisor behind a client |
@@ -113,6 +114,7 @@ mod mapreduce;
 mod moment;
 mod pages;
 mod prefix;
+mod receipt;
 mod removal;
 mod runtime;
 mod select;
@@ -136,14 +138,17 @@ pub(crate) use self::load::Loader;
 pub use self::lock::{
     Election, Fence, Leader, Leadership, Lock, LockGuard, LockHolder, LockStatus, Observer,
 };
+pub(crate) use self::lock::{SEPARATOR, queue_of_lock};
 pub use self::pages::{Page, Pages};
+pub use self::receipt::{Receipt, ReceiptError, Settlement};
 use self::runtime::ClerkRuntime;
 pub use self::select::Selection;
 pub(crate) use self::select::key_at;
 pub use self::transaction::Transaction;
 pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, WatchOptions};
-use crate::actors::clerk::{ClerkSettings, Invoke};
+use crate::actors::clerk::{ClerkSettings, Invoke, InvokeStamped};
 use crate::logic::clerk::{Action, ClerkError, ClerkOptions};
+use crate::logic::kv::op::Stamp;
 use crate::logic::notation::parse_endpoint;
 use crate::logic::scans;
 use crate::messages::client::Answer;
@@ -351,7 +356,8 @@ impl Client {
         Client { shard: Some(shard), ..self.clone() }
     }
 
-    /// Returns how the cluster distributes its keys over shards. This never changes, so the result is cached.
+    /// Returns how the cluster distributes its keys over shards. This never changes, so the result is cached. If a
+    /// cluster with another number of shards takes over the addresses, all calls of this client fail.
     ///
     /// # Errors
     /// See [`ClerkError`], if no node can be reached.
@@ -382,7 +388,12 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClerkError`].
-    pub async fn call(&self, mut action: Action) -> Result<Answer, ClerkError> {
+    pub async fn call(&self, action: Action) -> Result<Answer, ClerkError> {
+        self.call_with(action, None).await
+    }
+
+    /// Makes a call. With a stamp, it is not part of the session of this client.
+    async fn call_with(&self, mut action: Action, stamp: Option<Stamp>) -> Result<Answer, ClerkError> {
         if let Some(prefix) = &self.key_prefix {
             prefix.add_to(&mut action);
         }
@@ -390,7 +401,11 @@ impl Client {
         let (reply, result) = oneshot::channel();
         let Client { shard, deadline, fail_fast, .. } = *self;
         let invoke = Invoke { shard, action, deadline, fail_fast, reply };
-        if self.runtime.calls.tell(invoke).is_err() {
+        let is_sent = match stamp {
+            None => self.runtime.calls.tell(invoke).is_ok(),
+            Some(stamp) => self.runtime.stamped_calls.tell(InvokeStamped(invoke, stamp)).is_ok(),
+        };
+        if !is_sent {
             return Err(ClerkError::Unavailable("the client is restarting; try again".to_owned()));
         }
         match result.await {

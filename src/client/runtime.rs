@@ -12,10 +12,12 @@ use super::host::{Host, Simulated};
 use super::watch::Lanes;
 use super::{ClientOptions, Token};
 use crate::actors::clerk::renewer::{Renew, Renewer};
-use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions};
+use crate::actors::clerk::{
+    ClerkActor, Invoke, InvokeStamped, KnownAddresses, KnownSharding, OpenSessions, TakeUnsettled,
+};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::Command;
+use crate::logic::kv::op::{Command, LeaseId};
 use crate::net::router::Router;
 
 /// Timeout for queries to the clerk itself.
@@ -30,6 +32,8 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[derive(Debug)]
 pub(super) struct ClerkRuntime {
     pub(super) calls: Port<Invoke>,
+    pub(super) stamped_calls: Port<InvokeStamped>,
+    unsettled: Port<TakeUnsettled>,
     pub(super) renewals: Port<Renew>,
     pub(super) sessions: Sessions,
     sharding: Port<KnownSharding>,
@@ -86,6 +90,11 @@ impl ClerkRuntime {
         self.sharding.ask(KnownSharding, QUERY_TIMEOUT).await.ok().flatten()
     }
 
+    /// See [`TakeUnsettled`]. A restarting clerk has none.
+    pub(super) async fn take_unsettled(&self) -> Vec<(LeaseId, u64)> {
+        self.unsettled.ask(TakeUnsettled, QUERY_TIMEOUT).await.unwrap_or_default()
+    }
+
     /// Starts a clerk, on a thread of its own or on the current one.
     /// `relay` is the node that passes its answers on, if any.
     pub(super) async fn start(
@@ -134,6 +143,8 @@ impl ClerkRuntime {
         }
         Ok(ClerkRuntime {
             calls: slot.port(),
+            stamped_calls: slot.port(),
+            unsettled: slot.port(),
             renewals: renewer.port(),
             sessions,
             sharding: slot.port(),

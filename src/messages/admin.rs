@@ -303,6 +303,12 @@ pub struct ShardStatus {
     /// The transactions over several shards.
     #[serde(default, skip_serializing_if = "is_default")]
     pub transactions: TxnStatus,
+    /// Whether the shard is read-only.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_read_only: bool,
+    /// The name of the node's etcd port that has its keys in this shard, if there is one. The name may be empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_port: Option<String>,
 }
 
 impl ShardStatus {

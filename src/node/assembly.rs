@@ -471,9 +471,11 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
         chaos: config.chaos.enabled.then(chaos),
     };
     let timings = shared.timings.clone();
-    Child::new("admin", move |_| Admin::new(spec.clone()).with_timings(timings.clone()))
-        .slot(&admin)
-        .unlimited_restarts()
+    let etcd_ports = super::etcd::names_by_shard(config, shared.node);
+    let build = move |_: &_| {
+        Admin::new(spec.clone()).with_timings(timings.clone()).with_etcd_ports(etcd_ports.clone())
+    };
+    Child::new("admin", build).slot(&admin).unlimited_restarts()
 }
 
 fn controller(shared: &Arc<Shared>, system: &ShardPorts, secret: [u8; 32]) -> Child<Controller> {

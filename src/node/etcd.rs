@@ -46,6 +46,11 @@ pub(super) fn has_port(config: &Config, shard: ShardId) -> bool {
     config.etcd_ports(NodeId(1)).any(|port| keyspace(config, &port).shard == shard)
 }
 
+/// Returns the names of the ports of a node, by the shard that has their keys.
+pub(super) fn names_by_shard(config: &Config, id: NodeId) -> BTreeMap<ShardId, String> {
+    config.etcd_ports(id).map(|port| (keyspace(config, &port).shard, port.name)).collect()
+}
+
 /// Checks that a node can serve its ports as configured.
 ///
 /// # Errors

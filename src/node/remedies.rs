@@ -22,9 +22,9 @@ impl From<ClerkError> for Failure {
                     .to_owned()
             }
             ClerkError::LockLost { .. } => format!("{error}; nothing was changed"),
-            ClerkError::Timeout { maybe: true, cause } => format!(
-                "no answer in time ({cause}); the change may or may not have taken effect; read the key to find out"
-            ),
+            ClerkError::Timeout { maybe: true, cause } => {
+                format!("no answer in time ({cause}); the change may or may not have taken effect")
+            }
             ClerkError::Timeout { maybe: false, cause } => format!(
                 "no answer in time: {cause}; nothing was changed. Is the cluster running? See `quorate status`"
             ),

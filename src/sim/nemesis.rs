@@ -48,6 +48,7 @@ struct Inner {
     /// The number of commands in progress that may move replicas.
     commands: Cell<u32>,
     stopped: Cell<bool>,
+    is_retired: Cell<bool>,
     injected: Cell<u64>,
 }
 
@@ -67,6 +68,7 @@ impl Nemesis {
             maps: RefCell::default(),
             commands: Cell::new(0),
             stopped: Cell::new(false),
+            is_retired: Cell::new(false),
             injected: Cell::new(0),
         }))
     }
@@ -96,6 +98,11 @@ impl Nemesis {
             }
         }
         self.heal();
+    }
+
+    /// Keeps the timers of faults that are healed already from healing those that the caller injects now.
+    pub(super) fn retire(&self) {
+        self.0.is_retired.set(true);
     }
 
     /// Whether it injects faults of this kind.

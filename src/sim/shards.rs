@@ -3,7 +3,8 @@
 //!
 //! * With any one link cut, every transaction ends, and so does what a backup does: a moment, and reads at it.
 //! * While the cluster is read-only, no revision changes.
-//! * With a replica group dead, the other groups write every key that no writing transaction holds.
+//! * With a replica group dead, the other groups write every key that no writing transaction holds. When the group is
+//!   back, a receipt tells correctly what has become of a transaction that it has interrupted.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ use super::scenario::Scenario;
 use super::simulate;
 use super::transactors::{ACCOUNTS, Transactor};
 use super::workload::{WorkloadOptions, call};
-use crate::client::Client;
+use crate::client::{Client, Settlement};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::kv::Sharding;
@@ -121,6 +122,7 @@ impl Run {
         let stopped = Rc::new(Cell::new(false));
         let clients = self.start_clients(&stopped).await.map_err(|error| ("clients", error.to_string()))?;
         nemesis.run(faulty_time).await;
+        nemesis.retire();
         self.cluster.wait_for_leader(RECOVERY).await.map_err(progress)?;
 
         let link = self.cut_a_link();
@@ -178,7 +180,11 @@ impl Run {
 
     /// Returns a write of a key in this shard that no other client writes.
     fn write_in(&self, shard: ShardId) -> Op {
-        let mut keys = (0..).map(|number| format!("probe/{number}"));
+        self.increment("probe", shard)
+    }
+
+    fn increment(&self, prefix: &str, shard: ShardId) -> Op {
+        let mut keys = (0..).map(|number| format!("{prefix}/{number}"));
         let key =
             keys.find(|key| self.sharding.shard_of(key.as_bytes()) == shard).expect("each shard has keys");
         Op::Incr { key: key.into(), by: 1 }
@@ -223,16 +229,9 @@ impl Run {
         Ok(())
     }
 
-    async fn set_read_only(&self, on: bool) -> Result<(), ClerkError> {
-        for shard in self.shards() {
-            self.client.with_shard(shard).write(Command::SetReadOnly { on }).await?;
-        }
-        Ok(())
-    }
-
     async fn check_read_only(&mut self) -> Result<(), String> {
         let failed = |error: ClerkError| format!("a request fails: {error}");
-        self.set_read_only(true).await.map_err(failed)?;
+        self.client.set_read_only(true).await.map_err(failed)?;
         let before = self.client.moment_of_cluster().await.map_err(failed)?;
         let shard = self.any_shard();
         let hasty = self.client.with_deadline(Duration::from_millis(self.random.u64(100..1500)));
@@ -243,7 +242,7 @@ impl Run {
         if before != after {
             return Err(format!("the revisions have changed from {before:?} to {after:?}"));
         }
-        self.set_read_only(false).await.map_err(failed)
+        self.client.set_read_only(false).await.map_err(failed)
     }
 
     /// Kills a group while each of its shards takes a moment, and starts it again after the check.
@@ -255,6 +254,10 @@ impl Run {
         if healthy.is_empty() {
             return Ok(());
         }
+        let payment = [victim, healthy[0]].map(|shard| self.increment("payment", shard));
+        let command = batch(payment.to_vec());
+        let receipt =
+            self.client.receipt_for(&command).await.map_err(|error| format!("no receipt: {error}"))?;
         // A slow way back keeps the moment open for longer.
         for from in self.cluster.nodes() {
             let delay = Duration::from_millis(self.random.u64(5..50));
@@ -264,10 +267,12 @@ impl Run {
             let client = self.client.with_shard(*home);
             spawn_local(async move { client.write(batch(vec![moment()])).await })
         };
-        let moments: Vec<_> = lost.iter().map(take_moment).collect();
+        let mut calls: Vec<_> = lost.iter().map(take_moment).collect();
+        let payer = self.client.clone();
+        calls.push(spawn_local(async move { payer.write_once(receipt, command).await }));
         sleep(Duration::from_millis(self.random.u64(..200))).await;
         dead.iter().for_each(|node| self.cluster.crash(*node));
-        moments.iter().for_each(JoinHandle::abort);
+        calls.iter().for_each(JoinHandle::abort);
 
         let failed = |what: &str, error| format!("with {dead:?} dead, {what} fails: {error}");
         for shard in &healthy {
@@ -282,6 +287,18 @@ impl Run {
             .map_err(|error| failed("a transaction of the others", error))?;
         self.cluster.heal_network();
         dead.iter().for_each(|node| self.cluster.start_node(*node));
+
+        let patient = self.client.with_deadline(RECOVERY);
+        let settlement = patient.settle(receipt).await.map_err(|error| format!("cannot settle: {error}"))?;
+        sleep(Duration::from_millis(self.random.u64(..500))).await;
+        for op in payment {
+            let found =
+                patient.get(op.key().clone()).await.map_err(|error| format!("cannot read: {error}"))?;
+            match (&settlement, &found) {
+                (Settlement::Executed(_), Some(_)) | (Settlement::NoEffect, None) => {}
+                _ => return Err(format!("a payment is settled as {settlement:?}, but its key is {found:?}")),
+            }
+        }
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ mod ports;
 mod readiness;
 mod reads;
 mod recovery;
+mod reshard;
 mod restores;
 mod rights;
 mod security;

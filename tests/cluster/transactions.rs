@@ -353,3 +353,35 @@ async fn a_fence_protects_the_keys_of_all_shards() {
     assert!(outcomes.iter().all(|outcome| matches!(outcome, Err(Error::LockLost { .. }))), "{outcomes:?}");
     assert_eq!(numbers(&client, keys).await, [1; 3]);
 }
+
+#[tokio::test]
+async fn exit_code_4_names_a_receipt_that_settles_the_change() {
+    let (cluster, client) = start(2, &[1, 2], "").await;
+    let [here, there] = keys_of("account");
+    let participant =
+        leaders(&client, cluster.nodes()).await.into_iter().find(|(_, it)| it.shard == ShardId(2));
+    let (participant, _) = participant.expect("the shard has a leader");
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("transfer");
+    std::fs::write(&file, format!("incr {here} -5\nincr {there} 5\n")).expect("it is written");
+
+    // The home waits longer for the vote than the command for its answer.
+    cluster.signal(participant, libc::SIGSTOP);
+    let transfer = async || {
+        let (_, stdout, _) =
+            run(&cluster, &["batch", file.to_str().expect("UTF-8"), "--timeout", "1s", "--json"]);
+        let error = serde_json::from_str::<serde_json::Value>(&stdout).expect("JSON")["error"].take();
+        // With code 3, a busy machine has not got as far as sending it.
+        (error["code"] != 3).then_some(error)
+    };
+    let error = cluster.wait_for("an unknown outcome", transfer).await;
+    let receipt = error["receipts"][0].as_str().expect("the error has a receipt");
+    assert_eq!(error["code"], 4);
+    assert!(error["message"].to_string().contains(&format!("`quorate settle {receipt}`")), "{error}");
+
+    let (code, stdout, _) = run(&cluster, &["settle", receipt, "--timeout", "60s"]);
+    assert_eq!((code, stdout.trim()), (Some(1), "the change did not take effect, and never will"));
+    cluster.signal(participant, libc::SIGCONT);
+    wait_until_idle(&cluster, &client).await;
+    assert_eq!(numbers(&client, &[here, there]).await, [0, 0]);
+}

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::client::{Command, Compare, Consistency, Lifetime, Op, OpResult, Range, Sharding, Target, Txn};
+use quorate::client::{
+    Command, Compare, Consistency, Lifetime, Op, OpResult, Range, Select, Settlement, Sharding, Target, Txn,
+};
 use quorate::logic::cluster::ClusterChange;
 use quorate::logic::features::{Level, NEWEST, RIGHTS};
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
@@ -513,5 +515,75 @@ fn transactions_that_exceed_the_reserved_ranges_together_all_end() {
             result.expect("the transaction succeeds");
         }
         assert_eq!(cluster.watch().violations(), []);
+    });
+}
+
+#[test]
+fn a_receipt_settles_a_transaction_whose_home_has_died_at_any_step() {
+    let mut outcomes = BTreeSet::new();
+    simulate(async || {
+        let (cluster, client) = start().await;
+        let command = Command::Txn(Txn { then: increments(&[HOME, OTHER]), ..Txn::default() });
+        let mut executed = 0;
+        for round in 0..8 {
+            let receipt = client.receipt_for(&command).await.expect("the home has a leader");
+            let payment = client.with_deadline(SECOND);
+            let (written, ()) = tokio::join!(payment.write_once(receipt, command.clone()), async {
+                cluster.run_for(3 * round * MS).await;
+                cluster.replicas(HOME).into_iter().for_each(|node| cluster.crash(node));
+            });
+            payment.settle(receipt).await.expect_err("only the home can tell");
+            // Longer than a receipt lives.
+            cluster.run_for(if round == 3 { 70 * SECOND } else { SECOND }).await;
+            cluster.replicas(HOME).into_iter().for_each(|node| cluster.start_node(node));
+
+            let receipt = receipt.to_string().parse().expect("it is valid");
+            let settlement = client.settle(receipt).await.expect("the home is back");
+            let is_executed = matches!(settlement, Settlement::Executed(_));
+            assert!(
+                is_executed || (settlement == Settlement::NoEffect && written.is_err()),
+                "{settlement:?}"
+            );
+            assert_eq!(client.write_once(receipt, command.clone()).await.is_ok(), is_executed);
+            executed += u64::from(is_executed);
+            outcomes.insert(is_executed);
+            wait_until(&cluster, 5 * SECOND, "the end", || is_idle(&cluster)).await;
+            assert_eq!([counter(&client, HOME).await, counter(&client, OTHER).await], [executed; 2]);
+        }
+        let receipt = client.receipt_for(&command).await.expect("the home has a leader");
+        cluster.run_for(70 * SECOND).await;
+        assert_eq!(client.settle(receipt).await, Ok(Settlement::Forgotten));
+        assert_eq!(client.write_once(receipt, command).await, Err(Error::Maybe));
+        assert_eq!(counter(&client, HOME).await, executed);
+        assert_eq!(cluster.watch().violations(), []);
+    });
+    assert_eq!(outcomes.len(), 2, "some are executed, and some are not");
+}
+
+#[test]
+fn a_moment_can_be_read_seconds_later_beside_writes_that_exceed_the_history() {
+    simulate(async || {
+        let mut options = ClusterOptions::new(1, 1);
+        options.config.cluster.shards = SHARDS;
+        options.config.history.max_bytes = 8 << 10;
+        let cluster = Cluster::start(options);
+        let client = connect(&cluster, "client").await;
+        let overwrite = async || {
+            for _ in 0..50 {
+                client.put(key("busy", OTHER), vec![b'v'; 2000]).await.expect("the write succeeds");
+                cluster.run_for(100 * MS).await;
+            }
+        };
+        overwrite().await;
+        let OpResult::Txn { results, .. } = client.write(moment()).await.expect("it is taken").result else {
+            panic!("it is a transaction");
+        };
+        let [OpResult::Moment(revisions)] = &results[..] else { panic!("{results:?}") };
+        let past = Op::Select(Box::new(Select { at: revisions[0].1, ..Select::default() }));
+        overwrite().await;
+        client.with_shard(OTHER).read(past.clone()).await.expect("the history has the moment");
+        overwrite().await;
+        overwrite().await;
+        client.with_shard(OTHER).read(past).await.expect_err("the history is back within its limit");
     });
 }

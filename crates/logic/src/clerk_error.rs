@@ -58,8 +58,9 @@ pub enum ClerkError {
         /// The reason.
         error: Box<ClerkError>,
     },
-    /// The change may or may not have taken effect, and will not be retried. Read to find out.
-    #[error("the change may or may not have taken effect; read to find out")]
+    /// The change may or may not have taken effect, and will not be retried. It may still do so, after a read has
+    /// shown no trace of it. `Client::settle` finds out for certain.
+    #[error("the change may or may not have taken effect")]
     Maybe,
     /// The deadline has passed. A retry is safe only if `maybe` is false.
     #[error("timed out: {cause}{}", if *.maybe { " (the change may still have taken effect)" } else { "" })]

@@ -96,17 +96,24 @@ pub struct Admin {
     spec: AdminSpec,
     copies: Copies,
     timings: Timings,
+    /// The names of the node's etcd ports, by shard.
+    etcd_ports: BTreeMap<ShardId, String>,
 }
 
 impl Admin {
     /// Creates an admin actor.
     pub fn new(spec: AdminSpec) -> Self {
-        Admin { spec, copies: Copies::default(), timings: Timings::default() }
+        Admin { spec, copies: Copies::default(), timings: Timings::default(), etcd_ports: BTreeMap::new() }
     }
 
     /// Sets the latencies that it reports.
     pub(crate) fn with_timings(self, timings: Timings) -> Self {
         Admin { timings, ..self }
+    }
+
+    /// Sets the names of the etcd ports that it reports.
+    pub(crate) fn with_etcd_ports(self, etcd_ports: BTreeMap<ShardId, String>) -> Self {
+        Admin { etcd_ports, ..self }
     }
 
     fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {
@@ -124,7 +131,7 @@ impl Admin {
         };
         match request {
             AdminRequest::Status => {
-                let status = status(self.spec.clone());
+                let status = status(self.spec.clone(), self.etcd_ports.clone());
                 let answer = async move {
                     let status = status.await;
                     let status = if caller.user().is_some() { status.without_keys() } else { status };
@@ -279,7 +286,7 @@ fn link(tools: &ChaosTools, peer: NodeId) -> Result<Arc<LinkFaults>, ServerError
         .ok_or_else(|| ServerError::Invalid(format!("there is no link to node {}", peer.0)))
 }
 
-async fn status(spec: AdminSpec) -> NodeStatus {
+async fn status(spec: AdminSpec, mut etcd_ports: BTreeMap<ShardId, String>) -> NodeStatus {
     let mut shards = Vec::with_capacity(spec.shards.len());
     let is_here = |ports: &&ShardPorts| match spec.host_state.presence(ports.shard) {
         Presence::Awaited | Presence::Here => true,
@@ -291,6 +298,7 @@ async fn status(spec: AdminSpec) -> NodeStatus {
         status.watchers = watches.waiting.load(Ordering::Relaxed);
         status.watch_events = watches.events.load(Ordering::Relaxed);
         status.transactions = spec.host_state.transactions(ports.shard).lock().clone();
+        status.etcd_port = etcd_ports.remove(&ports.shard);
         shards.push(status);
     }
     NodeStatus {
@@ -325,6 +333,7 @@ async fn shard_status(ports: &ShardPorts) -> ShardStatus {
         status.oldest_revision = applier.stats.oldest_revision;
         status.history_bytes = applier.stats.history_bytes;
         status.is_closed = applier.stats.is_closed;
+        status.is_read_only = applier.stats.is_read_only;
         status.hash = applier.hash;
         status.locks = applier.locks;
     }

@@ -42,6 +42,8 @@ pub(super) struct Load {
     pub(super) keys: Vec<Bytes>,
     /// If present, the writes are transactions.
     pub(super) spread: Option<Spread>,
+    /// If present, the writes are transfers to this account.
+    pub(super) hot_key: Option<Bytes>,
     pub(super) value: Bytes,
     pub(super) warmup: Duration,
     pub(super) measured: Duration,
@@ -285,6 +287,11 @@ impl LoadClient {
                 found.and_then(|found| found.map(drop).ok_or(ClerkError::NotFound { key }))
             } else if let Some(spread) = &self.load.spread {
                 self.client.batch(spread.puts(&self.load.value, &mut random)).await.map(drop)
+            } else if let Some(hot) = &self.load.hot_key {
+                // The other workloads leave values that are not numbers.
+                let account = [&key[..], b":account"].concat().into();
+                let transfer = vec![Op::Incr { key: account, by: -1 }, Op::Incr { key: hot.clone(), by: 1 }];
+                self.client.batch(transfer).await.map(drop)
             } else {
                 self.client.put(key, self.load.value.clone()).await.map(drop)
             };

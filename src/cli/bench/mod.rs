@@ -33,6 +33,7 @@ use report::Report;
   quorate bench get --keys 1000000
   quorate bench mixed --read-percent 90 --json
   quorate bench txn --txn-shards 2              transactions over two shards
+  quorate bench transfer --clients 1000         transactions that contend for one key
   quorate bench put --direct                    bypass the client library
   quorate bench put --clients 1                 measure the latency of a single client")]
 pub(super) struct Args {
@@ -89,6 +90,8 @@ enum Workload {
     Mixed,
     /// Overwrite several random keys in each transaction
     Txn,
+    /// Move 1 from a random account to the same one in each transaction
+    Transfer,
 }
 
 fn parse_value_size(text: &str) -> Result<u32, String> {
@@ -102,7 +105,7 @@ fn at_least_one() -> RangedU64ValueParser {
 
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
-        if self.direct && self.workload == Workload::Txn {
+        if self.direct && matches!(self.workload, Workload::Txn | Workload::Transfer) {
             return Err(Failure::usage("--direct cannot measure transactions"));
         }
         let mut load = self.load(self.cluster.target()?);
@@ -119,7 +122,7 @@ impl Args {
     fn load(&self, target: Target) -> Load {
         let conns = self.conns.unwrap_or(self.clients.min(64)).min(self.clients);
         let read_percent = match self.workload {
-            Workload::Put | Workload::Txn => 0,
+            Workload::Put | Workload::Txn | Workload::Transfer => 0,
             Workload::Get => 100,
             Workload::Mixed => self.read_percent,
         };
@@ -133,6 +136,7 @@ impl Args {
             read_percent,
             keys: load::keys(&self.key_prefix, self.keys),
             spread: None,
+            hot_key: (self.workload == Workload::Transfer).then(|| format!("{}hot", self.key_prefix).into()),
             value: load::value(self.value_size),
             warmup: Duration::from_secs(self.warmup),
             measured: Duration::from_secs(self.seconds),

@@ -19,7 +19,7 @@ pub(super) struct Report {
 impl Report {
     /// Returns each kind of operation that was measured.
     fn kinds(&self) -> impl Iterator<Item = (&'static str, &Successes)> {
-        let write = if self.load.spread.is_some() { "txn" } else { "put" };
+        let write = if self.load.spread.is_some() || self.load.hot_key.is_some() { "txn" } else { "put" };
         let kinds = [(write, &self.measured.writes), ("get", &self.measured.reads)];
         kinds.into_iter().filter(|(_, successes)| !successes.latencies.is_empty())
     }

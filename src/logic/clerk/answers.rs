@@ -71,7 +71,7 @@ impl Clerk {
             Action::Write(Command::Revoke { lease }) => Some(lease),
             _ => None,
         };
-        let (shard, certain) = (pending.shard, !pending.unknown || pending.stamp.is_some());
+        let (shard, certain) = (pending.shard, !pending.unknown || pending.has_stamp());
         let outcome = rules::answer(&pending.action, certain, answer);
         self.finish(serial, outcome, out);
         if let Some(lease) = revoked {
@@ -121,19 +121,21 @@ impl Clerk {
         }
         let is_session_full = matches!(&error, KvError::Limit { limit, .. }
             if Exceeded::of(limit) == Exceeded::Limit(Limit::SessionWindow));
-        if is_session_full && !pending.unknown {
+        if is_session_full && !pending.unknown && pending.own_stamp.is_none() {
             return self.renumber(serial);
         }
         // A session covers every attempt, but a limit may have been enforced before the session was checked, which
         // says nothing about earlier attempts.
-        let certain = !pending.unknown || (pending.stamp.is_some() && !is_limit(&error));
+        let certain = !pending.unknown || (pending.has_stamp() && !is_limit(&error));
         let has_no_variant = matches!(
             error.cause(),
             KvError::Compacted { .. } | KvError::FutureRevision { .. } | KvError::LeaseExists { .. }
         );
-        let outcome = match has_no_variant && (certain || !pending.action.has_effect()) {
-            true => Ok(Answer::Rejected(error)),
-            false => Err(rules::refusal(&pending.action, certain, error)),
+        let is_passed_on = has_no_variant || pending.own_stamp.is_some();
+        let outcome = if is_passed_on && (certain || !pending.action.has_effect()) {
+            Ok(Answer::Rejected(error))
+        } else {
+            Err(rules::refusal(&pending.action, certain, error))
         };
         self.finish(serial, outcome, out);
     }
@@ -261,7 +263,7 @@ impl Clerk {
         pending.not_hosting = 0;
         pending.last_error = last_error;
         pending.was_busy = false;
-        if pending.stamp.is_some() || rules::is_retryable(&pending.action) {
+        if pending.has_stamp() || rules::is_retryable(&pending.action) {
             if mutant!(NewNumberPerRetry) {
                 pending.stamp = None;
             }

@@ -1,6 +1,6 @@
 //! The clerk: inputs, outputs and timeouts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::ClerkError;
@@ -11,7 +11,7 @@ use super::route::Route;
 use super::session::Session;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::LeaseId;
+use crate::logic::kv::op::{LeaseId, Stamp};
 use crate::messages::client::{Request, Response};
 use crate::messages::wire::Welcome;
 
@@ -133,7 +133,11 @@ pub struct Clerk {
     pub(super) endpoints: Endpoints,
     /// `None` until a node has reported the number of shards.
     pub(super) sharding: Option<Sharding>,
+    /// Whether the last node that has answered belongs to a cluster with another number of shards.
+    is_cluster_replaced: bool,
     pub(super) shards: BTreeMap<ShardId, Shard>,
+    /// The sessions and sequence numbers of the latest changes whose outcome is unknown.
+    pub(super) unsettled: VecDeque<(LeaseId, u64)>,
     /// The calls in progress, by serial number, that is, in the order in which they were made.
     pub(super) pending: BTreeMap<u64, Box<Pending>>,
     pub(super) next_serial: u64,
@@ -153,6 +157,8 @@ impl Clerk {
             rng: fastrand::Rng::with_seed(options.seed),
             endpoints: Endpoints::new(&options.endpoints, options.max_in_flight.max(1)),
             sharding: None,
+            is_cluster_replaced: false,
+            unsettled: VecDeque::new(),
             shards: BTreeMap::new(),
             pending: BTreeMap::new(),
             next_serial: 1,
@@ -168,7 +174,7 @@ impl Clerk {
     pub fn step(&mut self, now: Duration, input: Input, out: &mut Output) {
         self.now = self.now.max(now);
         match input {
-            Input::Call(call) => self.on_call(call, out),
+            Input::Call(call) => self.on_call(call, None, out),
             Input::Abandon(calls) => self.on_abandon(&calls, out),
             Input::Response { from, response } => self.on_response(from, response, out),
             Input::LinkUp { endpoint, welcome } => self.on_link_up(endpoint, &welcome, out),
@@ -181,6 +187,24 @@ impl Clerk {
             }
             Input::Tick => self.on_tick(out),
         }
+    }
+
+    /// Starts a write with a stamp of a session that the caller has opened. If the store refuses it, the outcome is
+    /// [`Answer::Rejected`](crate::messages::client::Answer::Rejected).
+    pub(crate) fn call_stamped(&mut self, now: Duration, call: Call, stamp: Stamp, out: &mut Output) {
+        self.now = self.now.max(now);
+        self.on_call(call, Some(stamp), out);
+    }
+
+    /// Returns the latest changes whose outcome is unknown, and leaves their sessions, which then keep the replies
+    /// until they expire.
+    pub(crate) fn take_unsettled(&mut self, out: &mut Output) -> Vec<(LeaseId, u64)> {
+        let unsettled = Vec::from(std::mem::take(&mut self.unsettled));
+        for (session, _) in &unsettled {
+            self.end_session(session.shard, *session, out);
+        }
+        self.flush_all(out);
+        unsettled
     }
 
     /// Returns the time by which the clerk needs its next `Tick`; `None`: not before another input. It changes with
@@ -196,7 +220,7 @@ impl Clerk {
 
     /// Returns how keys are mapped to shards; `None` until a node has reported the number of shards.
     pub fn sharding(&self) -> Option<Sharding> {
-        self.sharding
+        if self.is_cluster_replaced { None } else { self.sharding }
     }
 
     /// Returns the addresses of the known nodes.
@@ -231,6 +255,13 @@ impl Clerk {
             out.close.push(endpoint);
             return self.on_link_down(endpoint, reason, false, out);
         }
+        if let Some(known) = self.sharding
+            && welcome.shards != 0
+            && known != Sharding::new(welcome.shards)
+        {
+            return self.refuse_other_sharding(endpoint, known, welcome.shards, out);
+        }
+        self.is_cluster_replaced = false;
         if self.endpoints.is_of_new_cluster(welcome) {
             // It may have given the IDs of these sessions to other clients.
             for session in self.sessions() {
@@ -245,6 +276,30 @@ impl Clerk {
         self.dial(out);
         self.learn_sharding(welcome.shards, out);
         self.flush_all(out);
+    }
+
+    /// Handles a node of a cluster with another number of shards. The callers of this clerk have split their ranges and
+    /// named their locks by the old number, so they would take a part of the keys for all.
+    fn refuse_other_sharding(
+        &mut self,
+        endpoint: EndpointId,
+        known: Sharding,
+        shards: u32,
+        out: &mut Output,
+    ) {
+        let reason = format!(
+            "the cluster was replaced: its number of shards has changed from {} to {shards}; start this client again",
+            known.all().count()
+        );
+        out.close.push(endpoint);
+        self.on_link_down(endpoint, reason.clone(), false, out);
+        if self.endpoints.up().next().is_some() {
+            return;
+        }
+        self.is_cluster_replaced = true;
+        for serial in self.serials(|_| true) {
+            self.on_final_error(serial, ClerkError::Invalid(reason.clone()), out);
+        }
     }
 
     fn on_link_down(&mut self, endpoint: EndpointId, reason: String, is_rejection: bool, out: &mut Output) {

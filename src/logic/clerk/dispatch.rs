@@ -10,11 +10,14 @@ use super::endpoints::EndpointId;
 use super::pending::{Owner, Pending, State, request_id};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{Command, OpResult, Reply};
+use crate::logic::kv::op::{Command, OpResult, Reply, Stamp};
 use crate::messages::client::{Answer, Request, RequestBody};
 
+/// The number of changes with an unknown outcome that the clerk remembers.
+const MAX_UNSETTLED: usize = 16;
+
 impl Clerk {
-    pub(super) fn on_call(&mut self, call: Call, out: &mut Output) {
+    pub(super) fn on_call(&mut self, call: Call, own_stamp: Option<Stamp>, out: &mut Output) {
         if let Err(error) = self.check_room(&call) {
             return out.done.push((call.id, Err(error)));
         }
@@ -36,6 +39,8 @@ impl Clerk {
         let mut pending =
             Pending::new(Owner::Caller(call.id), shard.unwrap_or(ShardId::SYSTEM), call.action, deadline);
         pending.fail_fast = call.fail_fast;
+        pending.own_stamp = own_stamp;
+        pending.needs_session &= own_stamp.is_none();
         if shard.is_none() {
             pending.state = State::Unrouted;
         }
@@ -289,7 +294,7 @@ impl Clerk {
             Action::Write(command) => {
                 let session = self.shards.get(&pending.shard).and_then(|shard| shard.session.as_ref());
                 let stamp = pending.stamp.zip(session).map(|((_, seq), session)| session.stamp(seq));
-                RequestBody::Write { stamp, command: command.clone() }
+                RequestBody::Write { stamp: stamp.or(pending.own_stamp), command: command.clone() }
             }
             Action::Read { op, consistency, wait_ms, .. } => {
                 let wait_ms = if is_probe { 0 } else { *wait_ms };
@@ -328,7 +333,17 @@ impl Clerk {
     pub(super) fn finish(&mut self, serial: u64, outcome: Outcome, out: &mut Output) {
         let Some(pending) = self.remove(serial) else { return };
         match pending.owner {
-            Owner::Caller(call) => out.done.push((call, outcome)),
+            Owner::Caller(call) => {
+                if let Some(stamp) = pending.stamp
+                    && outcome.as_ref().is_err_and(ClerkError::is_maybe)
+                {
+                    if self.unsettled.len() == MAX_UNSETTLED {
+                        self.unsettled.pop_front();
+                    }
+                    self.unsettled.push_back(stamp);
+                }
+                out.done.push((call, outcome));
+            }
             Owner::Open => self.on_opened(&pending, outcome, out),
             Owner::KeepAlive => {}
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::call::{Action, CallId};
 use super::endpoints::EndpointId;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Command, LeaseId};
+use crate::logic::kv::op::{Command, LeaseId, Stamp};
 
 /// How often the time until the next attempt is doubled at most.
 const MAX_DOUBLINGS: u32 = 3;
@@ -67,6 +67,8 @@ pub(super) struct Pending {
     pub(super) needs_session: bool,
     /// Its session and sequence number, once assigned.
     pub(super) stamp: Option<(LeaseId, u64)>,
+    /// The stamp that the caller has chosen instead, in a session of its own.
+    pub(super) own_stamp: Option<Stamp>,
     /// The number of pauses of this call.
     pub(super) pauses: u32,
     /// The number of consecutive nodes that did not host the shard.
@@ -100,11 +102,17 @@ impl Pending {
             was_silent: false,
             unknown: false,
             stamp: None,
+            own_stamp: None,
             pauses: 0,
             not_hosting: 0,
             last_error: String::new(),
             was_busy: false,
         }
+    }
+
+    /// Whether the store recognizes a retry.
+    pub(super) fn has_stamp(&self) -> bool {
+        self.stamp.is_some() || self.own_stamp.is_some()
     }
 
     /// Whether the change may have taken effect, or may still do so.

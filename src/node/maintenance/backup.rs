@@ -5,9 +5,12 @@
 //!
 //! `messages::backup` has the formats. `loading` restores format 3. A cluster below feature level
 //! [`HISTORY`] writes format 1 or 2, which have only keys, values and users, and are restored with ordinary puts.
+//! `layout` places the keys in a cluster with another number of shards, and `reshard` copies a cluster into such a one.
 
+mod layout;
 mod loading;
 mod moment;
+pub(crate) mod reshard;
 pub(super) mod users;
 
 use std::collections::BTreeSet;
@@ -21,6 +24,7 @@ use futures_util::stream::{StreamExt, TryStreamExt, iter};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use self::layout::PortMove;
 pub(crate) use self::loading::REVISION_GAP;
 use crate::client::Client;
 use crate::logic::access::{Roster, Users};
@@ -49,8 +53,9 @@ const MAX_ATTEMPTS: usize = 5;
 /// A key that exists in the new cluster during a restore of format 1 or 2. Its value is the id of the backup.
 const MARKER: &str = "quorate-restore";
 const MAY_BE_OLD: &str = "the backup may be old: the reachable replicas may lack acknowledged writes";
-const SEVERAL_MOMENTS: &str = "each shard was saved at a moment of its own; one moment of all shards needs feature \
-                               level 8, and a backup without --stale";
+const SEVERAL_MOMENTS: &str = "each shard was saved at a moment of its own, so a transaction over several shards may \
+                               be saved in part; one moment of all shards needs feature level 8, and a backup without \
+                               --stale";
 const HALF_RESTORED: &str =
     "the backup was taken before a restore had finished, so it may lack keys and users";
 
@@ -398,6 +403,8 @@ pub(crate) struct Contents {
     pub keys: u64,
     /// Whether it is the snapshot of an etcd port: it has one of several shards, and all its keys have the same tag.
     is_of_port: bool,
+    /// Whether its cluster had several shards.
+    is_sharded: bool,
     first_key: Option<Bytes>,
     /// The shard of its first lease.
     leases_of: Option<ShardId>,
@@ -426,6 +433,7 @@ pub(crate) fn survey(from: impl Read) -> Result<Contents, BackupError> {
             Part::Shard { shards, .. } if reader.has_revisions => {
                 saved_shards += 1;
                 contents.is_of_port = saved_shards == 1 && shards > 1;
+                contents.is_sharded = shards > 1;
             }
             Part::Leases(leases) if reader.has_revisions => {
                 contents.leases_of = contents.leases_of.or(leases.first().map(|first| first.lease.shard));
@@ -454,7 +462,7 @@ fn check_count(found: u64, keys: u64) -> Result<u64, BackupError> {
 /// # Errors
 /// See [`BackupError`].
 pub async fn restore(client: &Client, from: impl Read, progress: &dyn Fn(u64)) -> Result<u64, BackupError> {
-    restore_with_summary(client, from, &Contents::default(), progress).await.map(Summary::logged)
+    restore_with_summary(client, from, &Contents::default(), None, progress).await.map(Summary::logged)
 }
 
 /// Like [`restore`], but returns the warnings, and leaves alone the shards for which the backup has no `contents`.
@@ -462,12 +470,22 @@ pub(crate) async fn restore_with_summary(
     client: &Client,
     from: impl Read,
     contents: &Contents,
+    port_move: Option<PortMove>,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
+    if port_move.is_some() && contents.is_sharded {
+        return Err(BackupError::Refused(layout::HAS_NAMES.to_owned()));
+    }
     let mut reader = Reader::new(from)?;
     // A load would not add the prefix.
     if reader.has_revisions && !client.has_key_prefix() {
-        return loading::restore(client, reader, contents, progress).await;
+        let options = loading::Options { port_move, is_copy: false };
+        return loading::restore(client, reader, contents, &options, progress).await;
+    }
+    if port_move.is_some() {
+        return Err(BackupError::Refused(
+            "--port needs a backup with revisions, of format 3 or later".to_owned(),
+        ));
     }
     open_new_shards(client).await?;
     prepare(client, reader.id).await?;

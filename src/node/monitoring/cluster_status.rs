@@ -107,7 +107,8 @@ pub fn notes(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Ve
         asked.iter().filter_map(|NodeResponse { node, answer, .. }| Some((node, answer.as_ref().ok()?)));
     let of_nodes =
         of_nodes.flat_map(|(node, status)| status.notes.iter().map(move |note| format!("{node} {note}")));
-    let of_shards = nearly_full(asked).into_iter().chain(slowed_down(asked)).chain(closed(asked));
+    let of_shards =
+        nearly_full(asked).into_iter().chain(slowed_down(asked)).chain(closed(asked).chain(read_only(asked)));
     let of_shards = of_shards.chain(waiting_transactions(asked));
     of_nodes.chain(of_shards).chain(leaving_notes(asked, map)).chain(upgrade_note(asked, map)).collect()
 }
@@ -194,6 +195,19 @@ fn closed(asked: &[NodeResponse<NodeStatus>]) -> impl Iterator<Item = String> {
              shard with `quorate import --cancel`"
         )
     })
+}
+
+/// Returns a note if shards are read-only.
+fn read_only(asked: &[NodeResponse<NodeStatus>]) -> Option<String> {
+    let leaders = leaders(asked);
+    let count = leaders.values().filter(|(_, leader)| leader.is_read_only).count();
+    let shards = leaders.keys().filter(|shard| **shard != ShardId::SYSTEM).count();
+    let subject = match count {
+        0 => return None,
+        _ if count == shards => "the cluster is".to_owned(),
+        _ => format!("{count} of the shards are"),
+    };
+    Some(format!("{subject} read-only; `quorate read-only off` ends that"))
 }
 
 /// The transactions across shards of a whole cluster.

@@ -82,6 +82,9 @@ impl Nemesis {
         self.note(Kind::Fault, text.clone());
         set(true);
         sleep(self.random_time(longest)).await;
+        if self.0.is_retired.get() {
+            return;
+        }
         set(false);
         self.note(Kind::Heal, format!("healed: {text}"));
     }

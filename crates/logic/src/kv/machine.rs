@@ -107,6 +107,9 @@ pub struct Stats {
     #[doc(hidden)]
     #[serde(default)]
     pub rights: u64,
+    /// Whether the store is read-only.
+    #[serde(default)]
+    pub is_read_only: bool,
 }
 
 /// A lock that is held.
@@ -282,6 +285,7 @@ impl Machine {
             level: self.level,
             sessions: self.leases.sessions(),
             rights: self.rights,
+            is_read_only: self.is_read_only,
         }
     }
 

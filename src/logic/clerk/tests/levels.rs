@@ -56,3 +56,22 @@ fn a_newer_node_is_asked_instead_until_it_names_the_old_one_as_the_leader() {
     assert_too_old(rig.result());
     assert!(rig.sent().is_empty());
 }
+
+#[test]
+fn all_calls_fail_at_a_cluster_with_another_number_of_shards() {
+    let mut clerk = Clerk::new(ClerkOptions { endpoints: vec![address(1)], ..ClerkOptions::default() });
+    let mut out = Output::default();
+    let endpoint = EndpointId(0);
+    let call = Call { id: CallId(1), shard: Some(SHARD), action: get(), deadline: None, fail_fast: false };
+    let inputs = [
+        Input::Tick,
+        Input::LinkUp { endpoint, welcome: welcome(1, &[1]) },
+        Input::LinkDown { endpoint, reason: "it has stopped".to_owned(), is_rejection: false },
+        Input::Call(call),
+        Input::LinkUp { endpoint, welcome: Welcome { shards: 8, ..welcome(1, &[1]) } },
+    ];
+    inputs.into_iter().for_each(|input| clerk.step(ms(0), input, &mut out));
+    assert!(out.send.is_empty(), "the answer would be taken for that of all shards");
+    assert!(matches!(&out.done[..], [(_, Err(ClerkError::Invalid(text)))] if text.contains("from 1 to 8")));
+    assert_eq!(clerk.sharding(), None);
+}

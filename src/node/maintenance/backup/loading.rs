@@ -1,97 +1,113 @@
 //! Restores a backup of format 3, with its versions, revisions and leases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 use futures_util::future::try_join_all;
+use xxhash_rust::xxh3::Xxh3;
 
+use super::layout::{Layout, Placed, PortMove};
 use super::{
     BackupError, Contents, MARKER, Reader, Summary, check_count, closed_shards, has_data, is_backup_id,
     misplaced_part, unused_revision, users,
 };
 use crate::client::{Client, Loader};
+use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, Record, Revision};
+use crate::logic::kv::op::{Lifetime, Range, Record, Revision};
+use crate::messages::admin::ShardStatus;
 use crate::messages::backup::Part;
+use crate::node::monitoring::cluster_status::{ask_all, shards};
 
 /// More revisions than a cluster can be expected to have made since its last backup.
 pub(crate) const REVISION_GAP: Revision = 1_000_000_000;
 
-struct Restore {
-    sharding: Sharding,
-    /// The shards that an earlier attempt has not completed.
-    loaders: BTreeMap<ShardId, Loader>,
-    /// Whether the cluster has as many shards as the saved one. Otherwise the keys of a lease may be in several shards,
-    /// and an old ID might name the lease of another client. So each shard gets leases with new IDs for its keys.
-    keeps_ids: bool,
-    /// If it has not, the leases of the current shard of the backup, and their new IDs.
-    saved: BTreeMap<LeaseId, LoadedLease>,
-    renamed: BTreeMap<(LeaseId, ShardId), LeaseId>,
-    /// The number of the last new ID.
-    last_lease: u64,
+/// How to restore a backup.
+#[derive(Default)]
+pub(crate) struct Options {
+    pub port_move: Option<PortMove>,
+    /// Whether the backup is the copy of a read-only cluster. All keys are then read back and compared before any shard
+    /// opens, and a shard that has opened with this copy is never loaded again.
+    pub is_copy: bool,
+}
+
+/// A shard that an earlier attempt has not completed.
+struct Filling {
+    loader: Loader,
+    /// The sum of the digests of the records that were added.
+    digest: u128,
 }
 
 pub(super) async fn restore(
     client: &Client,
     mut reader: Reader<impl Read>,
     contents: &Contents,
+    options: &Options,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let map = client.cluster().await?;
-    let (sharding, first_lease) = (Sharding::new(map.shards), unused_revision());
+    let sharding = Sharding::new(map.shards);
+    let ports = etcd_ports(&replicas(client, &map).await);
+    let mut layout = Layout::new(sharding, &ports, options.port_move.clone(), unused_revision());
     let filled = sharding.all().filter(|shard| contents.fills(sharding, *shard)).collect();
-    let loaders = begin(client, &map.cluster, filled, reader.id).await?;
-    let (saved, renamed) = (BTreeMap::new(), BTreeMap::new());
-    let mut restore = Restore { sharding, loaders, keeps_ids: true, saved, renamed, last_lease: first_lease };
-    let (mut summary, mut read, mut newest) = (Summary::default(), 0, 0);
+    let mut fillings = begin(client, &map.cluster, filled, reader.id, options.is_copy).await?;
+    let mut summary = Summary::default();
+    let (mut read, mut newest) = (0, 0);
     loop {
         match reader.part()? {
             Part::Begin { .. } | Part::Users(_) | Part::Roster(_) | Part::Records(_) => {
                 return Err(misplaced_part());
             }
             Part::Shard { shards, revision } => {
-                (restore.keeps_ids, newest) = (shards == map.shards, revision.max(newest));
-                restore.saved.clear();
-                restore.renamed.clear();
+                newest = revision.max(newest);
+                add(&mut fillings, sharding, layout.begin_shard(shards)?).await?;
             }
-            Part::Leases(leases) => restore.add_leases(leases).await?,
-            Part::Keys(records) => {
+            Part::Leases(leases) => add(&mut fillings, sharding, layout.place_leases(leases)).await?,
+            Part::Keys(mut records) => {
                 read += records.len() as u64;
-                for record in records {
-                    if record.key == MARKER && is_backup_id(&record.value) {
-                        summary.warnings.push(super::HALF_RESTORED.to_owned());
-                    } else {
-                        restore.add_record(record).await?;
-                        summary.keys += 1;
-                    }
+                if let Some(marker) =
+                    records.iter().position(|it| it.key == MARKER && is_backup_id(&it.value))
+                {
+                    records.remove(marker);
+                    summary.warnings.push(super::HALF_RESTORED.to_owned());
                 }
-                try_join_all(restore.loaders.values_mut().map(Loader::flush)).await?;
+                summary.keys += records.len() as u64;
+                add(&mut fillings, sharding, layout.place_records(records)?).await?;
+                try_join_all(fillings.values_mut().map(|it| it.loader.flush())).await?;
                 progress(read);
             }
             Part::End { keys } => {
                 check_count(read, keys)?;
+                add(&mut fillings, sharding, layout.end_shard()).await?;
                 break;
             }
         }
     }
-    if restore.last_lease > first_lease {
-        let text =
-            "the cluster has another number of shards, so leases have new IDs, and their keys will expire";
-        summary.warnings.push(text.to_owned());
+    summary.warnings.extend(warnings(&layout));
+    if !options.is_copy && summary.keys > 0 && layout.saved_sharding.is_single() {
+        let empty = ports.difference(&layout.effects.filled_ports).filter(|name| !name.is_empty());
+        summary.warnings.extend(empty.map(|name| {
+            format!(
+                "the etcd port {name} has none of the keys; if the saved cluster had a port without a name, restore to \
+                 a new cluster with `--port {name}`"
+            )
+        }));
     }
-    let mut after = unused_revision().max(restore.last_lease);
+    let mut after = unused_revision().max(layout.last_lease);
     if after <= newest {
         after = newest.saturating_add(REVISION_GAP);
         let text = "the clock of this machine is behind the revisions of the backup; the cluster \
                     continues 10^9 above them";
         summary.warnings.push(text.to_owned());
     }
+    try_join_all(fillings.values_mut().map(|it| it.loader.flush())).await?;
+    if options.is_copy {
+        try_join_all(fillings.iter_mut().map(|(shard, filling)| filling.verify(*shard))).await?;
+    }
     users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
-    try_join_all(restore.loaders.values_mut().map(Loader::flush)).await?;
     let open = async |client: &Client| {
-        try_join_all(restore.loaders.into_values().map(|loader| loader.continued_by(client).open(after)))
-            .await?;
+        try_join_all(fillings.into_values().map(|it| it.loader.continued_by(client).open(after))).await?;
         Ok::<_, BackupError>(closed_shards(client).await)
     };
     let closed =
@@ -100,53 +116,105 @@ pub(super) async fn restore(
     Ok(summary)
 }
 
+/// Returns the replicas of all nodes that answer.
+pub(super) async fn replicas(client: &Client, map: &ClusterMap) -> Vec<ShardStatus> {
+    let nodes: Vec<_> = map.members().map(|(node, member)| (node, member.address.clone())).collect();
+    let asked =
+        ask_all(&client.failing_fast(), &nodes, |client, node| async move { client.status(node).await })
+            .await;
+    shards(&asked).into_iter().map(|(_, status)| status.clone()).collect()
+}
+
+/// Returns the names of the etcd ports.
+pub(super) fn etcd_ports(replicas: &[ShardStatus]) -> BTreeSet<String> {
+    replicas.iter().filter_map(|replica| replica.etcd_port.clone()).collect()
+}
+
+/// Returns what the owners of leases must know.
+pub(super) fn warnings(layout: &Layout) -> Option<String> {
+    (layout.effects.renamed_leases > 0).then(|| {
+        "the cluster has another number of shards, so leases have new IDs, and their keys will expire; a lock stays \
+         taken until then"
+            .to_owned()
+    })
+}
+
 /// Checks all shards before it closes any, so that a refusal leaves the cluster as it was.
 async fn begin(
     client: &Client,
     cluster: &str,
     filled: Vec<ShardId>,
     backup: u64,
-) -> Result<BTreeMap<ShardId, Loader>, BackupError> {
+    is_copy: bool,
+) -> Result<BTreeMap<ShardId, Filling>, BackupError> {
     let statuses = try_join_all(filled.iter().map(|shard| client.load_status(*shard))).await?;
     let is_repeated = statuses.iter().any(|status| status.closed && status.backup == backup);
     let mut shards = Vec::new();
     for (shard, status) in filled.into_iter().zip(statuses) {
-        if status.closed || !status.has_keys {
-            shards.push(shard);
         // An attempt that was interrupted at its very end has opened some shards.
-        } else if !is_repeated || status.backup != backup {
+        let has_opened = !status.closed && status.backup == backup;
+        if has_opened && (is_copy || (is_repeated && status.has_keys)) {
+            continue;
+        }
+        if !status.closed && status.has_keys {
             return Err(has_data(cluster, &status.first_key));
         }
+        shards.push(shard);
     }
     let loaders = try_join_all(shards.iter().map(|shard| client.begin_load(*shard, backup))).await?;
-    Ok(shards.into_iter().zip(loaders).collect())
+    Ok(shards.into_iter().zip(loaders.into_iter().map(|loader| Filling { loader, digest: 0 })).collect())
 }
 
-impl Restore {
-    async fn add_leases(&mut self, leases: Vec<LoadedLease>) -> Result<(), BackupError> {
-        for lease in leases {
-            if !self.keeps_ids {
-                self.saved.insert(lease.lease, lease);
-            } else if let Some(loader) = self.loaders.get_mut(&lease.lease.shard) {
-                loader.add_lease(lease).await?;
+async fn add(
+    fillings: &mut BTreeMap<ShardId, Filling>,
+    sharding: Sharding,
+    placed: Placed,
+) -> Result<(), BackupError> {
+    for lease in placed.leases {
+        if let Some(filling) = fillings.get_mut(&lease.lease.shard) {
+            filling.loader.add_lease(lease).await?;
+        }
+    }
+    for record in placed.records {
+        if let Some(filling) = fillings.get_mut(&sharding.shard_of(&record.key)) {
+            filling.digest = filling.digest.wrapping_add(digest(&record));
+            filling.loader.add_record(record).await?;
+        }
+    }
+    Ok(())
+}
+
+impl Filling {
+    /// Reads all keys back, and compares them with those that were added.
+    async fn verify(&mut self, shard: ShardId) -> Result<(), BackupError> {
+        let mut found = 0_u128;
+        let mut rest = Some(Range::default());
+        while let Some(records) = self.loader.read(&mut rest).await? {
+            for record in records.iter().filter(|it| !it.key.starts_with(RESERVED_KEYS.as_bytes())) {
+                found = found.wrapping_add(digest(record));
             }
+        }
+        if found != self.digest {
+            return Err(BackupError::Refused(format!(
+                "the keys of {shard} differ from those that were copied, so the new cluster stays closed; with --port, \
+                 check that no other key begins with the name of the port in braces"
+            )));
         }
         Ok(())
     }
+}
 
-    async fn add_record(&mut self, mut record: Record) -> Result<(), BackupError> {
-        let shard = self.sharding.shard_of(&record.key);
-        let Some(loader) = self.loaders.get_mut(&shard) else { return Ok(()) };
-        if let (Lifetime::Lease(lease), false) = (&mut record.lifetime, self.keeps_ids) {
-            if !self.renamed.contains_key(&(*lease, shard)) {
-                let mut new = self.saved.get(lease).ok_or_else(misplaced_part)?.clone();
-                self.last_lease += 1;
-                new.lease = LeaseId { shard, revision: self.last_lease };
-                self.renamed.insert((*lease, shard), new.lease);
-                loader.add_lease(new).await?;
-            }
-            *lease = self.renamed[&(*lease, shard)];
-        }
-        Ok(loader.add_record(record).await?)
-    }
+/// Returns a hash of all that a load keeps of a record. A time to live goes on running, so its length does not count.
+fn digest(record: &Record) -> u128 {
+    let lifetime = match record.lifetime {
+        Lifetime::Forever => [0, 0],
+        Lifetime::Ttl(_) => [1, 0],
+        Lifetime::Lease(lease) => [2, lease.revision],
+    };
+    let numbers = [record.key.len() as u64, record.version, record.created, record.modified];
+    let mut hasher = Xxh3::new();
+    numbers.iter().chain(&lifetime).for_each(|number| hasher.update(&number.to_le_bytes()));
+    hasher.update(&record.key);
+    hasher.update(&record.value);
+    hasher.digest128()
 }

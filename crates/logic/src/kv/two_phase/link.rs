@@ -230,6 +230,8 @@ impl Link {
         }
         let is_relayed = ticket.route.via.is_some();
         if is_relayed {
+            // The cut may be between the relay and the node, and the direct way may work again.
+            self.mute.remove(&ticket.route.node);
             self.relay_turn += 1;
         }
         // A relay mostly fails because the node has died, so the next candidate need not wait.

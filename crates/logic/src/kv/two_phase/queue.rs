@@ -48,14 +48,14 @@ impl Want {
     }
 }
 
-/// Why a request leaves the queue.
+/// Why a request is returned from the queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Departure {
     /// Its keys are free. Execute the requests in the order in which they leave.
     Go,
     /// It is a part that must not wait, because an older transaction may wait for its other parts.
     Conflict,
-    /// It is a part whose coordinator needs an answer. That asks again, and the part returns to its place.
+    /// It is a part whose coordinator needs an answer. That asks again, and the part keeps its place meanwhile.
     Waiting,
     /// It has waited long enough for this reservation, or would wait for one that is stuck.
     Blocked(Blocker),
@@ -75,7 +75,7 @@ enum Wakeup {
     Left(u64),
     /// An entry of any attempt is applied, which may free space.
     Space,
-    /// Only its time limit.
+    /// Its time limit, or that its coordinator asks again.
     Timeout,
 }
 
@@ -85,7 +85,8 @@ enum Next {
 }
 
 struct Waiter<R> {
-    request: R,
+    /// `None` for a part that was answered with `Waiting`, until its coordinator asks again.
+    request: Option<R>,
     want: Want,
     claims: Vec<Claim>,
     bytes: usize,
@@ -107,8 +108,10 @@ struct Proposed {
 /// The waiting requests of a shard.
 pub struct Queue<R> {
     shard: ShardId,
-    /// By the number of their arrival, which is also the order of their time limits.
+    /// By the number of their arrival.
     waiters: BTreeMap<u64, Waiter<R>>,
+    time_limits: BTreeSet<(Duration, Place)>,
+    parts: BTreeMap<TxnId, Place>,
     arrivals: u64,
     bytes: usize,
     places: BTreeSet<Place>,
@@ -119,8 +122,8 @@ pub struct Queue<R> {
     short_of_space: BTreeSet<Place>,
     /// The writes of each session, by the number of their arrival.
     sessions: BTreeSet<(LeaseId, u64)>,
-    /// The requests that older ones have pushed out.
-    displaced: Vec<R>,
+    /// The requests that others have pushed out.
+    displaced: Vec<(R, Departure)>,
     proposed: BTreeMap<TxnId, Proposed>,
     proposed_claims: Claims<Attempt>,
     proposed_bytes: u64,
@@ -134,6 +137,8 @@ impl<R> Queue<R> {
         Queue {
             shard,
             waiters: BTreeMap::new(),
+            time_limits: BTreeSet::new(),
+            parts: BTreeMap::new(),
             arrivals: 0,
             bytes: 0,
             places: BTreeSet::new(),
@@ -204,6 +209,9 @@ impl<R> Queue<R> {
             self.proposed_claims.remove(attempt, &claims);
             self.proposed_bytes -= bytes;
         }
+        if let Some(&place) = self.parts.get(&id) {
+            self.wake_at(place);
+        }
         self.wake(Wakeup::Applied(id));
         self.wake(Wakeup::Space);
     }
@@ -231,46 +239,82 @@ impl<R> Queue<R> {
 
     /// Adds a request of this size in bytes. A [review](Self::review) must follow.
     pub fn add(&mut self, request: R, want: Want, claims: Vec<Claim>, bytes: usize, now: Duration) {
+        let attempt = want.attempt();
+        let is_part = matches!(want, Want::Reserve { .. });
+        if is_part && let Some(&place) = self.parts.get(&attempt.id) {
+            return self.ask_again(place, request, now);
+        }
         self.arrivals += 1;
-        let place = (want.attempt(), self.arrivals);
+        let place = (attempt, self.arrivals);
         let bytes = bytes + REQUEST_BYTES + CLAIM_BYTES * claims.len();
         while self.bytes + bytes > MAX_BYTES
             && let Some(&youngest) = self.places.last()
         {
             if youngest < place {
-                return self.displaced.push(request);
+                return self.displaced.push((request, Departure::Full));
             }
-            let waiter = self.remove(youngest);
-            self.displaced.push(waiter.request);
+            if let Some(request) = self.remove(youngest).request {
+                self.displaced.push((request, Departure::Full));
+            }
         }
-        let mut is_copy = false;
-        match want {
-            Want::Reserve { attempt, .. } => {
-                self.clock = self.clock.max(attempt.id.number);
-                is_copy = self.is_proposed(attempt.id);
-            }
-            Want::Use { session: Some(session), .. } => drop(self.sessions.insert((session, self.arrivals))),
-            Want::Use { session: None, .. } => {}
+        let is_copy = is_part && self.is_proposed(attempt.id);
+        if is_part {
+            self.clock = self.clock.max(attempt.id.number);
+        }
+        if is_part && !is_copy {
+            self.parts.insert(attempt.id, place);
+        }
+        if let Want::Use { session: Some(session), .. } = want {
+            self.sessions.insert((session, self.arrivals));
         }
         let claims = if is_copy { Vec::new() } else { claims };
+        let until = now + MAX_WAIT;
         self.claims.add(place, &claims);
         self.bytes += bytes;
         self.places.insert(place);
+        self.time_limits.insert((until, place));
         self.due.insert(place);
-        let waiter = Waiter { request, want, claims, bytes, until: now + MAX_WAIT, is_copy, wakeup: None };
+        let waiter = Waiter { request: Some(request), want, claims, bytes, until, is_copy, wakeup: None };
         self.waiters.insert(self.arrivals, waiter);
     }
 
+    /// Gives a part that waits the newest request of its coordinator.
+    fn ask_again(&mut self, place: Place, request: R, now: Duration) {
+        self.extend_time(place, now);
+        let waiter = self.waiter_at(place);
+        let has_missed_turn = waiter.wakeup == Some(Wakeup::Timeout);
+        if let Some(earlier) = waiter.request.replace(request) {
+            self.displaced.push((earlier, Departure::Waiting));
+        }
+        if has_missed_turn {
+            self.wake_at(place);
+        }
+    }
+
+    fn waiter_at(&mut self, (_, arrival): Place) -> &mut Waiter<R> {
+        self.waiters.get_mut(&arrival).expect("each place has a waiter")
+    }
+
+    fn extend_time(&mut self, place: Place, now: Duration) {
+        let earlier = std::mem::replace(&mut self.waiter_at(place).until, now + MAX_WAIT);
+        self.time_limits.remove(&(earlier, place));
+        self.time_limits.insert((now + MAX_WAIT, place));
+    }
+
     fn remove(&mut self, place: Place) -> Waiter<R> {
-        let (_, arrival) = place;
+        let (attempt, arrival) = place;
         let waiter = self.waiters.remove(&arrival).expect("each place has a waiter");
         self.bytes -= waiter.bytes;
         self.places.remove(&place);
+        self.time_limits.remove(&(waiter.until, place));
         self.claims.remove(place, &waiter.claims);
         self.short_of_space.remove(&place);
         self.due.remove(&place);
         if let Some(wakeup) = waiter.wakeup {
             self.sleeping.remove(&(wakeup, place));
+        }
+        if self.parts.get(&attempt.id) == Some(&place) {
+            self.parts.remove(&attempt.id);
         }
         if let Want::Use { session: Some(session), .. } = waiter.want {
             self.sessions.remove(&(session, arrival));
@@ -283,8 +327,13 @@ impl<R> Queue<R> {
         while let Some(&(found, place)) = self.sleeping.range((wakeup, (Attempt::OLDEST, 0))..).next()
             && found == wakeup
         {
+            self.wake_at(place);
+        }
+    }
+
+    fn wake_at(&mut self, place: Place) {
+        if let Some(wakeup) = self.waiter_at(place).wakeup.take() {
             self.sleeping.remove(&(wakeup, place));
-            self.waiters.get_mut(&place.1).expect("each place has a waiter").wakeup = None;
             self.due.insert(place);
         }
     }
@@ -292,7 +341,8 @@ impl<R> Queue<R> {
     /// Removes and returns all requests.
     pub fn take_all(&mut self) -> impl Iterator<Item = R> + use<R> {
         let Queue { waiters, displaced, .. } = std::mem::replace(self, Queue::new(self.shard));
-        waiters.into_values().map(|waiter| waiter.request).chain(displaced)
+        let displaced = displaced.into_iter().map(|(request, _)| request);
+        waiters.into_values().filter_map(|waiter| waiter.request).chain(displaced)
     }
 
     /// Lets time pass: wakes the requests that have waited long enough. A [review](Self::review) must follow.
@@ -301,17 +351,14 @@ impl<R> Queue<R> {
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.note_applied(id);
         }
-        for (arrival, waiter) in self.waiters.iter_mut().take_while(|(_, waiter)| waiter.until <= now) {
-            let place = (waiter.want.attempt(), *arrival);
-            if let Some(wakeup) = waiter.wakeup.take() {
-                self.sleeping.remove(&(wakeup, place));
-                self.due.insert(place);
-            }
+        let late = self.time_limits.iter().take_while(|(until, _)| *until <= now);
+        for place in late.map(|(_, place)| *place).collect::<Vec<_>>() {
+            self.wake_at(place);
         }
     }
 
-    /// Removes and returns the requests that need not or must not wait any longer. `time_ms` is the log time, and
-    /// `is_silent` tells whether a shard has stopped answering.
+    /// Returns the requests that need not or must not wait any longer. `time_ms` is the log time, and `is_silent` tells
+    /// whether a shard has stopped answering.
     pub fn review(
         &mut self,
         state: &Transactions,
@@ -319,27 +366,47 @@ impl<R> Queue<R> {
         now: Duration,
         is_silent: &dyn Fn(ShardId) -> bool,
     ) -> Vec<(R, Departure)> {
-        let mut leaving: Vec<_> = self.displaced.drain(..).map(|it| (it, Departure::Full)).collect();
+        let mut leaving = std::mem::take(&mut self.displaced);
         // A home that answers will end its attempt, however slowly. Giving up would only cost the waiters their age.
         let is_abandoned = |id: TxnId| state.is_stuck(id, time_ms) && is_silent(id.home);
         while let Some(place) = self.due.pop_first() {
-            let next = match self.waiters[&place.1].want {
+            let Waiter { ref request, want, until, is_copy, .. } = self.waiters[&place.1];
+            let is_late = now >= until;
+            let next = match want {
                 Want::Use { session, .. } => self.next_of_use(place, session, state, time_ms, now),
+                Want::Reserve { attempt, .. } if is_copy || request.is_none() => {
+                    let is_over = !is_copy && state.is_over(attempt.id, self.shard);
+                    if is_late || is_over {
+                        Next::Leave(Departure::Waiting)
+                    } else {
+                        Next::Sleep(Wakeup::Timeout)
+                    }
+                }
                 Want::Reserve { is_first, bytes, .. } => {
-                    self.next_of_part(place, is_first, bytes, state, &is_abandoned, now)
+                    self.next_of_part(place, is_first, bytes, state, &is_abandoned, is_late)
                 }
             };
             match next {
                 Next::Sleep(wakeup) => {
-                    self.waiters.get_mut(&place.1).expect("each place has a waiter").wakeup = Some(wakeup);
+                    self.waiter_at(place).wakeup = Some(wakeup);
                     self.sleeping.insert((wakeup, place));
+                    if is_late && matches!(want, Want::Reserve { .. }) {
+                        self.extend_time(place, now);
+                        let request = self.waiter_at(place).request.take();
+                        leaving.push((
+                            request.expect("a late part without a request leaves"),
+                            Departure::Waiting,
+                        ));
+                    }
                 }
                 Next::Leave(departure) => {
-                    let Waiter { request, want, claims, .. } = self.remove(place);
+                    let Waiter { request, claims, .. } = self.remove(place);
                     if let (Departure::Go, Want::Reserve { attempt, bytes, .. }) = (&departure, want) {
                         self.add_proposed(attempt, claims, bytes, now);
                     }
-                    leaving.push((request, departure));
+                    if let Some(request) = request {
+                        leaving.push((request, departure));
+                    }
                 }
             }
         }
@@ -389,17 +456,12 @@ impl<R> Queue<R> {
         bytes: u64,
         state: &Transactions,
         is_abandoned: &dyn Fn(TxnId) -> bool,
-        now: Duration,
+        is_late: bool,
     ) -> Next {
         let (attempt, arrival) = place;
-        let Waiter { claims, until, is_copy, .. } = &self.waiters[&arrival];
-        let is_late = now >= *until;
-        let sleep = |wakeup| if is_late { Next::Leave(Departure::Waiting) } else { Next::Sleep(wakeup) };
-        if *is_copy {
-            return sleep(Wakeup::Timeout);
-        }
+        let claims = &self.waiters[&arrival].claims;
         if self.is_proposed(attempt.id) {
-            return sleep(Wakeup::Applied(attempt.id));
+            return Next::Sleep(Wakeup::Applied(attempt.id));
         }
         // It reserves nothing, and only votes again.
         if state.held.contains_key(&attempt.id) || state.is_over(attempt.id, self.shard) {
@@ -421,10 +483,10 @@ impl<R> Queue<R> {
             return Next::Leave(Departure::Conflict);
         }
         if let Some((_, (_, ahead))) = self.claims.conflict(claims, Some(place)) {
-            return sleep(Wakeup::Left(ahead));
+            return Next::Sleep(Wakeup::Left(ahead));
         }
         if let Some(blocker) = reservation {
-            return sleep(Wakeup::Applied(blocker.attempt.id));
+            return Next::Sleep(Wakeup::Applied(blocker.attempt.id));
         }
 
         let ahead = self.short_of_space.range(..place).next_back().map(|(_, ahead)| *ahead);
@@ -445,6 +507,6 @@ impl<R> Queue<R> {
             return Next::Leave(Departure::Blocked(blocker));
         }
         self.short_of_space.insert(place);
-        sleep(ahead.map_or(Wakeup::Space, Wakeup::Left))
+        Next::Sleep(ahead.map_or(Wakeup::Space, Wakeup::Left))
     }
 }

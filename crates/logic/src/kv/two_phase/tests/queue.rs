@@ -114,6 +114,23 @@ fn a_part_keeps_its_age_behind_a_slow_transaction_whose_home_answers() {
 }
 
 #[test]
+fn a_part_keeps_its_place_until_its_coordinator_asks_again_or_has_gone() {
+    for asks_again in [true, false] {
+        let mut at = Participant::new();
+        at.add_part("old", 6, true, &writing());
+        assert_eq!(at.review(500), [("old", Departure::Waiting)]);
+        at.apply(5, finish(5, None, 0));
+        let young = Want::of_part(attempt(7), true, &writing());
+        at.queue.add("young", young, Claim::of_txn(&writing()), 0, Duration::from_millis(600));
+        assert_eq!(at.review(600), []);
+        if asks_again {
+            at.add_part("old", 6, true, &writing());
+        }
+        assert_eq!(at.review(1000), [(if asks_again { "old" } else { "young" }, Departure::Go)]);
+    }
+}
+
+#[test]
 fn a_full_queue_keeps_the_oldest() {
     let mut at = Participant::new();
     (0..5000).for_each(|_| at.add("young", using(9), &writing()));

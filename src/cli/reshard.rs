@@ -1,0 +1,218 @@
+//! reshard, read-only: copy a cluster into one with another number of shards, and stop its writes.
+
+use std::cell::Cell;
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use serde_json::json;
+
+use super::backup::{contents, warn};
+use super::cluster::{self, ClusterArgs, Target, each_endpoint, parse_endpoint};
+use super::import::parse_port;
+use super::output::{self, unwritable};
+use super::progress::Progress;
+use crate::logic::access::Token;
+use crate::node::config::Config;
+use crate::node::exit::{self, Failure};
+use crate::node::maintenance::backup::PortMove;
+use crate::node::maintenance::backup::reshard::{Reshard, Stage};
+
+/// The token for the new cluster, if it is not that for the old one.
+const NEW_TOKEN_VARIABLE: &str = "QUORATE_NEW_TOKEN";
+
+/// What to do after a failure.
+const UNFINISHED: &str = "\nThe old cluster may be read-only. Repeat this command, or give up with `quorate read-only \
+                          off` if no client has used the new cluster";
+
+/// Copy the cluster into a new one with another number of shards.
+///
+/// First it names what cannot move, and then changes nothing. Otherwise it makes this cluster read-only, copies its
+/// keys, leases and users, reads the keys back, and opens the new cluster. This cluster stays read-only: restart its
+/// clients with the new addresses. If the command is interrupted, run it again.
+///
+/// The new cluster must have no keys. QUORATE_NEW_TOKEN has the token of its administrator, unless that is the same.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  quorate reshard --to new1:7101 --check
+  quorate reshard --to new1:7101
+  quorate reshard --config old.toml --to-config new.toml --port k8s --port-prefix /registry/")]
+pub(super) struct Args {
+    /// Addresses of one or more nodes of the new cluster
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_endpoint)]
+    #[arg(required_unless_present = "to_config", conflicts_with = "to_config")]
+    to: Vec<String>,
+    /// Read the addresses of the new cluster from this configuration file
+    #[arg(long, value_name = "FILE")]
+    to_config: Option<PathBuf>,
+    /// Like --certificates, for the new cluster [default: the same]
+    #[arg(long, value_name = "PATH")]
+    to_certificates: Option<PathBuf>,
+    #[command(flatten)]
+    port: PortArgs,
+    /// Only name what cannot move, and change nothing
+    #[arg(long)]
+    check: bool,
+    /// Go on although the keys of a lease would part, or an etcd port would lose its keys
+    #[arg(long)]
+    force: bool,
+    /// Directory for a temporary file with all keys [default: that of the system]
+    #[arg(long, value_name = "DIR")]
+    temp_dir: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+// Which keys belong to an etcd port that had no name. Not a doc comment, which would replace that of the command.
+#[derive(Debug, clap::Args)]
+pub(super) struct PortArgs {
+    /// Name of the etcd port that will serve the keys, if they come from etcd or from a port without a name
+    #[arg(long, value_name = "NAME", value_parser = parse_port)]
+    pub(super) port: Option<String>,
+    /// With --port: only the keys with this prefix belong to the port; can be repeated [default: all keys]
+    #[arg(long, value_name = "PREFIX", requires = "port")]
+    pub(super) port_prefix: Vec<String>,
+}
+
+impl PortArgs {
+    pub(super) fn port_move(&self) -> Option<PortMove> {
+        let name = self.port.clone().filter(|name| !name.is_empty())?;
+        let prefixes =
+            if self.port_prefix.is_empty() { vec![String::new()] } else { self.port_prefix.clone() };
+        Some(PortMove { name, prefixes })
+    }
+}
+
+impl Args {
+    pub(super) fn run(self) -> Result<u8, Failure> {
+        let old_target = self.cluster.target()?;
+        let new_target = self.new_target(&old_target)?;
+        let file = temporary_file(&self.temp_dir.clone().unwrap_or_else(std::env::temp_dir))?;
+        let bar = Progress::bar("resharding", 0);
+        let stopped_at = Cell::new(None);
+        let progress = |stage, keys: u64, all: u64| {
+            let what = match stage {
+                Stage::Checking => "checked",
+                Stage::Reading => "read",
+                Stage::Writing => "written",
+            };
+            if stage != Stage::Checking && stopped_at.get().is_none() {
+                stopped_at.set(Some(Instant::now()));
+            }
+            bar.set_length(all);
+            bar.set(keys, format!("{keys} keys {what}"));
+        };
+        let summary = self.cluster.run_at(&old_target, async |old| {
+            let token = new_token();
+            let new = new_target.client_with(token, self.cluster.timeout, false).await?;
+            let port_move = self.port.port_move();
+            let reshard =
+                Reshard { old, new: &new, port_move, accepts_losses: self.force, file, progress: &progress };
+            let done = if self.check { reshard.check().await } else { reshard.run().await };
+            cluster::close(new).await;
+            let mut failure = match done {
+                Ok(summary) => return Ok(summary),
+                Err(error) => Failure::from(error),
+            };
+            // Whatever has become of the last request, the remedy is to repeat the command.
+            if failure.code == exit::MAYBE {
+                failure.code = exit::UNAVAILABLE;
+            }
+            if !self.check && (stopped_at.get().is_some() || failure.code == exit::UNAVAILABLE) {
+                failure.message += UNFINISHED;
+            }
+            Err(failure)
+        })?;
+        drop(bar);
+        warn(&summary);
+        let seconds = stopped_at.get().map(|at| at.elapsed().as_secs_f64());
+        let text = match seconds {
+            None => format!("{} can move; nothing was changed", contents(&summary)),
+            Some(seconds) => format!(
+                "copied and verified {} in {seconds:.1} s. The old cluster stays read-only; restart its clients with \
+                 the addresses of the new one",
+                contents(&summary)
+            ),
+        };
+        let value = json!({
+            "keys": summary.keys, "users": summary.users, "warnings": summary.warnings, "done": !self.check,
+            "copy_seconds": seconds,
+        });
+        output::print(self.cluster.json, text, &value)
+    }
+
+    fn new_target(&self, old: &Target) -> Result<Target, Failure> {
+        let mut target = match &self.to_config {
+            Some(path) => Target::of(&Config::load(path)?),
+            None => Target {
+                endpoints: each_endpoint(&self.to),
+                certificates: old.certificates.clone(),
+                ..Target::default()
+            },
+        };
+        if self.to_certificates.is_some() {
+            target.certificates.clone_from(&self.to_certificates);
+        }
+        Ok(target)
+    }
+}
+
+fn new_token() -> Token {
+    std::env::var(NEW_TOKEN_VARIABLE).map_or_else(|_| cluster::token(), |token| Token::from(token.trim()))
+}
+
+/// Creates a file without a name, so that nothing is left of it if the process is killed.
+fn temporary_file(dir: &Path) -> Result<File, Failure> {
+    let path = dir.join(format!("quorate-reshard-{:016x}", fastrand::u64(..)));
+    let created = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path);
+    created.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| unwritable(dir, &error))
+}
+
+/// Stop or resume all changes of keys and leases.
+///
+/// While the cluster is read-only, nothing expires, and writes and renewals wait until their timeout. So the holder of
+/// a lock loses it after its time to live, and no other client gets it. Reads, backups and changes of users and nodes
+/// go on. The switch survives restarts.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  quorate read-only on
+  quorate read-only          show the switch
+  quorate read-only off")]
+pub(super) struct ReadOnlyArgs {
+    /// The new state [default: only show it]
+    #[arg(value_parser = ["on", "off"])]
+    state: Option<String>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl ReadOnlyArgs {
+    pub(super) fn run(self) -> Result<u8, Failure> {
+        let statuses = self.cluster.run(async |client| {
+            if let Some(state) = &self.state {
+                client.set_read_only(state == "on").await.map_err(|error| {
+                    let Failure { message, code } = error.clone().into();
+                    if code == exit::REFUSED {
+                        return Failure::new(code, message);
+                    }
+                    Failure::new(
+                        exit::UNAVAILABLE,
+                        format!("{error}; some shards may have switched, so repeat the command"),
+                    )
+                })?;
+            }
+            Ok(client.load_statuses().await?)
+        })?;
+        let shards = statuses.len();
+        let read_only = statuses.iter().filter(|status| status.read_only).count();
+        let text = match read_only {
+            0 => "the cluster accepts writes".to_owned(),
+            _ if read_only == shards => "the cluster is read-only".to_owned(),
+            _ => format!("{read_only} of {shards} shards are read-only; run `quorate read-only on` or `off`"),
+        };
+        let value =
+            json!({"read_only": read_only == shards, "read_only_shards": read_only, "shards": shards});
+        output::print(self.cluster.json, text, &value)
+    }
+}
