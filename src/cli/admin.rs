@@ -161,7 +161,8 @@ fn status_text(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>, rep
     }
     let totals = transaction_totals(asked);
     if totals != TransactionTotals::default() {
-        let (open, conflicts) = (totals.open, counted(totals.conflicts, "conflict"));
+        let open = totals.open;
+        let conflicts = counted(totals.conflicts, "conflict");
         let wait = totals.oldest_wait_ms;
         lines.push(format!(
             "transactions across shards: {open} open, {conflicts} so far, oldest wait {wait} ms"
@@ -299,7 +300,8 @@ impl LeaderArgs {
 
     /// Waits for the end of a transfer. The node may have failed so recently that the leader has not noticed it.
     async fn wait_until_leads(&self, client: &Client, node: NodeId) -> Result<(), Failure> {
-        let (began, shard) = (Instant::now(), ShardId(self.cluster.shard.unwrap_or(1)));
+        let began = Instant::now();
+        let shard = ShardId(self.cluster.shard.unwrap_or(1));
         // Ask all nodes, because this machine may not reach the new leader.
         let map = client.cluster().await?;
         let follows =

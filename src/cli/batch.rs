@@ -155,7 +155,8 @@ fn is_get_at(op: &Op) -> bool {
 
 /// Parses each line as a transaction of its own, until the input ends or the receiver is dropped.
 fn read_lines(input: impl Read, lines: &mpsc::Sender<Parsed>) {
-    let (mut command, mut last) = (Line::command(), 0);
+    let mut command = Line::command();
+    let mut last = 0;
     let send_all = || {
         for entry in Entries::new(input)? {
             let (number, line) = entry?;
@@ -209,8 +210,12 @@ async fn apply_windows(
             return Err(at_line(*first, *first, Failure::usage(problem)));
         }
         // Concurrent commands can take effect in any order, so a key may occur only once among them.
-        let (mut window, mut keys, mut bytes, mut last) = (Vec::new(), BTreeSet::new(), 0, *first);
-        let (mut is_empty, mut is_closed) = (true, false);
+        let mut window = Vec::new();
+        let mut keys = BTreeSet::new();
+        let mut bytes = 0;
+        let mut last = *first;
+        let mut is_empty = true;
+        let mut is_closed = false;
         let mut has_new_key = |step: &Step| {
             // A line that may concern many keys gets a window of its own.
             is_closed |= step.has_many_keys();
@@ -222,7 +227,8 @@ async fn apply_windows(
             && let Some((number, Ok(step))) =
                 next.take_if(|(_, step)| step.as_ref().is_ok_and(&mut has_new_key))
         {
-            (bytes, last) = (bytes + step.txn.payload(), number);
+            bytes += step.txn.payload();
+            last = number;
             window.push(async move { (number, step.apply(client, number, changed).await) });
             next = lines.try_recv().ok();
         }
@@ -302,7 +308,9 @@ pub fn parse(text: &str) -> Result<Txn, Vec<String>> {
 
 /// Like [`parse`]. Also returns a warning if a line has two meanings.
 fn parse_all(input: &[u8]) -> Result<(Batch, Option<String>), Vec<String>> {
-    let (mut command, mut lines, mut problems) = (Line::command(), Vec::new(), Vec::new());
+    let mut command = Line::command();
+    let mut lines = Vec::new();
+    let mut problems = Vec::new();
     for entry in Entries::new(input).map_err(|error| vec![error.to_string()])? {
         match entry {
             Ok((number, line)) => lines.push((number, parse_line(&mut command, &line), line)),

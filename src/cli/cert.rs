@@ -139,7 +139,8 @@ fn read_key(path: &Path) -> Result<KeyPair, Failure> {
 
 /// Returns the certificate of the authority in `dir` and its issuer. Creates the authority if there is none.
 fn authority(dir: &Path) -> Result<(String, Issuer<'static, KeyPair>), Failure> {
-    let (certificate_path, key_path) = (dir.join(CA_FILE), dir.join(CA_KEY_FILE));
+    let certificate_path = dir.join(CA_FILE);
+    let key_path = dir.join(CA_KEY_FILE);
     if certificate_path.exists() {
         let certificate = read(&certificate_path)?;
         let key = read_key(&key_path)?;

@@ -30,9 +30,10 @@ impl Args {
         let below = self.below;
         let compacted =
             self.cluster.run(async |client| Ok(client.compact(below).await.map_err(ClerkError::from)?))?;
-        let text = match compacted {
-            true => format!("the history now begins at revision {below}"),
-            false => format!("the history has nothing below revision {below}"),
+        let text = if compacted {
+            format!("the history now begins at revision {below}")
+        } else {
+            format!("the history has nothing below revision {below}")
         };
         print(self.cluster.json, text, &json!({"compacted": compacted}))
     }

@@ -29,7 +29,8 @@ impl<R: Read> Entries<R> {
     fn advance(&mut self) -> Result<bool, TextError> {
         self.offset = self.line.text.len();
         let Some(line) = self.lines.next().transpose()? else { return Ok(false) };
-        (self.line, self.offset) = (line, 0);
+        self.line = line;
+        self.offset = 0;
         Ok(true)
     }
 
@@ -39,8 +40,8 @@ impl<R: Read> Entries<R> {
                 let unclosed = |number| problem(number, "the JSON array that begins here is not closed");
                 return self.array.take().map_or(Ok(None), |number| Err(unclosed(number)));
             }
-            let (rest, in_json) =
-                (self.line.text[self.offset..].trim_start(), self.array.is_some() || self.offset > 0);
+            let rest = self.line.text[self.offset..].trim_start();
+            let in_json = self.array.is_some() || self.offset > 0;
             self.offset = self.line.text.len() - rest.len();
             match rest.bytes().next() {
                 None | Some(b'#') => self.offset = self.line.text.len(),
@@ -61,7 +62,8 @@ impl<R: Read> Entries<R> {
 
     /// Reads the rest of the line.
     fn command(&mut self) -> Result<Entry, TextError> {
-        let (number, mut text) = (self.line.number, self.line.text[self.offset..].to_owned());
+        let number = self.line.number;
+        let mut text = self.line.text[self.offset..].to_owned();
         // A carriage return in quotes is part of a value.
         if self.line.ends_with_cr && shlex::split(&text).is_none() {
             while self.line.ends_with_cr && text.len() < MAX_LINE && self.advance()? {
@@ -74,7 +76,9 @@ impl<R: Read> Entries<R> {
 
     /// Reads up to the end of an object. If it has none, returns its beginning, so that the parser reports the error.
     fn object(&mut self) -> Result<Entry, TextError> {
-        let (number, mut text, mut depth) = (self.line.number, String::new(), 0);
+        let number = self.line.number;
+        let mut text = String::new();
+        let mut depth = 0;
         loop {
             let rest = &self.line.text[self.offset..];
             let (length, in_string) = scan(rest, &mut depth);
@@ -100,7 +104,8 @@ impl<R: Read> Entries<R> {
 
 /// Follows the braces of JSON until `depth` is 0. Returns the bytes up to there, and whether they end in a string.
 fn scan(text: &str, depth: &mut usize) -> (usize, bool) {
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut in_string = false;
+    let mut is_escaped = false;
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             _ if is_escaped => is_escaped = false,

@@ -187,7 +187,8 @@ impl ChangeArgs {
         nodes: &[NodeId],
         mut map: ClusterMap,
     ) -> Result<(), Failure> {
-        let (began, mut progress) = (Instant::now(), None);
+        let began = Instant::now();
+        let mut progress = None;
         while nodes.iter().any(|node| map.is_unassigned(*node)) {
             let asked = self.cluster.statuses(client, &map).await;
             let mut unassigned = nodes.iter().filter(|node| map.is_unassigned(**node));

@@ -65,10 +65,11 @@ pub(super) struct Args {
 }
 
 pub(super) fn parse_port(name: &str) -> Result<String, String> {
-    match name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
-        true => Ok(name.to_owned()),
-        false => Err("write the value of etcd.name: at most 64 letters, digits, dots, dashes or underscores"
-            .to_owned()),
+    if name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+        Ok(name.to_owned())
+    } else {
+        Err("write the value of etcd.name: at most 64 letters, digits, dots, dashes or underscores"
+            .to_owned())
     }
 }
 
@@ -156,7 +157,8 @@ impl Args {
     }
 
     fn reporter(&self) -> impl Fn(Stage) {
-        let (progress, has_asked) = (Progress::bar("importing", 0), Cell::new(false));
+        let progress = Progress::bar("importing", 0);
+        let has_asked = Cell::new(false);
         let idle = humantime::format_duration(self.idle);
         move |stage| {
             let (done, all, text) = match stage {

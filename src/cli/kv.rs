@@ -330,9 +330,10 @@ impl ValueArgs {
 impl LifetimeArgs {
     /// Returns the operation that sets a key to a value with this lifetime.
     fn put(self, key: Bytes, value: Bytes) -> Op {
-        match self.keep_lifetime {
-            true => Op::SetValue { key, value },
-            false => Op::Put { key, value, lifetime: lifetime_of(self.ttl, self.lease) },
+        if self.keep_lifetime {
+            Op::SetValue { key, value }
+        } else {
+            Op::Put { key, value, lifetime: lifetime_of(self.ttl, self.lease) }
         }
     }
 }

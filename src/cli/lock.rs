@@ -233,7 +233,8 @@ impl Args {
         relay: &mut Relay,
         stops: &CaughtStops,
     ) -> Ending {
-        let (mut is_interrupted, mut stop) = (false, None);
+        let mut is_interrupted = false;
+        let mut stop = None;
         loop {
             if let Some(status) = processes.status() {
                 // Ctrl-C may have ended the command before it was received here.

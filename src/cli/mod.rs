@@ -191,7 +191,8 @@ pub fn main() -> ExitCode {
     match outcome {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
-            let (code, json) = (failure.code, wants_json());
+            let code = failure.code;
+            let json = wants_json();
             if serves {
                 report_with_timeout(failure, json)
             } else {

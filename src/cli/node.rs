@@ -187,7 +187,8 @@ fn list(args: &ClusterArgs) -> Result<u8, Failure> {
     let mut rows = vec![["NODE", "ADDRESS", "STATE", "GROUP"].map(str::to_owned)];
     let mut values = Vec::new();
     for NodeResponse { node, address, answer } in &asked {
-        let (is_up, groups) = (answer.is_ok(), map.groups_of(*node).collect::<Vec<_>>());
+        let is_up = answer.is_ok();
+        let groups = map.groups_of(*node).collect::<Vec<_>>();
         let is_leaving = is_leaving(*node, &asked, &map);
         let state = match (is_leaving, is_up) {
             (true, true) => "leaving",

@@ -12,15 +12,14 @@ use crate::node::exit::Failure;
 
 /// Returns the hash of the first line. A terminal is asked twice.
 pub(super) fn read_new() -> Result<PasswordHash, Failure> {
-    let password = match io::stdin().is_terminal() {
-        true => {
-            let first = ask("Password: ")?;
-            if first != ask("Password again: ")? {
-                return Err(Failure::usage("the two passwords differ; try again"));
-            }
-            first
+    let password = if io::stdin().is_terminal() {
+        let first = ask("Password: ")?;
+        if first != ask("Password again: ")? {
+            return Err(Failure::usage("the two passwords differ; try again"));
         }
-        false => line()?,
+        first
+    } else {
+        line()?
     };
     if !(1..=PASSWORD_BYTES).contains(&password.len()) {
         let text = format!(

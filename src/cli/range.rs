@@ -128,15 +128,17 @@ impl Args {
             out.flush()?;
             Ok(remaining > 0)
         };
-        let (at, order) = (self.at.unwrap_or(0), self.sort.map_or(Order::Key, Order::from));
+        let at = self.at.unwrap_or(0);
+        let order = self.sort.map_or(Order::Key, Order::from);
         if at != 0 || order != Order::Key || self.reverse {
             let mut selection = client.select(Select { at, order, reverse: self.reverse, ..range.into() });
             while print_page(selection.next().await.map_err(ClerkError::from)?)? {}
             return Ok(());
         }
-        let mut pages = match range.start.starts_with(RESERVED_KEYS.as_bytes()) {
-            true => client.pages(range),
-            false => client.pages(range).without_reserved_keys(),
+        let mut pages = if range.start.starts_with(RESERVED_KEYS.as_bytes()) {
+            client.pages(range)
+        } else {
+            client.pages(range).without_reserved_keys()
         };
         while print_page(pages.next().await?)? {}
         if pages.was_compacted() {

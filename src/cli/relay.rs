@@ -74,7 +74,8 @@ impl Relay {
         let byte = self.socket.read_u8().await.expect("the other end is never closed");
         let number = byte >> 1;
         PENDING[usize::from(number)].store(false, Ordering::SeqCst);
-        let (number, is_from_kernel) = (i32::from(number), byte & 1 == 1);
+        let number = i32::from(number);
+        let is_from_kernel = byte & 1 == 1;
         let is_of_terminal = [libc::SIGINT, libc::SIGQUIT].contains(&number) || STOPS.contains(&number);
         Received { number, is_from_terminal: is_from_kernel && is_of_terminal }
     }

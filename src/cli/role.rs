@@ -126,9 +126,10 @@ fn list(cluster: &ClusterArgs) -> Result<u8, Failure> {
     let roles = cluster.run(async |client| Ok(client.roster(false).await?.accounts.roles))?;
     let mut rows = vec![["ROLE", "PERMISSIONS"].map(str::to_owned)];
     for (role, permissions) in &roles {
-        let text = match role == ROOT {
-            true => "everything".to_owned(),
-            false => permissions.iter().map(permission_text).collect::<Vec<_>>().join(", "),
+        let text = if role == ROOT {
+            "everything".to_owned()
+        } else {
+            permissions.iter().map(permission_text).collect::<Vec<_>>().join(", ")
         };
         rows.push([shown(role), text]);
     }

@@ -121,7 +121,8 @@ fn recover(data: &Path, yes: bool, json: bool) -> Result<u8, Failure> {
     let others: Vec<NodeId> =
         recovery.map().members().map(|(node, _)| node).filter(|node| *node != me).collect();
     let names = others.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
-    let (mut lines, mut shards) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut shards = Vec::new();
     for (shard, last, committed) in recovery.shards() {
         lines.push(format!("{me} has {shard} up to entry {} of term {}", last.index, last.term));
         if committed < last.index {

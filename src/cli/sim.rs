@@ -141,8 +141,11 @@ impl Args {
     }
 
     fn plan(&self, seed: u64, timeline: bool) -> RunPlan {
-        let (nodes, clients, duration) = (self.nodes, self.clients, self.duration);
-        let (shards, faults) = (self.shards, self.faults.clone());
+        let nodes = self.nodes;
+        let clients = self.clients;
+        let duration = self.duration;
+        let shards = self.shards;
+        let faults = self.faults.clone();
         RunPlan { seed, nodes, shards, faults, duration, clients, timeline }
     }
 

@@ -241,7 +241,8 @@ impl Up {
 
     /// Prints how to use the cluster, on a separate thread, so that the launcher never waits for a reader.
     fn print_ready(&self) {
-        let (json, console) = (self.json, self.console.clone());
+        let json = self.json;
+        let console = self.console.clone();
         let (text, value) = self.describe();
         let print = move || {
             if let Err(failure) = output::print(json, text, &value) {
@@ -275,12 +276,16 @@ impl Up {
 
     /// Describes the cluster and how to use it, as text and as JSON.
     fn describe(&self) -> (String, Value) {
-        let (cluster, target, web) = (&self.config.cluster, Target::of(&self.config), self.web_address());
-        let (endpoints, seconds) = (target.endpoints.join(","), self.started.elapsed().as_secs_f64());
+        let cluster = &self.config.cluster;
+        let target = Target::of(&self.config);
+        let web = self.web_address();
+        let endpoints = target.endpoints.join(",");
+        let seconds = self.started.elapsed().as_secs_f64();
         let mut text = format!("Cluster {:?} is ready after {seconds:.1} s:\n", cluster.id);
         let mut nodes = Vec::new();
         for node in &cluster.nodes {
-            let (pid, dir) = (self.processes.get(&node.id), self.config.data_dir(node.id));
+            let pid = self.processes.get(&node.id);
+            let dir = self.config.data_dir(node.id);
             let process = pid.map_or("not running".into(), |pid| format!("process {pid}"));
             text += &format!("  {}  {}  {process}  {}\n", node.id, node.address, dir.display());
             nodes.push(json!({"id": node.id, "address": node.address, "data_dir": dir, "pid": pid}));

@@ -166,7 +166,8 @@ impl Args {
                 print(json, if is_on { "logins are on" } else { "logins are off" }, &json!({"logins": is_on}))
             }
             Action::Add { name, read, write, jobs, admin, .. } => {
-                let (read, write) = (read.into_iter().collect(), write.into_iter().collect());
+                let read = read.into_iter().collect();
+                let write = write.into_iter().collect();
                 let access = Access { read, write, jobs, admin, ..Access::default() };
                 let token = Token::new(random_secret());
                 let user = User { token: token.digest(), access };
@@ -219,7 +220,8 @@ fn has_ranges(access: &Access) -> bool {
 }
 
 fn list(json: bool, Roster { users, accounts }: &Roster) -> Result<u8, Failure> {
-    let (mut rows, mut values) = (vec![["USER", "PERMISSIONS"].map(str::to_owned)], BTreeMap::new());
+    let mut rows = vec![["USER", "PERMISSIONS"].map(str::to_owned)];
+    let mut values = BTreeMap::new();
     for (name, User { access, .. }) in users {
         let roles = accounts.users.get(name).map(|account| account.roles.clone()).unwrap_or_default();
         rows.push([shown(name), permissions_text(access, &roles)]);

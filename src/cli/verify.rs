@@ -99,7 +99,8 @@ fn add(history: &mut History, number: u64, text: &str) -> Result<(), String> {
 fn check(history: History, budget: u64) -> Report {
     let progress = Progress::bar("checking", history.len() as u64);
     let mut report = Report::default();
-    let (mut done, mut shown) = (0, 0);
+    let mut done = 0;
+    let mut shown = 0;
     for part in history.into_parts() {
         done += part.len() as u64;
         part.check(budget, &mut report);
@@ -138,7 +139,8 @@ fn text(report: &Report, budget: u64) -> String {
             report.undecided.len()
         )
     };
-    let (operations, keys) = (report.operations as u64, report.keys as u64);
+    let operations = report.operations as u64;
+    let keys = report.keys as u64;
     lines.push(format!("{summary}: {} on {}", counted(operations, "operation"), counted(keys, "key")));
     lines.join("\n")
 }

@@ -119,9 +119,10 @@ impl Args {
     }
 
     async fn follow(&self, client: &Client, options: WatchOptions) -> Result<u8, Failure> {
-        let mut source = match self.initial {
-            true => Source::Listed(client.list_and_watch(options).await.map_err(failure)?),
-            false => Source::Changes(client.watch(options).await.map_err(failure)?),
+        let mut source = if self.initial {
+            Source::Listed(client.list_and_watch(options).await.map_err(failure)?)
+        } else {
+            Source::Changes(client.watch(options).await.map_err(failure)?)
         };
         let mut out = Output::new(self.cluster.json);
         let mut lines =
@@ -208,11 +209,10 @@ impl Lines {
         let kind = if event.is_deletion() { "del" } else { "put" };
         if !self.json {
             let key = escape(key, Keep::Nothing);
-            return match event.is_deletion() {
-                true => self.line(format_args!("{kind}\t{modified}\t{key}")),
-                false => {
-                    self.line(format_args!("{kind}\t{modified}\t{key}\t{}", escape(value, Keep::Nothing)))
-                }
+            return if event.is_deletion() {
+                self.line(format_args!("{kind}\t{modified}\t{key}"))
+            } else {
+                self.line(format_args!("{kind}\t{modified}\t{key}\t{}", escape(value, Keep::Nothing)))
             };
         }
         let mut object = serde_json::to_value(&event.record).expect("a record is plain data");

@@ -106,12 +106,13 @@ impl Client {
 
     /// Checks that the shard of a lease exists. A request for another one would wait for its leader until it times out.
     async fn check_shard_of(&self, id: LeaseId) -> Result<(), ClerkError> {
-        match self.sharding().await?.all().any(|shard| shard == id.shard) {
-            true => Ok(()),
-            false => Err(ClerkError::Invalid(format!(
+        if self.sharding().await?.all().any(|shard| shard == id.shard) {
+            Ok(())
+        } else {
+            Err(ClerkError::Invalid(format!(
                 "the cluster has no shard {} for the lease {id}; an ID is SHARD:NUMBER, such as 1:42",
                 id.shard.0
-            ))),
+            )))
         }
     }
 }

@@ -40,7 +40,8 @@ impl Client {
     /// Closes a shard without keys, or replaces its unfinished load. `backup` is 0 for an import.
     pub(crate) async fn begin_load(&self, shard: ShardId, backup: u64) -> Result<Loader, ClerkError> {
         let client = self.with_shard(shard).with_deadline(self.deadline.map(|time| time.max(STEP_TIMEOUT)));
-        let (leases, records) = (Vec::new(), Vec::new());
+        let leases = Vec::new();
+        let records = Vec::new();
         let loader = Loader { client, attempt: fastrand::u64(1..), writes: 0, leases, records, bytes: 0 };
         loader.step(LoadStep::Begin { backup }).await?;
         Ok(loader)
@@ -82,8 +83,10 @@ impl Loader {
     /// Writes what was added.
     pub(crate) async fn flush(&mut self) -> Result<(), ClerkError> {
         if !self.leases.is_empty() || !self.records.is_empty() {
-            (self.writes, self.bytes) = (self.writes + 1, 0);
-            let (leases, records) = (std::mem::take(&mut self.leases), std::mem::take(&mut self.records));
+            self.writes += 1;
+            self.bytes = 0;
+            let leases = std::mem::take(&mut self.leases);
+            let records = std::mem::take(&mut self.records);
             self.step(LoadStep::Write { number: self.writes, leases, records }).await?;
         }
         Ok(())

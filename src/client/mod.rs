@@ -228,7 +228,8 @@ impl ClientOptions {
             seed: self.seed.unwrap_or_else(|| fastrand::u64(..)),
             ..ClerkOptions::default()
         };
-        let (transport, token) = (self.transport.clone(), self.token.clone());
+        let transport = self.transport.clone();
+        let token = self.token.clone();
         Ok(ClerkSettings { clerk, net: self.net.clone(), transport, token })
     }
 }
@@ -294,8 +295,10 @@ impl Client {
     }
 
     fn new(runtime: ClerkRuntime, options: &ClientOptions) -> Client {
-        let (deadline, consistency) = (options.deadline, Consistency::Linearizable);
-        let (transport, token) = (options.transport.clone(), options.token.clone());
+        let deadline = options.deadline;
+        let consistency = Consistency::Linearizable;
+        let transport = options.transport.clone();
+        let token = options.token.clone();
         Client {
             runtime: Arc::new(runtime),
             shard: None,

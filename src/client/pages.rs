@@ -201,8 +201,8 @@ impl Pages {
         if self.revisions.is_empty() {
             self.revisions = self.client.moment_of(&self.range).await?;
         }
-        let (is_first, is_reserved) =
-            (self.revisions.is_empty(), self.range.start.starts_with(&reserved.start));
+        let is_first = self.revisions.is_empty();
+        let is_reserved = self.range.start.starts_with(&reserved.start);
         // A read of the past omits the reserved keys, so they get pages of their own. With several shards, the first
         // read must cover the whole range: it waits only for the transactions on its own keys. These shards have no
         // reserved keys to hide.

@@ -103,7 +103,8 @@ impl ClerkRuntime {
         relay: Option<Arc<Router>>,
     ) -> Result<ClerkRuntime, ClerkError> {
         let settings = options.settings()?;
-        let (seed, max_in_flight) = (settings.clerk.seed, settings.clerk.max_in_flight);
+        let seed = settings.clerk.seed;
+        let max_in_flight = settings.clerk.max_in_flight;
         let slot = ActorSlot::<ClerkActor>::new("clerk");
         let child = Child::new("clerk", move |context| {
             let mut settings = settings.clone();

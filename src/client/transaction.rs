@@ -48,7 +48,8 @@ impl Client {
         E: From<ClerkError>,
         F: Future<Output = Result<T, E>>,
     {
-        let (began, mut conflicts) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut conflicts = 0;
         loop {
             let run = Arc::<Mutex<Run>>::default();
             let outcome = work(Transaction { client: self.clone(), run: run.clone() }).await;

@@ -165,8 +165,8 @@ impl Client {
     /// Returns the current revision of each shard. This also checks that the range can be watched.
     async fn current_cursor(&self, range: &Range, shards: &[ShardId]) -> Result<Cursor, RequestError> {
         let asked = shards.iter().map(|&shard| {
-            let (client, op) =
-                (self.with_shard(shard), Op::Changes(Box::new(Changes::of(range, Revision::MAX))));
+            let client = self.with_shard(shard);
+            let op = Op::Changes(Box::new(Changes::of(range, Revision::MAX)));
             async move { Ok::<_, RequestError>((shard, client.try_read(op).await?.revision)) }
         });
         Ok(try_join_all(asked).await?.into_iter().collect())

@@ -83,7 +83,9 @@ pub(crate) struct Setting {
 
 /// Removes the old keys from a document, and returns their translation.
 pub(crate) fn translate(document: &mut DeTable<'_>) -> Translation {
-    let (mut settings, mut ignored, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut settings = Vec::new();
+    let mut ignored = Vec::new();
+    let mut changed = Vec::new();
     for (section, old, key) in RENAMED {
         let Some(setting) = take(document, section, old) else { continue };
         if document[section].get_ref().get(key).is_some() {
@@ -134,7 +136,8 @@ pub(crate) fn translate(document: &mut DeTable<'_>) -> Translation {
 fn take(document: &mut DeTable<'_>, section: &'static str, key: &'static str) -> Option<Setting> {
     let DeValue::Table(table) = document.get_mut(section)?.get_mut() else { return None };
     let found = table.get(key)?;
-    let (integer, offset) = (found.get_ref().as_integer()?, found.span().start);
+    let integer = found.get_ref().as_integer()?;
+    let offset = found.span().start;
     let value = i64::from_str_radix(integer.as_str(), integer.radix()).ok().filter(|value| *value >= 0)?;
     table.remove(key);
     Some(Setting { section, key, value, offset })

@@ -138,7 +138,8 @@ pub struct Settings {
 impl From<&LauncherConfig> for Settings {
     fn from(config: &LauncherConfig) -> Self {
         // A process takes about this long to start, so an immediate restart would gain little.
-        let (first, max) = (Duration::from_millis(100), Duration::from_millis(config.backoff_max_ms));
+        let first = Duration::from_millis(100);
+        let max = Duration::from_millis(config.backoff_max_ms);
         let policy = RestartPolicy::intensity(config.max_restarts, Duration::from_secs(60))
             .delays(first, (first * 2).min(max), max)
             .stable_after(Duration::from_secs(30));
@@ -209,7 +210,8 @@ impl<C: Fn(NodeId) -> Command> Launcher<C> {
         };
         let slots = nodes.iter().map(slot).collect();
         let started_at = Instant::now();
-        let (input, stopping) = (Bytes::new(), false);
+        let input = Bytes::new();
+        let stopping = false;
         Self { command, settings, console, input, notices, slots, started_at, stopping, events, inbox }
     }
 
@@ -268,7 +270,8 @@ impl<C: Fn(NodeId) -> Command> Launcher<C> {
         slot.generation += 1;
         match spawned {
             Ok((child, ending)) => {
-                let (pid, generation) = (child.pid(), slot.generation);
+                let pid = child.pid();
+                let generation = slot.generation;
                 slot.state = State::Running { child, since: Instant::now() };
                 let events = self.events.clone();
                 tokio::spawn(async move {

@@ -53,9 +53,10 @@ pub(crate) enum Part {
 /// Returns all that precedes the shards, in format 4 if it needs that, and else in format 3.
 pub(crate) fn head(begin: Part, roster: Roster) -> Vec<u8> {
     let users = Part::Users(roster.accounts.users_with_tokens(&roster.users)).encode();
-    match roster.accounts.is_empty() {
-        true => [FORMAT_3, &begin.encode(), &users].concat(),
-        false => [FORMAT_4, &begin.encode(), &users, &Part::Roster(roster).encode()].concat(),
+    if roster.accounts.is_empty() {
+        [FORMAT_3, &begin.encode(), &users].concat()
+    } else {
+        [FORMAT_4, &begin.encode(), &users, &Part::Roster(roster).encode()].concat()
     }
 }
 
@@ -109,7 +110,8 @@ pub(crate) struct ShardSaver {
 impl ShardSaver {
     /// Saves these keys as of this revision or a later one.
     pub(crate) fn new(shards: Option<u32>, range: Range, revision: Revision) -> ShardSaver {
-        let (range, has_all_leases) = (Some(Range { max_bytes: PART_BYTES, ..range }), shards.is_none());
+        let range = Some(Range { max_bytes: PART_BYTES, ..range });
+        let has_all_leases = shards.is_none();
         ShardSaver {
             shards,
             copy: 0,
@@ -135,10 +137,13 @@ impl ShardSaver {
 
     /// Returns the next request, unless the shard is complete.
     pub(crate) fn request(&self) -> Option<AdminRequest> {
-        let (copy, revision, range) = (self.copy, self.revision, self.range.clone()?);
-        Some(match self.has_all_leases {
-            true => AdminRequest::Backup { copy, revision, range },
-            false => AdminRequest::BackupLeases { copy, revision, after: self.leases.last().copied() },
+        let copy = self.copy;
+        let revision = self.revision;
+        let range = self.range.clone()?;
+        Some(if self.has_all_leases {
+            AdminRequest::Backup { copy, revision, range }
+        } else {
+            AdminRequest::BackupLeases { copy, revision, after: self.leases.last().copied() }
         })
     }
 

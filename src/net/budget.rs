@@ -74,7 +74,8 @@ pub(crate) struct Share {
 impl Memory {
     /// Each budget has at least a quarter of the memory for work, and room for a few of the largest requests.
     pub(crate) fn new(work: Work, max_request_bytes: usize) -> Arc<Memory> {
-        let (changed, least) = (Arc::<Notify>::default(), max_request_bytes.saturating_mul(4));
+        let changed = Arc::<Notify>::default();
+        let least = max_request_bytes.saturating_mul(4);
         let budget = |refusal| {
             Arc::new(Budget {
                 work: work.clone(),
@@ -122,7 +123,8 @@ impl Budget {
     }
 
     pub(crate) fn is_overdrawn(&self) -> bool {
-        let (limit, mut state) = (self.limit(), self.state.lock());
+        let limit = self.limit();
+        let mut state = self.state.lock();
         state.is_overdrawn |= state.used > limit;
         state.used > limit
     }
@@ -164,7 +166,8 @@ impl Budget {
 
     /// Makes a change, which returns whether it has succeeded, and serves those that wait.
     fn update(self: &Arc<Self>, change: impl FnOnce(&mut State) -> bool) -> bool {
-        let (limit, mut granted) = (self.limit(), Vec::new());
+        let limit = self.limit();
+        let mut granted = Vec::new();
         let mut state = self.state.lock();
         let condition = |state: &State| (state.is_overdrawn, state.waiting.is_empty());
         let before = condition(&state);

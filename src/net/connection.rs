@@ -134,7 +134,8 @@ impl Connection {
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
         let Connection { peer, stream, buffer, settings, translator, budget, traffic, .. } = self;
-        let (translator, traffic) = (translator.as_deref(), traffic.as_deref());
+        let translator = translator.as_deref();
+        let traffic = traffic.as_deref();
         let Stream { reader, writer, .. } = stream;
         let last_seen = Cell::new(Instant::now());
         let ping = Cell::new(None);

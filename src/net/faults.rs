@@ -50,7 +50,10 @@ impl LinkFaults {
     /// Removes all faults.
     pub fn heal(&self) {
         let mut faults = self.0.lock();
-        (faults.delay_ms, faults.jitter_ms, faults.drop_permille, faults.duplicate_permille) = (0, 0, 0, 0);
+        faults.delay_ms = 0;
+        faults.jitter_ms = 0;
+        faults.drop_permille = 0;
+        faults.duplicate_permille = 0;
     }
 
     /// Returns whether any fault is active.

@@ -29,7 +29,8 @@ pub(super) async fn answer(
 fn packets(router: &Router, cluster_id: u64, member_id: u64) -> Vec<Packet> {
     let goodbye = |reason: String, fatal| vec![Packet::Goodbye { reason, fatal }];
     // A catalog precedes its map.
-    let (map, catalog) = (router.map(), router.catalog());
+    let map = router.map();
+    let catalog = router.catalog();
     let is_same = catalog.cluster_id == cluster_id && catalog.last_of_etcd != LogPosition::default();
     let Some(map) = map.filter(|_| is_same && !catalog.is_awaited) else {
         return goodbye("it runs without the data of this etcd".to_owned(), false);

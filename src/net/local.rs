@@ -33,7 +33,8 @@ impl LocalConnection {
         let login = identify_within(&router, Security::Node, hello)?;
         let recovery = router.map().map_or(0, |map| map.recovery);
         let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
-        let (responses, max_in_flight) = (Outbound::new(settings, true), settings.max_in_flight);
+        let responses = Outbound::new(settings, true);
+        let max_in_flight = settings.max_in_flight;
         Ok((LocalConnection { router, login, responses, max_in_flight }, welcome))
     }
 
@@ -43,7 +44,9 @@ impl LocalConnection {
         requests: &Outbound,
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> String {
-        let (router, responses, log) = (&self.router, &self.responses, LogLimiter::default());
+        let router = &self.router;
+        let responses = &self.responses;
+        let log = LogLimiter::default();
         let mut gate =
             Gate::new(router.clone(), Peer::Client, None, responses.clone(), self.max_in_flight, &log)
                 .identified(self.login.clone(), Standing::Known);

@@ -194,7 +194,8 @@ impl Host {
         let mut state = self.network.shared.state.lock();
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let listening = state.listeners.get(address).ok_or_else(refused)?;
-        let (host, arrivals) = (listening.host.clone(), listening.arrivals.clone());
+        let host = listening.host.clone();
+        let arrivals = listening.arrivals.clone();
         if state.rule(&self.name, &host).rejects {
             return Err(refused());
         }

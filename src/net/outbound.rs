@@ -254,7 +254,8 @@ impl Outbound {
     pub(super) fn set_connected(&self, connected: bool) {
         let mut state = self.shared.state.lock();
         state.connected = connected;
-        (state.ping, state.pong) = (None, None);
+        state.ping = None;
+        state.pong = None;
         let State { packets, stats, .. } = &mut *state;
         packets.retain(|(packet, cost)| {
             let stale = matches!(packet, Packet::Raft(_));
@@ -350,7 +351,8 @@ impl State {
         if response && (waiting > max_bytes || !has_memory()) {
             let limit = if waiting > max_bytes { "net.queue_bytes" } else { "memory for responses" };
             if let Some(busy) = busy_response(&packet, limit) {
-                (packet, cost) = (busy, BUSY_COST);
+                packet = busy;
+                cost = BUSY_COST;
             }
             // This space is also for the results of changes, which are short.
             max_bytes = max_bytes.saturating_add(max_packets.saturating_mul(BUSY_COST));

@@ -148,7 +148,8 @@ impl Router {
     pub(crate) fn ask_connected(&self, request: AdminRequest) -> UnboundedReceiver<Response> {
         let (reply, responses) = unbounded_channel();
         let request = Request { id: 0, shard: ShardId::SYSTEM, body: RequestBody::Admin(request) };
-        let (peers, mut asked) = (self.peers.read(), self.asked.lock());
+        let peers = self.peers.read();
+        let mut asked = self.asked.lock();
         let Asked { recipients, last_id, .. } = &mut *asked;
         recipients.retain(|_, reply| !reply.is_closed());
         for link in peers.values().filter_map(|entry| entry.link.as_ref()).filter(|link| link.is_connected())

@@ -57,7 +57,8 @@ pub(crate) async fn serve_with(
     // Subscribe before the welcome is sent, so that no later change is missed.
     let mut announcements = router.announcements();
     let mut connection = accept(stream, over_limit, &router, settings, log).await?;
-    let (peer, remote) = (connection.peer(), connection.remote().to_owned());
+    let peer = connection.peer();
+    let remote = connection.remote().to_owned();
     let login = connection.login.take();
     connection.translator = translator.filter(|_| peer == Peer::Client);
     if let Peer::Node { node, .. } = peer {
@@ -119,7 +120,8 @@ async fn run(
     router: &Router,
     mut announcements: watch::Receiver<Announcement>,
 ) -> Disconnect {
-    let (peer, standing) = (connection.peer(), connection.standing);
+    let peer = connection.peer();
+    let standing = connection.standing;
     let has_asked_for_change = gate.has_asked_for_change.clone();
     let lapse = async {
         match standing {

@@ -39,9 +39,10 @@ impl Router {
 
     /// Whether a client on such a connection must be a user; `None` while that is not known.
     pub(crate) fn needs_user(&self, security: Security) -> Option<bool> {
-        match security == Security::Plain && self.needs_certificates.load(Ordering::Relaxed) {
-            true => Some(true),
-            false => self.has_logins(),
+        if security == Security::Plain && self.needs_certificates.load(Ordering::Relaxed) {
+            Some(true)
+        } else {
+            self.has_logins()
         }
     }
 }

@@ -126,7 +126,8 @@ impl Transport for TlsTransport {
     fn dial_via<'a>(&'a self, address: &'a str, via: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let Stream { reader, writer, remote, .. } = self.inner.dial(via).await?;
-            let (source, loaded) = (&self.certificates.source, self.certificates.newest().await);
+            let source = &self.certificates.source;
+            let loaded = self.certificates.newest().await;
             let name = if let Source::Peer(_) = source { peer::server_name(address)? } else { node_name() };
             let tls = TlsConnector::from(loaded.client.clone()).connect(name, join(reader, writer)).await;
             let tls = tls.map_err(|error| source.explain(error))?;
@@ -226,7 +227,8 @@ impl Source {
     /// Like [`explain`], with the remedies for these files.
     fn explain(&self, error: io::Error) -> io::Error {
         let Source::Peer(_) = self else { return explain(error) };
-        let (kind, text) = (error.kind(), explain_handshake(&error, peer::AUTHORITY));
+        let kind = error.kind();
+        let text = explain_handshake(&error, peer::AUTHORITY);
         if is_mismatch(&explain(error)) {
             io::Error::new(kind, Mismatch(text))
         } else {
@@ -350,7 +352,8 @@ impl Certificates {
     }
 
     fn try_reload(&self) -> Result<(), TlsError> {
-        let (loaded, current) = (load(&self.source)?, self.current());
+        let loaded = load(&self.source)?;
+        let current = self.current();
         if loaded.files == current.files && loaded.nodes == current.nodes {
             return Ok(());
         }

@@ -126,9 +126,10 @@ impl<'a> Writer<'a> {
     /// Delays a packet. It stays behind earlier packets unless reordering is on.
     fn delay(&mut self, packet: (Packet, usize)) {
         let due = Instant::now() + self.faults.delay();
-        let position = match self.faults.reorders() {
-            true => self.delayed.partition_point(|(other, _)| *other <= due),
-            false => self.delayed.len(),
+        let position = if self.faults.reorders() {
+            self.delayed.partition_point(|(other, _)| *other <= due)
+        } else {
+            self.delayed.len()
         };
         self.delayed.insert(position, (due, packet));
     }

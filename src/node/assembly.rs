@@ -376,7 +376,8 @@ async fn assemble(
             failures: shared.fatal_errors.clone(),
             policy: policy.clone(),
         };
-        let (places, slots) = (shared.threads.connections.clone(), shared.sizing.connections.clone());
+        let places = shared.threads.connections.clone();
+        let slots = shared.sizing.connections.clone();
         root = root.child(server.supervisor_on(number, places, slots));
     }
     if let Some(address) = config.http_address(shared.node) {
@@ -405,8 +406,8 @@ fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, cata
     };
     let nodes = config.cluster.nodes.iter().map(|node| (node.id, node.address.clone()));
     let router = Router::new(me, nodes);
-    let (is_etcd, has_authority) =
-        (config.etcd.logins_end_trust, !config.etcd.client_authority.as_os_str().is_empty());
+    let is_etcd = config.etcd.logins_end_trust;
+    let has_authority = !config.etcd.client_authority.as_os_str().is_empty();
     router.shares_authority.store(is_etcd, Ordering::Relaxed);
     router.needs_certificates.store(is_etcd && has_authority, Ordering::Relaxed);
     let ports = config.etcd.ports.iter().map(|port| port.name.as_str());
@@ -427,7 +428,8 @@ fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, cata
 
 /// Determines which replicas this node has.
 fn host_state(config: &Config, router: &Router, recovered: &Recovered) -> Result<HostState, Failure> {
-    let (map, me) = (router.map(), router.me());
+    let map = router.map();
+    let me = router.me();
     check_replicas(map.as_deref(), recovered)?;
     let shards = config.cluster.shards;
     let replicas = all_shards(shards).map(|shard| {
@@ -455,7 +457,8 @@ fn host_state(config: &Config, router: &Router, recovered: &Recovered) -> Result
 fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
     let admin = ActorSlot::new("admin");
     shared.router.register(Service::Admin, Incoming::sink(admin.port()));
-    let (config, storage) = (&shared.config, &shared.storage);
+    let config = &shared.config;
+    let storage = &shared.storage;
     let chaos = || ChaosTools { links: shared.link_faults.clone(), disk: storage.faults.clone() };
     let spec = AdminSpec {
         node: shared.node,
@@ -519,7 +522,8 @@ fn stop_node(shared: &Arc<Shared>) -> Arc<dyn Fn(ExitReason) + Send + Sync> {
 
 /// Builds the MapReduce worker of the node. Returns `None` if the disk is too full to create its directory.
 async fn worker(shared: &Arc<Shared>) -> Result<Option<Tree>, Failure> {
-    let (config, address) = (&shared.config, shared.address.clone());
+    let config = &shared.config;
+    let address = shared.address.clone();
     let directory = config.data_dir(shared.node).join(&config.mapreduce.dir);
     let store = match TaskStore::open(&directory) {
         Err(error) if is_full(&error) => {
@@ -538,8 +542,10 @@ async fn worker(shared: &Arc<Shared>) -> Result<Option<Tree>, Failure> {
         memory_bytes: config.mapreduce.memory_bytes,
         ..WorkerOptions::new(endpoints, directory)
     };
-    let (net, policy) = (settings::net(config), settings::restart_policy(config));
-    let (router, address) = (shared.router.clone(), Arc::new(move || address.clone()));
+    let net = settings::net(config);
+    let policy = settings::restart_policy(config);
+    let router = shared.router.clone();
+    let address = Arc::new(move || address.clone());
     mapreduce::worker(options, store, net, router, address, policy).await.map(Some)
 }
 
@@ -554,7 +560,8 @@ fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: Node
         all.entry(to).or_insert_with(|| Arc::new(LinkFaults::new(seed ^ to.0.rotate_left(32)))).clone()
     };
     let hello = Hello { address: shared.address.clone(), ..shared.router.me().hello() };
-    let (shared, alarms) = (shared.clone(), alarms.clone());
+    let shared = shared.clone();
+    let alarms = alarms.clone();
     Child::new(format!("link-{}", to.0), move |context| {
         let link = Link {
             to,
@@ -566,7 +573,9 @@ fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: Node
             faults: faults.clone(),
             seed: context.generation,
         };
-        let (shared, alarms, mut detector) = (shared.clone(), alarms.clone(), ExitDetector::default());
+        let shared = shared.clone();
+        let alarms = alarms.clone();
+        let mut detector = ExitDetector::default();
         FutureActor::new(link.run(move |event| {
             if detector.is_alarm(&event) {
                 for replica in alarms.iter() {

@@ -86,7 +86,8 @@ pub(crate) fn warnings(config: &Config, id: NodeId) -> impl Iterator<Item = Stri
 
 /// Ports in one shard would share its revision and its leases, and compact each other's history.
 fn check_shards(config: &Config, ports: &[EtcdPortConfig]) -> Result<(), Failure> {
-    let (count, shards) = (ports.len(), config.cluster.shards);
+    let count = ports.len();
+    let shards = config.cluster.shards;
     if count > shards as usize {
         return Err(Failure::usage(format!(
             "each of the {count} etcd ports needs a shard of its own, but cluster.shards is {shards}"
@@ -177,7 +178,8 @@ pub(super) fn supervisor(
     replicas: &BTreeMap<ShardId, LocalReplica>,
     seed: u64,
 ) -> Result<(Tree, OpenPort), Failure> {
-    let (config, keys) = (&shared.config, keyspace(&shared.config, &port));
+    let config = &shared.config;
+    let keys = keyspace(&shared.config, &port);
     let entrances = config.entrances(shared.node, &port);
     let name = port.name;
     let is_further = config.etcd.ports.iter().any(|port| port.name == name);
@@ -186,12 +188,15 @@ pub(super) fn supervisor(
     let has_users = is_set(&config.security.certificates)
         || (is_set(&config.etcd.client_authority) && !trust_certificates);
     let tls = open_tls(&config.etcd)?;
-    let (policy, net) = (settings::restart_policy(config), settings::net(config));
+    let policy = settings::restart_policy(config);
+    let net = settings::net(config);
     let (clerks, clerks_supervisor) = UserClerks::new(shared, seed);
     let max_request_bytes = settings::bytes(config.etcd.max_request_bytes);
-    let (of_urls, me) = (config.clone(), shared.node);
-    let (monitor, feed, mirror) =
-        (ActorSlot::new("monitor"), ActorSlot::new("feed"), ActorSlot::new("mirror"));
+    let of_urls = config.clone();
+    let me = shared.node;
+    let monitor = ActorSlot::new("monitor");
+    let feed = ActorSlot::new("feed");
+    let mirror = ActorSlot::new("mirror");
     let LocalReplica { peer, server: replica, watches, freeze } = replicas[&keys.shard].clone();
     let renewer = ActorSlot::<Renewer>::new("renewer");
     let metrics = shared.etcd_metrics.of_port(&label);
@@ -237,14 +242,18 @@ pub(super) fn supervisor(
     );
     let mut servers = Vec::new();
     for (number, (address, entrance)) in (1..).zip(entrances) {
-        let (served, transport, net) = (port.clone(), transport.clone(), net.clone());
+        let served = port.clone();
+        let transport = transport.clone();
+        let net = net.clone();
         let serve: Serve = Arc::new(move |accepted| Box::pin(served.clone().serve(accepted, entrance)));
         // Other nodes, operators and probes must get through, however many clients of etcd there are.
         let all = &shared.sizing.connections;
         let slots = if entrance.is_for_monitoring { all.clone() } else { all.except_reserve() };
         servers.push(server_on(vec![Place::Here], &server_name(number), policy.clone(), move || {
-            let (transport, address, net, serve) =
-                (transport.clone(), address.clone(), net.clone(), serve.clone());
+            let transport = transport.clone();
+            let address = address.clone();
+            let net = net.clone();
+            let serve = serve.clone();
             let slots = slots.clone();
             async move { Ok((bind(&*transport, &address, &net).await?.sharing(slots), serve)) }
         }));
@@ -254,7 +263,8 @@ pub(super) fn supervisor(
         let gateway = gateway.clone();
         Child::new("compactor", move |_| FutureActor::new(gateway.clone().compact_regularly(retention)))
     });
-    let (fed, watching) = (gateway.clone(), shared.watch_server(feed.port()));
+    let fed = gateway.clone();
+    let watching = shared.watch_server(feed.port());
     let watch = Tree::new("watch")
         .strategy(Strategy::OneForAll)
         .policy(policy.clone())

@@ -76,7 +76,8 @@ pub(super) async fn worker(
     // A worker outside a node has no shards, and needs a node certificate if the cluster asks for users.
     let token = Token::default().within_node(if router.me().shards > 0 { router.me().store } else { 0 });
     let client = connect(&options, &net, token.clone()).await?;
-    let (fetching, serving) = (ActorSlot::new("shuffle-client"), ActorSlot::new("shuffle-server"));
+    let fetching = ActorSlot::new("shuffle-client");
+    let serving = ActorSlot::new("shuffle-server");
     router.register(Service::Worker, Incoming::sink(serving.port()));
     let context = AttemptContext {
         store: store.clone(),
@@ -90,7 +91,8 @@ pub(super) async fn worker(
     let reader = Background::start("mapreduce-reader").map_err(no_thread)?;
     let server = ShuffleServerSpec::new(store.clone(), reader);
     let knows_users = router.me().shards > 0 || options.transport.certificate_expiry().is_none();
-    let (cluster, transport) = (options.cluster, options.transport);
+    let cluster = options.cluster;
+    let transport = options.transport;
     let shuffle_client = ShuffleClientSpec { cluster, net, transport, token };
     let mut supervisor = Tree::new("worker").policy(policy);
     if !knows_users {

@@ -72,10 +72,10 @@ pub fn node_transport(
     inner: Arc<dyn Transport>,
     security: &SecurityConfig,
 ) -> Result<Arc<dyn Transport>, Failure> {
-    match security.certificates.as_os_str().is_empty() {
-        true => Ok(inner),
-        false => TlsTransport::node(inner, &security.certificates)
-            .map_err(|error| Failure::usage(error.to_string())),
+    if security.certificates.as_os_str().is_empty() {
+        Ok(inner)
+    } else {
+        TlsTransport::node(inner, &security.certificates).map_err(|error| Failure::usage(error.to_string()))
     }
 }
 

@@ -60,8 +60,8 @@ impl Client {
     }
 }
 
-/// A handle to this process's copy of a replicated machine; see [`Client::replicate`]. Clones share the copy, which ends
-/// with the last of them. Any number of calls may run at once, from any thread.
+/// A handle to this process's copy of a replicated machine; see [`Client::replicate`]. Clones share the copy, which
+/// ends with the last of them. Any number of calls may run at once, from any thread.
 pub struct Replicated<M: StateMachine> {
     address: Address<Copy<M>>,
     shared: Arc<Shared>,

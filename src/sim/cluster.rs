@@ -143,7 +143,8 @@ impl Cluster {
         };
         let servers = (1..=nodes + spares).map(NodeId).map(server).collect();
         let random = RefCell::new(random);
-        let (config, ended) = (Rc::new(config), Rc::default());
+        let config = Rc::new(config);
+        let ended = Rc::default();
         let joining = Cell::new(false);
         let shared = Shared { config, network, watch, servers, random, ended, joining };
         let cluster = Cluster { shared: Rc::new(shared) };
@@ -286,10 +287,12 @@ impl Cluster {
         let process_state = Rc::new(RefCell::new(ProcessState::Starting));
         let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
         // The task must not hold the cluster, which owns the process: neither would ever be dropped.
-        let (watch, ended) = (self.watch().clone(), self.shared.ended.clone());
+        let watch = self.watch().clone();
+        let ended = self.shared.ended.clone();
         let mut config = Config::clone(&self.shared.config);
         adjust(&mut config);
-        let (machine, state) = (server.machine.clone(), process_state.clone());
+        let machine = server.machine.clone();
+        let state = process_state.clone();
         drop(tasks.spawn(async move {
             let failure = match Node::start_in(&*machine, &config, node).await {
                 Err(failure) => failure,

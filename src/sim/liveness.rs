@@ -49,7 +49,9 @@ pub(super) async fn check_service(cluster: &Cluster) -> Result<(), String> {
     let known = *live.get(cluster.random() as usize % live.len().max(1)).ok_or("no node is running")?;
     let limit = cluster.election_timeout() * ELECTION_TIMEOUTS + FIXED_DELAYS;
     let client = cluster.client("newcomer", |options| {
-        (options.endpoints, options.stateless, options.deadline) = (vec![address(known)], true, Some(limit));
+        options.endpoints = vec![address(known)];
+        options.stateless = true;
+        options.deadline = Some(limit);
     });
     let client = client.await.map_err(|error| format!("cannot start a client: {error}"))?;
     let began = Instant::now();

@@ -159,7 +159,8 @@ impl Environment for Machine {
     }
 
     fn resources(&self, _: &Config, _: NodeId) -> Resources {
-        let (log, snapshots) = (self.log.clone(), self.snapshots.clone());
+        let log = self.log.clone();
+        let snapshots = self.snapshots.clone();
         let disk = move || {
             let free = log.available()?.min(snapshots.available()?);
             Ok(DiskSpace { free, stored: log.used_bytes() + snapshots.used_bytes(), nodes: 1 })
@@ -178,7 +179,8 @@ impl Environment for Machine {
     }
 
     fn disks(&self, _: &Config, _: NodeId) -> Result<Disks, StorageError> {
-        let (log, snapshots) = (self.log.clone(), self.snapshots.clone());
+        let log = self.log.clone();
+        let snapshots = self.snapshots.clone();
         let both = [log.clone(), snapshots.clone()];
         let bytes = move || both.iter().map(|disk| disk.used_bytes()).sum();
         Ok(Disks { log, snapshots, faults: DiskFaults::default(), bytes: Arc::new(bytes) })

@@ -173,7 +173,8 @@ impl Nemesis {
     }
 
     fn start(&self, node: NodeId) {
-        let (down, lost) = (self.0.down.borrow(), self.0.lost.borrow());
+        let down = self.0.down.borrow();
+        let lost = self.0.lost.borrow();
         if !down.contains(&node) && !lost.contains(&node) {
             self.cluster().start_node(node);
         }

@@ -57,13 +57,15 @@ impl Oracle {
             }
             Observation::Applied { position, machine } => {
                 known.forgotten = known.forgotten.max(machine.journal().floor());
-                let (found, expected) = (machine.stats().revision, known.model.model.revision);
+                let found = machine.stats().revision;
+                let expected = known.model.model.revision;
                 if position.index == known.applied && found != expected {
                     let what = format!("{shard} has revision {found} at {position}, expected {expected}");
                     return Err((watchers::RULE, what));
                 }
                 let status = machine.transactions().status(0, Vec::new());
-                let (found, expected) = ([status.open, status.reserving], known.model.transactions());
+                let found = [status.open, status.reserving];
+                let expected = known.model.transactions();
                 if position.index == known.applied && found != expected {
                     let what = format!(
                         "{shard} has {found:?} open and prepared at {position}, expected {expected:?}"

@@ -89,7 +89,8 @@ impl PastClient {
     }
 
     fn op(&mut self, depth: u32) -> Op {
-        let (key, value) = (self.key(), Bytes::from(format!("v{}", self.random.u16(..))));
+        let key = self.key();
+        let value = Bytes::from(format!("v{}", self.random.u16(..)));
         let lifetime = Lifetime::Ttl(self.random.u64(0..3000));
         match self.random.u8(0..12) {
             0 => Op::delete_prefix("{h}"),

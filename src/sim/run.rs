@@ -211,7 +211,8 @@ async fn execute(
     workload: WorkloadOptions,
     etcd: &EtcdClients,
 ) {
-    let (watch, stopped) = (cluster.watch(), Rc::new(Cell::new(false)));
+    let watch = cluster.watch();
+    let stopped = Rc::new(Cell::new(false));
     let mut clients = Vec::new();
     let native = plan.clients - plan.etcd_clients();
     for number in 1..=native {

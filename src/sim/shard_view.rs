@@ -191,7 +191,9 @@ impl Replica {
         }
         self.commit = commit;
         if let Some(change) = output.role {
-            (self.role, self.term, self.leader) = (Some(change.role), change.term, change.leader);
+            self.role = Some(change.role);
+            self.term = change.term;
+            self.leader = change.leader;
         }
     }
 
@@ -243,7 +245,8 @@ impl ShardView {
     /// Records that the process of a node has ended.
     pub fn note_down(&mut self, node: NodeId) {
         if let Some(replica) = self.replicas.get_mut(&node) {
-            (replica.role, replica.leader) = (None, None);
+            replica.role = None;
+            replica.leader = None;
         }
     }
 }

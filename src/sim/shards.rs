@@ -155,7 +155,8 @@ impl Run {
             clients.push(spawn_local(transactor.run(stopped.clone())));
         }
         let reader = self.cluster.client("reader", |options| options.deadline = Some(WRITE_TIME)).await?;
-        let (watch, stopped) = (self.cluster.watch().clone(), stopped.clone());
+        let watch = self.cluster.watch().clone();
+        let stopped = stopped.clone();
         let mut random = self.random.fork();
         clients.push(spawn_local(async move {
             while !stopped.get() {

@@ -79,9 +79,9 @@ impl TestCluster {
         cluster
     }
 
-    /// Runs a test in the [simulation](super), where waiting takes no time. The seed determines all delays, the clock of
-    /// replicated machines and their random numbers, so it repeats a run exactly unless the test has threads, clocks or
-    /// random numbers of its own.
+    /// Runs a test in the [simulation](super), where waiting takes no time. The seed determines all delays, the clock
+    /// of replicated machines and their random numbers, so it repeats a run exactly unless the test has threads, clocks
+    /// or random numbers of its own.
     ///
     /// # Panics
     /// Within a tokio runtime, if the test panics, or if the nodes violate a rule of Raft.

@@ -61,7 +61,8 @@ impl Transactor {
         let host = format!("c{number}");
         let client = cluster.client(&host, |options| options.deadline = Some(DEADLINE)).await?;
         let stateless = cluster.client(&host, |options| options.stateless = true).await?;
-        let (watch, random) = (cluster.watch().clone(), fastrand::Rng::with_seed(cluster.random()));
+        let watch = cluster.watch().clone();
+        let random = fastrand::Rng::with_seed(cluster.random());
         let seen = Record { key: format!("{KEYS}0").into(), ..Record::default() };
         Ok(Transactor { number, client, stateless, watch, sharding, options, random, count: 0, seen })
     }
@@ -149,7 +150,8 @@ impl Transactor {
     }
 
     fn transfer(&mut self) -> Command {
-        let (mut from, by) = (self.key(ACCOUNTS), self.random.i64(1..100));
+        let mut from = self.key(ACCOUNTS);
+        let by = self.random.i64(1..100);
         let mut compare = Vec::new();
         if self.seen.key.starts_with(ACCOUNTS.as_bytes()) && self.random.bool() {
             from = self.seen.key.clone();
@@ -204,13 +206,15 @@ impl Transactor {
     }
 
     fn op(&mut self) -> Op {
-        let (key, range) = (self.key(KEYS), self.range());
+        let key = self.key(KEYS);
+        let range = self.range();
         match self.random.u8(0..16) {
             0 => Op::DeleteRange { start: range.start, end: range.end },
             1 | 2 => Op::Range(range),
             3 => {
                 let order = [Order::Key, Order::Version, Order::Value][self.random.usize(0..3)];
-                let (count, reverse) = (self.random.bool(), self.random.bool());
+                let count = self.random.bool();
+                let reverse = self.random.bool();
                 Op::Select(Box::new(Select { order, count, reverse, ..range.into() }))
             }
             4 | 5 => Op::Get { key },
@@ -224,7 +228,8 @@ impl Transactor {
     }
 
     fn write_of_key(&mut self) -> Op {
-        let (key, value) = (self.key(KEYS), Bytes::from(self.unique().to_string()));
+        let key = self.key(KEYS);
+        let value = Bytes::from(self.unique().to_string());
         match self.random.u8(0..8) {
             0 => Op::Delete { key },
             1 => Op::Append { key, value },
@@ -263,7 +268,8 @@ impl Transactor {
         records.sort_by(|one, other| one.key.cmp(&other.key));
         let results = vec![OpResult::Records { records, next: Bytes::new() }];
         let reply = Ok(Reply { revision: 0, result: OpResult::Txn { succeeded: true, results } });
-        let (client, command) = (self.number, txn(Op::Range(range)));
+        let client = self.number;
+        let command = txn(Op::Range(range));
         self.watch.call(Call { client, begun, ended, before, after, command, reply });
     }
 

@@ -59,7 +59,9 @@ impl Call {
         {
             return None;
         }
-        let (client, command, answer) = (self.client.into(), self.command.clone(), Answer::of(&self.reply));
+        let client = self.client.into();
+        let command = self.command.clone();
+        let answer = Answer::of(&self.reply);
         Some(Operation { client, call: self.before, returned: self.after, command, answer })
     }
 }
@@ -150,7 +152,8 @@ impl WorkloadClient {
         options: WorkloadOptions,
     ) -> Result<WorkloadClient, ClerkError> {
         let client = cluster.client(&format!("c{number}"), |o| o.deadline = Some(DEADLINE)).await?;
-        let (watch, random) = (cluster.watch().clone(), fastrand::Rng::with_seed(cluster.random()));
+        let watch = cluster.watch().clone();
+        let random = fastrand::Rng::with_seed(cluster.random());
         Ok(WorkloadClient { number, client, watch, options, random, count: 0, seen: [0; 3] })
     }
 
@@ -223,8 +226,8 @@ impl WorkloadClient {
 
     async fn put_if(&mut self) {
         let (which, key) = self.versioned_key();
-        let (compare, look) =
-            (Compare::version(key.clone(), self.seen[which]), Op::Range(Range::version_of(&key)));
+        let compare = Compare::version(key.clone(), self.seen[which]);
+        let look = Op::Range(Range::version_of(&key));
         let txn = Txn { compare: vec![compare], then: vec![Op::put(key, self.value())], or_else: vec![look] };
         let reply = self.call(Command::Txn(txn)).await;
         let Ok(Reply { result: OpResult::Txn { results, .. }, .. }) = reply else { return };

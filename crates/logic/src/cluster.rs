@@ -523,7 +523,8 @@ impl ClusterMap {
     }
 
     fn leave(&mut self, groups: &BTreeSet<GroupId>, down: &BTreeSet<NodeId>) -> Result<(), String> {
-        let (before, mut leaving) = (self.groups.clone(), BTreeSet::new());
+        let before = self.groups.clone();
+        let mut leaving = BTreeSet::new();
         for id in groups.iter().filter(|id| is_data_group(id)) {
             leaving.extend(self.groups.remove(id).unwrap_or_default().nodes);
         }
@@ -571,7 +572,9 @@ impl ClusterMap {
             );
         }
         self.group(to)?;
-        let (shards, since, before) = (self.shards, self.next_number(), self.replicas(shard).collect());
+        let shards = self.shards;
+        let since = self.next_number();
+        let before = self.replicas(shard).collect();
         let owner = self.owners.get_mut(shard.0 as usize - 1);
         let owner = owner
             .ok_or_else(|| format!("there is no shard {}; the data shards are 1 to {shards}", shard.0))?;

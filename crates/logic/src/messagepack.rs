@@ -472,9 +472,10 @@ struct Variant<'a, 'de> {
 
 impl<'a, 'de> Variant<'a, 'de> {
     fn contents(self, expected: &dyn Expected) -> Result<&'a mut Decoder<'de>, DecodeError> {
-        match self.has_contents {
-            true => Ok(self.decoder),
-            false => Err(de::Error::invalid_type(Unexpected::UnitVariant, expected)),
+        if self.has_contents {
+            Ok(self.decoder)
+        } else {
+            Err(de::Error::invalid_type(Unexpected::UnitVariant, expected))
         }
     }
 }

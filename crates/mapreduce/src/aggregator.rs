@@ -57,7 +57,8 @@ impl Aggregator {
         let start = u32::try_from(self.arena.len()).expect("the budget is below 4 GiB");
         let length = u32::try_from(key.len()).expect("a key is shorter than 4 GiB");
         self.arena.extend_from_slice(key);
-        let (hasher, arena) = (&self.hasher, &self.arena);
+        let hasher = &self.hasher;
+        let arena = &self.arena;
         let hash_of = |slot: &Slot| self::hash(hasher, key_of(arena, slot));
         self.table.insert_unique(hash, Slot { start, length, number }, hash_of);
         true

@@ -182,7 +182,8 @@ impl Tree<'_> {
         let mut archive = tar::Archive::new(Limited { content, allowed: &allowed });
         for entry in archive.entries()? {
             let mut entry = entry?;
-            let (name, size) = (entry.path_bytes().into_owned(), entry.size());
+            let name = entry.path_bytes().into_owned();
+            let size = entry.size();
             let target = entry.link_name_bytes().unwrap_or_default().into_owned();
             check_extensions(&mut entry, &name)?;
             let header = entry.header();

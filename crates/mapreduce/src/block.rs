@@ -106,7 +106,8 @@ pub(super) fn read_block(
     let mut header = [0; HEADER];
     from.read_exact(&mut header)?;
     let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
-    let (stored, length) = (word(0) as usize, word(4) as usize);
+    let stored = word(0) as usize;
+    let length = word(4) as usize;
     if length == 0 || stored > length || length > max_raw.min(MAX_BLOCK) {
         return Err(corrupt("a block has an invalid length"));
     }

@@ -123,12 +123,14 @@ impl<'a> Collector<'a> {
 
     fn write_memory(&mut self, name: &str) -> Result<(PathBuf, Index), TaskFailure> {
         self.sorter.sort(self.control)?;
-        let (setup, functions) = (&self.task.setup, &self.env.functions);
+        let setup = &self.task.setup;
+        let functions = &self.env.functions;
         let mut writer = RunWriter::create(self.env.scratch.join(name), setup.reducers, setup.job.compress)?;
         for partition in 0..setup.reducers {
             writer.advance_to(partition)?;
             let mut pairs = self.sorter.partition(partition, self.control);
-            let (counters, sort) = (&mut self.counters, self.combined.as_mut());
+            let counters = &mut self.counters;
+            let sort = self.combined.as_mut();
             combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
         }
         self.sorter.clear();
@@ -147,7 +149,8 @@ impl<'a> Collector<'a> {
             self.aggregator = None;
             self.merge_runs()?
         };
-        let (bytes, mut counters) = (index.bytes(), self.counters);
+        let bytes = index.bytes();
+        let mut counters = self.counters;
         let written: u64 = index.0.iter().map(|extent| extent.pairs).sum();
         counters.count(counters::MAP_OUTPUT_RECORDS, self.pairs);
         counters.count(counters::COMBINED_RECORDS, self.pairs.saturating_sub(written));
@@ -156,7 +159,8 @@ impl<'a> Collector<'a> {
     }
 
     fn merge_runs(&mut self) -> Result<(PathBuf, Index), TaskFailure> {
-        let (setup, scratch) = (&self.task.setup, &self.env.scratch);
+        let setup = &self.task.setup;
+        let scratch = &self.env.scratch;
         let order = &self.task.order;
         let compress = setup.job.compress;
         let mut writer = RunWriter::create(scratch.join("output"), setup.reducers, compress)?;
@@ -172,7 +176,8 @@ impl<'a> Collector<'a> {
             if !sources.is_empty() {
                 let mut pairs = Merge::open(&sources, order, self.control)?;
                 let functions = &self.env.functions;
-                let (counters, sort) = (&mut self.counters, self.combined.as_mut());
+                let counters = &mut self.counters;
+                let sort = self.combined.as_mut();
                 combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
             }
         }

@@ -80,7 +80,8 @@ fn skip_padding(file: &mut impl BufRead, format: Format) -> io::Result<bool> {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             bytes => bytes?,
         };
-        let (padding, all) = (bytes.iter().take_while(is_padding).count(), bytes.len());
+        let padding = bytes.iter().take_while(is_padding).count();
+        let all = bytes.len();
         file.consume(padding);
         if padding < all || all == 0 {
             return Ok(all > 0);

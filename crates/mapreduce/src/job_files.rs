@@ -104,7 +104,8 @@ impl JobFiles {
                 return Err(too_large(path));
             }
             let added = &contents[offset..];
-            let (size, checksum) = (added.len() as u64, xxh3_64(added));
+            let size = added.len() as u64;
+            let checksum = xxh3_64(added);
             files.push(ShippedFile { path: path.clone(), executable, offset: offset as u64, size, checksum });
         }
         Ok((ShippedFiles { upload, directories: self.directories.clone(), files }, contents.into()))
@@ -159,7 +160,8 @@ impl JobFiles {
             let target = path.join(name);
             let added = if source.is_dir() { symlink(source, &target) } else { add_file(source, &target) };
             added.map_err(|error| {
-                let (source, target) = (source.display(), target.display());
+                let source = source.display();
+                let target = target.display();
                 TaskFailure::machine(format!("cannot copy {source} to {target}: {error}"))
             })?;
             control.step();

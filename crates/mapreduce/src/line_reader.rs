@@ -218,7 +218,8 @@ impl<'a> LineReader<'a> {
         if length > self.max_line {
             return Err(self.too_long());
         }
-        let (line, offset) = (self.start..self.start + length, self.offset);
+        let line = self.start..self.start + length;
+        let offset = self.offset;
         self.start = (line.end + 1).min(self.filled);
         self.offset += (self.start - line.start) as u64;
         self.lines += 1;
@@ -238,8 +239,8 @@ impl<'a> LineReader<'a> {
             return Ok(None);
         }
         let Some(ending) = self.find_line_end()? else { return Ok(None) };
-        let (line, offset) =
-            (self.start + std::mem::take(&mut self.mark)..self.start + ending.start, self.offset);
+        let line = self.start + std::mem::take(&mut self.mark)..self.start + ending.start;
+        let offset = self.offset;
         self.advance(ending.end);
         self.lines += 1;
         self.control.step();

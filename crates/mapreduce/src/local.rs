@@ -132,7 +132,8 @@ pub fn run(
     let paths = &plan.setup.job.files;
     let files =
         (!paths.is_empty()).then(|| JobFiles::find(paths)).transpose().map_err(JobFailure::Refused)?;
-    let (directory, skipped) = (plan.setup.job.output.directory.clone(), plan.skipped.clone());
+    let directory = plan.setup.job.output.directory.clone();
+    let skipped = plan.skipped.clone();
     let output = OutputDirectory::create(directory.as_ref()).map_err(JobFailure::Refused)?;
     let finished = run_plan(plan, files, options, slots, &output, cancel, &mut watch).and_then(|finished| {
         output.succeed().map_err(|failure| JobFailure::Machine(failure.message))?;

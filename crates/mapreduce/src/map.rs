@@ -143,7 +143,8 @@ type Consumer<'a> = &'a mut dyn FnMut(&FileRange, &mut LineReader<'_>) -> Result
 impl SplitReader<'_> {
     fn read(&mut self, consume: Consumer<'_>) -> Result<(), TaskFailure> {
         let &mut Self { task, split, control, max_bytes, .. } = self;
-        let (mut lines, mut bytes) = (0, 0);
+        let mut lines = 0;
+        let mut bytes = 0;
         // The bytes of the split before this file.
         let mut done = 0;
         for range in split.ranges() {

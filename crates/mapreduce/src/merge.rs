@@ -152,7 +152,8 @@ impl<'a> Merge<'a> {
 
 #[inline]
 fn precedes(cursors: &[Cursor], a: usize, b: usize) -> bool {
-    let (x, y) = (&cursors[a], &cursors[b]);
+    let x = &cursors[a];
+    let y = &cursors[b];
     if x.exhausted || y.exhausted {
         return (x.exhausted, a) < (y.exhausted, b);
     }
@@ -214,7 +215,8 @@ pub(super) fn merge_to_fit(
     control: &Control,
 ) -> Result<Vec<Source>, TaskFailure> {
     sources.retain(|source| source.extent.pairs > 0);
-    let (mut files, mut temporary) = (0, HashSet::new());
+    let mut files = 0;
+    let mut temporary = HashSet::new();
     loop {
         let max_sources = fan_in(&sources, memory);
         if sources.len() <= max_sources {

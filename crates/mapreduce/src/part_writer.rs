@@ -84,8 +84,8 @@ impl PartWriter {
         self.counters.count(counters::OUTPUT_RECORDS, self.lines);
         self.counters.count(counters::OUTPUT_BYTES, self.bytes);
         self.finished = true;
-        let (checksum, counters) =
-            (self.file.get_ref().get_ref().checksum(), std::mem::take(&mut self.counters));
+        let checksum = self.file.get_ref().get_ref().checksum();
+        let counters = std::mem::take(&mut self.counters);
         let result = TaskResult { bytes: self.bytes, checksum, counters, ..TaskResult::default() };
         Ok(TaskOutput { path: self.path.clone(), index: Index::default(), result })
     }

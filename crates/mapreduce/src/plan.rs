@@ -191,11 +191,13 @@ fn cut_by_lines(
         };
         let to_text = |failure: TaskFailure| failure.message;
         let mut records = LineReader::open(&file, reading, max_line, control).map_err(to_text)?;
-        let (mut start, mut count) = (0, 0);
+        let mut start = 0;
+        let mut count = 0;
         while let Some((offset, _)) = records.next().map_err(to_text)? {
             if count == lines {
                 add(&mut splits, start, offset);
-                (start, count) = (offset, 0);
+                start = offset;
+                count = 0;
             }
             count += u64::from(offset > 0 || !reading.header);
         }

@@ -95,7 +95,8 @@ pub(super) fn run_function<P: Pairs + Send>(
     let mut key = Vec::new();
     let mut keys = 0;
     let function_failure = |key: &[u8], error: &dyn Display| {
-        let (task, key) = (task.attempt.task, quoted(key));
+        let task = task.attempt.task;
+        let key = quoted(key);
         TaskFailure::function(format!("the {role} {function} failed: {error}\n  {task}, key {key}"))
     };
     // After a panic, the reducer is dropped and not called again.

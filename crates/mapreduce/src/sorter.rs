@@ -68,7 +68,8 @@ impl Sorter {
 
     /// Sorts the pairs by partition and key.
     pub(super) fn sort(&mut self, control: &Control) -> Result<(), TaskFailure> {
-        let (arena, order) = (self.arena.as_slice(), &self.order);
+        let arena = self.arena.as_slice();
+        let order = &self.order;
         // Comparisons that never read a key need no branches, which makes the sort up to three times as fast.
         sort_in_parts(&mut self.entries, SORT_AT_ONCE, Ord::cmp, control)?;
         // Chooses the order once, and not for each comparison.

@@ -201,7 +201,8 @@ impl<'a> TaskPool<'a> {
             None => self.map_outputs.iter().map(source).collect(),
         };
         let map_output = self.scratch.join(format!("{attempt}.out"));
-        let (directories, sender) = (self.directories.clone(), self.sender.clone());
+        let directories = self.directories.clone();
+        let sender = self.sender.clone();
         let spawned = std::thread::Builder::new().name(attempt.to_string()).spawn(move || {
             let result = catch_panics(|| {
                 fs::create_dir(&env.scratch).map_err(|error| cannot_write(&env.scratch, &error))?;

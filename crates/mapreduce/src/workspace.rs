@@ -121,7 +121,8 @@ impl Layout {
         let mut trees = Vec::new();
         let mut large = Vec::new();
         for entry in fs::read_dir(&caller).into_iter().flatten().flatten() {
-            let (name, source) = (entry.file_name(), entry.path());
+            let name = entry.file_name();
+            let source = entry.path();
             if Some(&source) == output.as_ref() {
                 continue;
             }

@@ -107,7 +107,8 @@ impl Log {
         let starts = positions.iter().filter_map(|positions| positions.clone().next());
         let (segment, frame) = starts.map(|start| (start.segment, start.frame)).min().unwrap_or_default();
         let is_near = |position: &Position| position.segment == segment && position.frame - frame < MAX_PASS;
-        let (mut found, mut wanted) = (Vec::with_capacity(reads.len()), Vec::new());
+        let mut found = Vec::with_capacity(reads.len());
+        let mut wanted = Vec::new();
         for (at, (read, positions)) in reads.iter().zip(positions).enumerate() {
             found.push(positions.clone().next().is_none_or(is_near).then(Vec::new));
             let mut bytes = 0;
@@ -194,7 +195,8 @@ impl Log {
         loop {
             window.bytes.resize(usize::try_from(length).expect("a segment fits in memory"), 0);
             self.disk.read(&name, offset, &mut window.bytes).map_err(failed)?;
-            (window.segment, window.start) = (position.segment, position.frame);
+            window.segment = position.segment;
+            window.start = position.frame;
             let claimed =
                 FrameHeader::read(&window.bytes).map_or(0, |header| (FRAME_HEADER + header.length) as u64);
             if claimed <= length || claimed > rest {

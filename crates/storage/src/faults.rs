@@ -69,9 +69,10 @@ impl DiskFaults {
     }
 
     pub(super) fn before_sync(&self) -> io::Result<()> {
-        match std::mem::take(&mut self.planned().fail_sync) {
-            true => Err(io::Error::other("injected sync error")),
-            false => Ok(()),
+        if std::mem::take(&mut self.planned().fail_sync) {
+            Err(io::Error::other("injected sync error"))
+        } else {
+            Ok(())
         }
     }
 }

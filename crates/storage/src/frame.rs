@@ -69,8 +69,10 @@ impl SegmentHeader {
         }
         let block = u32_at(header, 12);
         let id = u32::try_from(u64_at(header, 16)).map_err(|_| damaged("the segment number is too large"))?;
-        let (node, first_seq) = (NodeId(u64_at(header, 24)), u64_at(header, 32));
-        let (bytes, salt) = (u64_at(header, 40), u64_at(header, 48));
+        let node = NodeId(u64_at(header, 24));
+        let first_seq = u64_at(header, 32);
+        let bytes = u64_at(header, 40);
+        let salt = u64_at(header, 48);
         // Header, first frame and last block.
         let least = 3 * u64::from(block);
         if !(512..=65536).contains(&block) || !block.is_power_of_two() || bytes < least {
@@ -101,7 +103,9 @@ impl FrameHeader {
     /// Reads the header without verifying it.
     pub fn read(bytes: &[u8]) -> Option<FrameHeader> {
         let header = bytes.get(..FRAME_HEADER)?;
-        let (length, seq, salt) = (u32_at(header, 4) as usize, u64_at(header, 8), u64_at(header, 16));
+        let length = u32_at(header, 4) as usize;
+        let seq = u64_at(header, 8);
+        let salt = u64_at(header, 16);
         Some(FrameHeader { length, seq, salt })
     }
 }

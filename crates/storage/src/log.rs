@@ -178,9 +178,10 @@ impl Log {
         let end = self.offset + self.buffer.len() as u64;
         assert!(end <= active.end(), "`Batch::cost` must be an upper bound, so that a frame fits");
         let timer = self.options.durations.as_ref().map(Histogram::start_timer);
-        let written = match durably {
-            true => self.disk.write_durable(&self.active, self.offset, &self.buffer),
-            false => self.disk.write(&self.active, self.offset, &self.buffer),
+        let written = if durably {
+            self.disk.write_durable(&self.active, self.offset, &self.buffer)
+        } else {
+            self.disk.write(&self.active, self.offset, &self.buffer)
         };
         if let Err(error) = written
             && (!mutant!(RetriesFailedSync) || self.disk.sync(&self.active).is_err())
@@ -245,7 +246,8 @@ impl Log {
             shard.apply(change);
         };
         if let Some(incarnation) = batch.incarnation {
-            let (old, new) = (shard.meta.incarnation, incarnation);
+            let old = shard.meta.incarnation;
+            let new = incarnation;
             let follows = new.birth.is_later_than(old.birth) || (new.birth == old.birth && new.removed);
             assert!(follows, "{id}: {new:?} cannot replace {old:?}");
             write(out, shard, Change::Incarnation(incarnation));

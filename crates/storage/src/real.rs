@@ -88,7 +88,8 @@ impl RealDisk {
             .map_err(io("create the lock file in"))?;
         match super::lock::lock(&lock) {
             Ok(()) => {
-                let (files, no_direct) = (Mutex::default(), AtomicBool::new(false));
+                let files = Mutex::default();
+                let no_direct = AtomicBool::new(false);
                 let faults = DiskFaults::default();
                 Ok(RealDisk { path, directory, files, no_direct, faults, _lock: lock })
             }
@@ -271,7 +272,8 @@ impl Disk for RealDisk {
     }
 
     fn read(&self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let (open, mut at) = (self.file(name)?, offset);
+        let open = self.file(name)?;
+        let mut at = offset;
         for part in buffer.chunks_mut(READ_STEP as usize) {
             open.file.read_exact_at(part, at)?;
             let step = at / READ_STEP;

@@ -184,7 +184,9 @@ impl Replay<'_> {
         let last_block = image.bytes.split_off(header.end() as usize);
         self.is_followed = frame::open(&last_block, header.salt).is_some();
         let first_seq = header.first_seq;
-        let (block, mut offset, mut seq) = (header.block as usize, header.block as usize, first_seq);
+        let block = header.block as usize;
+        let mut offset = header.block as usize;
+        let mut seq = first_seq;
         while let Some((found, payload)) =
             image.bytes.get(offset..).and_then(|rest| frame::open(rest, header.salt))
             && (found == seq || mutant!(FramesFitAnywhere))
@@ -200,14 +202,16 @@ impl Replay<'_> {
             return Err(StorageError::damaged(&image.name, offset as u64, found));
         }
         self.check_tail(image, &header, offset, seq)?;
-        (self.seq, self.end) = (Some(seq), offset as u64);
+        self.seq = Some(seq);
+        self.end = offset as u64;
         Ok(header)
     }
 
     /// Checks that the file is at least as long as when it became a segment. Ignores data that were appended to it by
     /// another program.
     fn check_length(&mut self, image: &mut Image, header: &SegmentHeader) -> Result<(), StorageError> {
-        let (found, written) = (image.bytes.len() as u64, header.bytes);
+        let found = image.bytes.len() as u64;
+        let written = header.bytes;
         if found < written {
             let found = format!(
                 "the file ends here, but it was {written} bytes long: acknowledged writes may be lost"
@@ -229,7 +233,8 @@ impl Replay<'_> {
         let name = &image.name;
         let header = SegmentHeader::decode(name, &image.bytes)?;
         if header.node != self.options.node {
-            let (found, expected) = (header.node.0, self.options.node.0);
+            let found = header.node.0;
+            let expected = self.options.node.0;
             return Err(StorageError::Unusable(format!(
                 "{name} belongs to node {found}, but this is node {expected}. Check the node id and the data directory"
             )));
@@ -337,7 +342,8 @@ impl Replay<'_> {
                 }
                 shard.cut(first);
                 for (index, span) in (first..).zip(spans) {
-                    let (frame, at) = (payload_at - FRAME_HEADER as u32, payload_at + span.at);
+                    let frame = payload_at - FRAME_HEADER as u32;
+                    let at = payload_at + span.at;
                     let position =
                         Position { term: span.term, segment: image.id, frame, at, length: span.length };
                     shard.push(index, position);
@@ -354,7 +360,8 @@ impl Replay<'_> {
     fn check_complete(&self, lowest: &str) -> Result<(), StorageError> {
         for (id, shard) in &self.shards {
             if shard.has_gap() {
-                let (from, to) = (shard.meta.compacted.index + 1, shard.meta.last.index);
+                let from = shard.meta.compacted.index + 1;
+                let to = shard.meta.last.index;
                 let found = format!("no segment contains entries {from} to {to} of {id}");
                 return Err(StorageError::damaged(lowest, 0, found));
             }

@@ -204,7 +204,9 @@ impl Log {
         let bytes = self.options.segment_bytes.max(head + frame_bytes + u64::from(block));
         let spare = self.take_spare(bytes, reserve)?;
         let salt = if mutant!(FramesFitAnywhere) { 0 } else { salt(self.options.seed, id) };
-        let (node, first_seq, bytes) = (self.options.node, self.seq, spare.bytes);
+        let node = self.options.node;
+        let first_seq = self.seq;
+        let bytes = spare.bytes;
         let segment = SegmentHeader { id, node, block, first_seq, bytes, salt };
         segment.write(&mut self.buffer);
         frame::seal(&mut self.buffer, block as usize, salt, first_seq, block);

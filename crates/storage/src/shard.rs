@@ -88,8 +88,8 @@ impl ShardLog {
         let overhead = Entry { index: 0, term: 0, payload: Payload::Noop }.cost();
         let mut runs: Vec<(LogPosition, usize)> = Vec::new();
         for (index, Position { term, length, .. }) in (self.first..=end.index).zip(&self.positions) {
-            let (position, cost) =
-                (LogPosition { index, term: *term }, *length as usize - ENTRY_HEADER + overhead);
+            let position = LogPosition { index, term: *term };
+            let cost = *length as usize - ENTRY_HEADER + overhead;
             match runs.last_mut().filter(|(last, bytes)| last.term == *term && *bytes < RUN_BYTES) {
                 Some(run) => *run = (position, run.1 + cost),
                 None => runs.push((position, cost)),

@@ -47,7 +47,9 @@ impl SupervisorLink {
         report: Report,
         timeouts: Timeouts,
     ) -> Self {
-        let (signals, registry, record) = (Arc::<Signals>::default(), registry.clone(), record.clone());
+        let signals = Arc::<Signals>::default();
+        let registry = registry.clone();
+        let record = record.clone();
         {
             let mut inner = record.inner();
             inner.generation = generation;

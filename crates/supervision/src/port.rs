@@ -47,7 +47,8 @@ struct SlotState<A: Actor> {
 impl<A: Actor<Context = Context<A>>> ActorSlot<A> {
     /// Creates an empty slot. A message that is sent before a child has the slot logs an error with this name, once.
     pub fn new(name: impl Into<Arc<str>>) -> Self {
-        let (current, forgotten) = (RwLock::new(None), AtomicBool::new(true));
+        let current = RwLock::new(None);
+        let forgotten = AtomicBool::new(true);
         Self { state: Arc::new(SlotState { name: name.into(), current, forgotten, started: Notify::new() }) }
     }
 

@@ -38,7 +38,8 @@ impl Registry {
     }
 
     pub(crate) fn with_threads(seed: u64, single_thread: bool) -> Arc<Self> {
-        let (restarts, subscribers) = (AtomicU64::new(0), Subscribers::default());
+        let restarts = AtomicU64::new(0);
+        let subscribers = Subscribers::default();
         Arc::new(Self { records: DashMap::new(), restarts, seed, subscribers, single_thread })
     }
 

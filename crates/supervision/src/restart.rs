@@ -58,7 +58,9 @@ impl RestartPolicy {
 
     /// Sets the delays: `first`, then `base`, which doubles up to `max`.
     pub fn delays(mut self, first: Duration, base: Duration, max: Duration) -> Self {
-        (self.first_delay, self.base_delay, self.max_delay) = (first, base, max);
+        self.first_delay = first;
+        self.base_delay = base;
+        self.max_delay = max;
         self
     }
 
@@ -139,7 +141,8 @@ impl Streak {
     /// Records an exit that does not count as a failure. Returns the delay before the restart.
     pub fn ended(&mut self, alive: Duration) -> Duration {
         if alive >= self.policy.stable_after {
-            (self.restarts, self.failures) = (0, 0);
+            self.restarts = 0;
+            self.failures = 0;
         }
         self.restarts = self.restarts.saturating_add(1);
         match self.restarts {

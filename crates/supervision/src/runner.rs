@@ -65,8 +65,8 @@ pub(crate) fn start_root(spec: Arc<TreeSpec>, options: &ChildOptions, registry: 
     spawn(options, registry, signals, move || runner.run());
 }
 
-/// Starts a task in its place. If that is an arbiter that has stopped, or if no thread can be started, `task` is dropped
-/// with the link in it, which reports `Lost`.
+/// Starts a task in its place. If that is an arbiter that has stopped, or if no thread can be started, `task` is
+/// dropped with the link in it, which reports `Lost`.
 fn spawn<F>(
     options: &ChildOptions,
     registry: &Registry,
@@ -308,7 +308,8 @@ impl Runner {
         let timeouts = self.link.timeouts.overridden_by(&entry.child.options);
         let link = SupervisorLink::new(&self.link.registry, &entry.record, generation, report, timeouts);
         entry.child.open_mailboxes();
-        (entry.actor, entry.signals) = (link.actor.clone(), link.signals.clone());
+        entry.actor = link.actor.clone();
+        entry.signals = link.signals.clone();
         let run = entry.child.run.clone();
         spawn(&entry.child.options, &self.link.registry, entry.signals.clone(), move || run(link));
     }

@@ -12,7 +12,8 @@ use super::registry::{Record, Registry};
 ///
 /// An actor or supervisor blocks its thread if a single poll takes longer than `limit`. Any other task that blocks a
 /// thread is detected by means of the supervisors on it: they are woken regularly, and must be polled within one and
-/// a half times `limit`, unless actors on that thread keep taking messages. The cost for actors is two atomic stores per poll.
+/// a half times `limit`, unless actors on that thread keep taking messages. The cost for actors is two atomic stores
+/// per poll.
 ///
 /// The watchdog uses real time and a real thread, so simulations cannot use it.
 #[derive(Debug)]

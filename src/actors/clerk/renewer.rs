@@ -163,7 +163,8 @@ async fn send(
 ) -> Result<(), ClerkError> {
     // The clerk may be starting. If it takes longer, the round fails, and is repeated until its deadline.
     let _ = timeout(PATIENCE, clerk.up()).await;
-    let (mut commands, mut in_flight) = (round.commands().into_iter(), VecDeque::new());
+    let mut commands = round.commands().into_iter();
+    let mut in_flight = VecDeque::new();
     loop {
         for command in commands.by_ref().take(WINDOW - in_flight.len()) {
             let (reply, outcome) = oneshot::channel();

@@ -181,7 +181,8 @@ impl Admin {
         read: F,
     ) -> impl Future<Output = Result<Answer, ServerError>> + use<F> {
         let ports = self.spec.shards.iter().find(|ports| ports.shard == shard);
-        let (freeze, copies) = (ports.map(|ports| ports.freeze.clone()), self.copies.clone());
+        let freeze = ports.map(|ports| ports.freeze.clone());
+        let copies = self.copies.clone();
         async move { copies.read(freeze.ok_or(ServerError::NoSuchShard)?, shard, copy, revision, read).await }
     }
 
@@ -254,7 +255,8 @@ impl Admin {
 /// Checks that `to`, or any other voter, can take over from the leader `me`. A transfer that cannot succeed would block
 /// writes until it times out.
 fn check_successor(leader: &ReplicaStatus, me: NodeId, to: Option<NodeId>) -> Result<(), String> {
-    let (voters, shard) = (&leader.membership.voters, leader.status.shard.0);
+    let voters = &leader.membership.voters;
+    let shard = leader.status.shard.0;
     let answers = |node: &NodeId| *node != me && !leader.status.unreachable.contains(node);
     match to {
         Some(to) if !voters.contains(&to) => {

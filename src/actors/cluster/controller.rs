@@ -260,7 +260,8 @@ impl Task {
 
     /// Updates the catalog if this node has another name or other URLs than before.
     async fn describe(self, description: Description) {
-        let (map, node) = (self.router.map(), self.router.me().node);
+        let map = self.router.map();
+        let node = self.router.me().node;
         let Some(map) = map.filter(|map| map.level >= REPLICAS && map.is_member(node)) else { return };
         let catalog = self.router.catalog();
         if !catalog.is_awaited && !catalog.has_description(&map, node, &description) {
@@ -377,7 +378,8 @@ impl Task {
     /// Asks the nodes for their status, and returns a shard that may still need `node`.
     async fn shard_that_needs(&self, map: &ClusterMap, node: NodeId) -> Option<ShardId> {
         let mut responses = self.router.ask_connected(AdminRequest::Status);
-        let (mut reports, deadline) = (Vec::new(), Instant::now() + STATUS_TIMEOUT);
+        let mut reports = Vec::new();
+        let deadline = Instant::now() + STATUS_TIMEOUT;
         loop {
             let shard = map.shard_that_needs(node, &reports)?;
             let Ok(Some(response)) = timeout_at(deadline, responses.recv()).await else { return Some(shard) };
@@ -391,7 +393,8 @@ impl Task {
 
     /// Returns the nodes to which this one is not connected.
     fn down(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
-        let (me, connected) = (self.router.me().node, self.router.connected());
+        let me = self.router.me().node;
+        let connected = self.router.connected();
         map.members().map(|(node, _)| node).filter(|node| *node != me && !connected.contains(node)).collect()
     }
 
@@ -503,9 +506,10 @@ fn record(before: &Configuration, next: &Configuration) -> Vec<Op> {
 }
 
 fn record_replaced(replaced: &Replaced) -> Op {
-    match replaced.is_empty() {
-        true => Op::Delete { key: replaced_key() },
-        false => Op::put(replaced_key(), rmp_serde::to_vec(replaced).expect("node IDs are plain data")),
+    if replaced.is_empty() {
+        Op::Delete { key: replaced_key() }
+    } else {
+        Op::put(replaced_key(), rmp_serde::to_vec(replaced).expect("node IDs are plain data"))
     }
 }
 

@@ -123,7 +123,8 @@ impl Host {
                 (node, Member { address: self.spec.router.address(node), store, removed: false })
             };
             let founders = stores.into_iter().map(member).collect();
-            let (me, groups) = (self.spec.router.me(), self.spec.groups.clone());
+            let me = self.spec.router.me();
+            let groups = self.spec.groups.clone();
             let map = ClusterMap::initial(&me.cluster, me.shards, me.level, founders, groups);
             self.join(map, ctx);
         }
@@ -167,9 +168,10 @@ impl Host {
             if self.spec.host_state.presence(shard) != Presence::Awaited {
                 continue;
             }
-            match map.first_voters(shard).contains(&self.spec.router.me().node) {
-                true => self.launch(shard, RecoveredShard::default()),
-                false => self.spec.host_state.set(shard, Presence::Absent, Incarnation::default()),
+            if map.first_voters(shard).contains(&self.spec.router.me().node) {
+                self.launch(shard, RecoveredShard::default())
+            } else {
+                self.spec.host_state.set(shard, Presence::Absent, Incarnation::default())
             }
         }
         self.reconcile(ctx);
@@ -182,7 +184,8 @@ impl Host {
     }
 
     fn save(&self, map: ClusterMap) -> impl Future<Output = Result<(), String>> + use<> {
-        let (save, (report, saved)) = (self.spec.save.clone(), oneshot::channel());
+        let save = self.spec.save.clone();
+        let (report, saved) = oneshot::channel();
         let router = self.spec.router.clone();
         self.spec.disk.run(move || {
             let saved = save(&map).inspect(|()| router.note_saved_map(map.number));
@@ -362,7 +365,8 @@ impl Handler<UnknownReplicas> for Host {
 
     fn handle(&mut self, UnknownReplicas(envelopes): UnknownReplicas, ctx: &mut Self::Context) {
         for envelope in envelopes {
-            let (shard, birth) = (envelope.shard, envelope.births.to);
+            let shard = envelope.shard;
+            let birth = envelope.births.to;
             let (presence, last) = self.spec.host_state.get(shard);
             if presence == Presence::Absent && birth.is_later_than(last.birth) {
                 self.create(shard, birth, ctx);

@@ -59,7 +59,8 @@ impl HostState {
         replicas: impl IntoIterator<Item = (ShardId, (Presence, Incarnation))>,
         founding: Option<Founding>,
     ) -> Self {
-        let (replicas, founding) = (Mutex::new(replicas.into_iter().collect()), Mutex::new(founding));
+        let replicas = Mutex::new(replicas.into_iter().collect());
+        let founding = Mutex::new(founding);
         HostState { replicas, founding, ..HostState::default() }
     }
 

@@ -60,13 +60,18 @@ where
     F: Future<Output = Result<(Listener, Serve), String>> + 'static,
 {
     let connections = Tree::new("connections").policy(policy.clone());
-    let (supervisor, count) = (connections.handle(), Arc::new(AtomicU64::new(1)));
+    let supervisor = connections.handle();
+    let count = Arc::new(AtomicU64::new(1));
     let listener = Child::prepared(LISTENER, move |_| {
-        let (opened, supervisor, count, places) = (open(), supervisor.clone(), count.clone(), places.clone());
+        let opened = open();
+        let supervisor = supervisor.clone();
+        let count = count.clone();
+        let places = places.clone();
         async move {
             let (listener, serve) = opened.await?;
             let start = move |accepted| {
-                let (number, serve) = (count.fetch_add(1, Ordering::Relaxed), serve.clone());
+                let number = count.fetch_add(1, Ordering::Relaxed);
+                let serve = serve.clone();
                 let connection = move |_: &_| FutureActor::new(serve(accepted));
                 let place = places[number as usize % places.len()].clone();
                 supervisor.start_child(Child::once(format!("connection-{number}"), connection).place(place));

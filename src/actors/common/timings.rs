@@ -29,7 +29,8 @@ fn own_buckets() -> Vec<f64> {
 impl Timings {
     /// Returns the times of the log, without the buckets of the etcd port.
     pub(crate) fn own_log_writes(&self) -> Vec<MetricFamily> {
-        let (mut families, bounds) = (self.log_writes.collect(), own_buckets());
+        let mut families = self.log_writes.collect();
+        let bounds = own_buckets();
         for metric in families.iter_mut().flat_map(MetricFamily::mut_metric) {
             let mut histogram = metric.get_histogram().clone();
             let own = histogram.get_bucket().iter().filter(|bucket| bounds.contains(&bucket.upper_bound()));

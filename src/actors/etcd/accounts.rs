@@ -73,18 +73,20 @@ impl Client<'_> {
     }
 
     pub(super) async fn add_user(self, request: UserAddRequest) -> Result<Done, Status> {
-        let password = match request.options.is_some_and(|options| options.no_password) {
-            true => None,
-            false => Some(self.new_hash(request.password, &request.hashed_password).await?),
+        let password = if request.options.is_some_and(|options| options.no_password) {
+            None
+        } else {
+            Some(self.new_hash(request.password, &request.hashed_password).await?)
         };
         self.change_accounts(AccountChange::AddUser { user: request.name, password }).await
     }
 
     pub(super) async fn change_password(self, request: PasswordRequest) -> Result<Done, Status> {
         // As in etcd, no password fits afterwards, although a user can be added with the empty one.
-        let password = match request.password.is_empty() && request.hashed_password.is_empty() {
-            true => PasswordHash::default(),
-            false => self.new_hash(request.password, &request.hashed_password).await?,
+        let password = if request.password.is_empty() && request.hashed_password.is_empty() {
+            PasswordHash::default()
+        } else {
+            self.new_hash(request.password, &request.hashed_password).await?
         };
         self.change_accounts(AccountChange::SetPassword { user: request.name, password }).await
     }
@@ -120,9 +122,10 @@ impl Client<'_> {
         self.require_newest(Need::Role(&role)).await?;
         let catalog = self.gateway.spec.router.catalog();
         let granted = catalog.accounts.roles.get(&role).ok_or(Status::ROLE_NOT_FOUND)?;
-        let perm = match role == ROOT {
-            true => vec![root_permission()],
-            false => granted.iter().filter_map(|granted| permission_at(self.keys, granted)).collect(),
+        let perm = if role == ROOT {
+            vec![root_permission()]
+        } else {
+            granted.iter().filter_map(|granted| permission_at(self.keys, granted)).collect()
         };
         Ok(RoleGetResponse { header: self.gateway.last_header(), perm })
     }

@@ -77,7 +77,8 @@ impl Client<'_> {
     async fn alarms(self) -> Vec<AlarmMember> {
         let router = &self.gateway.spec.router;
         let Some(map) = router.map() else { return Vec::new() };
-        let (catalog, connected) = (router.catalog(), router.connected());
+        let catalog = router.catalog();
+        let connected = router.connected();
         let is_full = async |node: NodeId| {
             if node == router.me().node {
                 return self.gateway.has_no_space().await;

@@ -42,7 +42,8 @@ impl Client<'_> {
     pub(super) async fn status(self) -> Result<StatusResponse, Status> {
         let shard = self.gateway.own().nearest_status().await?;
         self.verify()?;
-        let (catalog, me) = (self.gateway.spec.router.catalog(), self.gateway.spec.router.me().node);
+        let catalog = self.gateway.spec.router.catalog();
+        let me = self.gateway.spec.router.me().node;
         let mut errors =
             Vec::from_iter(shard.leader.is_none().then(|| Status::NO_LEADER.message.to_string()));
         if shard.applied == 0 {
@@ -54,7 +55,9 @@ impl Client<'_> {
             // Clients recognize the error of a put by its exact text, so only this names the limit.
             let limit = shard.limit.filter(|limit| limit.by != Bound::Configuration);
             errors.extend(limit.map(|limit| {
-                let (most, name, remedy) = (size_text(limit.bytes), limit.name(me), limit.remedy(me));
+                let most = size_text(limit.bytes);
+                let name = limit.name(me);
+                let remedy = limit.remedy(me);
                 format!("database space exceeded: the limit is {most}, {name}; {remedy}")
             }));
         }

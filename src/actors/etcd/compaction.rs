@@ -11,8 +11,9 @@ use crate::logic::kv::op::Command;
 impl Gateway {
     /// Runs until it is dropped.
     pub(crate) async fn compact_regularly(self: Arc<Self>, retention: Retention) {
-        let (mut compactor, start, me) =
-            (Compactor::new(retention), Instant::now(), self.spec.router.me().node);
+        let mut compactor = Compactor::new(retention);
+        let start = Instant::now();
+        let me = self.spec.router.me().node;
         loop {
             sleep(compactor.step()).await;
             if !self.has_cluster() {

@@ -165,7 +165,8 @@ impl Client<'_> {
                     let revision = event.revision();
                     responses.send(&self.leader_response(event.record, revision)).await?;
                 }
-                (cursor.after, cursor.skip) = (upto, skip);
+                cursor.after = upto;
+                cursor.skip = skip;
             }
         }
     }

@@ -76,8 +76,8 @@ impl Feed {
 
     fn read(&mut self, generation: u64, reads: Vec<Excerpt>, ctx: &mut Context<Self>) {
         let outcomes = reads.into_iter().take(READS).map(|read| {
-            let (known, gateway) =
-                (self.mirror.as_ref().and_then(|it| it.excerpt(&read)), self.gateway.clone());
+            let known = self.mirror.as_ref().and_then(|it| it.excerpt(&read));
+            let gateway = self.gateway.clone();
             // A position in the mirror means nothing to a replica.
             let skip = if read.found.is_some() { 0 } else { read.changes.skip };
             async move {
@@ -99,7 +99,8 @@ impl Gateway {
     /// Reads changes from a replica. It tries until one answers.
     async fn read_changes(&self, changes: Changes, wait_ms: u32) -> Outcome {
         loop {
-            let (op, consistency) = (Op::Changes(Box::new(changes.clone())), Consistency::Linearizable);
+            let op = Op::Changes(Box::new(changes.clone()));
+            let consistency = Consistency::Linearizable;
             match self.own().call(Action::Read { op, consistency, wait_ms, node: None }).await {
                 Ok(Answer::Kv(reply)) => return Ok(reply),
                 Ok(Answer::Rejected(error @ KvError::Compacted { .. })) => return Err(error),
@@ -120,7 +121,8 @@ impl Gateway {
         };
         // Keys of other ports end the wait, too, so that the revision stays current.
         let mut cursor = Changes { after, previous: true, ..Changes::default() };
-        let (mut all, mut bytes) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut bytes = 0;
         loop {
             match self.read_changes(cursor.clone(), WAIT_MS).await {
                 Ok(Reply { result: OpResult::Changes { events, upto, skip }, .. }) => {

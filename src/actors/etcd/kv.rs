@@ -130,14 +130,17 @@ impl Client<'_> {
         let first = encode(records);
         let mut share = memory.another();
         memory.set(first.len() + if pages.next.is_some() { memory.bytes() } else { 0 });
-        let (mut kept, mut kept_bytes) = (Vec::<Bytes>::new(), 0);
-        let (mut rest, mut rest_bytes) = (pages.clone(), 0);
+        let mut kept = Vec::<Bytes>::new();
+        let mut kept_bytes = 0;
+        let mut rest = pages.clone();
+        let mut rest_bytes = 0;
         while let Some((page, _)) = pages.next().await? {
             response.more = page.more;
             let length = self.keys.page_len(&page.records);
             if rest_bytes == 0 && share.resize_if_spare(kept_bytes + length) {
                 kept.push(encode(page.records));
-                (kept_bytes, rest) = (kept_bytes + length, pages.clone());
+                kept_bytes += length;
+                rest = pages.clone();
             } else {
                 rest_bytes += length;
             }
@@ -178,7 +181,8 @@ impl Client<'_> {
     /// Reads the rest of the ranges of a transaction that was executed.
     async fn complete(self, ranges: Vec<Incomplete<'_>>) -> Result<(), Status> {
         // Lists can wait for memory, but the transaction has been executed.
-        let (mut bytes, mut memory) = (0, self.gateway.spec.memory.pages.urgent_share());
+        let mut bytes = 0;
+        let mut memory = self.gateway.spec.memory.pages.urgent_share();
         for Incomplete { next, records, more } in ranges {
             let mut pages = Pages::new(self, next, false);
             while let Some((page, _)) =

@@ -56,7 +56,8 @@ impl Client<'_> {
 
     /// A user may not read all keys, but may list those of a lease if it may read each of them.
     async fn keys_of(self, lease: LeaseId) -> Result<Vec<Bytes>, Status> {
-        let (mut keys, mut rest) = (Vec::new(), Some(self.keys.all()));
+        let mut keys = Vec::new();
+        let mut rest = Some(self.keys.all());
         while let Some(range) = rest {
             let reply =
                 self.gateway.own().read(Op::Lease { lease, keys: Some(Box::new(range.clone())) }).await?;
@@ -76,7 +77,8 @@ impl Client<'_> {
         // etcd lists them for every user that may read all their keys.
         let is_plain = self.is_plain_etcd_user();
         let reader = if is_plain { self.gateway.own() } else { self };
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let Reply { revision, result } = reader.read_newest(Op::Leases { after }).await?;
             let OpResult::Leases { leases, more } = result else { return Err(Status::UNEXPECTED) };

@@ -64,7 +64,8 @@ impl Client<'_> {
         let member = |profile: Profile| {
             let Profile { id, node, mut name, mut peer_urls, mut client_urls, is_learner } = profile;
             if let Some(node) = node {
-                let (address, own) = (spec.router.address(node), &spec.description);
+                let address = spec.router.address(node);
+                let own = &spec.description;
                 // The catalog has this only a moment after the start.
                 if node == spec.router.me().node && !own.client_urls.is_empty() {
                     client_urls.clone_from(&own.client_urls);
@@ -113,7 +114,8 @@ impl Client<'_> {
     }
 
     pub(super) async fn add_member(self, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
-        let (MemberAddRequest { peer_urls, is_learner }, id) = (request, random_id());
+        let MemberAddRequest { peer_urls, is_learner } = request;
+        let id = random_id();
         self.change_member(MemberChange::Add { id, peer_urls: peer_urls.clone(), is_learner }).await?;
         let MemberListResponse { header, members } = self.member_list();
         let member = Some(Member { id, peer_urls, is_learner, ..Member::default() });

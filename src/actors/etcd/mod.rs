@@ -183,7 +183,8 @@ impl Gateway {
         if let Some(ids) = self.ids.get() {
             return *ids;
         }
-        let (catalog, me) = (self.spec.router.catalog(), self.spec.router.me().node);
+        let catalog = self.spec.router.catalog();
+        let me = self.spec.router.me().node;
         let Some(map) = self.spec.router.map().filter(|_| !catalog.is_awaited) else { return (0, me.0) };
         let mixed = |id: u64| xxh3_64([id, map.recovery].map(u64::to_be_bytes).as_flattened());
         let cluster_id = match catalog.cluster_id {
@@ -201,7 +202,8 @@ impl Gateway {
     }
 
     fn header(&self, revision: Revision) -> ResponseHeader {
-        let ((cluster_id, member_id), raft_term) = (self.ids(), self.findings.term());
+        let (cluster_id, member_id) = self.ids();
+        let raft_term = self.findings.term();
         ResponseHeader {
             cluster_id: cluster_id ^ self.restores.last(),
             member_id,
@@ -264,8 +266,8 @@ impl Gateway {
             return client.serve(method, requests, responses).await;
         }
         // A call without a time limit is checked again before each of its steps.
-        let (mut work, mut alarm) =
-            (pin!(client.serve(method, requests, responses)), pin!(self.findings.changed.notified()));
+        let mut work = pin!(client.serve(method, requests, responses));
+        let mut alarm = pin!(self.findings.changed.notified());
         poll_fn(|cx| {
             while alarm.as_mut().poll(cx).is_ready() {
                 alarm.set(self.findings.changed.notified());
@@ -298,7 +300,8 @@ impl Service for Gateway {
 
     fn metrics(self: Arc<Self>) -> LocalBoxFuture<'static, String> {
         Box::pin(async move {
-            let (spec, replica) = (&self.spec, self.local_status().await);
+            let spec = &self.spec;
+            let replica = self.local_status().await;
             let has_leader = match &replica {
                 Some(replica) => replica.leader.is_some(),
                 // The monitor of a node without a replica asks the leader for signs of life.
@@ -350,9 +353,10 @@ impl<'a> Client<'a> {
         Box::pin(async move {
             let request = requests.only().await?;
             let bytes = RANGES_BYTES.min(self.gateway.spec.memory.pages.limit() / 2);
-            let _memory = match has_ranges(&request) {
-                true => Some(Box::pin(responses.reserve_for_pages(bytes)).await?),
-                false => None,
+            let _memory = if has_ranges(&request) {
+                Some(Box::pin(responses.reserve_for_pages(bytes)).await?)
+            } else {
+                None
             };
             responses.send(&handle(request).await?).await
         })
@@ -455,7 +459,8 @@ impl<'a> Client<'a> {
                 ..
             }
         );
-        let (shard, deadline) = (Some(self.keys.shard).filter(|_| !is_for_controller), Some(REQUEST_TIMEOUT));
+        let shard = Some(self.keys.shard).filter(|_| !is_for_controller);
+        let deadline = Some(REQUEST_TIMEOUT);
         // The controller answers `Busy` until a member has left.
         let fail_fast = !is_for_controller;
         // If the clerk is gone, the channel closes.

@@ -193,7 +193,8 @@ impl Monitor {
             let Some(Leadership { leads, term, leader, .. }) = role else {
                 return monitor.follow_leader(ctx);
             };
-            let (findings, is_known) = (&monitor.gateway.findings, leads || leader.is_some());
+            let findings = &monitor.gateway.findings;
+            let is_known = leads || leader.is_some();
             findings.term.fetch_max(term, Ordering::Relaxed);
             if is_known && findings.led_term.fetch_max(term, Ordering::Relaxed) < term {
                 findings.leader_changes.fetch_add(1, Ordering::Relaxed);

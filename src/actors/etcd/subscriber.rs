@@ -28,7 +28,8 @@ pub(super) struct Subscriber {
 impl Gateway {
     /// Subscribes at the replica of this node, or else at the mirror.
     pub(super) async fn subscribe(&self) -> Subscriber {
-        let (spec, me) = (&self.spec, self.spec.router.me().node);
+        let spec = &self.spec;
+        let me = self.spec.router.me().node;
         let expects_replica = spec.router.should_vote(spec.keys.shard, me);
         if expects_replica && !spec.watches.is_up() {
             let _ = timeout(START_TIMEOUT, spec.watches.up()).await;

@@ -56,11 +56,15 @@ enum Turn {
 impl Client<'_> {
     /// Runs until the client cancels. Its watchers go on after its last request.
     pub(super) async fn watch(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
-        let (spec, subscriber) = (&self.gateway.spec, self.gateway.subscribe().await);
-        let (watchers, memory) = (Watchers::default(), spec.memory.watchers.share());
+        let spec = &self.gateway.spec;
+        let subscriber = self.gateway.subscribe().await;
+        let watchers = Watchers::default();
+        let memory = spec.memory.watchers.share();
         let heads = Heads::default();
         let mut stream = Stream { client: self, subscriber, watchers, memory, responses, heads, asked: None };
-        let (mut is_open, mut is_paused, mut report) = (true, false, pin!(sleep(spec.progress_interval)));
+        let mut is_open = true;
+        let mut is_paused = false;
+        let mut report = pin!(sleep(spec.progress_interval));
         // Requests that wait for the current revision. The watchers go on meanwhile.
         let mut waiting: Option<LocalBoxFuture<'_, Turn>> = None;
         // The rights as of the last check of the watchers.
@@ -158,7 +162,9 @@ fn arrived(
     requests: &mut Requests,
     is_open: &mut bool,
 ) -> Result<Vec<WatchRequest>, Status> {
-    let (mut batch, mut bytes, mut next) = (Vec::new(), 0, Some(first));
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    let mut next = Some(first);
     while let Some(request) = next.take() {
         bytes += prost::Message::encoded_len(&request);
         batch.push(request);
@@ -197,7 +203,8 @@ impl Stream<'_> {
             self.send(id, current.revision, WatchResponse { created: true, ..response }).await?;
         } else if let Some(cancel) = request.cancel_request {
             if self.cancel(cancel.watch_id) {
-                let (header, watch_id) = (self.client.gateway.last_header(), cancel.watch_id);
+                let header = self.client.gateway.last_header();
+                let watch_id = cancel.watch_id;
                 self.responses
                     .send(&WatchResponse { header, watch_id, canceled: true, ..Default::default() })
                     .await?;

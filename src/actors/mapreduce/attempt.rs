@@ -93,7 +93,9 @@ pub fn start(
 impl Attempt {
     fn run(&self, input: TaskInput) -> Result<TaskResult, Ending> {
         let AttemptContext { store, files, memory_bytes, functions, .. } = &self.context;
-        let (setup, attempt, control) = (&self.setup, self.work.attempt, &*self.control);
+        let setup = &self.setup;
+        let attempt = self.work.attempt;
+        let control = &*self.control;
         let shared = SharedOutput::new(&setup.job.output);
         if let TaskInput::Accepted(accepted) = &input {
             return self.commit_shared(shared, accepted);
@@ -149,7 +151,8 @@ impl Attempt {
     /// If some output is lost, this keeps what is complete, and waits until the other map tasks have run again. An
     /// incomplete output is fetched again from its beginning, because the output of the next attempt may differ.
     fn collect_sources(&self, scratch: &Path) -> Result<Collected, Ending> {
-        let (mut collected, mut sources) = (Collected::new(), self.sources.clone());
+        let mut collected = Collected::new();
+        let mut sources = self.sources.clone();
         let mut files = 0;
         loop {
             files += 1;

@@ -117,7 +117,8 @@ impl CoordinatorActor {
 
     fn become_active(&mut self, ctx: &mut Context<Self>) {
         self.starting = true;
-        let (store, node) = (self.spec.store.clone(), self.spec.node);
+        let store = self.spec.store.clone();
+        let node = self.spec.node;
         let started = async move {
             let journal = Journal::acquire(store, node).await?;
             let (jobs, last_job) = journal.load().await?;
@@ -155,7 +156,8 @@ impl CoordinatorActor {
 
     /// Processes the waiting requests, unless records are being written.
     fn process_requests(&mut self, ctx: &mut Context<Self>) {
-        let (now, wall) = (self.spec.clock.now(), (self.spec.wall_clock)());
+        let now = self.spec.clock.now();
+        let wall = (self.spec.wall_clock)();
         let Some(writes) = self.active.as_mut().and_then(|active| active.process_requests(now, wall)) else {
             return;
         };
@@ -178,11 +180,10 @@ impl CoordinatorActor {
 
     fn reject(&self, requests: VecDeque<PendingRequest>) {
         for (caller, _) in requests {
-            let error = match self.leads {
-                true => ServerError::Busy {
-                    limit: "requests until the MapReduce coordinator has started".to_owned(),
-                },
-                false => ServerError::NotLeader { leader: self.leader },
+            let error = if self.leads {
+                ServerError::Busy { limit: "requests until the MapReduce coordinator has started".to_owned() }
+            } else {
+                ServerError::NotLeader { leader: self.leader }
             };
             caller.answer(Err(error));
         }

@@ -296,7 +296,8 @@ pub fn plan_bytes(head: &JobHeader) -> usize {
 pub fn pieces(plan: &Plan) -> Result<Vec<Bytes>, String> {
     let bytes = encode(plan);
     if bytes.len() > MAX_PIECES * PIECE_BYTES {
-        let (size, most) = (bytes.len() >> 20, (MAX_PIECES * PIECE_BYTES) >> 20);
+        let size = bytes.len() >> 20;
+        let most = (MAX_PIECES * PIECE_BYTES) >> 20;
         return Err(format!(
             "the plan of the job has {size} MiB, the limit is {most}; use larger splits or fewer inputs"
         ));
@@ -336,7 +337,8 @@ fn decode_job(parts: &[(String, Bytes)]) -> Option<StoredJob> {
         Ok(head) => (head, None),
         Err(error) => (JobHeader { pieces, ..JobHeader::default() }, Some(error)),
     };
-    let (mut history, mut records) = (History::default(), Vec::new());
+    let mut history = History::default();
+    let mut records = Vec::new();
     for (_, value) in values("log/") {
         let decoded: Vec<(u64, JobEvent)> = decode(value).unwrap_or_else(|error| {
             damage.get_or_insert(error);

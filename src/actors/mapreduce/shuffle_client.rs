@@ -131,7 +131,9 @@ impl ShuffleClient {
         self.next += 1;
         let number = self.next;
         let outbound = Outbound::new(&self.spec.net, true);
-        let (spec, queue, client) = (self.spec.clone(), outbound.clone(), ctx.address());
+        let spec = self.spec.clone();
+        let queue = outbound.clone();
+        let client = ctx.address();
         let to = address.to_owned();
         let task = tokio::task::spawn_local(async move {
             let tell = |responses| client.do_send(LinkEvent { address: to.clone(), number, responses });
@@ -140,7 +142,8 @@ impl ShuffleClient {
             }
             tell(None);
         });
-        let (open, queue) = (BTreeMap::new(), VecDeque::new());
+        let open = BTreeMap::new();
+        let queue = VecDeque::new();
         let link = Link { number, outbound, open, queue, used: Instant::now(), task };
         self.links.insert(address.to_owned(), link);
     }

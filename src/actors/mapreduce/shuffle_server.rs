@@ -91,9 +91,10 @@ fn read(store: &TaskStore, request: &MapReduceRequest) -> Result<MapReduceReply,
                     }
                 }
             }
-            match gone.is_empty() {
-                true => Ok(MapReduceReply::Chunk { bytes: bytes.into() }),
-                false => Ok(MapReduceReply::Gone(gone)),
+            if gone.is_empty() {
+                Ok(MapReduceReply::Chunk { bytes: bytes.into() })
+            } else {
+                Ok(MapReduceReply::Gone(gone))
             }
         }
         _ => Err(ServerError::Invalid("not for a worker".to_owned())),

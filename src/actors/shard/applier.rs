@@ -118,8 +118,10 @@ impl Applier {
     /// Applies a slice of the queue, reports it, and schedules the rest after the thread's other actors.
     fn apply_slice(&mut self, ctx: &mut Context<Self>) {
         self.applying = false;
-        let (mut report, mut slow) = (Report::default(), None);
-        let (mut entries, mut effort) = (0, 0);
+        let mut report = Report::default();
+        let mut slow = None;
+        let mut entries = 0;
+        let mut effort = 0;
         while entries < APPLY_SLICE
             && effort < APPLY_EFFORT
             && !self.is_stuck
@@ -206,7 +208,8 @@ impl Applier {
 
     fn read(&self, encoded: &[u8]) -> Result<LogCommand, String> {
         let command = LogCommand::decode(encoded).map_err(|error| error.to_string())?;
-        let (needed, supported) = (command.level(), self.replica.router.me().level);
+        let needed = command.level();
+        let supported = self.replica.router.me().level;
         if needed > supported {
             return Err(format!("it needs feature level {needed}, but this program supports {supported}"));
         }
@@ -391,8 +394,10 @@ impl Handler<ObserveApplier> for Applier {
     /// Computes the status on another thread, because hashing up to a million sessions and leases takes long.
     fn handle(&mut self, _: ObserveApplier, _: &mut Self::Context) -> Self::Result {
         let machine = &self.state.machine;
-        let (applied, stats, locks, frozen) =
-            (machine.applied(), machine.stats(), machine.locks(), machine.freeze());
+        let applied = machine.applied();
+        let stats = machine.stats();
+        let locks = machine.locks();
+        let frozen = machine.freeze();
         let status = self.status.ask(&self.replica.background, move || {
             let hash = frozen.hash().to_string();
             ApplierStatus { applied, stats, hash, locks }

@@ -293,11 +293,10 @@ impl KvServer {
         let access = self.replica.router.users().borrow().get(user).map(|user| user.access.clone());
         let access = access.unwrap_or_default();
         let shared = Restrictions { shares_leases: access.etcd_rules, ..Restrictions::default() };
-        match command.grants_lease() {
-            true => shared,
-            false => {
-                Restrictions { writable: Some(access.write), writable_ranges: access.writable, ..shared }
-            }
+        if command.grants_lease() {
+            shared
+        } else {
+            Restrictions { writable: Some(access.write), writable_ranges: access.writable, ..shared }
         }
     }
 
@@ -428,7 +427,8 @@ impl KvServer {
         if waiting == 0 || !should_send_batch(waiting, self.waiting_bytes, self.pending.len() - waiting) {
             return;
         }
-        let (clock, bytes) = (&self.replica.clock, self.waiting_bytes);
+        let clock = &self.replica.clock;
+        let bytes = self.waiting_bytes;
         let Some(delay) = self.gathering.as_mut().and_then(|it| it.delay(clock.now(), waiting, bytes)) else {
             return self.propose_some();
         };
@@ -452,7 +452,8 @@ impl KvServer {
             return self
                 .refuse(hopeless.iter().map(|proposal| (proposal.id, ProposalError::Busy(LOG_LIMIT))));
         }
-        let (now, log_space) = (self.replica.clock.now(), &self.replica.log_space);
+        let now = self.replica.clock.now();
+        let log_space = &self.replica.log_space;
         let uncommitted_bytes = self.spec.max_uncommitted_bytes.saturating_sub(in_flight);
         let room = Room { log_bytes: log_space.free(), snapshot: log_space.snapshot(), uncommitted_bytes };
         let sizes = self.proposals.iter().map(|proposal| proposal.command.len());

@@ -234,7 +234,8 @@ impl RaftPeer {
             && !mutant!(TransferEndsSilently)
         {
             // The KV server holds back the requests that arrived during the transfer until it learns who leads.
-            let (term, leader) = (self.core.term(), self.core.leader());
+            let term = self.core.term();
+            let leader = self.core.leader();
             self.unsent_leadership =
                 Some(Leadership { leads: self.core.role() == Role::Leader, term, leader, takeover: None });
         }
@@ -270,7 +271,8 @@ impl RaftPeer {
             tracing::info!(target: LOG, shard = %self.replica.shard, role = ?change.role, term = change.term,
                 leader = change.leader.map(|node| node.0), "role changed");
             self.successor = successor.or(self.successor).filter(|_| change.leader.is_none());
-            let (leads, leader) = (change.role == Role::Leader, change.leader.or(self.successor));
+            let leads = change.role == Role::Leader;
+            let leader = change.leader.or(self.successor);
             let takeover = self.core.predecessor().map(|(last_index, silence)| Takeover {
                 last_index,
                 heard_at: self.last_tick.saturating_sub(silence),
@@ -318,7 +320,8 @@ impl RaftPeer {
 
     /// Submits a write. `installed` is a snapshot that it makes the current one, so that older ones can be deleted.
     fn submit(&self, batch: Batch, ticket: u64, installed: Option<SnapshotMark>) {
-        let (peer, generation) = (self.replica.peer.clone(), self.generation);
+        let peer = self.replica.peer.clone();
+        let generation = self.generation;
         let snapshots = self.spec.snapshots.clone();
         let done = move |result: Result<(), StorageError>| {
             if let Some(mark) = installed.filter(|_| result.is_ok()) {
@@ -333,7 +336,9 @@ impl RaftPeer {
 
     /// Reads entries that are no longer in memory.
     fn read_entries(&self, to: NodeId, first: Index, max_bytes: usize) {
-        let (peer, generation, shard) = (self.replica.peer.clone(), self.generation, self.replica.shard);
+        let peer = self.replica.peer.clone();
+        let generation = self.generation;
+        let shard = self.replica.shard;
         let done = move |result: Result<Vec<Entry>, StorageError>| match result {
             Ok(entries) => {
                 let work = Work::Read(Input::EntriesRead { to, entries });
@@ -504,7 +509,8 @@ impl RaftPeer {
 
     /// Describes a loss of acknowledged entries, and what to do about it.
     fn describe(&self, loss: &DataLoss) -> String {
-        let (node, shard) = (self.replica.router.me().node, self.replica.shard);
+        let node = self.replica.router.me().node;
+        let shard = self.replica.shard;
         match loss {
             DataLoss::Here { leader, acknowledged, last } => format!(
                 "{node} has lost acknowledged writes: it confirmed to {leader} that it has the log of {shard} up to \

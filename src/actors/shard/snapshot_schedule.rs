@@ -67,7 +67,10 @@ impl Schedule {
     pub(crate) fn new(shard: ShardId, least: u64, most: u64, state: u64, written: u64) -> Self {
         // Multiples of the golden ratio spread any range of shards evenly.
         let head_start = (f64::from(shard.0.wrapping_sub(1)) * 0.618_034).fract();
-        let (took, not_before, started_at, demanded) = (Duration::ZERO, Duration::ZERO, None, false);
+        let took = Duration::ZERO;
+        let not_before = Duration::ZERO;
+        let started_at = None;
+        let demanded = false;
         Schedule {
             least,
             most,
@@ -151,7 +154,8 @@ impl Schedule {
     /// Notes that a snapshot was started.
     pub(crate) fn begin(&mut self, now: Duration, log: u64, node: NodeLog) {
         self.share = (log as f64 / (node.written - self.written).max(1) as f64).min(1.0);
-        (self.written, self.head_start) = (node.written, 0.0);
+        self.written = node.written;
+        self.head_start = 0.0;
         self.started_at = Some(now);
         self.store_of_snapshot = self.store;
         if std::mem::take(&mut self.demanded) {

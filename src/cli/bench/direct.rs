@@ -129,7 +129,8 @@ async fn leaders(
 
 async fn connect(load: &Load, address: &str) -> Result<Connection, Failure> {
     let hello = Hello { token: token(), ..client_hello(&load.target.cluster) };
-    let (transport, settings) = (load.target.transport()?, NetSettings::default());
+    let transport = load.target.transport()?;
+    let settings = NetSettings::default();
     let opened = dial(&*transport, address, &hello, None, &settings).await;
     opened
         .map(|(connection, _)| connection)
@@ -232,7 +233,8 @@ impl ClientConnection {
 
     fn send(&mut self, number: usize, is_read: bool, body: RequestBody) {
         let client = &mut self.clients[number];
-        (client.is_read, client.sent) = (is_read, Instant::now());
+        client.is_read = is_read;
+        client.sent = Instant::now();
         let request = Request { id: number as u64, shard: client.shard, body };
         if let Err(error) = self.outbound.try_send(request) {
             self.count(number, Err(error.to_string()));

@@ -180,7 +180,8 @@ impl Recorder {
     async fn show_progress(&self, warmup: Duration) {
         const STEP: Duration = Duration::from_millis(200);
         let progress = Progress::bar("measuring", (warmup + self.length).as_millis() as u64);
-        let (began, end) = (self.start - warmup, self.start + self.length);
+        let began = self.start - warmup;
+        let end = self.start + self.length;
         let mut before = 0;
         while Instant::now() < end {
             tokio::time::sleep(STEP.min(end.saturating_duration_since(Instant::now()))).await;

@@ -53,11 +53,13 @@ impl Report {
             for (name, micros) in percentiles(latencies) {
                 let _ = write!(text, "  {name} {:.2}", micros as f64 / 1000.0);
             }
-            let (length, from) = (pause.length().as_secs_f64() * 1000.0, pause.from.as_secs_f64());
+            let length = pause.length().as_secs_f64() * 1000.0;
+            let from = pause.from.as_secs_f64();
             let _ = writeln!(text, "  longest pause {length:.2} (after {from:.1} s)");
         }
         for (name, part) in [("first", &self.measured.parts[0]), ("last", &self.measured.parts[PARTS - 1])] {
-            let (rate, p99) = (self.part_rate(part), part.value_at_quantile(0.99) as f64 / 1000.0);
+            let rate = self.part_rate(part);
+            let p99 = part.value_at_quantile(0.99) as f64 / 1000.0;
             let _ = writeln!(text, "{name} tenth of the run: {rate:.0} /s, p99 {p99:.2} ms");
         }
         let _ = write!(
@@ -96,7 +98,8 @@ impl Report {
     /// # Errors
     /// An operation failed, or none was answered.
     pub(super) fn exit_code(&self) -> Result<u8, Failure> {
-        let (errors, operations) = (self.measured.errors, self.operations());
+        let errors = self.measured.errors;
+        let operations = self.operations();
         let text = match &self.measured.first_error {
             Some(first) => {
                 format!("{errors} of {} operations failed; the first: {first}", errors + operations)

@@ -85,7 +85,8 @@ pub(super) fn protocols(given: &mut Given) -> Result<TlsRules, Failure> {
     if refuses_tls12 && refuses_tls13 {
         return Err(given.invalid("tls-max-version", "it is below the minimum version"));
     }
-    let (supported, mut wanted) = (cipher_suites(), given.list(FLAG));
+    let supported = cipher_suites();
+    let mut wanted = given.list(FLAG);
     for name in &mut wanted {
         // Go has two names for these.
         if name.ends_with("_POLY1305") {
@@ -115,8 +116,8 @@ impl Side {
 
     /// Returns a certificate and its key, if they are set.
     fn pair(&self, given: &Given, kind: &str) -> Result<Option<(PathBuf, PathBuf)>, Failure> {
-        let (certificate, key) =
-            (self.flag(&format!("{kind}cert-file")), self.flag(&format!("{kind}key-file")));
+        let certificate = self.flag(&format!("{kind}cert-file"));
+        let key = self.flag(&format!("{kind}key-file"));
         match (given.text(&certificate), given.text(&key)) {
             (Some(certificate), Some(key)) => Ok(Some((certificate.into(), key.into()))),
             (Some(_), None) => Err(given.invalid(&certificate, format!("it also needs --{key}"))),
@@ -181,7 +182,8 @@ impl Side {
     ) -> Result<PeerFiles, Failure> {
         let needs_certificates = self.flag("client-cert-auth");
         let authority_flag = self.flag("trusted-ca-file");
-        let (is_for_peers, own) = (!self.prefix.is_empty(), self.pair(given, "")?);
+        let is_for_peers = !self.prefix.is_empty();
+        let own = self.pair(given, "")?;
         let Some((certificate, key)) = own else {
             if !given.is_on(&self.flag("auto-tls"))? {
                 let [certificate, key, auto] =
@@ -222,7 +224,8 @@ impl Side {
         self_signed: &mut Vec<SelfSigned>,
     ) -> Result<PeerFiles, Failure> {
         const VALIDITY: &str = "self-signed-cert-validity";
-        let (needs_certificates, authority) = (self.flag("client-cert-auth"), self.flag("trusted-ca-file"));
+        let needs_certificates = self.flag("client-cert-auth");
+        let authority = self.flag("trusted-ca-file");
         let revocations = format!("{}-crl-file", self.name);
         let checks = [&*authority, self.common_names, self.hosts, &revocations];
         let mut unused: Vec<&str> = checks.into_iter().filter(|flag| given.text(flag).is_some()).collect();

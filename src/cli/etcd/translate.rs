@@ -88,7 +88,8 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
         bootstrap => bootstrap?,
     };
     bootstrap.forces_new_cluster = given.is_on("force-new-cluster")?;
-    let (protocols, mut self_signed) = (tls::protocols(given)?, Vec::new());
+    let protocols = tls::protocols(given)?;
+    let mut self_signed = Vec::new();
     let for_clients = [&urls.clients[..], &urls.metrics].concat();
     let clients = tls::CLIENTS.files(given, &for_clients, &protocols, data_dir, &mut self_signed)?;
     let peers = tls::PEERS.files(given, &urls.peers, &protocols, data_dir, &mut self_signed)?;

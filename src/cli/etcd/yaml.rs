@@ -287,7 +287,8 @@ impl<'t> Reader<'t> {
 
     /// Returns the entries of a map. Of those with the same key, the last one counts.
     fn entries(&mut self, depth: usize) -> Result<Vec<Entry>, String> {
-        let (mut merged, mut own) = (Vec::new(), Vec::new());
+        let mut merged = Vec::new();
+        let mut own = Vec::new();
         while let Some(key) = self.node(depth)? {
             let key = match &*key {
                 Node::Null => "",

@@ -57,7 +57,8 @@ pub(super) fn note_left_out(job: &Job) -> Option<String> {
 fn possible_files(line: &str) -> Vec<String> {
     let is_operator = |c| "|&;()<>".contains(c);
     let mut found = Vec::new();
-    let (mut is_program, mut is_output) = (true, false);
+    let mut is_program = true;
+    let mut is_output = false;
     // A command ends at the end of its line. The shell reports a quote that is not closed.
     let words = shlex::split(&line.replace('\n', "\n;")).unwrap_or_default();
     // Operators need no spaces around them. Quoted ones are found, too, but what is next to them is rarely a file.
@@ -118,7 +119,8 @@ fn remedy(dashes: &str, role: Role, word: &str, files: &[String]) -> String {
 
 /// If the file is, or is in, the shipped file or directory, returns its path below that, such as `/a.py`.
 fn word_below(word: &str, shipped: &str) -> Option<String> {
-    let (word, shipped) = (std::fs::canonicalize(word).ok()?, std::fs::canonicalize(shipped).ok()?);
+    let word = std::fs::canonicalize(word).ok()?;
+    let shipped = std::fs::canonicalize(shipped).ok()?;
     let rest = word.strip_prefix(shipped).ok()?;
     Some(if rest.as_os_str().is_empty() { String::new() } else { format!("/{}", rest.display()) })
 }

@@ -126,7 +126,9 @@ impl Command {
                 let mut rows = vec![["WORKER", "ADDRESS", "SLOTS"].map(str::to_owned)];
                 let mut values = Vec::new();
                 for worker in workers {
-                    let (name, address, slots) = (worker.worker.to_string(), worker.address, worker.slots);
+                    let name = worker.worker.to_string();
+                    let address = worker.address;
+                    let slots = worker.slots;
                     values.push(json!({"worker": name, "address": address, "slots": slots}));
                     rows.push([name, show::field(&address), slots.to_string()]);
                 }

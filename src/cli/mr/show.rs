@@ -38,7 +38,8 @@ pub(super) fn row(job: &JobSummary) -> [String; 6] {
     // Without tasks, a phase is complete from the beginning, even if the job failed.
     let share =
         |phase: &PhaseProgress| if phase.tasks == 0 { "-".to_owned() } else { percent(phase.permille) };
-    let (map, reduce) = (share(map), share(reduce));
+    let map = share(map);
+    let reduce = share(reduce);
     [job.job.to_string(), state.name().to_owned(), map, reduce, submitted(job), field(&job.name)]
 }
 

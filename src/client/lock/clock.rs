@@ -51,7 +51,9 @@ fn suspended() -> Duration {
     static KNOWN_MS: AtomicU64 = AtomicU64::new(0);
     let [total, awake] = CLOCKS;
     let measured = loop {
-        let (before, total, after) = (read(awake), read(total), read(awake));
+        let before = read(awake);
+        let total = read(total);
+        let after = read(awake);
         // Otherwise the thread was interrupted between the calls.
         if after - before < Duration::from_millis(1) {
             break total.saturating_sub(before).as_millis() as u64;

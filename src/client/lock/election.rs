@@ -148,9 +148,10 @@ impl Observer {
     fn apply(&mut self, batch: &Batch) {
         for events in batch.revisions() {
             for event in events {
-                match event.is_deletion() {
-                    true => self.queue.remove(&event.record.key),
-                    false => self.queue.insert(event.record.key.clone(), event.record.clone()),
+                if event.is_deletion() {
+                    self.queue.remove(&event.record.key)
+                } else {
+                    self.queue.insert(event.record.key.clone(), event.record.clone())
                 };
             }
             if events[0].revision() <= batch.upto {

@@ -200,7 +200,8 @@ impl Keeper {
         let clock = self.lock.clock;
         clock.sleep_until(entry.until - entry.ttl * 2 / 3).await;
         loop {
-            let (sent, left) = (clock.now(), clock.until(entry.until)?);
+            let sent = clock.now();
+            let left = clock.until(entry.until)?;
             let client = self.lock.client.with_deadline(left);
             let renewed = tokio::select! {
                 biased;

@@ -114,7 +114,8 @@ pub(super) struct Seat {
 impl Client {
     /// Takes a seat for each shard.
     pub(super) async fn take_seats(&self, shards: &[ShardId]) -> Result<Vec<Arc<Seat>>, ClerkError> {
-        let (lanes, mut seats) = (&self.runtime.lanes, Vec::new());
+        let lanes = &self.runtime.lanes;
+        let mut seats = Vec::new();
         for &shard in shards {
             let client = self.with_shard(shard).with_deadline(PATIENCE);
             let mut seat = Seat { shard, client, lane: lanes.take_seat(), _owner: self.runtime.clone() };

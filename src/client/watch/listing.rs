@@ -38,9 +38,10 @@ impl Update {
             Update::Synced => {}
             Update::Changed(batch) => {
                 for event in batch.events {
-                    match event.is_deletion() {
-                        true => keys.remove(&event.record.key),
-                        false => keys.insert(event.record.key.clone(), event.record),
+                    if event.is_deletion() {
+                        keys.remove(&event.record.key)
+                    } else {
+                        keys.insert(event.record.key.clone(), event.record)
                     };
                 }
             }
@@ -72,7 +73,8 @@ impl Client {
         options: impl Into<WatchOptions>,
     ) -> Result<ListAndWatch, RequestError> {
         let watch = self.watch(options).await?;
-        let (options, seats) = (watch.options.clone(), watch.idle.clone());
+        let options = watch.options.clone();
+        let seats = watch.idle.clone();
         let state = if options.after.is_some() { State::Watching(Box::new(watch)) } else { State::Starting };
         Ok(ListAndWatch { options, seats, state, oldest: None })
     }
@@ -150,13 +152,15 @@ impl ListAndWatch {
             State::Listing { cursor, seat, page } => {
                 let Page { records, at: (shard, revision), next } = ready!(page.as_mut().poll(context))?;
                 cursor.set(shard, revision, 0);
-                let (cursor, seat) = (std::mem::take(cursor), *seat + usize::from(next.is_none()));
+                let cursor = std::mem::take(cursor);
+                let seat = *seat + usize::from(next.is_none());
                 self.state = self.list(cursor, seat, next);
                 (!records.is_empty()).then_some(Update::Listed(records))
             }
             State::Listed(cursor) => {
                 let watch = Watch::new(self.options.clone(), self.seats.clone(), std::mem::take(cursor));
-                (self.state, self.oldest) = (State::Watching(Box::new(watch)), None);
+                self.state = State::Watching(Box::new(watch));
+                self.oldest = None;
                 Some(Update::Synced)
             }
             State::Watching(watch) => {

@@ -28,7 +28,8 @@ pub(crate) struct Batch {
 
 /// Translates the lines of a batch that are not empty or comments. `None` if one of them was invalid in that release.
 pub(crate) fn translate<'a>(lines: impl IntoIterator<Item = &'a str>) -> Option<Batch> {
-    let (mut sequence, mut checks) = (Sequence::default(), Vec::new());
+    let mut sequence = Sequence::default();
+    let mut checks = Vec::new();
     for (position, line) in lines.into_iter().enumerate() {
         let change = if line.starts_with('{') { from_json(line) } else { from_words(line) }?;
         checks.extend(change.op.is_none().then_some(position));

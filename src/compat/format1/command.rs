@@ -48,7 +48,8 @@ fn command(input: &mut Reader) -> Decoded<Command> {
 }
 
 fn change(input: &mut Reader) -> Decoded<Change> {
-    let (tag, key) = (input.u8()?, bytes(input)?);
+    let tag = input.u8()?;
+    let key = bytes(input)?;
     Ok(match tag {
         0 => Change::Put { key, value: bytes(input)?, expect: expect(input)?, lifetime: lifetime(input)? },
         1 => Change::Append { key, value: bytes(input)?, expect: expect(input)? },

@@ -24,18 +24,22 @@ pub(in crate::compat) fn convert(stores: Vec<Store>, applied: u64) -> Decoded<Ma
 }
 
 fn add(mut store: Store, revision: Revision, seed: &mut Seed) -> Decoded<()> {
-    let (group, now_ms) = (Group(store.group), store.time_ms);
+    let group = Group(store.group);
+    let now_ms = store.time_ms;
     let is_own = |id: &Id| id.group == store.group && id.index <= store.applied;
     let is_twice = |id: &Id| store.sessions.contains_key(id);
     if !store.leases.keys().chain(store.sessions.keys()).all(is_own) || store.leases.keys().any(is_twice) {
         return Err("a lease or session has an impossible ID".to_owned());
     }
-    let mut add_record = |record: Record| match seed.add_record(&record) {
-        true => Ok(()),
-        false => Err(format!(
-            "the key {} would exist twice after the migration; rename it with the old version",
-            quoted(&record.key)
-        )),
+    let mut add_record = |record: Record| {
+        if seed.add_record(&record) {
+            Ok(())
+        } else {
+            Err(format!(
+                "the key {} would exist twice after the migration; rename it with the old version",
+                quoted(&record.key)
+            ))
+        }
     };
     // Each record is freed as soon as it is converted.
     for (key, row) in std::mem::take(&mut store.rows) {
@@ -56,7 +60,8 @@ fn add(mut store: Store, revision: Revision, seed: &mut Seed) -> Decoded<()> {
         if let Some((lock, owner)) = &lease.claim {
             let id = LeaseId::from(*id);
             let key = group.key([&lock[..], format!("//{id}").as_bytes()].concat().into());
-            let (created, lifetime) = (id.revision, Lifetime::Lease(id));
+            let created = id.revision;
+            let lifetime = Lifetime::Lease(id);
             add_record(Record {
                 key,
                 value: owner.clone(),

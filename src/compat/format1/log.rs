@@ -70,11 +70,13 @@ impl Log {
         if self.seq.is_some_and(|seq| seq != first) {
             return Err("frames are missing at the end of the segment before it".to_owned());
         }
-        let (mut offset, mut seq) = (block, first);
+        let mut offset = block;
+        let mut seq = first;
         while let Some(payload) = frame(bytes, number, offset, |found| found == seq) {
             let end = offset + FRAME_HEADER + payload.len();
             self.records(Reader(payload), number, end).map_err(|why| format!("frame {seq}: {why}"))?;
-            (offset, seq) = (end.next_multiple_of(block), seq.saturating_add(1));
+            offset = end.next_multiple_of(block);
+            seq = seq.saturating_add(1);
         }
         let is_later = |found: u64| (seq..=seq.saturating_add((bytes.len() / block) as u64)).contains(&found);
         let mut rest = (offset..bytes.len()).step_by(block);
@@ -89,7 +91,8 @@ impl Log {
     fn records(&mut self, mut input: Reader, segment: u32, end: usize) -> Decoded<()> {
         const HARD_STATE_BYTES: u64 = 17;
         while !input.is_empty() {
-            let (kind, group) = (input.u8()?, input.u32()?);
+            let kind = input.u8()?;
+            let group = input.u32()?;
             // It only counts the records that follow.
             if kind == 6 {
                 continue;
@@ -97,14 +100,16 @@ impl Log {
             let log = self.groups.entry(group).or_default();
             match kind {
                 1 => {
-                    let (first, count) = (input.u64()?, input.u32()?);
+                    let first = input.u64()?;
+                    let count = input.u32()?;
                     if first == 0 || first - 1 > log.last.index {
                         return Err(format!("entry {first} follows entry {}", log.last.index));
                     }
                     log.truncate(first);
                     for position in 0..u64::from(count) {
-                        let (term, is_command, length) =
-                            (input.u64()?, input.u8()? == 1, input.bytes()?.len());
+                        let term = input.u64()?;
+                        let is_command = input.u8()? == 1;
+                        let length = input.bytes()?.len();
                         let offset = (end - input.0.len() - length) as u32;
                         log.entries.push_back(Place { is_command, segment, offset, length: length as u32 });
                         log.last = LogPosition { index: first.saturating_add(position), term };
@@ -112,7 +117,8 @@ impl Log {
                 }
                 2 => drop(input.take(HARD_STATE_BYTES)?),
                 3 => {
-                    let (to, keeps_tail) = (input.position()?, input.u8()? == 1);
+                    let to = input.position()?;
+                    let keeps_tail = input.u8()? == 1;
                     if !keeps_tail {
                         log.last = to;
                     }
@@ -123,7 +129,9 @@ impl Log {
                 4 => log.snapshot = Some(snapshot(&mut input)?),
                 // The state at the start of a segment.
                 5 => {
-                    let (_, _, last) = (input.take(HARD_STATE_BYTES)?, input.position()?, input.position()?);
+                    let _ = input.take(HARD_STATE_BYTES)?;
+                    let _ = input.position()?;
+                    let last = input.position()?;
                     if self.seq.is_some() && last != log.last {
                         return Err(format!("the log of group {group} ends at {}, not at {last}", log.last));
                     }
@@ -140,9 +148,13 @@ impl Log {
 /// Checks the header of a segment. Returns the block size, and the sequence number of the first frame.
 fn header(bytes: &Bytes, number: u32, node: NodeId) -> Decoded<(usize, u64)> {
     let mut input = Reader(bytes.clone());
-    let (magic, block) = (input.take(12)?, input.u32()?);
-    let (found, owner, first) = (input.u64()?, NodeId(input.u64()?), input.u64()?);
-    let (_, crc) = (input.u32()?, input.u32()?);
+    let magic = input.take(12)?;
+    let block = input.u32()?;
+    let found = input.u64()?;
+    let owner = NodeId(input.u64()?);
+    let first = input.u64()?;
+    let _ = input.u32()?;
+    let crc = input.u32()?;
     let is_valid = magic == b"QUORWAL\0\x01\0\0\0"[..] && (512..=65536).contains(&block);
     if !is_valid || crc != crc32fast::hash(&bytes[..HEADER_BYTES - 4]) || u32::try_from(bytes.len()).is_err()
     {
@@ -157,7 +169,9 @@ fn header(bytes: &Bytes, number: u32, node: NodeId) -> Decoded<(usize, u64)> {
 /// Returns the payload of the frame at `offset`, if it is intact and has a wanted sequence number.
 fn frame(bytes: &Bytes, number: u32, offset: usize, is_wanted: impl Fn(u64) -> bool) -> Option<Bytes> {
     let mut input = Reader(bytes.slice(offset.min(bytes.len())..));
-    let (length, crc, seq) = (input.u32().ok()?, input.u32().ok()?, input.u64().ok()?);
+    let length = input.u32().ok()?;
+    let crc = input.u32().ok()?;
+    let seq = input.u64().ok()?;
     let payload = input.take(length.into()).ok().filter(|_| length > 0 && is_wanted(seq))?;
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&u64::from(number).to_le_bytes());
@@ -169,7 +183,10 @@ fn frame(bytes: &Bytes, number: u32, offset: usize, is_wanted: impl Fn(u64) -> b
 
 /// Reads the position, digest, file name and membership of a snapshot.
 fn snapshot(input: &mut Reader) -> Decoded<(LogPosition, String)> {
-    let (position, _, name, _) = (input.position()?, input.u32()?, input.bytes()?, input.bytes()?);
+    let position = input.position()?;
+    let _ = input.u32()?;
+    let name = input.bytes()?;
+    let _ = input.bytes()?;
     let name = String::from_utf8(name.to_vec()).ok().filter(|name| !name.contains('/'));
     Ok((position, name.ok_or("a snapshot has an invalid name")?))
 }

@@ -93,7 +93,8 @@ impl Replay {
         }
         self.chunks += 1;
         while !input.is_empty() {
-            let (tag, body) = (input.u8()?, input.bytes()?);
+            let tag = input.u8()?;
+            let body = input.bytes()?;
             self.item(tag, Reader(body))?;
         }
         Ok(())
@@ -111,13 +112,18 @@ impl Replay {
                 (store.applied, store.time_ms, self.in_snapshot) = (body.u64()?, body.u64()?, true);
             }
             2 | 7 => {
-                let (id, ttl_ms, deadline_ms) = (body.id()?, body.u64()?, body.u64()?);
+                let id = body.id()?;
+                let ttl_ms = body.u64()?;
+                let deadline_ms = body.u64()?;
                 let claim = if tag == 7 { Some((copy(body.bytes()?), copy(body.rest()))) } else { None };
                 store.add_lease(id, Lease { ttl_ms, deadline_ms, claim });
             }
             3 => {
-                let (id, ttl_ms, window) = (body.id()?, body.u64()?, body.u32()?);
-                let (deadline_ms, acked_below) = (body.u64()?.saturating_add(ttl_ms), body.u64()?);
+                let id = body.id()?;
+                let ttl_ms = body.u64()?;
+                let window = body.u32()?;
+                let deadline_ms = body.u64()?.saturating_add(ttl_ms);
+                let acked_below = body.u64()?;
                 let session = Session { ttl_ms, deadline_ms, window, acked_below, replies: BTreeMap::new() };
                 store.sessions.insert(id, session);
             }
@@ -128,7 +134,10 @@ impl Replay {
                 session.get_mut().replies.insert(seq, outcome);
             }
             5 => {
-                let (lifetime, version, number, group) = (body.u8()?, body.u64()?, body.u64()?, body.u32()?);
+                let lifetime = body.u8()?;
+                let version = body.u64()?;
+                let number = body.u64()?;
+                let group = body.u32()?;
                 let expiry = match lifetime {
                     0 => Expiry::Never,
                     1 => Expiry::At(number),

@@ -130,7 +130,9 @@ impl Store {
 
     /// Applies all changes or none. The error has the position of the change that failed.
     fn batch(&mut self, changes: Vec<Change>) -> Result<Vec<Changed>, (usize, KvError)> {
-        let (mut results, mut replaced, mut effort) = (Vec::new(), Vec::new(), 0);
+        let mut results = Vec::new();
+        let mut replaced = Vec::new();
+        let mut effort = 0;
         for (position, change) in changes.into_iter().enumerate() {
             match self.change(change, &mut effort) {
                 Ok((changed, write)) => {
@@ -214,7 +216,8 @@ impl Store {
     }
 
     fn open_session(&mut self, ttl_ms: u64, window: u32) -> Reply {
-        let (id, window) = (Id { group: self.group, index: self.applied }, window.clamp(1, MAX_WINDOW));
+        let id = Id { group: self.group, index: self.applied };
+        let window = window.clamp(1, MAX_WINDOW);
         let deadline_ms = self.time_ms.saturating_add(ttl_ms);
         let session = Session { ttl_ms, deadline_ms, window, acked_below: 1, replies: BTreeMap::new() };
         self.sessions.insert(id, session);

@@ -126,7 +126,8 @@ impl Directory {
     /// Steps 3 and 4.
     fn complete(&mut self, plan: Plan, establish: Establish) -> Result<(), Error> {
         let mark = plan.mark();
-        let (snapshots, staged) = (self.path.join("snapshots"), self.path.join(STAGING).join(&mark.name));
+        let snapshots = self.path.join("snapshots");
+        let staged = self.path.join(STAGING).join(&mark.name);
         if staged.exists() {
             fs::rename(staged, snapshots.join(&mark.name)).map_err(self.failed())?;
         }
@@ -141,7 +142,8 @@ impl Directory {
         let disk = Arc::new(RealDisk::open(self.path.join("log"))?);
         let (mut log, _) =
             Log::open(disk, LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(self.node) })?;
-        let (shard, last) = (mark.meta.shard, mark.meta.last);
+        let shard = mark.meta.shard;
+        let last = mark.meta.last;
         let hard_state = Some(HardState { term: last.term, vote: None });
         log.append(&[Batch { hard_state, snapshot: Some(mark), reset: Some(last), ..Batch::new(shard) }])?;
         drop(log);
@@ -159,7 +161,8 @@ impl Directory {
         for dir in ["", "log", "snapshots"].into_iter().filter(|_| writer != owner.uid()) {
             for entry in fs::read_dir(self.path.join(dir))? {
                 let entry = entry?;
-                let (name, found) = (entry.file_name(), entry.metadata()?);
+                let name = entry.file_name();
+                let found = entry.metadata()?;
                 let is_own =
                     if found.is_dir() { name == "log" || name == "snapshots" } else { found.is_file() };
                 // The plan stays with its writer, so that a repetition still sees the difference.
@@ -245,7 +248,8 @@ impl Directory {
 /// Restores the snapshot as a node would.
 fn verify(snapshots: &SnapshotStore, plan: &Plan) -> Result<(), Box<dyn std::error::Error>> {
     let mark = plan.mark();
-    let (reader, mut restorer) = (snapshots.read(&mark)?, Restorer::new(mark.meta.shard));
+    let reader = snapshots.read(&mark)?;
+    let mut restorer = Restorer::new(mark.meta.shard);
     for number in 0..reader.chunk_count() {
         restorer = restorer.chunk(&reader.chunk(number)?)?;
     }

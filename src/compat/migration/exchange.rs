@@ -83,8 +83,9 @@ impl Exchange {
     /// Starts to listen on `address`.
     pub fn listen(transport: Arc<dyn Transport>, address: &str, served: Served) -> io::Result<Exchange> {
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let (server, served, (stop, stopped)) =
-            (runtime()?, Arc::new(Mutex::new(served)), oneshot::channel());
+        let server = runtime()?;
+        let served = Arc::new(Mutex::new(served));
+        let (stop, stopped) = oneshot::channel();
         let accepting = accept(server.block_on(transport.bind(address))?, served.clone());
         std::thread::Builder::new().name("migration".to_owned()).spawn(move || {
             server.spawn(accepting);

@@ -65,10 +65,12 @@ pub(crate) enum Error {
 
 impl Error {
     fn of_old(node: NodeId, error: &FileError) -> Error {
-        let (path, reason) = (error.path.display(), &error.error);
-        match error.is_damage() {
-            true => Error::damaged(node, &format!("{path}: {reason}")),
-            false => Error::Unavailable(format!("cannot read {path}: {reason}")),
+        let path = error.path.display();
+        let reason = &error.error;
+        if error.is_damage() {
+            Error::damaged(node, &format!("{path}: {reason}"))
+        } else {
+            Error::Unavailable(format!("cannot read {path}: {reason}"))
         }
     }
 
@@ -217,10 +219,13 @@ impl Migration<'_> {
         read: &ReadGroup<'_>,
         staged: &SnapshotStore,
     ) -> Result<Plan, Error> {
-        let (mut stores, mut jobs) = (Vec::new(), Vec::new());
+        let mut stores = Vec::new();
+        let mut jobs = Vec::new();
         for (&group, &(node, last)) in &sources.groups {
             self.report.step(&format!("converting group {group} from {node}, which has the newest log"));
-            let (mut replay, mut bytes, mut added) = (Replay::new(group), 0, Ok(()));
+            let mut replay = Replay::new(group);
+            let mut bytes = 0;
+            let mut added = Ok(());
             read(node, group, last, &mut |piece| {
                 bytes += piece.len() as u64;
                 self.report.progress(bytes);
@@ -272,7 +277,9 @@ impl Migration<'_> {
         plan.admit(node, summary(directory).as_ref()).map_err(|why| Error::left_out(node, why))?;
         self.report.step(&format!("copying the new snapshot to {}", directory.path.display()));
         let staged = directory.stage()?;
-        let (mut writer, mut bytes, mut written) = (staged.receive(plan.mark().meta)?, 0, Ok(()));
+        let mut writer = staged.receive(plan.mark().meta)?;
+        let mut bytes = 0;
+        let mut written = Ok(());
         read(&mut |chunk| {
             bytes += chunk.len() as u64;
             self.report.progress(bytes);

@@ -58,7 +58,8 @@ impl Migration<'_> {
                 None
             }
         };
-        let (cluster, without) = (self.cluster.clone(), self.without.clone());
+        let cluster = self.cluster.clone();
+        let without = self.without.clone();
         let offer = Offer { cluster, node, without, data: summary(&directory), plan: None };
         let mut served = Served { offer, old, snapshots: None, confirmed: [node].into() };
         publish(&directory, &mut served)?;
@@ -172,7 +173,8 @@ impl Remote<'_> {
     fn copy(&mut self, plans: &BTreeMap<NodeId, Plan>) -> Result<Option<String>, Error> {
         let mut problem = None;
         for (node, plan) in plans {
-            let (address, mut broken) = (&self.migration.nodes[node].0, None);
+            let address = &self.migration.nodes[node].0;
+            let mut broken = None;
             let adopted = self.migration.adopt(&mut self.directory, plan, |each| {
                 let each = |reply| if let Reply::Chunk(chunk) = reply { each(chunk) } else { false };
                 let fetched = self.exchange.fetch(address, &Request::Snapshot, each);

@@ -33,12 +33,14 @@ struct Condition {
 
 /// Returns the command for these changes; `None` if one of them is a fence.
 pub(super) fn translate(group: Group, changes: Vec<Change>) -> Option<(Command, Batch)> {
-    let (mut sequence, mut reads) = (Sequence::default(), BTreeMap::new());
+    let mut sequence = Sequence::default();
+    let mut reads = BTreeMap::new();
     let mut batch = Batch { is_op: Vec::with_capacity(changes.len()), conditions: Vec::new() };
     for (position, change) in changes.into_iter().enumerate() {
         let (key, expect, op) = parts(group, change)?;
         if expect.version().is_some() {
-            let (Effect { deleted, writes }, or_else) = (sequence.effect(&key), &mut sequence.txn.or_else);
+            let Effect { deleted, writes } = sequence.effect(&key);
+            let or_else = &mut sequence.txn.or_else;
             let read = (!deleted).then(|| {
                 *reads.entry(key.clone()).or_insert_with(|| {
                     or_else.push(Op::Range(Range::version_of(&key)));

@@ -71,7 +71,8 @@ impl Clerk {
             Action::Write(Command::Revoke { lease }) => Some(lease),
             _ => None,
         };
-        let (shard, certain) = (pending.shard, !pending.unknown || pending.has_stamp());
+        let shard = pending.shard;
+        let certain = !pending.unknown || pending.has_stamp();
         let outcome = rules::answer(&pending.action, certain, answer);
         self.finish(serial, outcome, out);
         if let Some(lease) = revoked {

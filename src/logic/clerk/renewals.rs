@@ -32,7 +32,8 @@ impl Round {
     /// Takes the oldest requests from a queue, and returns them with their round.
     pub(crate) fn take<R: AsRef<[LeaseId]>>(queue: &mut VecDeque<R>, is_joint: bool) -> (Round, Vec<R>) {
         let most = if is_joint { JOINT_LEASES } else { SINGLE_LEASES };
-        let (mut leases, mut requests) = (BTreeSet::new(), Vec::new());
+        let mut leases = BTreeSet::new();
+        let mut requests = Vec::new();
         while leases.len() < most
             && let Some(request) = queue.pop_front()
         {

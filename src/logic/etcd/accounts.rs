@@ -160,9 +160,10 @@ pub(crate) fn roster(stored: &Stored, keys: &Keyspace) -> Result<Roster, String>
     for (key, value) in &stored.users {
         let user = StoredUser::decode(value.clone()).ok().filter(|user| *key == user.name);
         let StoredUser { name, password, roles, options } = user.ok_or_else(|| invalid("user", key))?;
-        let secret = match options.is_some_and(|options| options.no_password) {
-            true => Secret::NoPassword,
-            false => Secret::Password(PasswordHash::new(&password)),
+        let secret = if options.is_some_and(|options| options.no_password) {
+            Secret::NoPassword
+        } else {
+            Secret::Password(PasswordHash::new(&password))
         };
         let access =
             Access { admin: roles.iter().any(|role| role == ROOT), etcd_rules: true, ..Access::default() };
@@ -269,7 +270,8 @@ pub(crate) fn permits(stored: &Stored, user: &str, key: &[u8], range_end: &[u8],
     if stored.is_root(user) {
         return true;
     }
-    let (keys, held) = (plain_keys(), stored.user(user).unwrap_or_default().roles);
+    let keys = plain_keys();
+    let held = stored.user(user).unwrap_or_default().roles;
     let roles = stored.roles.iter().filter(|(name, _)| held.iter().any(|role| name == role));
     let granted =
         roles.flat_map(|(_, role)| StoredRole::decode(role.clone()).unwrap_or_default().permissions);
@@ -313,10 +315,11 @@ fn logged_change(stored: &Stored, field: u32, request: &[u8]) -> Result<Option<A
         1100 => {
             let UserAddRequest { name, password, options, hashed_password } =
                 UserAddRequest::decode(request).map_err(invalid)?;
-            match options.is_some_and(|options| options.no_password) {
-                true => Some(AccountChange::AddUser { user: name, password: None }),
-                false => hash(&name, &password, &hashed_password, true)
-                    .map(|hash| AccountChange::AddUser { user: name, password: Some(hash) }),
+            if options.is_some_and(|options| options.no_password) {
+                Some(AccountChange::AddUser { user: name, password: None })
+            } else {
+                hash(&name, &password, &hashed_password, true)
+                    .map(|hash| AccountChange::AddUser { user: name, password: Some(hash) })
             }
         }
         1101 => Some(AccountChange::RemoveUser { user: name()? }),

@@ -187,7 +187,8 @@ impl<'a> Writer<'a> {
 
     /// Returns the number of the first page of the node. `flags` are those of the elements of a leaf.
     fn write(&mut self, node: &Node, kind: u16, flags: u32) -> Result<u64, Stopped> {
-        let (page, used) = (self.next_page, HEADER_BYTES + node.bytes);
+        let page = self.next_page;
+        let used = HEADER_BYTES + node.bytes;
         let pages = used.div_ceil(PAGE_BYTES);
         self.next_page += pages as u64;
         let mut elements = header(page, kind, node.entries.len(), pages);

@@ -57,7 +57,8 @@ struct Leases {
 
 impl Leases {
     fn of(store: &Frozen) -> Result<Leases, Status> {
-        let (mut granted, mut after) = (Vec::new(), None);
+        let mut granted = Vec::new();
+        let mut after = None;
         loop {
             let OpResult::Leases { leases, more } = store.leases_after(after)?.result else {
                 return Err(Status::UNEXPECTED);
@@ -123,7 +124,8 @@ impl<'a> Database<'a> {
         accounts: &'a Stored,
         memory_bytes: usize,
     ) -> Result<Database<'a>, Status> {
-        let (leases, records) = (Leases::of(store)?, ByRevision::new(store, range, memory_bytes));
+        let leases = Leases::of(store)?;
+        let records = ByRevision::new(store, range, memory_bytes);
         Ok(Database { keys, accounts, revision: store.revision(), records, leases })
     }
 

@@ -125,7 +125,8 @@ fn piece(arrived: &[u8]) -> usize {
     if arrived.len() < PIECE_BYTES {
         return 0;
     }
-    let (mut rest, mut length) = (arrived, 0);
+    let mut rest = arrived;
+    let mut length = 0;
     while let Ok(Some(_)) = next_field(&mut rest) {
         length = arrived.len() - rest.len();
     }

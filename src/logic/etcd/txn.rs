@@ -29,7 +29,8 @@ fn translate_nested(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Re
     let TxnRequest { compare, success, failure } = request;
     let longest = compare.len().max(success.len()).max(failure.len());
     let max_nested = max_ops.checked_sub(longest).ok_or(Status::TOO_MANY_OPS)?;
-    let (then, or_else) = (Vec::with_capacity(success.len()), Vec::with_capacity(failure.len()));
+    let then = Vec::with_capacity(success.len());
+    let or_else = Vec::with_capacity(failure.len());
     let mut txn = Txn { compare: Vec::with_capacity(compare.len()), then, or_else };
     for compare in compare {
         add_condition(keys, compare, &mut txn.compare)?;
@@ -178,7 +179,9 @@ fn add_put(keys: &Keyspace, put: &PutRequest, ops: &mut Vec<Op>) -> Result<(), S
     if put.ignore_lease && put.lease != 0 {
         return Err(Status::LEASE_PROVIDED);
     }
-    let (key, value, lifetime) = (keys.key(&put.key), put.value.clone(), lifetime(keys, put));
+    let key = keys.key(&put.key);
+    let value = put.value.clone();
+    let lifetime = lifetime(keys, put);
     if put.prev_kv {
         ops.push(Op::Get { key: key.clone() });
     }
@@ -226,7 +229,8 @@ impl<'a> Writes<'a> {
         let deletes = ops.iter().filter_map(|op| op.request_delete_range.as_ref()).collect();
         let mut writes = Writes { puts: BTreeSet::new(), deletes };
         for nested in ops.iter().filter_map(|op| op.request_txn.as_ref()) {
-            let (then, or_else) = (Writes::of(&nested.success)?, Writes::of(&nested.failure)?);
+            let then = Writes::of(&nested.success)?;
+            let or_else = Writes::of(&nested.failure)?;
             then.puts.union(&or_else.puts).try_for_each(|key| writes.put(key))?;
             writes.deletes.extend(then.deletes.into_iter().chain(or_else.deletes));
         }
@@ -235,9 +239,12 @@ impl<'a> Writes<'a> {
     }
 
     fn put(&mut self, key: &'a Bytes) -> Result<(), Status> {
-        let covers = |delete: &&DeleteRangeRequest| match delete.range_end.is_empty() {
-            true => delete.key == *key,
-            false => delete.key <= *key && *key < delete.range_end,
+        let covers = |delete: &&DeleteRangeRequest| {
+            if delete.range_end.is_empty() {
+                delete.key == *key
+            } else {
+                delete.key <= *key && *key < delete.range_end
+            }
         };
         if self.deletes.iter().any(covers) || !self.puts.insert(key) {
             Err(Status::DUPLICATE_KEY)
@@ -367,7 +374,8 @@ impl Responder<'_> {
         match operation(op)? {
             Operation::Range(_) => {
                 let Page { records, more, count } = Page::try_from(next()?)?;
-                let (header, kvs) = (self.header(false), self.keys.key_values(records));
+                let header = self.header(false);
+                let kvs = self.keys.key_values(records);
                 response.response_range = Some(RangeResponse { header, kvs, more, count: count as i64 });
             }
             Operation::Put(put) => {
@@ -383,7 +391,8 @@ impl Responder<'_> {
                     OpResult::DeletedRange(count) => count as i64,
                     _ => return Err(Status::UNEXPECTED),
                 };
-                let (header, prev_kvs) = (self.header(deleted > 0), self.keys.key_values(previous));
+                let header = self.header(deleted > 0);
+                let prev_kvs = self.keys.key_values(previous);
                 response.response_delete_range = Some(DeleteRangeResponse { header, deleted, prev_kvs });
             }
             Operation::Txn(nested) => response.response_txn = Some(self.txn(nested, next()?)?),

@@ -161,7 +161,8 @@ impl Watcher {
         response: &mut Parts,
         fragment_bytes: usize,
     ) -> Vec<Parts> {
-        let (mut fragments, mut run) = (Vec::new(), 0..0);
+        let mut fragments = Vec::new();
+        let mut run = 0..0;
         let finish = |run: &std::ops::Range<usize>, response: &mut Parts| {
             response.parts.extend((!run.is_empty()).then(|| events.bytes.slice(run.clone())));
         };
@@ -214,7 +215,8 @@ pub(crate) fn cursor(keys: &Keyspace, request: &WatchCreateRequest, current: Rev
     let after = if request.start_revision > 0 { request.start_revision as Revision - 1 } else { current };
     let range = keys.range(&key, &request.range_end);
     // Copies do not keep the memory of the request.
-    let (start, end) = (Bytes::copy_from_slice(&range.start), Bytes::copy_from_slice(&range.end));
+    let start = Bytes::copy_from_slice(&range.start);
+    let end = Bytes::copy_from_slice(&range.end);
     Changes { start, end, after, previous: request.prev_kv, ..Changes::default() }
 }
 

@@ -154,7 +154,8 @@ impl Requests {
     /// Reads the body of a call that is refused, and drops it. In HTTP/1, the connection would otherwise be closed, and
     /// a client that is still sending would not learn that it must log in again. In HTTP/2, the connection does this.
     pub(crate) async fn skip(&mut self) {
-        let (body, mut left) = (&mut self.body, 2 * self.max_bytes);
+        let body = &mut self.body;
+        let mut left = 2 * self.max_bytes;
         let read = async {
             while matches!(body, Incoming::Http1(_))
                 && left > 0
@@ -377,7 +378,8 @@ impl Stream for Running {
             if result.as_ref().err() != Some(&GONE) {
                 self.meter.outcome = Some(result.as_ref().copied().map_err(|status| status.code));
             }
-            (self.work, self.error) = (None, result.err());
+            self.work = None;
+            self.error = result.err();
         }
         // Only the work fills the outbox, so that needs no waker.
         let part = self.outbox.borrow_mut().take();

@@ -108,7 +108,8 @@ impl EtcdClient {
         login: Option<AuthenticateRequest>,
         patience: Duration,
     ) -> Result<EtcdClient, Status> {
-        let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(DEFAULT_PORT));
+        let host = url.host().unwrap_or_default();
+        let port = url.port_u16().unwrap_or(DEFAULT_PORT);
         let origin = format!("{}://{host}:{port}", if tls.is_some() { "https" } else { "http" });
         let host = host.trim_matches(['[', ']']);
         let open = async {

@@ -236,9 +236,10 @@ impl EtcdPort {
         let respond = |head, body| self.respond(head, body, &peer);
         let is_http2 = reader.is_http2();
         let io = tokio::io::join(&mut reader, writer.clone());
-        let mut connection = match is_http2 {
-            true => http2::serve(io, &new_streams, &respond, &self.stop).boxed_local(),
-            false => http1::serve(io, &respond, &self.stop).boxed_local(),
+        let mut connection = if is_http2 {
+            http2::serve(io, &new_streams, &respond, &self.stop).boxed_local()
+        } else {
+            http1::serve(io, &respond, &self.stop).boxed_local()
         };
         let mut streams = FuturesUnordered::new();
         let mut stalled = pin!(peer.backlog.stalled());

@@ -48,7 +48,8 @@ impl Member<'_> {
     }
 
     fn server(&self, page: &mut Page) {
-        let (catalog, me) = (self.router.catalog(), self.router.me().node);
+        let catalog = self.router.catalog();
+        let me = self.router.me().node;
         let leads = self.replica.as_ref().is_some_and(ShardStatus::is_leader);
         page.gauge("etcd_server_version", "The version of etcd that the port reports, as a label.")
             .sample(&format!("server_version=\"{}\"", self.version), 1);
@@ -104,7 +105,8 @@ impl Member<'_> {
 
     fn peers(&self, page: &mut Page) {
         let Some(map) = self.router.map() else { return };
-        let (catalog, me) = (self.router.catalog(), self.router.me().node);
+        let catalog = self.router.catalog();
+        let me = self.router.me().node;
         let others = map.members().map(|(node, _)| node).filter(|node| *node != me);
         let peers: Vec<_> = others
             .filter_map(|node| Some((node, catalog.member_id(node), self.router.traffic(node)?)))
@@ -239,7 +241,8 @@ impl Page {
     }
 
     fn round_trips(&mut self, labels: &str, traffic: &Traffic) {
-        let (mut buckets, mut count) = (Vec::new(), 0);
+        let mut buckets = Vec::new();
+        let mut count = 0;
         for (doublings, bucket) in traffic.round_trips.iter().enumerate() {
             count += load(bucket);
             buckets.push(((FIRST_BUCKET.as_micros() << doublings) as f64 / 1e6, count));

@@ -60,7 +60,8 @@ pub(super) fn respond(
     request: &Parts,
 ) -> Option<LocalBoxFuture<'static, Response<Body>>> {
     let mut segments = request.uri.path().splitn(3, '/').skip(1);
-    let (probe, only) = (segments.next()?, segments.next());
+    let probe = segments.next()?;
+    let only = segments.next();
     let query = || request.uri.query().unwrap_or_default().split('&');
     let all = match probe {
         "health" | "metrics" if only.is_some() => return None,

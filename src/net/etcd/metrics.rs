@@ -74,8 +74,8 @@ impl EtcdMetrics {
     }
 
     pub(crate) fn of_port(&self, port: &str) -> Arc<PortMetrics> {
-        let (open, successes) =
-            (self.open.with_label_values(&[port]), Method::all().map(|_| OnceLock::new()));
+        let open = self.open.with_label_values(&[port]);
+        let successes = Method::all().map(|_| OnceLock::new());
         Arc::new(PortMetrics {
             all: self.clone(),
             port: port.to_owned(),
@@ -160,9 +160,11 @@ impl Meter {
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        let (metrics, name) = (&self.metrics, || self.method.name());
+        let metrics = &self.metrics;
+        let name = || self.method.name();
         metrics.open.dec();
-        let (method, seconds) = (&metrics.methods[self.method as usize], self.began.elapsed().as_secs_f64());
+        let method = &metrics.methods[self.method as usize];
+        let seconds = self.began.elapsed().as_secs_f64();
         let code = self.outcome.map_or(CANCELED, |outcome| outcome.err().map_or(OK, |code| code as usize));
         method.handled[code].fetch_add(1, Ordering::Relaxed);
         if self.method.has_time_limit() {

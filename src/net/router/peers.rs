@@ -46,9 +46,10 @@ impl PeerEntry {
     /// Records what a cluster map says about the node.
     pub(super) fn adopt(&mut self, member: &Member, is_address_fixed: bool) {
         self.store = Some(member.store).filter(|store| *store != 0).or(self.store);
-        match self.address.is_empty() || is_address_fixed {
-            true => self.address.clone_from(&member.address),
-            false => self.suggest_address(&member.address),
+        if self.address.is_empty() || is_address_fixed {
+            self.address.clone_from(&member.address)
+        } else {
+            self.suggest_address(&member.address)
         }
     }
 

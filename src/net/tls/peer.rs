@@ -40,7 +40,8 @@ pub(super) fn load(peer: &PeerFiles) -> Result<Loaded, TlsError> {
     // First, so that a change during the load is seen as one by the next.
     let paths = [certificate, key, client_certificate, client_key].into_iter().chain(authority);
     let files = paths.map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
-    let (provider, versions) = (rules.provider(), "the rules must leave a cipher suite");
+    let provider = rules.provider();
+    let versions = "the rules must leave a cipher suite";
     let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(VERSIONS);
     let (client, of_clients, nodes, own) = match authority {
         None => {
@@ -49,7 +50,8 @@ pub(super) fn load(peer: &PeerFiles) -> Result<Loaded, TlsError> {
             (client, WebPkiClientVerifier::no_client_auth(), Nodes::Unverified, None)
         }
         Some(path) => {
-            let (roots, filter) = (Arc::new(roots(path)?), rules.filter()?);
+            let roots = Arc::new(roots(path)?);
+            let filter = rules.filter()?;
             let verifiers = Verifiers::new(roots.clone()).map_err(|error| unusable(path, &error))?;
             let client_chain = peer.client.as_ref().map(|(path, _)| certificates(path, &files[2]));
             let verifiers = verifiers.of_peers(filter.clone(), client_chain.transpose()?);

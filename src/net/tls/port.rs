@@ -52,8 +52,8 @@ pub(crate) struct PortTls {
 
 impl PortTls {
     pub(crate) fn open(files: PortFiles) -> Result<Arc<PortTls>, TlsError> {
-        let (current, loaded) =
-            (Mutex::new(load(&files)?), Arc::new(tokio::sync::Mutex::new(Instant::now())));
+        let current = Mutex::new(load(&files)?);
+        let loaded = Arc::new(tokio::sync::Mutex::new(Instant::now()));
         Ok(Arc::new(PortTls { files, current, loaded, log: LogLimiter::default() }))
     }
 
@@ -115,7 +115,8 @@ impl PortTls {
 
 /// Loads a certificate that this side presents. Only the other side checks it, so it may also have X.509 version 1.
 pub(super) fn identity(certificate: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, TlsError> {
-    let (chain, pem) = (certificates(certificate, &read(certificate)?)?, read(key)?);
+    let chain = certificates(certificate, &read(certificate)?)?;
+    let pem = read(key)?;
     if is_encrypted(&pem) {
         return Err(unusable(key, &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`"));
     }

@@ -35,7 +35,8 @@ const NETWORK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Checks that the node can listen on an address. Without this check, the listener would be restarted again and
 /// again.
 pub(crate) async fn probe(transport: &dyn Transport, address: &str) -> Result<(), Failure> {
-    let (mut attempts, mut deadline) = (1, None);
+    let mut attempts = 1;
+    let mut deadline = None;
     loop {
         match transport.bind(address).await {
             Ok(_) => return Ok(()),
@@ -118,7 +119,9 @@ impl Server {
         // Keeps repeated rejections from filling the log.
         let log = Arc::new(LogLimiter::default());
         let serve: Serve = Arc::new(move |accepted| {
-            let (router, settings, log) = (router.clone(), settings.clone(), log.clone());
+            let router = router.clone();
+            let settings = settings.clone();
+            let log = log.clone();
             let failures = failures.clone();
             Box::pin(async move {
                 let translator = Box::new(FirstProtocol::new(router.me().shards));
@@ -132,8 +135,11 @@ impl Server {
             })
         });
         server_on(places, &server_name(number), policy, move || {
-            let (address, listening) = (address.clone(), listening.clone());
-            let (transport, net, serve) = (transport.clone(), net.clone(), serve.clone());
+            let address = address.clone();
+            let listening = listening.clone();
+            let transport = transport.clone();
+            let net = net.clone();
+            let serve = serve.clone();
             let slots = slots.clone();
             async move {
                 let listener = bind(&*transport, &address, &net).await?.sharing(slots);

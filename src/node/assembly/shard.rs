@@ -118,8 +118,10 @@ impl Shard {
     }
 
     pub(super) fn ports(&self) -> ShardPorts {
-        let (peer, applier) = (self.peer.port(), self.applier.port());
-        let (transfer, freeze) = (self.peer.port(), self.applier.port());
+        let peer = self.peer.port();
+        let applier = self.applier.port();
+        let transfer = self.peer.port();
+        let freeze = self.applier.port();
         ShardPorts { shard: self.config.shard, peer, applier, transfer, freeze }
     }
 
@@ -139,11 +141,14 @@ impl Shard {
 
     /// Registers the actors with the router. `Incoming` itself answers requests that they do not take.
     fn register(&self) {
-        let (shard, me) = (self.config.shard, self.shared.node);
-        let (incoming, raft_port) = (self.server.port(), self.peer.port());
+        let shard = self.config.shard;
+        let me = self.shared.node;
+        let incoming = self.server.port();
+        let raft_port = self.peer.port();
         let unknown_replicas = self.shared.host.port();
         // The router owns this function, so a strong reference would keep it alive after the node has stopped.
-        let (router, host) = (Arc::downgrade(&self.shared.router), self.shared.host_state.clone());
+        let router = Arc::downgrade(&self.shared.router);
+        let host = self.shared.host_state.clone();
         self.shared.router.register(
             Service::Kv(shard),
             Arc::new(move |asks: Vec<Ask>| {
@@ -155,9 +160,10 @@ impl Shard {
                     let map = router.map()?;
                     // If this node is about to get a replica, redirect to nodes that had one before: other new nodes
                     // may not have it yet either.
-                    let nodes: Vec<NodeId> = match map.replicas(shard).any(|node| node == me) {
-                        true => map.replicas_before(shard).filter(|node| *node != me).collect(),
-                        false => map.replicas(shard).collect(),
+                    let nodes: Vec<NodeId> = if map.replicas(shard).any(|node| node == me) {
+                        map.replicas_before(shard).filter(|node| *node != me).collect()
+                    } else {
+                        map.replicas(shard).collect()
                     };
                     let is_up =
                         |node: &&NodeId| router.outbound(**node).is_some_and(|link| link.is_connected());
@@ -236,7 +242,9 @@ impl Shard {
         let timeout = settings::applier_timeout(&self.shared.config);
         let has_map = self.config.shard == system_shard(self.shared.config.cluster.shards);
         Child::prepared("applier", move |_| {
-            let (replica, disk, watches) = (replica.clone(), disk.clone(), watches.clone());
+            let replica = replica.clone();
+            let disk = disk.clone();
+            let watches = watches.clone();
             let resident = StoreSize::new(resident.clone());
             let server = server.clone();
             async move {
@@ -257,7 +265,8 @@ impl Shard {
     }
 
     fn peer_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> Child<RaftPeer> {
-        let (shared, config) = (self.shared.clone(), self.config.clone());
+        let shared = self.shared.clone();
+        let config = self.config.clone();
         let Replica { snapshots, background, peer, .. } = replica.clone();
         let spec = RaftPeerSpec {
             removed: shared.host.port(),
@@ -332,7 +341,9 @@ fn bootstrap(replica: &Replica, incarnation: Incarnation) -> Membership {
 /// If it is damaged or missing, the node stops with an error instead of retrying forever.
 async fn restore_newest(replica: &Replica, state: &RecoveredShard) -> Result<ShardState, String> {
     let (reply, answer) = oneshot::channel();
-    let (shard, store, mark) = (replica.shard, replica.snapshots.clone(), state.snapshot.clone());
+    let shard = replica.shard;
+    let store = replica.snapshots.clone();
+    let mark = state.snapshot.clone();
     let bootstrap = bootstrap(replica, state.incarnation);
     let is_new = mark.is_none();
     let read = move || drop(reply.send(restore(shard, &store, mark.as_ref(), bootstrap)));

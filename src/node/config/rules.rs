@@ -142,7 +142,8 @@ impl Rules<'_> {
     fn largest_change(&mut self) {
         let limits = &self.config.limits;
         let change = limits.max_key_bytes.saturating_add(limits.max_value_bytes);
-        let (txn, value) = ("limits.max_txn_bytes", "limits.max_value_bytes");
+        let txn = "limits.max_txn_bytes";
+        let value = "limits.max_value_bytes";
         if limits.max_txn_bytes < change && !self.problems.has(value) {
             let message = format!(
                 "{txn} = {} must be at least max_key_bytes + max_value_bytes = {change}: otherwise the largest key \

@@ -57,7 +57,8 @@ pub(crate) fn raft(config: &Config, shard: ShardId, node: NodeId, seed: u64) -> 
         // Used by snapshot_chunk_bytes().
         snapshot_chunk_bytes: _,
     } = config.internal;
-    let (defaults, shards) = (raft::Config::new(shard, node, seed), u64::from(config.cluster.shards));
+    let defaults = raft::Config::new(shard, node, seed);
+    let shards = u64::from(config.cluster.shards);
     raft::Config {
         timeouts: Timeouts::new(ms(election_timeout_ms)).for_shards(config.cluster.shards),
         lease_reads,
@@ -119,7 +120,8 @@ pub(crate) fn limits_of_shard(config: &Config, shard: ShardId) -> Limits {
     if !crate::node::etcd::has_port(config, shard) {
         return limits;
     }
-    let (defaults, request) = (Config::default(), config.etcd.max_request_bytes);
+    let defaults = Config::default();
+    let request = config.etcd.max_request_bytes;
     let raise = |limit: &mut u64, default: u64, wanted: u64| {
         if *limit == default {
             *limit = wanted.max(default);

@@ -52,7 +52,8 @@ pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> 
     let mut values = defaults();
     let translation = settings::translate(document.get_mut());
     for Setting { section, key, value, offset } in translation.settings {
-        let (path, (line, _)) = (join(section, key), walk.position(offset));
+        let path = join(section, key);
+        let (line, _) = walk.position(offset);
         match check_alone(&path, value.into()) {
             Ok(value) => values[section][key] = value,
             Err(error) => walk.problems.add(&path, Some(line), error),

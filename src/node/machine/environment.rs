@@ -253,7 +253,8 @@ impl Environment for OperatingSystem {
         let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
         data.make_private();
         // A node that has joined takes the number from the cluster.
-        let (configured, is_founder) = (config.cluster.shards, config.cluster_node(id).is_some());
+        let configured = config.cluster.shards;
+        let is_founder = config.cluster_node(id).is_some();
         if let Some(map) = data.files().read_map()?.filter(|map| is_founder && map.shards != configured) {
             tracing::warn!(
                 target: LOG,
@@ -282,7 +283,8 @@ impl Environment for OperatingSystem {
         let dir = config.data_dir(id);
         let faults = DiskFaults::default();
         let open = |name| Ok(Arc::new(RealDisk::open(dir.join(name))?.with_faults(faults.clone())));
-        let (log, snapshots) = (open("log")?, open("snapshots")?);
+        let log = open("log")?;
+        let snapshots = open("snapshots")?;
         Ok(Disks { log, snapshots, faults, bytes: Arc::new(move || bytes_below(&dir)) })
     }
 

@@ -50,7 +50,8 @@ impl Resources {
     /// The resources of this machine.
     pub(crate) fn of_machine(config: &Config, id: NodeId) -> Resources {
         let mut dirs: Vec<PathBuf> = neighbours(config, id).map(|node| config.data_dir(node.id)).collect();
-        let (dir, nodes) = (config.data_dir(id), dirs.len() as u64);
+        let dir = config.data_dir(id);
+        let nodes = dirs.len() as u64;
         // A node that joined the cluster knows only its own data directory.
         dirs.sort();
         dirs.dedup();
@@ -84,7 +85,8 @@ pub(crate) fn neighbours(config: &Config, id: NodeId) -> impl Iterator<Item = &C
 fn disk_space(dir: &Path, dirs: &[PathBuf]) -> io::Result<DiskSpace> {
     let device = device(dir)?;
     let sharing = dirs.iter().filter(|other| self::device(other).is_ok_and(|other| other == device));
-    let (mut stored, mut nodes) = (0, 0);
+    let mut stored = 0;
+    let mut nodes = 0;
     for dir in sharing {
         stored += bytes_below(&dir.join("log")) + bytes_below(&dir.join("snapshots"));
         nodes += 1;

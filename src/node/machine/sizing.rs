@@ -96,7 +96,8 @@ impl Sizing {
             return Ok(());
         }
         let resource = if limit.by == Bound::Disk { "disk" } else { "memory" };
-        let (bytes, most) = (size_text(bytes), size_text(limit.bytes));
+        let bytes = size_text(bytes);
+        let most = size_text(limit.bytes);
         let text = format!(
             "the store would be full, and refuse writes: it has {bytes}, and {most} fit; delete keys, or give this \
              member more {resource}"
@@ -111,7 +112,8 @@ impl Sizing {
 
     /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.
     pub(crate) fn memory(&self, config: &Config, resident: Arc<AtomicU64>) -> Arc<Memory> {
-        let (plan, memory_bytes) = (self.plan, self.memory_bytes.clone());
+        let plan = self.plan;
+        let memory_bytes = self.memory_bytes.clone();
         let work = move || {
             let plan = plan.with_memory(memory_bytes.load(Ordering::Relaxed));
             settings::bytes(plan.work_bytes(resident.load(Ordering::Relaxed)))
@@ -161,7 +163,8 @@ fn set_sizes(config: &mut Config, sizes: Sizes) {
 }
 
 fn notes(config: &Config, plan: &CapacityPlan, open_files: u64) -> Vec<String> {
-    let (wanted, allowed) = (u64::from(config.limits.max_connections), plan.sizes.max_connections);
+    let wanted = u64::from(config.limits.max_connections);
+    let allowed = plan.sizes.max_connections;
     // The default is more than many machines allow, and than most clusters need.
     let is_default = config.limits.max_connections == Config::default().limits.max_connections;
     let connections = (allowed < if is_default { FEW_CONNECTIONS } else { wanted }).then(|| {

@@ -153,7 +153,8 @@ pub(crate) async fn save_with_summary(
     progress: &dyn Fn(u64, u64),
 ) -> Result<Summary, BackupError> {
     let mut warnings = Vec::new();
-    let (mut map, mut is_newest) = (client.cluster().await?, false);
+    let mut map = client.cluster().await?;
+    let mut is_newest = false;
     if client.reads_stale() {
         warnings.push(MAY_BE_OLD.to_owned());
     } else {
@@ -184,7 +185,8 @@ pub(crate) async fn save_with_summary(
         moment::save(client, out, progress).await?
     } else {
         warnings.extend((map.shards > 1).then(|| SEVERAL_MOMENTS.to_owned()));
-        let (mut keys, mut down) = (0, BTreeSet::new());
+        let mut keys = 0;
+        let mut down = BTreeSet::new();
         for shard in (1..=map.shards).map(ShardId) {
             keys += save_shard(&client.with_shard(shard), shard, shards, &mut down, out, &|now, all| {
                 // Shards have about the same number of keys.
@@ -229,9 +231,10 @@ async fn save_shard(
     let begin = out.position()?;
     // The backup must include all writes that were acknowledged before it began.
     let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
-    let revision = match client.reads_stale() {
-        true => 0,
-        false => client.read(Op::Range(any)).await.map_err(suggest_stale)?.revision,
+    let revision = if client.reads_stale() {
+        0
+    } else {
+        client.read(Op::Range(any)).await.map_err(suggest_stale)?.revision
     };
     let mut tried = BTreeSet::new();
     for attempt in 1.. {
@@ -361,7 +364,8 @@ impl<R: Read> Reader<R> {
     }
 
     fn part(&mut self) -> Result<Part, BackupError> {
-        let (mut length, mut sum) = ([0; 4], [0; 8]);
+        let mut length = [0; 4];
+        let mut sum = [0; 8];
         self.from
             .read_exact(&mut length)
             .and_then(|()| self.from.read_exact(&mut sum))
@@ -449,9 +453,10 @@ fn misplaced_part() -> BackupError {
 }
 
 fn check_count(found: u64, keys: u64) -> Result<u64, BackupError> {
-    match found == keys {
-        true => Ok(keys),
-        false => Err(BackupError::Damaged(format!("it has {found} keys, expected {keys}"))),
+    if found == keys {
+        Ok(keys)
+    } else {
+        Err(BackupError::Damaged(format!("it has {found} keys, expected {keys}")))
     }
 }
 
@@ -514,7 +519,9 @@ async fn put_keys(
     let put = |SavedKey(key, value, ttl_ms)| {
         client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
     };
-    let (mut read, mut leased, mut saved_marker) = (0, 0, None);
+    let mut read = 0;
+    let mut leased = 0;
+    let mut saved_marker = None;
     let keys = loop {
         let (count, mut records): (_, Vec<_>) = match reader.part()? {
             Part::Begin { .. } | Part::Users(_) | Part::Roster(_) => return Err(misplaced_part()),
@@ -523,7 +530,8 @@ async fn put_keys(
             Part::Keys(records) => (records.len(), records.into_iter().filter_map(SavedKey::of).collect()),
             Part::End { keys } => break check_count(read, keys)? - leased,
         };
-        (read, leased) = (read + count as u64, leased + (count - records.len()) as u64);
+        read += count as u64;
+        leased += (count - records.len()) as u64;
         // If it replaced the marker of this restore, the restore could not be repeated.
         if let Some(position) = records.iter().position(|saved| saved.0 == MARKER) {
             saved_marker = Some(records.remove(position));

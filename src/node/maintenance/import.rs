@@ -73,7 +73,8 @@ pub(crate) async fn prepare(client: &Client, port: &str) -> Result<Keyspace, Fai
     let keys = Keyspace::new(port, Sharding::new(map.shards));
     let status = client.load_status(keys.shard).await?;
     if status.has_keys && !status.closed {
-        let (cluster, key) = (map.cluster, quoted(&status.first_key));
+        let cluster = map.cluster;
+        let key = quoted(&status.first_key);
         let text = match map.shards {
             1 => format!(
                 "cluster {cluster:?} already has data, such as the key {key}; import into a new cluster, or delete \
@@ -150,7 +151,8 @@ impl Destination {
         after: Revision,
         added: &Added,
     ) -> Result<Imported, Failure> {
-        let (mut keys, mut lost) = (0, BTreeSet::new());
+        let mut keys = 0;
+        let mut lost = BTreeSet::new();
         let mut rest = Some(Range { keys_only: true, ..Range::default() });
         while let Some(page) = self.read(&mut rest).await? {
             keys += page.len() as u64;

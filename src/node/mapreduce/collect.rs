@@ -86,7 +86,8 @@ pub async fn collect(
     output: &OutputDirectory,
 ) -> Result<Collected, CollectError> {
     let slot = ActorSlot::<ShuffleClient>::new("shuffle-client");
-    let (net, token) = (NetSettings::default(), client.token.clone());
+    let net = NetSettings::default();
+    let token = client.token.clone();
     let spec = ShuffleClientSpec { cluster: String::new(), net, transport, token };
     let child = Child::new("shuffle-client", move |_| ShuffleClient::new(spec.clone())).slot(&slot);
     // The caller may be another program, which may starve this thread, and whose process must not end.
@@ -120,7 +121,8 @@ pub fn no_output(job: JobId, status: &JobStatus) -> Option<String> {
 
 /// Tells the user where the output is if the workers write it there themselves. `None`: it must be collected.
 pub fn shared_output(job: &JobSummary) -> Option<String> {
-    let (number, directory) = (job.job, &job.output.directory);
+    let number = job.job;
+    let directory = &job.output.directory;
     job.output.shared?;
     Some(match job.status.state {
         JobState::Running => {
@@ -166,8 +168,10 @@ async fn collect_with(
         while let Some(part) = parts.get(files.len()) {
             let (reply, fetched) = oneshot::channel();
             {
-                let (fetcher, part, output, control) =
-                    (fetcher.clone(), part.clone(), output.clone(), control.clone());
+                let fetcher = fetcher.clone();
+                let part = part.clone();
+                let output = output.clone();
+                let control = control.clone();
                 disk.run(move || {
                     drop(reply.send(fetch_part(&fetcher, job, &part, naming, &output, &control)))
                 });

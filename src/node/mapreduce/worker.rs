@@ -166,7 +166,8 @@ impl Worker {
         };
         let router = Router::new(identity, []);
         let address = Arc::new(Mutex::new(String::new()));
-        let (announced, advertise) = (address.clone(), options.advertise.clone());
+        let announced = address.clone();
+        let advertise = options.advertise.clone();
         let server = Server {
             address: options.listen.clone(),
             listening: Arc::new(move |local| {
@@ -182,7 +183,8 @@ impl Worker {
         let store = store.map_err(|error| Failure::new(UNAVAILABLE, error.to_string()))?;
         let hang_timeout = options.hang_timeout;
         let address = Arc::new(move || address.lock().clone());
-        let (net, policy) = (NetSettings::default(), RestartPolicy::default());
+        let net = NetSettings::default();
+        let policy = RestartPolicy::default();
         let worker = mapreduce::worker(options, store, net, router, address, policy).await?;
         let root = Tree::new("process")
             .start_timeout(progress_timeout(hang_timeout))

@@ -170,7 +170,8 @@ fn nearly_full(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
         let limits = members.filter_map(|(node, shard)| Some((*node, shard.limit?)));
         let (node, limit) = common_limit(leader.bytes, asked.len(), limits.collect())?;
         limit.is_near(leader.bytes).then(|| {
-            let (size, most) = (size_text(leader.bytes), size_text(limit.bytes));
+            let size = size_text(leader.bytes);
+            let most = size_text(limit.bytes);
             format!("{} has {size} of at most {most}: {}", leader.shard, limit.remedy(node))
         })
     })
@@ -181,7 +182,8 @@ fn nearly_full(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
 fn slowed_down(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
     let slow = shards(asked).into_iter().filter(|(_, shard)| shard.slows_writers);
     slow.map(|(_, shard)| {
-        let (size, most) = (size_text(shard.log_bytes), size_text(shard.max_log_bytes));
+        let size = size_text(shard.log_bytes);
+        let most = size_text(shard.max_log_bytes);
         format!("writes to {} are slowed down: its log has {size} of at most {most}", shard.shard)
     })
     .collect()
@@ -255,7 +257,8 @@ fn waiting_transactions(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
                 Some(home) => awaited(home).unwrap_or_else(|| "has not finished it yet".to_owned()),
             };
             let keys = if stuck.keys.is_empty() { "keys".to_owned() } else { stuck.keys.join(", ") };
-            let (seconds, home) = (stuck.wait_ms / 1000, stuck.home);
+            let seconds = stuck.wait_ms / 1000;
+            let home = stuck.home;
             notes.push(format!(
                 "a transaction has reserved {keys} in {shard} for {seconds} s: its home {home} {cause}"
             ));
@@ -299,7 +302,8 @@ pub fn step(shard: ShardId, leader: Option<&ShardStatus>, map: &ClusterMap) -> O
         return None;
     }
     if let Some((node, bytes)) = leader.receiving.iter().min_by_key(|(_, bytes)| *bytes) {
-        let (bytes, all) = ((*bytes).min(leader.bytes), leader.bytes.max(1));
+        let bytes = (*bytes).min(leader.bytes);
+        let all = leader.bytes.max(1);
         let text = format!("{shard}: {node} has received {} of {}", size_text(bytes), size_text(all));
         return Some((bytes * MOVE_COMPLETE / all, text));
     }
@@ -355,7 +359,9 @@ pub(crate) mod tests {
     fn slow_writes_are_reported_with_the_reason() {
         let mut asked = [status(1, "leader"), status(2, "follower")];
         let leader = &mut asked[0].answer.as_mut().expect("it responded").shards[0];
-        (leader.slows_writers, leader.log_bytes, leader.max_log_bytes) = (true, 3 << 10, 4 << 10);
+        leader.slows_writers = true;
+        leader.log_bytes = 3 << 10;
+        leader.max_log_bytes = 4 << 10;
         assert_eq!(
             notes(&asked, None),
             ["writes to s1 are slowed down: its log has 3.0 KiB of at most 4.0 KiB"]
@@ -384,7 +390,8 @@ pub(crate) mod tests {
             |cause| format!("a transaction has reserved \"a\", \"b\" in s1 for 7 s: its home s2 {cause}");
         assert_eq!(notes(&asked, None), [note("has no leader; start a majority of its replicas")]);
         let home = &mut asked[2].answer.as_mut().expect("it responded").shards[0];
-        (home.role, home.transactions.unreachable) = ("leader".to_owned(), vec![ShardId(3)]);
+        home.role = "leader".to_owned();
+        home.transactions.unreachable = vec![ShardId(3)];
         let waits = "transactions of s2 wait, because it cannot reach a leader of s3".to_owned();
         assert_eq!(notes(&asked, None), [note("cannot reach a leader of s3"), waits]);
         asked[0].answer = asked[0].answer.clone().map(NodeStatus::without_keys);

@@ -85,7 +85,8 @@ struct AppState {
 /// Returns the supervisor of the listener and its connections. The node stops if the address is in use at the first
 /// start. Later failures do not affect the node.
 pub(crate) fn supervisor(shared: &Arc<Shared>, address: String) -> Tree {
-    let (policy, shared) = (settings::restart_policy(&shared.config), shared.clone());
+    let policy = settings::restart_policy(&shared.config);
+    let shared = shared.clone();
     let is_first = AtomicBool::new(true);
     // Each incarnation of the listener has a state of its own.
     let current: Arc<Mutex<Weak<AppState>>> = Arc::default();
@@ -95,7 +96,9 @@ pub(crate) fn supervisor(shared: &Arc<Shared>, address: String) -> Tree {
         FutureActor::new(traffic::sample(move || current.lock().upgrade()))
     });
     let server = server_on(vec![Place::Here], "http", policy, move || {
-        let (shared, address, current) = (shared.clone(), address.clone(), current.clone());
+        let shared = shared.clone();
+        let address = address.clone();
+        let current = current.clone();
         let is_first = is_first.swap(false, Ordering::Relaxed);
         async move {
             let opened = open(shared.clone(), address.clone(), &current).await;

@@ -91,7 +91,8 @@ pub(crate) async fn enter(
     tracing::info!(target: LOG, address, "joining the cluster at {}", endpoints.join(", "));
     let map = client.cluster().await.map_err(|error| unavailable(endpoints, &error))?;
     if map.level > config.internal.level {
-        let (version, supported) = (env!("CARGO_PKG_VERSION"), config.internal.level);
+        let version = env!("CARGO_PKG_VERSION");
+        let supported = config.internal.level;
         let text = format!(
             "the cluster uses feature level {}, but this program (version {version}) supports only level {supported}; \
              use the version that the other nodes run",

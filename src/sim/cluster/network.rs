@@ -24,17 +24,17 @@ impl Cluster {
 
     /// Blocks or unblocks all traffic from one node to another.
     pub fn cut(&self, from: NodeId, to: NodeId, cut: bool) {
-        let (from, to) = (from.to_string(), to.to_string());
-        match cut {
-            true => self.shared.network.cut(&from, &to),
-            false => self.shared.network.heal(&from, &to),
-        }
+        let from = from.to_string();
+        let to = to.to_string();
+        if cut { self.shared.network.cut(&from, &to) } else { self.shared.network.heal(&from, &to) }
     }
 
     /// Resets the connections between two nodes and refuses new ones, or accepts them again. To each of them, the
     /// process of the other seems to have ended.
     pub fn reject(&self, one: NodeId, other: NodeId, rejects: bool) {
-        let (one, other, network) = (one.to_string(), other.to_string(), &self.shared.network);
+        let one = one.to_string();
+        let other = other.to_string();
+        let network = &self.shared.network;
         network.reject(&one, &other, rejects);
         network.reject(&other, &one, rejects);
         if rejects {

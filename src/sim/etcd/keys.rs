@@ -73,9 +73,10 @@ async fn put(caller: &mut Caller) -> Option<Result<(), String>> {
     let at = revision_of(&caller.call::<TxnResponse>(Method::Txn, &request).await.ok()?.header);
     Some(caller.shared.records(KEYS, at).and_then(|found| {
         let written = found.iter().filter(|kv| kv.value == value && kv.mod_revision == at as i64).count();
-        match at > before && written == request.success.len() {
-            true => Ok(()),
-            false => Err(format!("{request:?} after revision {before} returns {at}, which has {found:?}")),
+        if at > before && written == request.success.len() {
+            Ok(())
+        } else {
+            Err(format!("{request:?} after revision {before} returns {at}, which has {found:?}"))
         }
     }))
 }
@@ -88,8 +89,9 @@ async fn delete(caller: &mut Caller) -> Option<Result<(), String>> {
     let at = revision_of(&header);
     let earlier = at - u64::from(deleted > 0);
     let count = |at| caller.shared.records(KEYS, at).map(|found| found.len() as i64);
-    Some(match earlier >= before && (count(earlier), count(at)) == (Ok(deleted), Ok(0)) {
-        true => Ok(()),
-        false => Err(format!("a deletion after revision {before} returns {deleted} keys and revision {at}")),
+    Some(if earlier >= before && (count(earlier), count(at)) == (Ok(deleted), Ok(0)) {
+        Ok(())
+    } else {
+        Err(format!("a deletion after revision {before} returns {deleted} keys and revision {at}"))
     })
 }

@@ -54,14 +54,16 @@ impl Granted {
 
     /// Renews the lease until a node says that it has ended.
     pub(super) async fn keep_alive(&mut self, caller: &mut Caller) {
-        let (id, mut stream) = (self.id, None);
+        let id = self.id;
+        let mut stream = None;
         loop {
             // Sometimes the renewal is late.
             let share = if caller.is_stopped() || caller.random.u8(0..8) > 0 { 3 } else { 1 };
             caller.pause(self.ttl.as_millis() as u64 / share).await;
             loop {
                 self.check_alive();
-                let (sent, was_alive) = (Instant::now(), self.shared.has_lease(id));
+                let sent = Instant::now();
+                let was_alive = self.shared.has_lease(id);
                 match renew(caller, &mut stream, id).await {
                     None => caller.pause(100).await,
                     Some(0) if self.shared.has_lease(id) => {

@@ -53,7 +53,8 @@ impl Locker {
         loop {
             let is_last = keeper.is_stopped();
             let Some(mut lease) = Granted::new(&mut keeper).await else { continue };
-            (self.lease, self.is_election) = (lease.id, keeper.random.bool());
+            self.lease = lease.id;
+            self.is_election = keeper.random.bool();
             let has_held = tokio::select! {
                 biased;
                 () = lease.keep_alive(&mut keeper) => false,
@@ -100,7 +101,8 @@ impl Locker {
 
     /// Checks a refusal which says that the client has lost its place.
     fn refused(&self, status: &Status) {
-        let (shared, lease) = (&self.caller.shared, self.lease);
+        let shared = &self.caller.shared;
+        let lease = self.lease;
         if shared.has_lease(lease) {
             shared.check(RULE, Err(format!("lease {lease:x} lives, but its call fails: {}", status.message)));
         }
@@ -108,7 +110,8 @@ impl Locker {
 
     /// Makes one call. Returns `None` if it has succeeded, but the lease has ended since.
     async fn lock(&mut self) -> Result<Option<Holding>, Status> {
-        let (shared, lease) = (self.caller.shared.clone(), self.lease);
+        let shared = self.caller.shared.clone();
+        let lease = self.lease;
         let value = if self.is_election { self.caller.value() } else { Bytes::new() };
         let request = CampaignRequest { name: NAME, lease, value: value.clone() };
         let (header, mut leader) = if self.is_election {
@@ -159,7 +162,8 @@ impl Locker {
     }
 
     fn check(&self, holding: &Holding) {
-        let (shared, Holding { leader, value }) = (&self.caller.shared, holding);
+        let shared = &self.caller.shared;
+        let Holding { leader, value } = holding;
         let value = value.as_ref().filter(|_| !shared.has_any(LATE_CANCELLATIONS));
         let first = head(shared, shared.revision()).ok().flatten();
         let is_own = |first: &KeyValue| {

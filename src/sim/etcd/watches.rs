@@ -22,7 +22,8 @@ const NO_WATCHER: i64 = -1;
 
 /// Returns the committed events after one revision, up to another.
 fn events(shared: &Shared, after: Revision, upto: Revision, previous: bool) -> Vec<Event> {
-    let (keys, request) = (&shared.keys, Changes { previous, ..Changes::of(&shared.range(ALL), after) });
+    let keys = &shared.keys;
+    let request = Changes { previous, ..Changes::of(&shared.range(ALL), after) };
     let event = |event: op::Event| Event {
         kind: event.is_deletion().into(),
         kv: Some(keys.key_value(event.record)),

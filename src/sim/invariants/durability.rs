@@ -50,7 +50,8 @@ fn on_majority_of(membership: &Membership, step: &Step<'_>, entry: &Entry) -> Re
     for voters in [&membership.voters, &membership.outgoing] {
         let count = voters.iter().filter(has).count();
         if !voters.is_empty() && 2 * count <= voters.len() {
-            let (node, position) = (step.node, entry.position());
+            let node = step.node;
+            let position = entry.position();
             return Err(format!("{node} commits {position}, which is durable on only {count} of {voters:?}"));
         }
     }

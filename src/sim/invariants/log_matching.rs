@@ -24,7 +24,8 @@ impl Invariant for LogMatching {
         let Observation::Output { output, .. } = step.seen else { return Ok(()) };
         let log = &step.shard_view.replicas[&step.node].log;
         for entry in output.persist.iter().flat_map(|persist| &persist.entries) {
-            let (index, mark) = (entry.index, EntryMark::of(entry));
+            let index = entry.index;
+            let mark = EntryMark::of(entry);
             let term_before = log.term_at(index - 1);
             let fresh = Known { digest: mark.digest, term_before };
             let known = self.known.entry((index, mark.term)).or_insert(fresh);

@@ -23,7 +23,8 @@ impl Invariant for OneVote {
                 Message::RequestVote { pre: false, .. } => envelope.from,
                 _ => continue,
             };
-            let (voter, term) = (step.node, envelope.term);
+            let voter = step.node;
+            let term = envelope.term;
             let first = *self.votes.entry((voter, envelope.births.from, term)).or_insert(candidate);
             if first != candidate {
                 return Err(format!("{voter} votes for both {first} and {candidate} in term {term}"));

@@ -9,7 +9,8 @@ pub struct StateMachineSafety;
 
 impl Invariant for StateMachineSafety {
     fn replica(&mut self, step: &Step<'_>) -> Result<(), String> {
-        let (node, committed) = (step.node, &step.shard_view.committed);
+        let node = step.node;
+        let committed = &step.shard_view.committed;
         match step.seen {
             Observation::Output { output, .. } => {
                 for entry in &output.committed {

@@ -77,8 +77,9 @@ impl Room {
 impl fmt::Display for Room {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |bytes, none| if bytes == none { "unlimited".to_owned() } else { size_text(bytes) };
-        let (memory, free, quota) =
-            (text(self.memory, u64::MAX), text(self.free, u64::MAX), text(self.quota, 0));
+        let memory = text(self.memory, u64::MAX);
+        let free = text(self.free, u64::MAX);
+        let quota = text(self.quota, 0);
         write!(f, "memory: {memory}, free disk: {free}, quota of the disk: {quota}")
     }
 }

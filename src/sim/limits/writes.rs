@@ -172,7 +172,8 @@ impl Writes {
         let answers = join_all(keys.iter().map(|key| self.client.get(key.clone()))).await;
         for (key, answer) in keys.iter().zip(answers) {
             let record = answer.map_err(|error| ("liveness", format!("get {key}: {error}")))?;
-            let (found, wanted) = (record.map(|record| record.value.len()), self.lengths.get(key).copied());
+            let found = record.map(|record| record.value.len());
+            let wanted = self.lengths.get(key).copied();
             if found != wanted && !self.uncertain.contains(key) {
                 return Err((ANSWERED, format!("{key} has a length of {found:?} instead of {wanted:?}")));
             }

@@ -193,7 +193,8 @@ impl Nemesis {
 
     /// Injects a fault of random strength into all Raft messages of a random node.
     async fn packets(&self, what: &str, strengths: [u16; 3], set: impl Fn(&LinkFaults, u16)) {
-        let (from, strength) = (self.random_node(), strengths[self.draw(3)]);
+        let from = self.random_node();
+        let strength = strengths[self.draw(3)];
         let set = |faulty| {
             for faults in self.cluster().nodes().iter().filter_map(|to| self.cluster().link_faults(from, *to))
             {
@@ -211,7 +212,8 @@ impl Nemesis {
 
     /// Makes some or all other nodes believe that the process of a node has ended. Clients still reach it.
     async fn false_alarm(&self, node: NodeId) {
-        let (node, share) = (self.random_leader().unwrap_or(node), [0.5, 1.0][self.draw(2)]);
+        let node = self.random_leader().unwrap_or(node);
+        let share = [0.5, 1.0][self.draw(2)];
         let mut others = self.cluster().nodes();
         others.retain(|other| *other != node && self.chance(share));
         let text = format!("connections between {node} and [{}] break and are refused", list(&others));
@@ -221,9 +223,8 @@ impl Nemesis {
 
     async fn slow_disk(&self, node: NodeId) {
         let longest = Duration::from_millis([20, 100, 1500][self.draw(3)]);
-        let set = |slow| match slow {
-            true => self.cluster().machine(node).latency.set_max(longest),
-            false => self.restore_disk(node),
+        let set = |slow| {
+            if slow { self.cluster().machine(node).latency.set_max(longest) } else { self.restore_disk(node) }
         };
         self.inject_for(8 * SECOND, format!("disk latency of {node} is up to {longest:?}"), set).await;
     }
@@ -231,9 +232,12 @@ impl Nemesis {
     async fn full_disk(&self, node: NodeId) {
         let free_bytes = self.draw(60_000) as u64;
         let machine = self.cluster().machine(node);
-        let set = |full| match full {
-            true => machine.disks().into_iter().for_each(|disk| disk.limit_space(free_bytes)),
-            false => self.restore_disk(node),
+        let set = |full| {
+            if full {
+                machine.disks().into_iter().for_each(|disk| disk.limit_space(free_bytes))
+            } else {
+                self.restore_disk(node)
+            }
         };
         let text = format!("disk of {node} is full after {free_bytes} more bytes");
         self.inject_for(8 * SECOND, text, set).await;
@@ -247,12 +251,14 @@ impl Nemesis {
 
     fn disk_error(&self, node: NodeId) {
         let calls = self.draw(6) as u32;
-        let (sync, snapshots) = (self.chance(0.5), self.chance(0.2));
+        let sync = self.chance(0.5);
+        let snapshots = self.chance(0.2);
         let machine = self.cluster().machine(node);
         let disk = if snapshots { &machine.snapshots } else { &machine.log };
-        match sync {
-            true => disk.fail_sync_in(calls),
-            false => disk.fail_write_in(calls),
+        if sync {
+            disk.fail_sync_in(calls)
+        } else {
+            disk.fail_write_in(calls)
         }
         let call = if sync { "sync" } else { "write" };
         let of = if snapshots { "snapshots" } else { "log" };

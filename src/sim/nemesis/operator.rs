@@ -113,7 +113,8 @@ impl Nemesis {
     /// had replicas before.
     async fn change_nodes(&self, client: &Client, map: &ClusterMap) -> Option<ClusterChange> {
         let shard = self.random_shard();
-        let (group, placed) = (map.group_of(shard)?, map.replicas(shard).collect::<Vec<_>>());
+        let group = map.group_of(shard)?;
+        let placed = map.replicas(shard).collect::<Vec<_>>();
         let preferred = match self.draw(3) {
             0 => self.cluster().leader_of(shard),
             1 => placed.iter().copied().find(|node| self.0.lost.borrow().contains(node)),
@@ -198,7 +199,8 @@ impl Nemesis {
     /// Returns the sets of voters that a shard may need now, and those that its leader may choose before it notices
     /// that `failing` is down.
     fn possible_voters(&self, shard: ShardId, failing: NodeId) -> Vec<BTreeSet<NodeId>> {
-        let (watch, nodes) = (self.cluster().watch(), self.cluster().nodes());
+        let watch = self.cluster().watch();
+        let nodes = self.cluster().nodes();
         let committed =
             nodes.iter().filter_map(|node| watch.replica_of(shard, *node, Replica::committed_membership));
         let committed = committed.max().unwrap_or(0);

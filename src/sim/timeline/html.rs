@@ -110,8 +110,10 @@ impl<'a> Picture<'a> {
 
     /// Draws an event. The state of a node lasts until its next one, which is among the `later` events.
     fn event(&mut self, line: &Line, later: &[Line], height: f64) {
-        let (at, who) = (line.at.as_secs_f64(), line.who);
-        let (x, y) = (self.x(at), self.y(who));
+        let at = line.at.as_secs_f64();
+        let who = line.who;
+        let x = self.x(at);
+        let y = self.y(who);
         let (y, width, height) = match line.kind {
             Kind::Violation => (4.0, 3.0, height - 20.0),
             Kind::Fault | Kind::Heal => (y + 3.0, 8.0, 8.0),
@@ -122,7 +124,8 @@ impl<'a> Picture<'a> {
                 (y, (self.x(end) - x).max(0.3), BAR)
             }
         };
-        let (kind, text) = (line.kind, escape(&line.text));
+        let kind = line.kind;
+        let text = escape(&line.text);
         self.write(format_args!(
             "<rect class=\"{kind}\" x=\"{x:.2}\" y=\"{y:.1}\" width=\"{width:.2}\" height=\"{height:.1}\">\
              <title>{at:.3} s, {who}: {text}</title></rect>"

@@ -357,9 +357,10 @@ impl Accounts {
         }
         let is_native_admin =
             users.get(name).is_some_and(|user| user.access.admin && !user.access.etcd_rules);
-        match is_native_admin && users.values().filter(|user| user.access.admin).count() == 1 {
-            true => Err(AccountError::LastAdmin),
-            false => Ok(()),
+        if is_native_admin && users.values().filter(|user| user.access.admin).count() == 1 {
+            Err(AccountError::LastAdmin)
+        } else {
+            Ok(())
         }
     }
 
@@ -428,7 +429,8 @@ impl Accounts {
     /// # Errors
     /// If a name is too long, or the result too large.
     pub fn merge(&mut self, users: &mut Users, saved: &Roster) -> Result<Vec<String>, AccountError> {
-        let (mut warnings, mut changed) = (Vec::new(), Vec::new());
+        let mut warnings = Vec::new();
+        let mut changed = Vec::new();
         for (role, permissions) in &saved.accounts.roles {
             check_name(role, AccountError::EmptyRole)?;
             if *self.roles.entry(role.clone()).or_insert_with(|| permissions.clone()) != *permissions {

@@ -230,9 +230,10 @@ impl Configuration {
             other.is_at(address) || other.node.is_some_and(|node| self.map.nodes[&node].address == *address)
         };
         let mut others = self.catalog.members(&self.map).into_iter().filter(|other| other.id != id);
-        match others.any(|other| addresses.iter().any(|address| is_at(&other, address))) {
-            true => Err(MemberError::UrlExists),
-            false => Ok(addresses.swap_remove(0)),
+        if others.any(|other| addresses.iter().any(|address| is_at(&other, address))) {
+            Err(MemberError::UrlExists)
+        } else {
+            Ok(addresses.swap_remove(0))
         }
     }
 

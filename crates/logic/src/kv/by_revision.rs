@@ -50,13 +50,15 @@ impl<'a> ByRevision<'a> {
         self.position = 0;
         if self.scans > 1 {
             self.window.clear();
-            (self.scans, self.is_last_window) = (0, false);
+            self.scans = 0;
+            self.is_last_window = false;
         }
     }
 
     /// Returns the keys of the range that the last revision of the store has deleted, if the history has it.
     pub fn last_deletions(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let (journal, Range { start, end, .. }) = (self.source.history.journal(), self.range);
+        let journal = self.source.history.journal();
+        let Range { start, end, .. } = self.range;
         let last = journal.from(journal.position_after(journal.revision().saturating_sub(1)));
         let deleted = last.filter(|change| matches!(change.new, State::Absent)).map(Change::key);
         deleted.filter(move |key| **key >= **start && (end.is_empty() || **key < **end) && !is_reserved(key))
@@ -82,7 +84,8 @@ impl<'a> ByRevision<'a> {
             }
         }
         self.window.sort_unstable_by(order);
-        (self.position, self.is_last_window) = (0, limit.is_none());
+        self.position = 0;
+        self.is_last_window = limit.is_none();
         self.scans += 1;
     }
 }

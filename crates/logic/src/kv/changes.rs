@@ -96,12 +96,17 @@ impl<'a> Source<'a> {
             0 => 0,
             _ => skip.min((journal.position_after(after + 1) - first) as u64) as usize,
         };
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         // The revision of the last change, the number of its changes so far, and that of the events before it.
-        let (mut revision, mut passed, mut earlier) = (after + 1, skipped, 0);
+        let mut revision = after + 1;
+        let mut passed = skipped;
+        let mut earlier = 0;
         for (examined, change) in journal.from(first + skipped).enumerate() {
             if change.revision > revision {
-                (revision, passed, earlier) = (change.revision, 0, events.len());
+                revision = change.revision;
+                passed = 0;
+                earlier = events.len();
             }
             if (revision - 1, passed as u64) > found.last {
                 return Ok(OpResult::Changes { events, upto: found.upto.min(journal.revision()), skip: 0 });

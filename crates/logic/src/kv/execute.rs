@@ -139,7 +139,8 @@ impl Machine {
         if self.changes.len() < 2 || !self.has_history {
             return;
         }
-        let (mut merged, mut places) = (Vec::<Change>::new(), BTreeMap::new());
+        let mut merged = Vec::<Change>::new();
+        let mut places = BTreeMap::new();
         for change in self.changes.drain(..) {
             match *places.entry(Key::new(change.key())).or_insert(merged.len()) {
                 place if place == merged.len() => merged.push(change),
@@ -274,9 +275,10 @@ impl Machine {
     /// Executes a selection within the effort that the entry has left.
     fn select(&mut self, select: &Select) -> Result<OpResult, KvError> {
         let most = caps::TXN_EFFORT.saturating_sub(self.effort) / RECORD_OVERHEAD;
-        let selected = match self.level >= features::REPLICAS {
-            true => self.source().select(select, most),
-            false => self.source().select_by_scan(select, most),
+        let selected = if self.level >= features::REPLICAS {
+            self.source().select(select, most)
+        } else {
+            self.source().select_by_scan(select, most)
         };
         let (result, steps) = match selected {
             Ok(selected) => selected,
@@ -300,10 +302,12 @@ impl Machine {
         at_most(Limit::ValueBytes, "value size", caps::VALUE_BYTES, value.len() as u64)?;
         self.spend(value.len())?;
         let now = self.now(key);
-        let (mut meta, mut new) = (Meta { version: 1, created: now, modified: now, expiry }, State::Absent);
+        let mut meta = Meta { version: 1, created: now, modified: now, expiry };
+        let mut new = State::Absent;
         let old = self.rows.put(key, |old| {
             if let Some(old) = old {
-                (meta.version, meta.created) = (old.version() + 1, old.created());
+                meta.version = old.version() + 1;
+                meta.created = old.created();
             }
             let row = Row::new(key, meta, value);
             new = State::of(&row);
@@ -331,7 +335,8 @@ impl Machine {
         let old = self.rows.get(key).expect("the record exists");
         let old = if within == Within::Txn { State::Whole(old.clone()) } else { State::of(old) };
         let row = self.rows.append(key, self.now(key), more);
-        let (version, new) = (row.version(), State::of(row));
+        let version = row.version();
+        let new = State::of(row);
         self.note(old, new);
         Ok(OpResult::Version(version))
     }

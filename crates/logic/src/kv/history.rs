@@ -134,7 +134,8 @@ impl History {
         let is_new = below > self.oldest;
         if is_new {
             self.forget_while(|revision, _| revision < below);
-            (self.journal.floor, self.oldest) = (below - 1, below);
+            self.journal.floor = below - 1;
+            self.oldest = below;
         }
         // An earlier compaction at this revision may have had a lower level.
         if below == self.oldest && level >= features::REPLICAS {
@@ -201,7 +202,8 @@ impl History {
 
     /// Removes the changes of whole revisions from the journal, the digest and the checkpoints.
     fn remove_oldest(&mut self, mut count: usize) {
-        let (mut revision, mut position) = (0, 0);
+        let mut revision = 0;
+        let mut position = 0;
         while count > 0 {
             let oldest = std::iter::from_fn(|| self.journal.changes.pop_front());
             let group: ArrayVec<Change, PREFETCH_KEYS> = oldest.take(count.min(PREFETCH_KEYS)).collect();

@@ -27,9 +27,10 @@ pub(super) enum State {
 impl State {
     /// Returns the state for a record that a later append may change in place.
     pub(super) fn of(row: &Row) -> State {
-        match row.is_long() {
-            true => State::Prefix(Row::new(row.key(), row.meta(), &[]), row.value().len() as u32),
-            false => State::Whole(row.clone()),
+        if row.is_long() {
+            State::Prefix(Row::new(row.key(), row.meta(), &[]), row.value().len() as u32)
+        } else {
+            State::Whole(row.clone())
         }
     }
 
@@ -117,7 +118,8 @@ impl Journal {
     pub(super) fn position_after(&self, after: Revision) -> usize {
         // Watchers ask for the newest changes, and each revision has at least one unless it had no overall effect.
         let behind = usize::try_from(self.revision.saturating_sub(after)).unwrap_or(usize::MAX);
-        let (mut low, mut high) = (0, self.changes.len());
+        let mut low = 0;
+        let mut high = self.changes.len();
         let mut middle = high.saturating_sub(behind).saturating_sub(1);
         let mut is_first = true;
         while low < high {

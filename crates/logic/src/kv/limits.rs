@@ -182,7 +182,8 @@ impl Limits {
                 if others + stats.sessions >= self.max_leases.saturating_add(SESSION_RESERVE) {
                     at_most(Limit::Leases, "number of leases", self.max_leases, stats.leases + 1)?;
                 }
-                (*ttl_ms, *window) = (self.session_ttl_ms, self.session_window.min(*window));
+                *ttl_ms = self.session_ttl_ms;
+                *window = self.session_window.min(*window);
                 0
             }
             Command::Grant { ttl_ms, .. } | Command::GrantWithId { ttl_ms, .. } => {
@@ -193,7 +194,8 @@ impl Limits {
             }
             Command::Load { step, .. } => self.check_load(step, stats)?,
             Command::RenewMany { leases } if leases.len() > caps::RENEWALS => {
-                let (count, most) = (leases.len(), caps::RENEWALS);
+                let count = leases.len();
+                let most = caps::RENEWALS;
                 return Err(KvError::Malformed(format!(
                     "it renews {count} leases; send at most {most} at a time"
                 )));

@@ -174,7 +174,8 @@ impl Command {
 
 impl Machine {
     pub(super) fn load_status(&self) -> LoadStatus {
-        let (LastLoad { attempt, backup, .. }, first) = (self.last_load, self.keys_of_users().next());
+        let LastLoad { attempt, backup, .. } = self.last_load;
+        let first = self.keys_of_users().next();
         let first_key = Bytes::copy_from_slice(first.unwrap_or_default());
         LoadStatus {
             attempt,
@@ -194,7 +195,8 @@ impl Machine {
         if attempt == 0 {
             return Err(KvError::Malformed("the attempt of a load must not be 0".to_owned()));
         }
-        let (is_current, next_write) = (attempt == self.last_load.attempt, self.last_load.next_write);
+        let is_current = attempt == self.last_load.attempt;
+        let next_write = self.last_load.next_write;
         match step {
             LoadStep::Begin { backup } if !is_current => self.begin_load(attempt, backup)?,
             _ if !is_current => return Err(KvError::LoadReplaced),

@@ -198,7 +198,8 @@ impl Machine {
         self.news.clear();
         self.deleted.clear();
         self.deleted.shrink_to(QUICK_REMOVALS);
-        (self.effort, self.unlimited_effort) = (0, 0);
+        self.effort = 0;
+        self.unlimited_effort = 0;
     }
 
     fn start_history(&mut self, level: features::Level) {
@@ -351,7 +352,9 @@ impl Machine {
     /// Removes expired leases with all their keys, and expired keys, in a fixed order, until [`caps::EXPIRIES`] is
     /// reached. Those that are reserved stay.
     fn remove_expired(&mut self) {
-        let (mut removed, mut kept, now_ms) = (0, 0, self.time_ms);
+        let mut removed = 0;
+        let mut kept = 0;
+        let now_ms = self.time_ms;
         let mut is_free = |is_kept: bool| {
             kept += u64::from(is_kept);
             !is_kept

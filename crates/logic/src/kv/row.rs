@@ -116,7 +116,9 @@ impl Row {
     pub(super) fn from_body(body: &[u8]) -> Option<Row> {
         let (mut fields, rest) = body.split_at_checked(FIELDS)?;
         let kind = fields.get_u8();
-        let (version, created, modified) = (fields.get_u64_le(), fields.get_u64_le(), fields.get_u64_le());
+        let version = fields.get_u64_le();
+        let created = fields.get_u64_le();
+        let modified = fields.get_u64_le();
         let expiry = match (kind, fields.get_u64_le(), fields.get_u32_le()) {
             (FOREVER, 0, 0) => Expiry::Never,
             (UNTIL, deadline_ms, 0) => Expiry::At(deadline_ms),
@@ -149,7 +151,9 @@ impl Row {
         if !(is_growing && is_unique && self.value_end() + more.len() <= self.digests_start()) {
             self.reserve(more.len());
         }
-        let (key, end, digests) = (self.key_range(), self.value_end() + more.len(), self.digests_start());
+        let key = self.key_range();
+        let end = self.value_end() + more.len();
+        let digests = self.digests_start();
         let hashed = if is_growing { before / BLOCK } else { 0 };
         self.0.with_arc_mut(|arc| {
             let memory = Arc::get_mut(arc).expect("the record is not shared");
@@ -171,7 +175,8 @@ impl Row {
     /// Copies the record to memory of its own, in which the value can grow by at least `more` bytes. The capacity for
     /// the value follows from the size of that memory: see [`digests_start`](Self::digests_start).
     fn reserve(&mut self, more: usize) {
-        let (key, value) = (self.key(), self.value());
+        let key = self.key();
+        let value = self.value();
         let header = header(self.meta(), key.len(), true);
         let end = header.len() + key.len() + value.len();
         // An eighth of spare capacity makes reallocations rare, and wastes little memory.

@@ -25,7 +25,9 @@ impl Seed {
     #[doc(hidden)]
     pub fn new(shard: ShardId, applied: Index, revision: Revision, time_ms: u64) -> Seed {
         let mut machine = Machine::new(shard);
-        (machine.applied, machine.revision, machine.time_ms) = (applied, revision, time_ms);
+        machine.applied = applied;
+        machine.revision = revision;
+        machine.time_ms = time_ms;
         machine.forget_history();
         Seed(machine)
     }
@@ -33,7 +35,8 @@ impl Seed {
     /// Lets the history begin at the revision of the store, which then counts changes instead of entries.
     #[doc(hidden)]
     pub fn with_history(mut self) -> Seed {
-        (self.0.has_history, self.0.last_lease) = (true, self.0.revision);
+        self.0.has_history = true;
+        self.0.last_lease = self.0.revision;
         self
     }
 

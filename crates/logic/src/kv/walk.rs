@@ -165,9 +165,10 @@ impl<'a> Walk<'a> {
         steps: Steps,
     ) -> Self {
         let Range { start, end, .. } = &select.range;
-        let current: Box<dyn Iterator<Item = &'a Row>> = match is_descending(select) {
-            true => Box::new(source.rows.between_reversed(start, end)),
-            false => Box::new(source.rows.between(start, end)),
+        let current: Box<dyn Iterator<Item = &'a Row>> = if is_descending(select) {
+            Box::new(source.rows.between_reversed(start, end))
+        } else {
+            Box::new(source.rows.between(start, end))
         };
         let current = current.peekable();
         let mut walk =

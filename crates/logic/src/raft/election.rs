@@ -46,7 +46,8 @@ impl Raft {
             return;
         }
         self.leader = None;
-        let (votes, undecided) = (BTreeMap::from([(self.config.id, true)]), self.undecided_elections());
+        let votes = BTreeMap::from([(self.config.id, true)]);
+        let undecided = self.undecided_elections();
         self.state = State::Candidate { pre: true, votes, undecided };
         let body = Message::RequestVote { last: self.log.last(), pre: true, transfer: false };
         for voter in self.other_voters() {

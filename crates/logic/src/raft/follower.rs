@@ -109,7 +109,8 @@ impl Raft {
     /// Whether an append contradicts a committed entry. For compacted entries it is only known that their terms do
     /// not exceed that of the base.
     fn contradicts_commit(&self, prev: LogPosition, entries: &[Entry]) -> bool {
-        let (base, commit) = (self.log.base(), self.log.commit());
+        let base = self.log.base();
+        let commit = self.log.commit();
         let positions = std::iter::once(prev).chain(entries.iter().map(Entry::position));
         positions.take_while(|at| at.index <= commit).any(|at| match self.log.term_at(at.index) {
             Some(term) => term != at.term,

@@ -139,7 +139,8 @@ impl Raft {
     pub(super) fn append_membership(&mut self, planned: Membership) -> LogPosition {
         let position = LogPosition { index: self.log.last().index + 1, term: self.hard_state.term };
         let membership = with_births(planned, self.history.current(), position);
-        let (members, is_joint) = (membership.members(), membership.is_joint());
+        let members = membership.members();
+        let is_joint = membership.is_joint();
         let current = self.history.current();
         let changes_learners =
             (&membership.voters, membership.placement) == (&current.voters, current.placement);
@@ -247,7 +248,8 @@ impl Raft {
 impl Raft {
     pub(super) fn on_append_reply(&mut self, from: NodeId, outcome: AppendOutcome, round: u64) {
         let State::Leader(leading) = &mut self.state else { return };
-        let (base, last) = (self.log.base().index, self.log.last().index);
+        let base = self.log.base().index;
+        let last = self.log.last().index;
         let newest = leading.reads.round();
         let Some(progress) = leading.progress.get_mut(&from) else { return };
         if round > newest {
@@ -290,7 +292,8 @@ impl Raft {
             return;
         }
         let mut entries = entries.into_iter().peekable();
-        let (acknowledged, mut appends) = (progress.matched, Vec::new());
+        let acknowledged = progress.matched;
+        let mut appends = Vec::new();
         while entries.peek().is_some() {
             let batch = take_batch(&mut entries, self.config.max_append_bytes);
             let first = progress.next;
@@ -307,7 +310,8 @@ impl Raft {
 /// Timers, and the work done once per batch of inputs.
 impl Raft {
     pub(super) fn leader_tick(&mut self) {
-        let (now, timeouts) = (self.now, &self.config.timeouts);
+        let now = self.now;
+        let timeouts = &self.config.timeouts;
         let has_work = self.has_work();
         let State::Leader(leading) = &mut self.state else { return };
         let is_heartbeat = now >= leading.heartbeat_at;
@@ -353,7 +357,8 @@ impl Raft {
     /// The first request to an idle shard restores the normal heartbeat interval.
     fn wake(&mut self) {
         let has_work = self.has_work();
-        let (now, heartbeat) = (self.now, self.config.timeouts.heartbeat);
+        let now = self.now;
+        let heartbeat = self.config.timeouts.heartbeat;
         let State::Leader(leading) = &mut self.state else { return };
         if has_work && leading.idle_heartbeats > 0 {
             if leading.idle_heartbeats > IDLE_HEARTBEATS {
@@ -383,7 +388,8 @@ impl Raft {
     /// and figure 8).
     fn advance_commit(&mut self) {
         let State::Leader(leading) = &self.state else { return };
-        let (members, own) = (self.history.current(), self.log.durable_for_commit());
+        let members = self.history.current();
+        let own = self.log.durable_for_commit();
         let Some(index) = leading.reached(members, own, |progress| progress.matched) else { return };
         let is_own = self.log.term_at(index) == Some(self.hard_state.term) || mutant!(CountsOldTerms);
         if index > self.log.commit() && is_own {
@@ -414,7 +420,8 @@ impl Raft {
 
     fn serve_reads(&mut self) {
         let State::Leader(leading) = &mut self.state else { return };
-        let (now, commit) = (self.now, self.log.commit());
+        let now = self.now;
+        let commit = self.log.commit();
         let reads = &mut leading.reads;
         // Until an entry of this term is committed, the commit index may be lower than that of earlier leaders.
         if commit >= leading.first || mutant!(ReadsBeforeOwnEntry) {
@@ -524,14 +531,16 @@ impl Raft {
 
     fn send_append(&mut self, to: NodeId, acknowledged: Index, prev: LogPosition, entries: Vec<Entry>) {
         let State::Leader(leading) = &self.state else { return };
-        let (commit, round) = (self.log.commit(), leading.reads.round());
+        let commit = self.log.commit();
+        let round = leading.reads.round();
         self.send(to, Message::Append { prev, entries, commit, round, acknowledged });
     }
 
     /// Requests the chunks that a follower can receive now. A follower that does not answer gets none, and one that
     /// could not store them gets none during the pause.
     fn request_chunks(&mut self, to: NodeId, transfer: &mut SnapshotTransfer, contact: Duration) {
-        let (now, timeouts) = (self.now, &self.config.timeouts);
+        let now = self.now;
+        let timeouts = &self.config.timeouts;
         if now.saturating_sub(contact) >= timeouts.follower_contact || transfer.is_paused(now) {
             return;
         }

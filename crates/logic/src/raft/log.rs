@@ -237,7 +237,8 @@ impl Log {
         self.entries.clear();
         self.sizes.clear();
         self.stored = Stored::default();
-        (self.base, self.base_size) = (base, 0);
+        self.base = base;
+        self.base_size = 0;
         self.commit = base.index;
         self.applied = self.applied.max(base.index);
         self.forget_writes_behind(0);
@@ -274,7 +275,8 @@ impl Log {
 
     /// Asserts how the indexes of the log relate. It takes constant time.
     pub fn check_invariants(&self) {
-        let (base, last) = (self.base.index, self.last().index);
+        let base = self.base.index;
+        let last = self.last().index;
         let Log { commit, applied, durable, unwritten, .. } = *self;
         assert!(
             (base..=last).contains(&commit),
@@ -311,7 +313,8 @@ impl Log {
     /// Returns the index up to which to compact so that at most `keep_bytes` remain at or before `position`.
     pub fn compaction_point(&self, position: Index, keep_bytes: usize) -> Index {
         let least = self.size_at(position).saturating_sub(keep_bytes);
-        let (mut low, mut high) = (self.base.index, position);
+        let mut low = self.base.index;
+        let mut high = position;
         while low < high {
             let middle = low + (high - low) / 2;
             if self.size_at(middle) < least { low = middle + 1 } else { high = middle }
@@ -356,7 +359,8 @@ impl Log {
         let base_size = self.size_at(index);
         let count = index.saturating_sub(self.stored_end().index) as usize;
         self.stored.compact(index);
-        (self.base, self.base_size) = (base, base_size);
+        self.base = base;
+        self.base_size = base_size;
         self.sizes.drain(..count);
         if self.entries.len() - count < count {
             let rest = self.entries.split_off(count);
@@ -369,7 +373,8 @@ impl Log {
 
 /// Takes entries, at least one if there is any and otherwise at most `budget` bytes.
 pub(super) fn take_batch(entries: &mut Peekable<impl Iterator<Item = Entry>>, budget: usize) -> Vec<Entry> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while let Some(entry) = entries.next_if(|entry| batch.is_empty() || bytes + entry.cost() <= budget) {
         bytes += entry.cost();
         batch.push(entry);

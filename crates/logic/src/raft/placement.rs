@@ -43,7 +43,8 @@ impl Raft {
         if is_old || is_there || current.is_joint() || nodes.is_empty() {
             return;
         }
-        let (number, wanted) = (*number, nodes.clone());
+        let number = *number;
+        let wanted = nodes.clone();
         if self.check_change_allowed().is_err() {
             return;
         }
@@ -56,7 +57,8 @@ impl Raft {
         if *current != same_voters {
             self.append_membership(same_voters);
         } else if self.are_ready(&wanted) {
-            let (outgoing, learners) = (current.voters.clone(), &lasting - &current.voters);
+            let outgoing = current.voters.clone();
+            let learners = &lasting - &current.voters;
             let joint =
                 Membership { voters: wanted, outgoing, learners, placement: number, ..current.clone() };
             self.append_membership(joint);
@@ -70,7 +72,8 @@ impl Raft {
     /// not catch up is waited for forever, unless that holds up other new nodes that have caught up.
     fn are_ready(&self, wanted: &BTreeSet<NodeId>) -> bool {
         let State::Leader(leading) = &self.state else { return false };
-        let (last, timeouts) = (self.log.last().index, &self.config.timeouts);
+        let last = self.log.last().index;
+        let timeouts = &self.config.timeouts;
         let is_up_to_date = |progress: &Progress| {
             matches!(progress.mode, Mode::Replicate(_))
                 && progress.matched >= self.history.current_index()

@@ -98,7 +98,8 @@ impl SnapshotTransfer {
     /// Continues with another snapshot. The pause is kept, because what went wrong with the old snapshot will
     /// probably go wrong with the new one.
     pub fn switch_to(&mut self, meta: SnapshotMeta, now: Duration) {
-        let (restarts, paused_until) = (self.restarts, self.paused_until);
+        let restarts = self.restarts;
+        let paused_until = self.paused_until;
         *self = SnapshotTransfer { restarts, paused_until, ..SnapshotTransfer::new(meta, now) };
     }
 
@@ -174,7 +175,9 @@ impl Progress {
 
     /// Notes an answer of the follower.
     pub fn heard(&mut self, now: Duration) {
-        (self.contact, self.has_answered, self.is_suspected) = (now, true, false);
+        self.contact = now;
+        self.has_answered = true;
+        self.is_suspected = false;
     }
 
     /// The follower's log matches the leader's up to `matched` and is durable up to there.

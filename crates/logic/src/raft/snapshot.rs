@@ -122,7 +122,8 @@ impl Raft {
     /// a new snapshot, and it must have another position: the same state may be divided into chunks differently, and
     /// the follower may already have some of the old ones.
     pub(super) fn on_chunk_unavailable(&mut self, to: NodeId, snapshot: LogPosition) {
-        let (newest, now) = (self.snapshot.clone(), self.now);
+        let newest = self.snapshot.clone();
+        let now = self.now;
         let Some(transfer) = self.transfer_to(to, snapshot) else { return };
         if let Some(meta) = newest.filter(|meta| meta.last != snapshot) {
             transfer.switch_to(meta, now);
@@ -132,7 +133,8 @@ impl Raft {
     }
 
     pub(super) fn on_snapshot_reply(&mut self, from: NodeId, last: LogPosition, next: u32, installed: bool) {
-        let (now, min_pause) = (self.now, self.config.timeouts.snapshot_retry);
+        let now = self.now;
+        let min_pause = self.config.timeouts.snapshot_retry;
         let State::Leader(leading) = &mut self.state else { return };
         let Some(progress) = leading.progress.get_mut(&from) else { return };
         progress.heard(now);
@@ -227,7 +229,9 @@ impl Raft {
             return;
         }
         incoming.stored += 1;
-        let (source, last, next) = (incoming.source, incoming.meta.last, incoming.stored);
+        let source = incoming.source;
+        let last = incoming.meta.last;
+        let next = incoming.stored;
         if incoming.total == Some(next) {
             self.install();
         } else if self.leader == Some(source) {

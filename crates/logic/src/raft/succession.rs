@@ -48,7 +48,8 @@ impl Promise {
 
     /// Gives the promise. It counts from the next tick, because `now` may be older than the message that asks for it.
     pub fn give(&mut self, now: Duration) {
-        (self.given_at, self.is_renewed) = (Some(now), true);
+        self.given_at = Some(now);
+        self.is_renewed = true;
     }
 
     pub fn tick(&mut self, now: Duration) {
@@ -69,7 +70,8 @@ impl Raft {
         if self.has_stopped || self.leader != Some(node) || !matches!(self.state, State::Follower) {
             return;
         }
-        let (term, own) = (self.hard_state.term, self.priority(self.config.id));
+        let term = self.hard_state.term;
+        let own = self.priority(self.config.id);
         self.become_follower(term, None);
         let start = self.promise_end().max(self.now);
         let until = start.saturating_add(self.config.timeouts.election.start);
@@ -88,7 +90,9 @@ impl Raft {
     /// Applies the order to a request for a pre-vote. Returns whether it must be refused because there is a better
     /// candidate. If that is this replica, it asks for a pre-vote in turn; otherwise it yields.
     pub(super) fn prefers_other_candidate(&mut self, from: NodeId, term: Term, last: LogPosition) -> bool {
-        let (now, current, own_last) = (self.now, self.hard_state.term, self.log.last());
+        let now = self.now;
+        let current = self.hard_state.term;
+        let own_last = self.log.last();
         let claim = (last.term, last.index, self.priority(from));
         let own = (own_last.term, own_last.index, self.priority(self.config.id));
         let is_better = own > claim && self.can_campaign();

@@ -49,7 +49,9 @@ impl Gathering {
             self.writers = self.writers.max(self.peak as f64);
             self.target = if expected < MIN_EXPECTED { 0 } else { expected.min(self.writers as usize / 2) };
             self.writers *= 1.0 - passed.div_duration_f64(FADING).min(1.0);
-            (self.window_start, self.arrivals, self.peak) = (now, 0, 0);
+            self.window_start = now;
+            self.arrivals = 0;
+            self.peak = 0;
         }
         self.arrivals += 1;
         self.arrived_at = now;

@@ -47,7 +47,8 @@ impl Pacer {
     ) -> Pace {
         let allowance = self.throttle.allowance(now, room.log_bytes, room.snapshot);
         let most = allowance.min(room.uncommitted_bytes);
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while bytes < most
             && let Some(size) = sizes.next()
         {

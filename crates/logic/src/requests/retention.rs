@@ -65,7 +65,8 @@ impl Retention {
         let passed = now.saturating_sub(self.period_start);
         if passed >= GRACE {
             let previous = if passed >= 2 * GRACE { self.stats.bytes } else { self.peaks[1] };
-            (self.peaks, self.period_start) = ([previous, self.stats.bytes], now);
+            self.peaks = [previous, self.stats.bytes];
+            self.period_start = now;
         }
     }
 

@@ -125,7 +125,8 @@ impl Operation {
         let Command::Do(Op::Select(select)) = &mut self.command else { return false };
         let at = std::mem::take(&mut select.at);
         if let (1.., Answer::Ok(reply)) = (at, &mut self.answer) {
-            (self.call, reply.revision) = (0, at);
+            self.call = 0;
+            reply.revision = at;
         }
         at > 0
     }

@@ -348,7 +348,8 @@ impl<'a> Search<'a> {
         let Deepest { left, stuck, expected, returned } =
             self.deepest.take().expect("the search has reached a dead end");
         let answered = (0..self.part.len()).filter(|at| !self.is_open(*at)).count();
-        let (name, earlier) = (self.part.name(stuck), self.operation(returned));
+        let name = self.part.name(stuck);
+        let earlier = self.operation(returned);
         let (operations, why) = if self.operation(stuck).call > earlier.returned {
             let other = self.part.name(returned);
             let by = if self.order.is_partial { "revision or version" } else { "revision" };

@@ -60,7 +60,8 @@ struct Lease {
 impl StoreModel {
     /// Creates an empty store.
     pub fn new(shard: ShardId) -> StoreModel {
-        let (model, leases) = (Model { shard, ..Model::default() }, BTreeMap::new());
+        let model = Model { shard, ..Model::default() };
+        let leases = BTreeMap::new();
         StoreModel {
             shard,
             model,
@@ -123,7 +124,8 @@ impl StoreModel {
         let before = past.get(revision).expect("the current revision can be read");
         *revision += 1;
         for (at, key) in keys.iter().enumerate() {
-            let (record, previous) = (records.get(key).cloned(), before.get(key).cloned());
+            let record = records.get(key).cloned();
+            let previous = before.get(key).cloned();
             if !keys[..at].contains(key) && (record.is_some() || previous.is_some()) {
                 let deletion = Record { key: key.clone(), modified: *revision, ..Record::default() };
                 self.events.push(Event { record: record.unwrap_or(deletion), previous });
@@ -234,7 +236,9 @@ impl StoreModel {
                 self.leases.retain(|id, lease| lease.window > 0 || has_keys(*id));
                 self.model.leases = self.leases.keys().copied().collect();
                 let next = self.model.revision + u64::from(self.loaded.is_none());
-                (self.attempt, self.loaded, revisions) = (attempt, Some(0), next..=next);
+                self.attempt = attempt;
+                self.loaded = Some(0);
+                revisions = next..=next;
             }
             _ if attempt != self.attempt => return Err(KvError::LoadReplaced),
             (LoadStep::Read(range), _) => return Ok(self.model.range(range)),
@@ -317,7 +321,8 @@ impl StoreModel {
         let mut copy = self.model.clone();
         copy.revision += 1;
         let _ = copy.execute(command);
-        let (max, asked) = (size(&self.model), size(&copy));
+        let max = size(&self.model);
+        let asked = size(&copy);
         if asked > max {
             return Err(KvError::Limit {
                 limit: "max_store_bytes".into(),

@@ -59,7 +59,9 @@ impl Intervals {
     pub(super) fn insert(&mut self, id: u64, start: Bytes, end: Bytes) {
         let end = if end.is_empty() { End::Never } else { End::Before(end) };
         let (before, after) = std::mem::take(self).split((&start[..], id));
-        let (priority, left, right) = (xxh3_64(&id.to_le_bytes()), Intervals(None), Intervals(None));
+        let priority = xxh3_64(&id.to_le_bytes());
+        let left = Intervals(None);
+        let right = Intervals(None);
         let node = Node { start, id, highest_end: end.clone(), end, priority, left, right };
         *self = before.join(Intervals(Some(Box::new(node)))).join(after);
     }

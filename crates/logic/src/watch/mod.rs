@@ -114,7 +114,8 @@ impl<T> Watchers<T> {
 
     /// Adds a poll, and returns its ID. Without a deadline, it ends only with a read or on request.
     pub fn add(&mut self, changes: Changes, deadline: Option<Duration>, caller: T) -> u64 {
-        let (id, position) = (self.next_id, (changes.after, 0));
+        let id = self.next_id;
+        let position = (changes.after, 0);
         self.next_id += 1;
         // It is within a revision that is too large for one reply, and a scan would repeat the earlier parts.
         if changes.skip > 0 {
@@ -212,7 +213,8 @@ impl<T> Watchers<T> {
                 scan.position = target;
                 return;
             }
-            let (after, polls) = (scan.position.0, &self.polls);
+            let after = scan.position.0;
+            let polls = &self.polls;
             let newest = self.journal.as_ref().expect("the target is in a journal");
             let earlier = copies.journal_beyond(after).filter(|_| after < newest.floor());
             let journal = earlier.unwrap_or(newest);

@@ -78,7 +78,8 @@ impl Scan {
         budget: &mut usize,
         request: impl Fn(u64) -> &'a Changes,
     ) -> Vec<Left> {
-        let (mut left, mut covering) = (Vec::new(), Vec::new());
+        let mut left = Vec::new();
+        let mut covering = Vec::new();
         let mut keys = journal.keys_after(self.position.0, self.position.1 as usize);
         loop {
             let Some((revision, key)) = keys.next() else {
@@ -96,7 +97,8 @@ impl Scan {
             let here = self.position;
             for id in covering.drain(..).filter(|id| request(*id).after < revision) {
                 let found = self.matches.entry(id).or_insert(Matches { first: here, last: here, count: 0 });
-                (found.last, found.count) = (here, found.count + 1);
+                found.last = here;
+                found.count += 1;
                 if found.count == MANY {
                     left.push((id, found.first, Some(Found::MANY)));
                     self.remove(id, request(id));

@@ -179,7 +179,8 @@ impl Subscriptions {
             report => {
                 let upto = report.as_ref().map_or(to.0, |report| report.revision.min(to.0));
                 if has_events {
-                    (subscriber.sent, step) = (subscriber.sent.max(upto), Step::Send(upto));
+                    subscriber.sent = subscriber.sent.max(upto);
+                    step = Step::Send(upto);
                 }
                 watch.changes.after = after.max(upto);
                 self.settled.push((watch.changes.after, id));

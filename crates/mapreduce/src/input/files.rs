@@ -61,7 +61,8 @@ struct Search<'a> {
 impl Search<'_> {
     /// Adds the matches of a pattern in the directory `base`, which is empty or ends with a slash.
     fn add_matches(&mut self, base: &str, rest: &str) -> Result<(), String> {
-        let (input, escaped) = (format!("{base}{rest}"), Pattern::escape(base));
+        let input = format!("{base}{rest}");
+        let escaped = Pattern::escape(base);
         let pattern = format!("{escaped}{rest}");
         let (prefix, recursive) = without_trailing_stars(&pattern);
         let matches = glob::glob(prefix).map_err(|error| {
@@ -116,7 +117,8 @@ impl Search<'_> {
 
     fn add_entries(&mut self, entries: &[DirEntry], directory: &str) -> Result<(), String> {
         for entry in entries {
-            let (name, path) = (entry.file_name(), entry.path());
+            let name = entry.file_name();
+            let path = entry.path();
             if matches!(name.as_encoded_bytes().first(), Some(b'.' | b'_')) {
                 continue;
             }
@@ -244,7 +246,8 @@ fn fingerprint(sample: &[u8]) -> u16 {
 /// Opens a file one byte before a range, or at its beginning.
 pub(super) fn open(range: &FileRange) -> io::Result<OpenInput<'static>> {
     let mut file = Arc::new(File::open(super::local_path(&range.file).unwrap_or(&range.file))?);
-    let (path, version) = (range.file.clone(), range.version);
+    let path = range.file.clone();
+    let version = range.version;
     let mut changes = ChangeDetector { file: file.clone(), path, version, modified: None };
     changes.check()?;
     file.seek(SeekFrom::Start(range.offset.saturating_sub(1)))?;
@@ -269,7 +272,8 @@ impl ChangeDetector {
     /// Returns an error if the content that the job was planned with has changed. Appending to a file, such as a log,
     /// is not an error: the job reads the lines that existed when it was planned.
     pub(crate) fn check(&mut self) -> io::Result<()> {
-        let (metadata, expected) = (self.file.metadata()?, self.version);
+        let metadata = self.file.metadata()?;
+        let expected = self.version;
         let modified = Some(metadata.modified()?);
         if modified == self.modified {
             return Ok(());

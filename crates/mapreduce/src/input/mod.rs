@@ -81,7 +81,8 @@ pub fn find(inputs: &[String], exclude: &[String]) -> Result<Found, String> {
     for input in inputs {
         match local_path(input) {
             Some(path) => {
-                let (scheme, first) = (&input[..input.len() - path.len()], found.files.len());
+                let scheme = &input[..input.len() - path.len()];
+                let first = found.files.len();
                 files::find(path, &exclusions, &mut found)?;
                 found.files[first..].iter_mut().for_each(|file| file.path.insert_str(0, scheme));
                 // Older workers read such URLs only if they are built with object stores.

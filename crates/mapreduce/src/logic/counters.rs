@@ -61,7 +61,8 @@ impl Counters {
     /// Adds to a counter. Names are truncated to 128 bytes. Besides the built-in counters, there is room for 1000. New
     /// ones beyond these are dropped, which [`DROPPED_COUNTERS`] counts.
     pub fn add(&mut self, group: &str, name: &str, amount: u64) {
-        let (group, name) = (truncate(group), truncate(name));
+        let group = truncate(group);
+        let name = truncate(name);
         if let Some(count) = self.0.get_mut(group).and_then(|names| names.get_mut(name)) {
             *count = count.saturating_add(amount);
         } else if (group == TASK && BUILT_IN.contains(&name)) || self.len() < MAX_NAMES {

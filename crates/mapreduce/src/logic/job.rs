@@ -380,7 +380,8 @@ pub struct Setup {
 impl Setup {
     /// Creates the setup of a job that distributes keys by their hash and has no shipped files.
     pub fn new(id: String, job: Job, maps: u32, reducers: u32) -> Self {
-        let (partitioner, shipped) = (Partitioner::Hash, ShippedFiles::default());
+        let partitioner = Partitioner::Hash;
+        let shipped = ShippedFiles::default();
         Self { id, job, maps, reducers, partitioner, shipped }
     }
 

@@ -24,7 +24,8 @@ impl LoserTree {
         }
         let mut losers = vec![0; sources];
         for node in (1..sources).rev() {
-            let (left, right) = (winners[2 * node], winners[2 * node + 1]);
+            let left = winners[2 * node];
+            let right = winners[2 * node + 1];
             let (winner, loser) = if first(left, right) { (left, right) } else { (right, left) };
             winners[node] = winner;
             losers[node] = loser;

@@ -76,11 +76,13 @@ impl ShippedFiles {
         }
         let mut directories = BTreeSet::from([""]);
         let mut paths = BTreeSet::new();
-        let mut add =
-            |path, directories: &BTreeSet<&str>| match is_inside(path, directories) && paths.insert(path) {
-                true => Ok(()),
-                false => Err(format!("{path:?} is not a valid path for a shipped file, or is used twice")),
-            };
+        let mut add = |path, directories: &BTreeSet<&str>| {
+            if is_inside(path, directories) && paths.insert(path) {
+                Ok(())
+            } else {
+                Err(format!("{path:?} is not a valid path for a shipped file, or is used twice"))
+            }
+        };
         for path in &self.directories {
             add(path.as_str(), &directories)?;
             directories.insert(path);

@@ -135,7 +135,8 @@ impl Worker {
         if !self.to_send.is_empty() {
             return self.to_send.pop_front();
         }
-        let (mut parts, mut bytes) = (Vec::new(), limits.request_bytes);
+        let mut parts = Vec::new();
+        let mut bytes = limits.request_bytes;
         while bytes > 0
             && parts.len() < limits.request_outputs
             && let Some(rest) = self.rest.front_mut()
@@ -426,9 +427,10 @@ mod tests {
                     end => break end,
                 }
             };
-            match back_after > limits().unreachable {
-                true => assert_eq!(step, Step::GiveUp { worker: 0, cause: GiveUp::Unreachable }),
-                false => assert_eq!(step, Step::Done),
+            if back_after > limits().unreachable {
+                assert_eq!(step, Step::GiveUp { worker: 0, cause: GiveUp::Unreachable })
+            } else {
+                assert_eq!(step, Step::Done)
             }
         }
     }

@@ -106,7 +106,8 @@ impl Streaming {
         let separator = self.reduce_input.as_bytes();
         let fields =
             if self.reduce_input == self.map_output.separator { self.map_output.key_fields } else { 1 };
-        let (written, read) = (self.combine_output().cut(line), cut(line, separator, fields));
+        let written = self.combine_output().cut(line);
+        let read = cut(line, separator, fields);
         match if read.0.len() <= written.0.len() { read } else { written } {
             // A key with too few fields was followed by the separator, too.
             (key, value) if key.len() == line.len() => (key.strip_suffix(separator).unwrap_or(key), value),

@@ -328,7 +328,8 @@ impl Table {
 
     /// Returns the tasks of a phase that are neither running nor done, in order.
     pub(super) fn idle(&self, phase: Phase) -> impl Iterator<Item = TaskId> {
-        let (first, last) = (TaskId { phase, index: 0 }, TaskId { phase, index: u32::MAX });
+        let first = TaskId { phase, index: 0 };
+        let last = TaskId { phase, index: u32::MAX };
         self.idle.range(first..=last).copied()
     }
 
@@ -344,7 +345,8 @@ impl Table {
 
     /// Returns the running attempts of a task.
     pub fn running_of(&self, task: TaskId) -> impl Iterator<Item = (Attempt, WorkerIncarnation)> {
-        let (first, last) = (Attempt { task, number: 0 }, Attempt { task, number: u32::MAX });
+        let first = Attempt { task, number: 0 };
+        let last = Attempt { task, number: u32::MAX };
         self.running.range(first..=last).map(|(attempt, incarnation)| (*attempt, *incarnation))
     }
 

@@ -30,7 +30,8 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
     }
     if let Some((range, rules)) = range.zip(options.streaming.as_ref()) {
         if rules.map_input.is_none() && options.record_delimiter.is_none() && !is_url(&range.file) {
-            let (file, line) = (quote_file(&rules.url(&range.file)), quote(command.line));
+            let file = quote_file(&rules.url(&range.file));
+            let line = quote(command.line);
             let _ = write!(text, "\n  to reproduce it: hadoop fs -text {file} | sh -c {line}");
         }
     } else if let Some(range) = range {
@@ -75,7 +76,8 @@ fn shell_command(command: &Command<'_>, range: &FileRange) -> String {
     let job_variables: String =
         job_variables.map(|(name, value)| format!("{name}={} ", quote(value))).collect();
     let path = if command.task.setup.job.files.is_empty() { "" } else { "PATH=\"$PWD:$PATH\" " };
-    let (file, line) = (quote_file(&input::absolute(&range.file)), quote(command.line));
+    let file = quote_file(&input::absolute(&range.file));
+    let line = quote(command.line);
     format!("mapreduce_map_input_file={file} {job_variables}{path}sh -c {line}")
 }
 

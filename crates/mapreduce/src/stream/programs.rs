@@ -57,7 +57,8 @@ struct Head {
 
 impl Head {
     fn read(path: &Path) -> io::Result<Self> {
-        let (file, mut bytes) = (File::open(path)?, Vec::new());
+        let file = File::open(path)?;
+        let mut bytes = Vec::new();
         let is_executable = file.metadata()?.permissions().mode() & 0o111 != 0;
         file.take(HEAD_BYTES).read_to_end(&mut bytes)?;
         let text = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes);

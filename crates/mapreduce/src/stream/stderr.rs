@@ -52,8 +52,9 @@ impl<R: Read> Read for Progressing<'_, R> {
 /// Reads until all processes of the command have closed its standard error. Returns what it added to counters, and the
 /// rest.
 pub(super) fn read_stderr(stderr: impl Read, mut log: Log, control: &Control) -> (Counters, Remarks) {
-    let (mut counters, mut decrements, mut tail) =
-        (Counters::default(), Counters::default(), VecDeque::new());
+    let mut counters = Counters::default();
+    let mut decrements = Counters::default();
+    let mut tail = VecDeque::new();
     let mut stderr = BufReader::new(Progressing(stderr, control));
     let mut line = Vec::new();
     loop {

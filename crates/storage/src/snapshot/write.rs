@@ -48,7 +48,8 @@ impl SnapshotWriter {
         is_received: bool,
     ) -> Result<SnapshotWriter, StorageError> {
         let extension = if is_received { "part" } else { "tmp" };
-        let (disk, name) = (store.disk.clone(), format!("{}.{extension}", stem(&meta)));
+        let disk = store.disk.clone();
+        let name = format!("{}.{extension}", stem(&meta));
         // The file of an earlier attempt may still be there if it could not be deleted.
         if disk.size(&name).is_ok() {
             discard(&*disk, &name)?;
@@ -147,7 +148,8 @@ impl SnapshotWriter {
             self.push(&[])?;
         }
         self.write(&self.summary.encode())?;
-        let (disk, digest) = (&self.store.disk, self.summary.digest());
+        let disk = &self.store.disk;
+        let digest = self.summary.digest();
         let name = complete_name(&self.meta, digest);
         disk.sync(&self.name).map_err(|error| StorageError::failed("sync", &self.name, &error))?;
         disk.rename(&self.name, &name).map_err(|error| StorageError::failed("rename", &self.name, &error))?;

@@ -31,7 +31,8 @@ async fn counted(signals: Arc<Signals>, work: impl Future<Output = ()>) {
 
 /// Runs `work` until it ends or panics, and returns the message of the panic.
 async fn catch_panic<T>(actor: Arc<ActorId>, work: impl Future<Output = T>) -> Result<T, String> {
-    let (mut actor, mut work) = (Some(actor), pin!(work));
+    let mut actor = Some(actor);
+    let mut work = pin!(work);
     poll_fn(|cx| match current::catch_panic(&mut actor, || work.as_mut().poll(cx)) {
         Ok(polled) => polled.map(Ok),
         Err(text) => Poll::Ready(Err(text)),

@@ -26,7 +26,8 @@ impl DiskUse {
 
     /// Returns the size in bytes. If measuring takes too long, returns the previous result, or 0 if there is none.
     pub(super) async fn bytes(&self) -> u64 {
-        let (measure, latest) = (self.measure.clone(), self.latest.clone());
+        let measure = self.measure.clone();
+        let latest = self.latest.clone();
         let measured = self.job.ask(&self.thread, move || {
             let bytes = measure();
             latest.store(bytes, Ordering::Relaxed);

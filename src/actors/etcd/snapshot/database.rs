@@ -65,7 +65,8 @@ impl Client<'_> {
         timeout(REQUEST_TIMEOUT, spec.router.required_rights()).await.map_err(|_| LAGGING)?;
         self.require(Need::Administer)?;
         let map = spec.router.map().ok_or(Status::NO_LEADER)?;
-        let (keys, catalog) = (self.keys.clone(), spec.router.catalog());
+        let keys = self.keys.clone();
+        let catalog = spec.router.catalog();
         let accounts = accounts::export_port(&map.users, &catalog.accounts, &keys, spec.policy.has_users);
         let (report, measured) = oneshot::channel();
         let (batches, mut written) = mpsc::channel(1);
@@ -111,7 +112,8 @@ impl Client<'_> {
     /// Takes the memory for the leases, and as much for sorting as is useful and free. Returns it with the size for
     /// sorting.
     fn more_memory(self, store: &Frozen) -> (Share, usize) {
-        let (budget, (keys, leases)) = (&self.gateway.spec.memory.pages, store.counts());
+        let budget = &self.gateway.spec.memory.pages;
+        let (keys, leases) = store.counts();
         let mut share = budget.overdraw(leases * LEASE_BYTES);
         let useful = ((keys + 1) * ByRevision::ENTRY_BYTES).saturating_sub(LEAST_SORT_BYTES);
         let mut more = useful.min(budget.limit() / 2);

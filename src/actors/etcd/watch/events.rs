@@ -19,7 +19,8 @@ impl Stream<'_> {
         let Some(watcher) = self.watchers.get(number) else { return Ok(()) };
         let spec = &self.client.gateway.spec;
         let events = page.encoded.get_or_init(|| EncodedEvents::new(&spec.keys, page.events()));
-        let (id, mut last) = (watcher.id, Parts::default());
+        let id = watcher.id;
+        let mut last = Parts::default();
         let fragments = watcher.collect(events, upto, &mut last, spec.max_request_bytes);
         watcher.reach(upto);
         for fragment in fragments {
@@ -57,10 +58,13 @@ impl Stream<'_> {
     /// begins with its length, so the pages are read twice.
     pub(super) async fn send_large(&mut self, number: u64, revision: Revision) -> Result<(), Status> {
         let Some(watcher) = self.watchers.get(number) else { return Ok(()) };
-        let (id, is_whole, spec) = (watcher.id, !watcher.accepts_fragments, &self.client.gateway.spec);
+        let id = watcher.id;
+        let is_whole = !watcher.accepts_fragments;
+        let spec = &self.client.gateway.spec;
         let first = Changes { after: revision - 1, ..watcher.cursor.clone() };
         let _memory = spec.memory.pages.reserve(PAGE_BYTES + 2 * spec.max_request_bytes).await;
-        let (mut left, mut next) = (0, is_whole.then(|| first.clone()));
+        let mut left = 0;
+        let mut next = is_whole.then(|| first.clone());
         while next.is_some() {
             match self.next_page(number, &mut next).await? {
                 Ok(events) => left += self.watcher(number).measure(&spec.keys, &events, revision),
@@ -71,7 +75,8 @@ impl Stream<'_> {
             let head = self.heads.encode(self.client.gateway.header(revision), id, false);
             self.responses.begin(head.len() + left, head).await?;
         }
-        let (mut open, mut next) = (Parts::default(), (!is_whole || left > 0).then_some(first));
+        let mut open = Parts::default();
+        let mut next = (!is_whole || left > 0).then_some(first);
         while next.is_some() {
             let events = self.next_page(number, &mut next).await?.map_err(|_| INTERRUPTED)?;
             let events = EncodedEvents::new(&spec.keys, &events);

@@ -364,7 +364,8 @@ impl ActiveCoordinator {
 
     fn orders(&self, worker: WorkerId, knows: &[JobId], sources: &mut Sources) -> TaskOrders {
         let orders = self.core.orders(worker);
-        let (token, stop) = (self.token(), orders.stop);
+        let token = self.token();
+        let stop = orders.stop;
         let shared_output = |job: &JobId| {
             let output = &self.jobs.get(job)?.plan.as_ref()?.setup.job.output;
             output.shared.is_some().then(|| output.clone())

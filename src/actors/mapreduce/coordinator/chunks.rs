@@ -25,7 +25,8 @@ impl CoordinatorActor {
         ctx: &mut Context<Self>,
     ) {
         let Some(active) = &self.active else { return self.reject([(caller, request)].into()) };
-        let (journal, token) = (active.journal().clone(), active.token());
+        let journal = active.journal().clone();
+        let token = active.token();
         if self.transfers >= MAX_TRANSFERS {
             let limit = format!("{MAX_TRANSFERS} transfers of shipped files");
             return caller.answer(Err(ServerError::Busy { limit }));

@@ -71,7 +71,9 @@ impl Applier {
 
     /// Executes the first reads, up to a slice of answers.
     fn read_changes(&self, reads: Vec<Excerpt>) -> Vec<Outcome> {
-        let (machine, mut outcomes, mut bytes) = (&self.state.machine, Vec::new(), 0);
+        let machine = &self.state.machine;
+        let mut outcomes = Vec::new();
+        let mut bytes = 0;
         for excerpt in reads {
             let outcome = machine.excerpt(&excerpt);
             bytes += excerpt.effort(machine.journal()) * CHANGE_OVERHEAD;
@@ -92,7 +94,8 @@ impl Handler<FeedMessage> for Applier {
     fn handle(&mut self, message: FeedMessage, _: &mut Self::Context) {
         match message {
             FeedMessage::Follow(is_wanted) => {
-                (self.feed.is_wanted, self.feed.sent) = (is_wanted, None);
+                self.feed.is_wanted = is_wanted;
+                self.feed.sent = None;
                 self.send_journal();
             }
             FeedMessage::Read { generation, reads } => {

@@ -76,7 +76,8 @@ impl Applier {
     }
 
     pub(super) fn send_news(&mut self) {
-        let (reporter, state) = (&mut self.reporter, self.state.machine.transactions());
+        let reporter = &mut self.reporter;
+        let state = self.state.machine.transactions();
         if reporter.is_settled && reporter.news.is_empty() {
             return;
         }

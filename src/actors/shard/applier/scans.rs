@@ -67,9 +67,10 @@ impl Queue {
             let scans = self.scans.get_mut(&connection).expect("a connection with a turn has scans");
             let scan = scans.pop_front().expect("a connection with a turn has scans");
             self.len -= 1;
-            match scans.is_empty() {
-                true => drop(self.scans.remove(&connection)),
-                false => self.turns.push_back(connection),
+            if scans.is_empty() {
+                drop(self.scans.remove(&connection))
+            } else {
+                self.turns.push_back(connection)
             }
             if !scan.caller.has_gone() {
                 return Some(scan);

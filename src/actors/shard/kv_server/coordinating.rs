@@ -244,7 +244,8 @@ impl KvServer {
 
     fn replace_coordinator(&mut self) {
         std::mem::take(&mut self.coordinating.sent).into_keys().for_each(|id| self.replica.router.forget(id));
-        let (home, now) = (self.replica.shard, self.replica.clock.now());
+        let home = self.replica.shard;
+        let now = self.replica.clock.now();
         let start = || Coordinator::new(home, self.coordinating.max_reply_bytes, &self.transactions, now);
         self.coordinating.coordinator = self.leadership.leads.then(start);
     }
@@ -254,7 +255,8 @@ impl KvServer {
         if std::mem::replace(&mut self.coordinating.serial, serial) + 1 != serial {
             self.replace_coordinator();
         }
-        let (home, now) = (self.replica.shard, self.replica.clock.now());
+        let home = self.replica.shard;
+        let now = self.replica.clock.now();
         for (position, encoded, news) in news {
             match news {
                 News::Blocked { by, claims } => {
@@ -315,7 +317,8 @@ impl KvServer {
 
     fn send_steps(&mut self) {
         let Some(coordinator) = &mut self.coordinating.coordinator else { return };
-        let (now, router) = (self.replica.clock.now(), self.replica.router.clone());
+        let now = self.replica.clock.now();
+        let router = self.replica.router.clone();
         for (ticket, step) in coordinator.flush(now, &Nodes { router: &router, home: self.replica.shard }) {
             if mutant!(AnswersBeforeDecision)
                 && let Step::Decide { number, decision: Decision::Commit(result), .. } = &step
@@ -352,7 +355,9 @@ impl KvServer {
         if !self.has_transactions() {
             return;
         }
-        let (now, time_ms, router) = (self.replica.clock.now(), self.time_of_reads(), &self.replica.router);
+        let now = self.replica.clock.now();
+        let time_ms = self.time_of_reads();
+        let router = &self.replica.router;
         let Coordinating { coordinator, sent, .. } = &mut self.coordinating;
         while let Some(first) = sent.first_entry().filter(|first| now >= first.get().at + ANSWER_TIMEOUT) {
             router.forget(first.remove_entry().0);

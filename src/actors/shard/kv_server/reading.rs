@@ -67,9 +67,10 @@ impl KvServer {
             Err(error) => return caller.answer(Err(ServerError::Refused(error))),
         };
         // A poll needs no read index, but must not wait at a follower that lags.
-        let read = match needs_index && !self.was_current_lately() {
-            true => Some((caller, op)),
-            false => self.pass_on_poll(caller, op, consistency),
+        let read = if needs_index && !self.was_current_lately() {
+            Some((caller, op))
+        } else {
+            self.pass_on_poll(caller, op, consistency)
         };
         let Some((caller, op)) = read else { return };
         let Some(caller) = self.count_read(caller) else { return };

@@ -76,7 +76,9 @@ impl RaftPeer {
 
     /// Reports the limits to the leader and the KV server, about once a second and after each role change.
     pub(super) fn report_limits(&mut self) {
-        let (me, shard, now) = (self.replica.router.me().node, self.replica.shard, self.replica.clock.now());
+        let me = self.replica.router.me().node;
+        let shard = self.replica.shard;
+        let now = self.replica.clock.now();
         let own = self.allowance().store;
         let mut limits = StoreLimits { members: vec![(me, own)], voters: 1 };
         if self.core.role() == Role::Leader {
@@ -84,7 +86,8 @@ impl RaftPeer {
             limits.members.extend(self.store_limits.iter().map(|(node, (limit, _))| (*node, *limit)));
             limits.voters = self.core.membership().voters.len();
         } else if let Some(to) = self.core.leader() {
-            let (term, body) = (self.core.term(), Message::StoreLimit(own));
+            let term = self.core.term();
+            let body = Message::StoreLimit(own);
             // A lost message is repeated by the next report. Consensus does not depend on it, so the births do not
             // matter.
             self.replica.router.send_raft([Envelope {

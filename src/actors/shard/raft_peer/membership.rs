@@ -95,8 +95,9 @@ impl RaftPeer {
     fn ask_whether_removed(&self, mut nodes: BTreeSet<NodeId>) {
         nodes.extend(self.core.membership().members());
         nodes.remove(&self.replica.router.me().node);
-        let (shard, from, term) =
-            (self.replica.shard, self.replica.router.me().node, self.core.term().max(1));
+        let shard = self.replica.shard;
+        let from = self.replica.router.me().node;
+        let term = self.core.term().max(1);
         let births = Births { from: self.core.birth(), to: Default::default() };
         let ask = |to| Envelope { shard, from, to, term, births, body: Message::AskMembership };
         self.replica.router.send_raft(nodes.into_iter().map(ask));

@@ -56,7 +56,8 @@ impl RaftPeer {
 
     /// Returns the state of the node's log, and its maximum size on disk.
     fn node_log(&self) -> (NodeLog, u64) {
-        let (written, state) = (self.replica.wal.entry_bytes(), self.replica.size.stored().node);
+        let written = self.replica.wal.entry_bytes();
+        let state = self.replica.size.stored().node;
         let log_disk_bytes = self.allowance().log_disk_bytes;
         (NodeLog { written, state, space: log_disk_bytes / 4 * 3 }, log_disk_bytes)
     }

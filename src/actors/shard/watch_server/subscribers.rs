@@ -13,7 +13,8 @@ pub(super) const PAGE_BYTES: u32 = 512 << 10;
 
 impl WatchServer {
     pub(super) fn serve_subscriber(&mut self, id: u64, request: Subscribe, ctx: &mut Context<Self>) {
-        let (subscriptions, polls) = (&mut self.subscriptions, &mut self.watchers);
+        let subscriptions = &mut self.subscriptions;
+        let polls = &mut self.watchers;
         match request {
             Subscribe::Open(inbox) => {
                 subscriptions.open(id);

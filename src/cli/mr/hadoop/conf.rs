@@ -23,8 +23,10 @@ impl Setting {
 
 /// Returns the properties in their order. As in Hadoop, those without a value do not count.
 pub(super) fn parse(xml: &str) -> Result<Vec<Setting>, String> {
-    let (mut settings, mut setting) = (Vec::new(), Setting::default());
-    let (mut open, mut text) = (Vec::new(), String::new());
+    let mut settings = Vec::new();
+    let mut setting = Setting::default();
+    let mut open = Vec::new();
+    let mut text = String::new();
     let xml = xml.replace("\r\n", "\n");
     let mut rest = xml.as_str();
     let mut has_root = false;

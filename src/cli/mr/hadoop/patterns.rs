@@ -39,7 +39,8 @@ pub(super) fn split_pattern(path: &str) -> (&str, Vec<&str>) {
 
 /// Returns a pattern without braces in the syntax of [`Pattern`].
 pub(super) fn translate(part: &str) -> String {
-    let (mut pattern, mut chars) = (String::new(), part.chars());
+    let mut pattern = String::new();
+    let mut chars = part.chars();
     while let Some(c) = chars.next() {
         match c {
             '\\' => pattern += &Pattern::escape(&chars.next().unwrap_or(c).to_string()),
@@ -61,7 +62,8 @@ pub(super) fn name_patterns(text: &str) -> Result<Vec<Pattern>, String> {
 
 /// Returns each character that is not escaped, with its position and the number of braces around it.
 fn with_depth(text: &str) -> impl Iterator<Item = (usize, char, usize)> {
-    let (mut depth, mut is_escaped) = (0_usize, false);
+    let mut depth = 0_usize;
+    let mut is_escaped = false;
     text.char_indices().filter_map(move |(at, c)| {
         if std::mem::take(&mut is_escaped) {
             return None;
@@ -93,7 +95,8 @@ pub(super) fn expand_slashes(text: &str) -> Result<Vec<String>, String> {
 
 /// Replaces the braces whose content is selected by each of their alternatives.
 fn expand(text: &str, is_selected: fn(&str) -> bool) -> Result<Vec<String>, String> {
-    let (mut pending, mut expanded) = (vec![text.to_owned()], Vec::new());
+    let mut pending = vec![text.to_owned()];
+    let mut expanded = Vec::new();
     while let Some(next) = pending.pop() {
         let groups =
             groups(&next).ok_or_else(|| format!("invalid pattern {text:?}: a brace is not closed"))?;

@@ -33,7 +33,8 @@ pub(super) fn run(home: &str) -> Result<u8, Failure> {
     let root = root.map_or(Ok(home.join("hdfs")), std::path::absolute).map_err(cannot)?;
     create(&home, &root).map_err(cannot)?;
     let quote = |path: &Path| shlex::try_join([utf8(path)?.as_str()]).map_err(|error| error.to_string());
-    let (home, root) = (quote(&home).map_err(failed)?, quote(&root).map_err(failed)?);
+    let home = quote(&home).map_err(failed)?;
+    let root = quote(&root).map_err(failed)?;
     print_text(&format!(
         "export HADOOP_HOME={home}\nexport {ROOT_VARIABLE}={root}\nexport PATH=\"$HADOOP_HOME/bin:$PATH\""
     ))

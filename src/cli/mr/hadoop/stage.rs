@@ -73,7 +73,8 @@ impl Stage {
         match self.sources.iter().find(|(other, _)| other == name) {
             Some((_, other)) if other == source => Ok(false),
             Some((_, other)) => {
-                let (other, source) = (other.display(), source.display());
+                let other = other.display();
+                let source = source.display();
                 Err(format!("{other} and {source} would both be {name}; rename one with #NAME"))
             }
             None => {
@@ -128,7 +129,8 @@ impl Stage {
         };
         let directory = self.shared.get_or_insert_with(|| root.join(format!(".{}", unique_name())));
         fs::create_dir_all(&*directory)?;
-        let (source, target) = (fs::canonicalize(source)?, directory.join(name));
+        let source = fs::canonicalize(source)?;
+        let target = directory.join(name);
         fs::hard_link(&source, &target).or_else(|_| fs::copy(&source, &target).map(drop))?;
         Ok(target)
     }

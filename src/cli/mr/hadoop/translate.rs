@@ -158,7 +158,8 @@ fn lines(properties: &mut Properties, id: &str, root: Option<String>) -> Result<
         let key_fields = properties.number(&format!("stream.num.{phase}.output.key.fields"))?.unwrap_or(1);
         Ok(Cut { separator, key_fields })
     };
-    let (map_output, reduce_output) = (cut("map")?, cut("reduce")?);
+    let map_output = cut("map")?;
+    let reduce_output = cut("reduce")?;
     Ok(Streaming {
         id: id.to_owned(),
         root,
@@ -276,8 +277,8 @@ impl Translator<'_> {
         };
         if reducers > 0 {
             if options.reducer.as_ref().is_some_and(|reducer| reducer.eq_ignore_ascii_case("aggregate")) {
-                (self.job.combiner, self.job.reducer) =
-                    (Some(builtin(AGGREGATE_COMBINER)), builtin(AGGREGATE));
+                self.job.combiner = Some(builtin(AGGREGATE_COMBINER));
+                self.job.reducer = builtin(AGGREGATE);
             } else {
                 self.job.combiner = self.function(Role::Combiner, options.combiner.as_deref(), &commands)?;
                 let reducer = self.function(Role::Reducer, options.reducer.as_deref(), &commands)?;
@@ -300,7 +301,8 @@ impl Translator<'_> {
                                 where keys must be text; use -mapper cat, or -inputformat KeyValueTextInputFormat"
                         .into());
                 }
-                (self.job.order.numeric, self.rules.hash) = (reducers > 0, Hash::Long);
+                self.job.order.numeric = reducers > 0;
+                self.rules.hash = Hash::Long;
             }
         }
         Ok(())
@@ -406,8 +408,10 @@ impl Translator<'_> {
 
     /// Parses options such as `-k1,1 -k2,2nr`. Returns the fields, and the order of those that have none of their own.
     fn key_options(&mut self, name: &str) -> Result<(Vec<KeyField>, KeyOrder), String> {
-        let (text, shown) = (self.properties.text(name).unwrap_or_default(), self.properties.shown(name));
-        let (mut fields, mut order) = (Vec::new(), KeyOrder::default());
+        let text = self.properties.text(name).unwrap_or_default();
+        let shown = self.properties.shown(name);
+        let mut fields = Vec::new();
+        let mut order = KeyOrder::default();
         let mut words = text.split_whitespace();
         while let Some(word) = words.next() {
             if let Some(field) = word.strip_prefix("-k") {

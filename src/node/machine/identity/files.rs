@@ -67,9 +67,10 @@ impl NodeFiles for RealFiles {
             format!("{} {json}\n", checksum(&json))
         };
         let map = line(serde_json::to_string(map));
-        let text = match *catalog == Catalog::default() {
-            true => format!("{MAP_HEADER}{map}"),
-            false => format!("{CATALOG_HEADER}{map}{}", line(serde_json::to_string(catalog))),
+        let text = if *catalog == Catalog::default() {
+            format!("{MAP_HEADER}{map}")
+        } else {
+            format!("{CATALOG_HEADER}{map}{}", line(serde_json::to_string(catalog)))
         };
         write_durably(&self.0, MAP_FILE, &text)
     }

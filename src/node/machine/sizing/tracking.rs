@@ -70,7 +70,8 @@ impl Sizing {
         let at = clock.now();
         let last =
             Mutex::new(Measured { plan, demand, at, memory_at: at, used_bytes: 0, is_outdated: false });
-        let (resources, memory_bytes) = (self.resources.clone(), self.memory_bytes.clone());
+        let resources = self.resources.clone();
+        let memory_bytes = self.memory_bytes.clone();
         let tracker = Arc::new(Tracker { sources, resources, most_disk, most_memory, memory_bytes, last });
         Arc::new(move |stored| {
             let now = clock.now();

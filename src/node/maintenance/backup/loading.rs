@@ -53,7 +53,8 @@ pub(super) async fn restore(
     let filled = sharding.all().filter(|shard| contents.fills(sharding, *shard)).collect();
     let mut fillings = begin(client, &map.cluster, filled, reader.id, options.is_copy).await?;
     let mut summary = Summary::default();
-    let (mut read, mut newest) = (0, 0);
+    let mut read = 0;
+    let mut newest = 0;
     loop {
         match reader.part()? {
             Part::Begin { .. } | Part::Users(_) | Part::Roster(_) | Part::Records(_) => {

@@ -88,7 +88,8 @@ impl Copies {
                 keys += if status.is_leader() { status.keys } else { 0 };
             }
         }
-        let (number, holders) = (fastrand::u64(1..), BTreeSet::new());
+        let number = fastrand::u64(1..);
+        let holders = BTreeSet::new();
         Ok(Copies { client, number, unsaved, holders, held_at: Instant::now(), keys })
     }
 
@@ -99,7 +100,8 @@ impl Copies {
         progress: &dyn Fn(u64, u64),
     ) -> Result<u64, BackupError> {
         self.hold().await?;
-        let (shards, mut keys) = (self.unsaved.len() as u32, 0);
+        let shards = self.unsaved.len() as u32;
+        let mut keys = 0;
         while let Some(&shard) = self.unsaved.keys().next() {
             let mut saver = ShardSaver::of_held_copy(shards, self.number);
             while let Some(request) = saver.request() {

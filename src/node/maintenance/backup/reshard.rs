@@ -116,7 +116,8 @@ impl Reshard<'_> {
     }
 
     async fn clusters(&self) -> Result<Clusters, BackupError> {
-        let (old, new) = (self.old.cluster().await?, self.new.cluster().await?);
+        let old = self.old.cluster().await?;
+        let new = self.new.cluster().await?;
         if old.shards == new.shards {
             return refused(format!(
                 "both clusters have the same number of shards, {}; set cluster.shards before the new one first starts",
@@ -243,7 +244,8 @@ fn parted_leases(layout: &Layout) -> Option<String> {
 
 fn lack_of_space(sizes: &BTreeMap<ShardId, u64>, replicas: &[ShardStatus]) -> Option<String> {
     replicas.iter().find_map(|replica| {
-        let (needed, limit) = (*sizes.get(&replica.shard)?, replica.limit?.bytes);
+        let needed = *sizes.get(&replica.shard)?;
+        let limit = replica.limit?.bytes;
         (needed > limit).then(|| {
             format!(
                 "{} needs {needed} bytes, and may have {limit}; give the new nodes more capacity",

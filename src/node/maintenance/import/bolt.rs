@@ -99,21 +99,25 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 impl<R: Read + Seek> Bolt<R> {
     /// Finds the last transaction in a file of this length.
     pub(super) fn open(file: R, length: u64) -> Result<Bolt<R>, Error> {
-        let (mut bolt, mut newest) = (Bolt { file, page_size: 0, pages: 0, root: 0 }, None);
+        let mut bolt = Bolt { file, page_size: 0, pages: 0, root: 0 };
+        let mut newest = None;
         // The first meta page may be incomplete after a crash, so the place of the second is not known.
         for start in [0].into_iter().chain((9..=16).map(|bits| 1 << bits)) {
             if start + HEADER + META as u64 > length {
                 break;
             }
             let meta = bolt.read(Extent { start: start + HEADER, length: META as u64 })?;
-            let (page_size, transaction) = (u64::from(u32_at(&meta, 8)), Some(u64_at(&meta, 48)));
+            let page_size = u64::from(u32_at(&meta, 8));
+            let transaction = Some(u64_at(&meta, 48));
             let is_valid = (u32_at(&meta, 0), u32_at(&meta, 4)) == (MAGIC, VERSION)
                 && u64_at(&meta, 56) == fnv(&meta[..56])
                 && page_size >= 512
                 && (start == 0 || start == page_size);
             if is_valid && transaction > newest {
-                (newest, bolt.page_size) = (transaction, page_size);
-                (bolt.root, bolt.pages) = (u64_at(&meta, 16), u64_at(&meta, 40));
+                newest = transaction;
+                bolt.page_size = page_size;
+                bolt.root = u64_at(&meta, 16);
+                bolt.pages = u64_at(&meta, 40);
             }
         }
         match bolt.pages.saturating_mul(bolt.page_size) {
@@ -152,7 +156,8 @@ impl<R: Read + Seek> Bolt<R> {
 
     fn elements(&mut self, extent: Extent) -> Result<Page, Error> {
         let header = self.read(Extent { length: HEADER, ..extent })?;
-        let (flags, count) = (u16::from_le_bytes(field(&header, 8)), u16::from_le_bytes(field(&header, 10)));
+        let flags = u16::from_le_bytes(field(&header, 8));
+        let count = u16::from_le_bytes(field(&header, 10));
         let used = HEADER * (1 + u64::from(count));
         if !matches!(flags, BRANCH | LEAF) || used > extent.length {
             return damaged(format!("the page at byte {} is not part of a tree", extent.start));

@@ -80,7 +80,9 @@ fn place(bytes: &[u8]) -> Result<(Revision, bool), Error> {
 /// Checks the SHA-256 that follows the database in a snapshot.
 fn check_hash(file: &mut (impl Read + Seek), length: u64) -> Result<(), Error> {
     file.rewind()?;
-    let (mut hasher, mut buffer, mut left) = (Context::new(&SHA256), vec![0; 64 << 10], length);
+    let mut hasher = Context::new(&SHA256);
+    let mut buffer = vec![0; 64 << 10];
+    let mut left = length;
     while left > 0 {
         let part = &mut buffer[..left.min(64 << 10) as usize];
         file.read_exact(part)?;
@@ -128,7 +130,8 @@ impl<R: Read + Seek> Snapshot<R> {
         let mut snapshot = Snapshot { bolt, leases, accounts, changes: 0, revision: 1, warnings };
         let mut changes = snapshot.changes()?;
         while let Some(change) = snapshot.next_change(&mut changes)? {
-            (snapshot.changes, snapshot.revision) = (snapshot.changes + 1, change.mod_revision as Revision);
+            snapshot.changes += 1;
+            snapshot.revision = change.mod_revision as Revision;
         }
         snapshot.read_compactions()?;
         snapshot.read_leases()?;
@@ -173,7 +176,8 @@ impl<R: Read + Seek> Snapshot<R> {
         &mut self,
         bucket: &str,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         let Some(mut cursor) = self.bolt.bucket(bucket)? else { return Ok(entries) };
         while let Some(entry) = self.bolt.next(&mut cursor)? {
             let value = self.bolt.value(&entry)?;
@@ -254,7 +258,8 @@ pub(crate) async fn from_file(
     let mut destination = Destination::begin(client, keys).await?;
     let copy = async {
         let added = accounts::add(client, keys, &snapshot.accounts()).await?;
-        let (mut changes, mut copied) = (snapshot.changes()?, 0);
+        let mut changes = snapshot.changes()?;
+        let mut copied = 0;
         while let Some(change) = snapshot.next_change(&mut changes)? {
             destination.add(change).await?;
             copied += 1;

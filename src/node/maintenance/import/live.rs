@@ -56,9 +56,10 @@ impl From<Failure> for Stop {
 
 impl From<Status> for Stop {
     fn from(status: Status) -> Stop {
-        match status == Status::COMPACTED {
-            true => Stop::Again("etcd compacted its history during the copy".to_owned()),
-            false => Stop::Failed(status.into()),
+        if status == Status::COMPACTED {
+            Stop::Again("etcd compacted its history during the copy".to_owned())
+        } else {
+            Stop::Failed(status.into())
         }
     }
 }
@@ -67,11 +68,10 @@ impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
         let is_denied = matches!(status.code, Code::PermissionDenied | Code::Unauthenticated)
             || [Status::USER_EMPTY, Status::AUTH_FAILED].contains(&status);
-        let advice = match is_denied {
-            true => {
-                "; pass --etcd-user for a user who may read all keys, with the password in ETCDCTL_PASSWORD"
-            }
-            false => "",
+        let advice = if is_denied {
+            "; pass --etcd-user for a user who may read all keys, with the password in ETCDCTL_PASSWORD"
+        } else {
+            ""
         };
         let code = if status.code == Code::Unavailable { exit::UNAVAILABLE } else { exit::REFUSED };
         Failure::new(code, format!("cannot read from etcd: {}{advice}", status.message))
@@ -142,11 +142,13 @@ async fn attempt(
         Follower { destination, etcd, watch, revision, written_at: Instant::now(), idle, progress };
     loop {
         follower.wait_for_writers().await?;
-        let (written_at, compared) = (follower.written_at, follower.revision);
+        let written_at = follower.written_at;
+        let compared = follower.revision;
         compare(&mut follower.destination, Pages::at(etcd, compared), progress).await?;
         // Until the leases are those of the keys.
         while follower.written_at == written_at {
-            let (revision, leases) = (follower.revision, read_leases(etcd).await?);
+            let revision = follower.revision;
+            let leases = read_leases(etcd).await?;
             follower.catch_up().await?;
             if follower.revision == revision {
                 return Ok(follower
@@ -174,7 +176,8 @@ async fn read_leases(etcd: &EtcdClient) -> Result<Leases, Status> {
         let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
         etcd.call::<LeaseTimeToLiveResponse>(Method::LeaseTimeToLive, &request).await
     });
-    let (mut asked, mut leases) = (asked.buffer_unordered(CONCURRENT_LEASES), Leases::new());
+    let mut asked = asked.buffer_unordered(CONCURRENT_LEASES);
+    let mut leases = Leases::new();
     while let Some(lease) = asked.next().await.transpose()? {
         // It may have ended since it was listed.
         leases.extend((lease.granted_ttl > 0).then_some((lease.id, lease.granted_ttl)));
@@ -223,7 +226,9 @@ async fn compare(
     mut pages: Pages<'_>,
     progress: &dyn Fn(Stage),
 ) -> Result<(), Stop> {
-    let (mut wanted, mut found, mut rest) = (VecDeque::new(), VecDeque::new(), Some(Range::default()));
+    let mut wanted = VecDeque::new();
+    let mut found = VecDeque::new();
+    let mut rest = Some(Range::default());
     loop {
         while wanted.is_empty()
             && let Some(page) = pages.next().await?
@@ -236,7 +241,8 @@ async fn compare(
         {
             found.extend(page);
         }
-        let (wanted, found) = (wanted.pop_front(), found.pop_front());
+        let wanted = wanted.pop_front();
+        let found = found.pop_front();
         let Some(key) = wanted.iter().chain(&found).map(|record| &record.key).min() else { return Ok(()) };
         if wanted != found {
             return Err(Stop::Again(format!("the key {} differs from that in etcd", quoted(key))));
@@ -277,7 +283,8 @@ impl Follower<'_> {
         while self.revision < current {
             if !self.apply_next(Instant::now() + self.idle.max(EVENT_TIMEOUT)).await? {
                 // It counts as a write, so that a comparison follows and shows whether events are missing.
-                (self.revision, self.written_at) = (current, Instant::now());
+                self.revision = current;
+                self.written_at = Instant::now();
             }
         }
         Ok(())
@@ -300,7 +307,8 @@ impl Follower<'_> {
             .into());
         }
         for Event { kind, kv, prev_kv } in response.events {
-            let (kv, is_deletion) = (kv.ok_or(Status::UNEXPECTED)?, kind == 1);
+            let kv = kv.ok_or(Status::UNEXPECTED)?;
+            let is_deletion = kind == 1;
             if !is_deletion || prev_kv.is_none_or(|previous| previous.lease == 0) {
                 self.written_at = Instant::now();
             }

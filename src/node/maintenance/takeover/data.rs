@@ -137,7 +137,8 @@ fn machine_of(mut store: Store, applied: u64, warnings: &mut Vec<String>) -> Res
             return Err(format!("its key {} exceeds 64 KiB, or the value 8 MiB", quoted(&key)));
         }
         if kv.lease != 0 && !store.leases.contains_key(&kv.lease) {
-            (lost, kv.lease) = (Some(kv.lease), 0);
+            lost = Some(kv.lease);
+            kv.lease = 0;
         }
         seed.add_record(&record(&keys, kv));
     }

@@ -101,10 +101,12 @@ pub(super) fn still_to_take_over(dir: &Path, files: Option<Files>) -> Result<Opt
     let state = state.filter(|state| state.fingerprint == files.fingerprint());
     match state {
         None if has_data => {
-            let (member, dir) = (files.member.display(), dir.display());
-            let keep = match has_owner {
-                true => format!("To go on with the data of Quorate, move {member} away. "),
-                false => String::new(),
+            let member = files.member.display();
+            let dir = dir.display();
+            let keep = if has_owner {
+                format!("To go on with the data of Quorate, move {member} away. ")
+            } else {
+                String::new()
             };
             let text = format!(
                 "{member} has changed or appeared since Quorate wrote {dir}: etcd has run again, or a snapshot was \

@@ -86,7 +86,9 @@ pub(super) const UNREADABLE: &str = "cannot be read; a version after 3.6 may hav
 
 impl Request {
     pub(super) fn parse(data: &Bytes) -> Result<Request, String> {
-        let (mut rest, mut header, mut request) = (data.clone(), Header::default(), None);
+        let mut rest = data.clone();
+        let mut header = Header::default();
+        let mut request = None;
         while !rest.is_empty() {
             let key = decode_varint(&mut rest).map_err(|_| UNREADABLE)?;
             let number = decode_varint(&mut rest).map_err(|_| UNREADABLE)?;

@@ -226,7 +226,8 @@ impl Files {
             found => found.unwrap_or_default(),
         };
         if segments.is_empty() {
-            let (member, wal) = (self.member.display(), self.wal.display());
+            let member = self.member.display();
+            let wal = self.wal.display();
             let text = format!(
                 "{member} has a database of etcd, but {wal} has no log; pass etcd's --wal-dir. If etcd has never \
                  served from this directory, move {member} away"
@@ -235,7 +236,8 @@ impl Files {
         }
         // An interrupted purge may have left older segments behind.
         let first = segments.windows(2).rposition(|pair| pair[1].0 - pair[0].0 > 1).map_or(0, |gap| gap + 1);
-        let (mut wal, mut has_v2_keys) = (Wal::default(), false);
+        let mut wal = Wal::default();
+        let mut has_v2_keys = false;
         let mut keep = |entry: &Entry| {
             let request = if entry.kind == NORMAL { Request::parse(&entry.data).ok() } else { None };
             has_v2_keys |= matches!(&request, Some(Request::V2(request)) if members::writes_v2_key(request));

@@ -187,7 +187,8 @@ impl Participant {
         self.own_store.take_if(|_| accepted.is_some());
         let mut served = self.exchange.served.lock();
         served.add_peers(peers_of(self.cluster()));
-        (served.offer, served.accepted) = (self.offer, accepted);
+        served.offer = self.offer;
+        served.accepted = accepted;
     }
 
     async fn propose(&mut self) -> Result<(), Failure> {
@@ -288,12 +289,13 @@ impl Participant {
         let absent = absent.collect::<Vec<_>>().join(", ");
         let has_candidate =
             self.heard.values().any(|it| matches!(it, Heard::Offer(offer) if offer.is_candidate));
-        let text = match has_candidate || self.offer.is_candidate || absent.is_empty() {
-            true => "waiting for the other members to write or copy the newest data".to_owned(),
-            false => format!(
+        let text = if has_candidate || self.offer.is_candidate || absent.is_empty() {
+            "waiting for the other members to write or copy the newest data".to_owned()
+        } else {
+            format!(
                 "waiting for a majority of the members: {absent}. Quorate cannot form a cluster with etcd, so stop \
                  etcd there, and start this program with the same flags"
-            ),
+            )
         };
         if text != self.reported.0 || waited >= REMINDER_INTERVAL {
             tracing::info!(target: LOG, "{text}");

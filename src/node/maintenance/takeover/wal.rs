@@ -153,7 +153,8 @@ impl Wal {
                 if self.member != 0 && (self.member, self.cluster) != (member, cluster) {
                     return None;
                 }
-                (self.member, self.cluster) = (member, cluster);
+                self.member = member;
+                self.cluster = cluster;
             }
             ENTRY => {
                 let entry = Entry::decode(data).ok()?;
@@ -167,7 +168,8 @@ impl Wal {
             }
             STATE => {
                 let state = State::decode(data).ok().filter(|state| state.term <= MAX_NUMBER)?;
-                (self.term, self.commit) = (state.term, state.commit);
+                self.term = state.term;
+                self.commit = state.commit;
             }
             SNAPSHOT => {
                 let Pair(index, term) =

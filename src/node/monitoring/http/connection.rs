@@ -74,7 +74,8 @@ pub(super) async fn serve(stream: Stream, routes: Router, is_brief: bool) {
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(16);
     let io = TokioIo::new(tokio::io::join(stream.reader, stream.writer));
     let mut connection = std::pin::pin!(builder.serve_connection(io, TowerToHyperService::new(routes)));
-    let (mut streams, mut close_by) = (FuturesUnordered::new(), None);
+    let mut streams = FuturesUnordered::new();
+    let mut close_by = None;
     let mut is_over = std::pin::pin!(async {
         if is_brief { sleep(BRIEF_TIMEOUT).await } else { activity.wait_until_idle().await }
     });

@@ -201,7 +201,8 @@ fn actors(metrics: &Metrics, root: &ActorStatus) {
             visit(&format!("{path}/{}", child.name), child, restarts, connections);
         }
     }
-    let (mut restarts, mut connections) = (Vec::new(), Vec::new());
+    let mut restarts = Vec::new();
+    let mut connections = Vec::new();
     visit(&root.name, root, &mut restarts, &mut connections);
     let help = "Restarts of an actor since the node started; actors without restarts are omitted.";
     metrics.counter("quorate_actor_restarts_total", help, &["actor"], restarts);

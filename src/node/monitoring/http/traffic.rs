@@ -52,7 +52,8 @@ pub(super) async fn sample(current: impl Fn() -> Option<Arc<AppState>>) {
 
 /// Returns the counters of the nodes that answer. Older ones do not.
 async fn ask(state: &AppState) -> BTreeMap<NodeId, Latencies> {
-    let (me, client) = (state.shared.node, &state.client.failing_fast());
+    let me = state.shared.node;
+    let client = &state.client.failing_fast();
     let map = state.shared.router.map();
     let others = map.iter().flat_map(|map| map.members()).map(|(node, _)| node).filter(|node| *node != me);
     let asked =
@@ -106,12 +107,16 @@ impl Summary {
         let total = buckets.iter().sum::<u64>() as f64;
         // Interpolates within a bucket, as Prometheus does.
         let quantile = |share: f64| {
-            let (mut rank, mut lower, mut upper) = (share * total, 0.0, FIRST_BUCKET * 1000.0);
+            let mut rank = share * total;
+            let mut lower = 0.0;
+            let mut upper = FIRST_BUCKET * 1000.0;
             for count in buckets.iter().map(|count| *count as f64) {
                 if count > 0.0 && rank <= count {
                     return Some(lower + (upper - lower) * rank / count);
                 }
-                (rank, lower, upper) = (rank - count, upper, 2.0 * upper);
+                rank -= count;
+                lower = upper;
+                upper *= 2.0;
             }
             None
         };

@@ -94,7 +94,8 @@ impl Restorer {
             }
             change.new = new;
         }
-        let (mut revision, mut position) = (0, 0);
+        let mut revision = 0;
+        let mut position = 0;
         for change in std::mem::take(&mut self.changes) {
             position = if change.revision == revision { position + 1 } else { 0 };
             revision = change.revision;
@@ -155,11 +156,14 @@ impl Restorer {
             }
             (_, Previous::Nothing) => return Err("the header is missing".to_owned()),
             (HISTORY, Previous::Header) => {
-                let (last_lease, floor, oldest) = (body.u64()?, body.u64()?, body.u64()?);
+                let last_lease = body.u64()?;
+                let floor = body.u64()?;
+                let oldest = body.u64()?;
                 if floor > oldest || oldest == 0 || oldest > machine.revision {
                     return Err("a history outside the revisions".to_owned());
                 }
-                (machine.has_history, machine.last_lease) = (true, last_lease);
+                machine.has_history = true;
+                machine.last_lease = last_lease;
                 machine.history = History::new(floor, oldest, machine.revision);
                 if !body.0.is_empty() {
                     machine.last_load =
@@ -206,7 +210,8 @@ impl Restorer {
                 if matches!(previous, Previous::Lease(before, _) if *before >= id) {
                     return Err("the leases are out of order".to_owned());
                 }
-                let (ttl_ms, renewed_ms) = (body.u64()?, body.u64()?);
+                let ttl_ms = body.u64()?;
+                let renewed_ms = body.u64()?;
                 let mut lease = Lease::new(ttl_ms, body.u32()?, renewed_ms);
                 lease.acked_below = body.u64()?;
                 if !body.0.is_empty() {
@@ -217,7 +222,8 @@ impl Restorer {
                 Previous::Lease(id, None)
             }
             (REPLY, Previous::Lease(lease, before)) => {
-                let (lease, seq) = (*lease, body.u64()?);
+                let lease = *lease;
+                let seq = body.u64()?;
                 if before.is_some_and(|before| before >= seq) {
                     return Err("the replies are out of order".to_owned());
                 }

@@ -51,7 +51,8 @@ impl Node {
 
     fn branch(separators: Vec<Key>, children: Vec<Node>, bounds: Bounds<'_>) -> Node {
         let len = children.iter().map(Node::len).sum::<usize>();
-        let (separators, children) = (Sorted::new(separators, bounds), children.into_iter().collect());
+        let separators = Sorted::new(separators, bounds);
+        let children = children.into_iter().collect();
         Node::Branch(Arc::new(Branch { separators, children }), len as u32)
     }
 
@@ -235,7 +236,8 @@ impl Content {
             Node::Leaf(leaf) => Content { rows: Arc::make_mut(leaf).drain().collect(), ..Content::default() },
             Node::Branch(branch, _) => {
                 let Branch { separators, children } = Arc::make_mut(branch);
-                let (separators, children) = (separators.drain().collect(), children.drain(..).collect());
+                let separators = separators.drain().collect();
+                let children = children.drain(..).collect();
                 Content { rows: Vec::new(), separators, children }
             }
         }
@@ -245,20 +247,23 @@ impl Content {
     fn split_off(&mut self, kept: usize) -> (Key, Content) {
         if self.children.is_empty() {
             let rows = self.rows.split_off(kept);
-            let (below, above) = (self.rows[kept - 1].key(), rows[0].key());
+            let below = self.rows[kept - 1].key();
+            let above = rows[0].key();
             // The shortest key between the two saves memory, and is more often inline.
             let shared = below.iter().zip(above).take_while(|(one, other)| one == other).count();
             return (Key::new(&above[..=shared]), Content { rows, ..Content::default() });
         }
-        let (separators, children) = (self.separators.split_off(kept + 1), self.children.split_off(kept + 1));
+        let separators = self.separators.split_off(kept + 1);
+        let children = self.children.split_off(kept + 1);
         let separator = self.separators.pop().expect("one more than the kept ones is left");
         (separator, Content { rows: Vec::new(), separators, children })
     }
 
     fn into_node(self, bounds: Bounds<'_>) -> Node {
-        match self.children.is_empty() {
-            true => Node::leaf(self.rows, bounds),
-            false => Node::branch(self.separators, self.children, bounds),
+        if self.children.is_empty() {
+            Node::leaf(self.rows, bounds)
+        } else {
+            Node::branch(self.separators, self.children, bounds)
         }
     }
 }

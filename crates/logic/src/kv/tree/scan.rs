@@ -23,7 +23,8 @@ impl Tree {
         let end = (!end.is_empty()).then(|| Key::new(end.max(start)));
         let leaf = move |start: &[u8]| {
             let (leaf, Bounds { upper, .. }) = self.descend(|separators| separators.upto(start));
-            let (from, rows) = (leaf.below(start), leaf.entries());
+            let from = leaf.below(start);
+            let rows = leaf.entries();
             match end.as_ref().filter(|end| upper.is_none_or(|upper| *end <= upper)) {
                 Some(end) => (&rows[from..leaf.below(end.as_slice())], None),
                 None => (&rows[from..], upper),
@@ -56,13 +57,15 @@ impl Tree {
 
     /// Returns the leaf that is reached by choosing a child in each branch.
     fn descend(&self, choose: impl Fn(&Sorted<Key>) -> usize) -> (&Sorted<Row>, Bounds<'_>) {
-        let (mut node, mut bounds) = (&self.root, Bounds::ALL);
+        let mut node = &self.root;
+        let mut bounds = Bounds::ALL;
         loop {
             match node {
                 Node::Leaf(leaf) => return (leaf, bounds),
                 Node::Branch(branch, _) => {
                     let at = choose(&branch.separators);
-                    (node, bounds) = (&branch.children[at], bounds.of_child(branch.separators.entries(), at));
+                    node = &branch.children[at];
+                    bounds = bounds.of_child(branch.separators.entries(), at);
                 }
             }
         }
@@ -73,7 +76,8 @@ impl Tree {
 type Step<'a> = (&'a [Row], Option<&'a Key>);
 
 fn leaves<'a>(first: Step<'a>, next: impl Fn(&[u8]) -> Step<'a>) -> impl Iterator<Item = &'a [Row]> {
-    let (mut rows, mut key) = (Some(first.0), first.1);
+    let mut rows = Some(first.0);
+    let mut key = first.1;
     std::iter::from_fn(move || {
         rows.take().or_else(|| {
             let rows;

@@ -98,14 +98,16 @@ impl<T: Keyed> Sorted<T> {
     /// Returns the position of the first entry that may have the key, without reading any entry.
     #[inline]
     pub(super) fn first_candidate(&self, key: &[u8]) -> usize {
-        let (head, heads) = (self.head(key), &self.heads[..self.entries.len()]);
+        let head = self.head(key);
+        let heads = &self.heads[..self.entries.len()];
         // Counting has no branches, and loads the cache lines in parallel.
         heads.iter().map(|other| u32::from(*other < head)).fold(0, u32::wrapping_add) as usize
     }
 
     /// Returns the position of the key, or else where it belongs.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let (head, heads) = (self.head(key), &self.heads[..self.entries.len()]);
+        let head = self.head(key);
+        let heads = &self.heads[..self.entries.len()];
         let first = self.first_candidate(key);
         let ties = heads[first..].iter().take_while(|other| **other == head).count();
         match self.entries[first..first + ties].binary_search_by(|entry| entry.key().cmp(key)) {

@@ -354,7 +354,8 @@ fn check_lapse(txn: &Txn, lapse_ms: u64) -> Result<(), KvError> {
 fn writes_of(ops: &[Op]) -> Vec<Op> {
     let writes = ops.iter().filter(|op| !op.is_read()).map(|op| match op {
         Op::Txn(txn) => {
-            let (then, or_else) = (writes_of(&txn.then), writes_of(&txn.or_else));
+            let then = writes_of(&txn.then);
+            let or_else = writes_of(&txn.or_else);
             Op::Txn(Box::new(Txn { compare: txn.compare.clone(), then, or_else }))
         }
         op => op.clone(),

@@ -216,8 +216,11 @@ impl Link {
             self.route = Some(ticket.route);
             self.heard = now;
             self.is_paused = false;
-            (self.hops, self.turn) = (0, 0);
-            (self.failing_since, self.unanswered_since, self.named) = (None, None, None);
+            self.hops = 0;
+            self.turn = 0;
+            self.failing_since = None;
+            self.unanswered_since = None;
+            self.named = None;
             return;
         };
         // After a change of the leader, only the first of these answers is news.
@@ -246,7 +249,8 @@ impl Link {
     /// Ends the pauses, and queues the steps whose answers are lost.
     pub(super) fn tick(&mut self, now: Duration, network: &dyn Network) {
         if self.is_idle() {
-            (self.failing_since, self.unanswered_since) = (None, None);
+            self.failing_since = None;
+            self.unanswered_since = None;
         }
         self.is_paused = false;
         self.unsent.append(&mut self.postponed);

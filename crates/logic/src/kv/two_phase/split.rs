@@ -117,7 +117,8 @@ impl Split<'_> {
     pub(super) fn merge(self, trials: BTreeMap<ShardId, Trial>, max_bytes: u64) -> Result<OpResult, KvError> {
         let succeeded = self.holds(&trials);
         let ops = if succeeded { &self.txn.then } else { &self.txn.or_else };
-        let (mut branches, mut errors) = (BTreeMap::new(), Vec::new());
+        let mut branches = BTreeMap::new();
+        let mut errors = Vec::new();
         for (shard, Trial { then, or_else, .. }) in trials {
             match if succeeded { then } else { or_else } {
                 Ok(results) => drop(branches.insert(shard, results.into_iter())),
@@ -188,9 +189,12 @@ fn within(limit: u32, most: u32) -> u32 {
 
 /// Merges the results of all shards for one operation.
 fn merge_results(op: &Op, results: Vec<OpResult>) -> Option<OpResult> {
-    let (mut all, mut moment, mut sum) = (Vec::new(), Vec::new(), None);
+    let mut all = Vec::new();
+    let mut moment = Vec::new();
+    let mut sum = None;
     // Where each shard with further records has stopped.
-    let (mut nexts, mut lasts) = (Vec::new(), Vec::new());
+    let mut nexts = Vec::new();
+    let mut lasts = Vec::new();
     for result in results {
         match result {
             OpResult::Records { records, next } => {

@@ -290,7 +290,8 @@ impl Transactions {
         match *kind {
             COUNTERS => {
                 let (clock, conflicts) = messagepack::from_slice::<(u64, u64)>(contents).ok()?;
-                (self.clock, self.conflicts) = (clock, conflicts);
+                self.clock = clock;
+                self.conflicts = conflicts;
             }
             OPEN => {
                 let (number, open) = messagepack::from_slice(contents).ok()?;

@@ -95,9 +95,12 @@ fn use_of_key(key: &Bytes, writes: bool) -> Use {
 
 /// Returns what a command may read or write in the present.
 fn uses(command: &Command) -> Vec<Use> {
-    let compared = command.conditions().map(|compare| match compare.range_end.is_empty() {
-        true => use_of_key(&compare.key, false),
-        false => (compare.key.clone(), compare.range_end.clone(), false),
+    let compared = command.conditions().map(|compare| {
+        if compare.range_end.is_empty() {
+            use_of_key(&compare.key, false)
+        } else {
+            (compare.key.clone(), compare.range_end.clone(), false)
+        }
     });
     let present = command.ops().filter(|op| !matches!(op, Op::Select(select) if select.at != 0));
     let executed = present.map(|op| match op.bounds() {
@@ -183,14 +186,16 @@ impl StoreModel {
     /// Checks that a command of a session is not a transaction that is still undecided.
     pub(super) fn check_not_begun(&self, stamp: &Stamp) -> Result<(), KvError> {
         let mut begun = self.transactions.open.values().flatten().filter_map(|request| request.stamp);
-        match begun.any(|other| (other.session, other.seq) == (stamp.session, stamp.seq)) {
-            true => Err(deferred()),
-            false => Ok(()),
+        if begun.any(|other| (other.session, other.seq) == (stamp.session, stamp.seq)) {
+            Err(deferred())
+        } else {
+            Ok(())
         }
     }
 
     pub(super) fn step(&mut self, step: &Step, stamp: Option<&Stamp>) -> Result<OpResult, KvError> {
-        let (home, known) = (self.shard, &mut self.transactions);
+        let home = self.shard;
+        let known = &mut self.transactions;
         match step {
             Step::Begin { txn, shards, reserve, lapse_ms } => {
                 let can_lapse = *lapse_ms > 0;

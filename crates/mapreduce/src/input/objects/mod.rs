@@ -83,7 +83,8 @@ fn add(found: &mut Found, object: InputFile) -> Result<(), String> {
 pub(super) fn open<'a>(range: &FileRange, control: &'a Control) -> io::Result<OpenInput<'a>> {
     let permanent = |text: String| io::Error::other(TaskFailure::permanent(text));
     let url = ObjectUrl::parse(&range.file).map_err(permanent)?;
-    let (store, path) = (stores::find(&url).map_err(permanent)?, url.path().map_err(permanent)?);
+    let store = stores::find(&url).map_err(permanent)?;
+    let path = url.path().map_err(permanent)?;
     let reader = Reader::new(store, path, range, control);
     Ok(OpenInput { reader: Box::new(reader), changes: None })
 }

@@ -108,7 +108,8 @@ impl<'a> Reader<'a> {
 
     /// Returns whether this can be the version with which the job was planned.
     fn is_planned(&self, found: &Version) -> bool {
-        let (planned, found) = (self.planned, version(found.tag.as_deref(), found.size));
+        let planned = self.planned;
+        let found = version(found.tag.as_deref(), found.size);
         planned.size == found.size
             && (planned.fingerprint == 0
                 || found.fingerprint == 0

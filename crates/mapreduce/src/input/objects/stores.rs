@@ -112,7 +112,8 @@ fn azure_builder() -> MicrosoftAzureBuilder {
 /// Returns the environment variables with this prefix. The names are in lower case, as the builders expect them.
 fn variables(prefix: &'static str) -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(move |(name, value)| {
-        let (name, value) = (name.into_string().ok()?, value.into_string().ok()?);
+        let name = name.into_string().ok()?;
+        let value = value.into_string().ok()?;
         name.starts_with(prefix).then(|| (name.to_ascii_lowercase(), value))
     })
 }

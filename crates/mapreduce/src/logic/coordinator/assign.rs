@@ -127,7 +127,8 @@ impl Coordinator {
 
     /// Returns whether a worker would ignore options of a job.
     pub(super) fn is_too_old(&self, job: JobId, worker: WorkerId) -> bool {
-        let (entry, worker) = (self.jobs.get(&job), self.workers.get(&worker));
+        let entry = self.jobs.get(&job);
+        let worker = self.workers.get(&worker);
         entry.zip(worker).is_some_and(|(entry, worker)| worker.level < entry.level)
     }
 

@@ -293,9 +293,8 @@ impl Coordinator {
         let assigned = self.assigned.get(&worker).into_iter().flatten();
         let assigned = assigned.filter(|(_, boot)| **boot == known.boot).map(|(work, _)| *work);
         // A waiting attempt resumes even if another task has got its slot, which may take hours.
-        let must_start = |work: &Work| match known.waiting.contains(work) {
-            true => !self.is_blocked(*work),
-            false => !known.running.contains(work),
+        let must_start = |work: &Work| {
+            if known.waiting.contains(work) { !self.is_blocked(*work) } else { !known.running.contains(work) }
         };
         orders.start = assigned.filter(must_start).collect();
         let is_obsolete = |work: &&Work| self.runner(**work) != Some(incarnation);
@@ -523,7 +522,8 @@ impl Coordinator {
             _ => self.changed.extend(self.workers.keys().copied().chain([incarnation.worker])),
         }
         let running = running.into_iter().map(|(work, _)| work).collect();
-        let (boot, last_report) = (incarnation.boot, self.now);
+        let boot = incarnation.boot;
+        let last_report = self.now;
         let worker = Worker { boot, address, slots, level, last_report, running, waiting, keeps };
         self.workers.insert(incarnation.worker, worker);
     }

@@ -232,7 +232,8 @@ fn phase_progress(Entry { table, tracker, .. }: &Entry, phase: Phase) -> PhasePr
 }
 
 fn sum(table: &Table) -> Totals {
-    let (mut totals, mut decrements) = (Totals::default(), Counters::default());
+    let mut totals = Totals::default();
+    let mut decrements = Counters::default();
     for (attempt, done) in Phase::ALL.into_iter().flat_map(|phase| table.finished(phase)) {
         totals.counters.merge(&done.result.counters);
         for (group, name, amount) in done.result.negative_counters.iter() {

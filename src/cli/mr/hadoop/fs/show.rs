@@ -183,8 +183,10 @@ fn describe(shell: &mut Shell<'_>, Entry { shown, path, .. }: &Entry) -> Outcome
     let found = path.metadata().map_err(at(shown))?;
     let (kind, replicas) = if found.is_dir() { ('d', '-') } else { ('-', '1') };
     let time = time_text(if shell.has("-u") { found.atime() } else { found.mtime() });
-    let (mode, owner) = (mode_text(found.mode()), user_name(found.uid()));
-    let (size, minute) = (size(shell, length(&found)), &time[..16]);
+    let mode = mode_text(found.mode());
+    let owner = user_name(found.uid());
+    let size = size(shell, length(&found));
+    let minute = &time[..16];
     shell.out.line(format_args!("{kind}{mode}   {replicas} {owner} {GROUP} {size:>10} {minute} {shown}"))
 }
 
@@ -216,7 +218,8 @@ pub(super) fn status(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
             'Y' => milliseconds(found.mtime(), found.mtime_nsec()).to_string(),
             other => other.to_string(),
         };
-        let (mut line, mut chars) = (String::new(), format.chars());
+        let mut line = String::new();
+        let mut chars = format.chars();
         while let Some(c) = chars.next() {
             if c == '%' { line.extend(chars.next().map(field)) } else { line.push(c) }
         }
@@ -311,7 +314,8 @@ enum Expression {
 pub(super) fn find(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
     let (paths, words) =
         arguments.split_at(arguments.iter().take_while(|word| !word.starts_with('-')).count());
-    let (mut expressions, mut words) = (Vec::new(), words.iter());
+    let mut expressions = Vec::new();
+    let mut words = words.iter();
     while let Some(word) = words.next() {
         expressions.push(match *word {
             "-a" | "-and" => continue,
