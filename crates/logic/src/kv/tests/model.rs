@@ -87,9 +87,12 @@ proptest! {
         for (index, command) in (1..).zip(log) {
             machine.apply(index, command).ok();
         }
+        let log = |command| LogCommand::new(0, None, command);
+        if machine.stats().is_read_only {
+            machine.apply(machine.applied() + 1, log(Command::SetReadOnly { on: false })).unwrap();
+        }
         let index = machine.applied() + 1;
         let mut other = restored(&machine, 1 << 20);
-        let log = |command| LogCommand::new(0, None, command);
         machine.apply(index, log(Command::Advance)).unwrap();
         other.apply(index, log(Command::Do(put("a", "something that no random command puts")))).unwrap();
         prop_assert_ne!(machine.hash(), other.hash());
