@@ -21,7 +21,7 @@ use quorate::{Client, ClientOptions};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-/// An attempt that is not finished after this time is given to the next worker.
+/// How long an attempt may take before the job goes to the next worker.
 const DEADLINE_MS: u64 = 5000;
 /// The pause after the first failure. It doubles with each further one.
 const FIRST_PAUSE_MS: u64 = 500;

@@ -85,8 +85,6 @@
 //!     config.cluster.nodes.push(ClusterNode { id: NodeId(id), address, ..Default::default() });
 //! }
 //! config.set_data_root(directory.path());
-//! // The default of 64 MiB makes starts slow.
-//! config.storage.segment_bytes = 1 << 20;
 //!
 //! actix::System::new().block_on(async {
 //!     let network = MemoryNetwork::new(42);
@@ -114,7 +112,8 @@
 //! Imports go from left to right, except that some cores in `logic` use the client protocol in `messages`:
 //!
 //! ```text
-//! cli, main -> { sim, launcher } -> node -> client -> actors -> { net, storage, mapreduce } -> messages -> logic
+//! cli, main -> { sim, launcher } -> { node, rsm } -> client -> actors
+//!     -> { net, storage, mapreduce } -> messages -> logic
 //! ```
 //!
 //! * [`logic`]: pure state machines. No actors, sockets, files, clocks or threads.

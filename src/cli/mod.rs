@@ -123,7 +123,8 @@ Exit codes:
   130  interrupted
   141  standard output was closed early, as by `| head`
 
-A change did not take effect if the code is 1, 2 or 3. After 70, 130 and 141, read the key to find out.
+A change did not take effect if the code is 1, 2 or 3. After 70, 130 and 141, it may have taken effect,
+or may still do so.
 
 With --json, results and errors are printed to standard output as JSON.
 Errors have the form {\"error\": {\"kind\", \"message\", \"code\"}}.";

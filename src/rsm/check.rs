@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use super::state::{decode, encode, seed};
+use super::state::{CodecError, decode, encode, seed};
 use super::{Meta, StateMachine};
 
 /// The time of the first command. Each further one is a second later.
@@ -60,7 +60,8 @@ where
     let mut second = M::default();
     compare(&first, &second, 0)?;
     for (position, command) in (1..).zip(commands) {
-        let cannot_be_stored = |message| Flaw::CannotBeStored { position, message };
+        let cannot_be_stored =
+            |error: CodecError| Flaw::CannotBeStored { position, message: error.to_string() };
         let bytes = encode(&command).map_err(cannot_be_stored)?;
         let time_ms = FIRST_TIME_MS + 1000 * (position - 1);
         let meta = Meta { position, time_ms, seed: seed(0, position), version: M::VERSION };
@@ -78,7 +79,7 @@ fn compare<M: StateMachine + PartialEq>(first: &M, second: &M, position: u64) ->
         return Err(Flaw::NotDeterministic { position });
     }
     let restored = encode(first).and_then(|snapshot| decode::<M>(&snapshot));
-    if restored.map_err(|message| Flaw::CannotBeStored { position, message })? != *first {
+    if restored.map_err(|error| Flaw::CannotBeStored { position, message: error.to_string() })? != *first {
         return Err(Flaw::SnapshotLosesState { position });
     }
     Ok(())

@@ -77,9 +77,8 @@ impl<M: StateMachine> Replicated<M> {
     /// # Errors
     /// See [`Error`]. Unless [`Error::is_maybe`] holds, the command has no effect.
     pub async fn submit(&self, command: M::Command) -> Result<M::Reply, Error> {
-        let bytes = encode(&command);
-        let bytes = bytes
-            .map_err(|message| ClerkError::Invalid(format!("the command cannot be stored: {message}")))?;
+        let bytes = encode(&command)
+            .map_err(|error| ClerkError::Invalid(format!("the command cannot be stored: {error}")))?;
         Ok(self.write(Some(bytes.into())).await?.expect("a command has a reply"))
     }
 

@@ -5,10 +5,29 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use actix_supervision::panic_text;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use thiserror::Error;
 
 use super::error::Reason;
 use super::format::{self, ENTRY_OVERHEAD_BYTES, Entry, EntryId, Progress};
 use super::{Meta, StateMachine};
+
+/// The message of a panic in the user's code.
+#[derive(Debug, Error)]
+#[error("{0}")]
+pub(super) struct Panic(String);
+
+/// Why a command or a state cannot be encoded or decoded.
+#[derive(Debug, Error)]
+pub(super) enum CodecError {
+    #[error(transparent)]
+    Panicked(#[from] Panic),
+    #[error(transparent)]
+    Encode(#[from] rmp_serde::encode::Error),
+    #[error(transparent)]
+    Decode(#[from] rmp_serde::decode::Error),
+    #[error("its encoding cannot be decoded: {0}")]
+    RoundTrip(Box<CodecError>),
+}
 
 pub(super) struct State<M> {
     pub machine: M,
@@ -21,9 +40,10 @@ impl<M: StateMachine> State<M> {
         check_version::<M>(progress.version)?;
         let position = progress.position;
         let machine = if progress.entries == 0 {
-            catch_panic(M::default).map_err(|message| Reason::Panicked { position, message })?
+            catch_panic(M::default).map_err(|Panic(message)| Reason::Panicked { position, message })?
         } else {
-            decode(snapshot).map_err(|message| Reason::UnknownSnapshot { position, message })?
+            decode(snapshot)
+                .map_err(|error| Reason::UnknownSnapshot { position, message: error.to_string() })?
         };
         Ok(State { machine, progress })
     }
@@ -61,9 +81,10 @@ impl<M: StateMachine> State<M> {
         self.progress.position += 1;
         let Progress { position, time_ms, version, .. } = self.progress;
         let meta = Meta { position, time_ms, seed: seed(entry.id.writer, position), version };
-        let panicked = |message| Reason::Panicked { position, message };
+        let panicked = |Panic(message)| Reason::Panicked { position, message };
         if let Some(command) = command {
-            let command = decode(command).map_err(|message| Reason::UnknownCommand { position, message })?;
+            let command = decode(command)
+                .map_err(|error| Reason::UnknownCommand { position, message: error.to_string() })?;
             return catch_panic(|| self.machine.apply(command, &meta)).map(Some).map_err(panicked);
         }
         if entry.version > version {
@@ -93,16 +114,16 @@ pub(super) fn seed(writer: u64, position: u64) -> u64 {
 
 /// Encodes a command or a state with the names of its fields, so that later code can add some. Checks that the result
 /// can be decoded, because otherwise it would stop every copy.
-pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, String> {
-    let bytes = catch_panic(|| rmp_serde::to_vec_named(value))?.map_err(|error| error.to_string())?;
-    decode::<T>(&bytes).map_err(|message| format!("its encoding cannot be decoded: {message}"))?;
+pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, CodecError> {
+    let bytes = catch_panic(|| rmp_serde::to_vec_named(value))??;
+    decode::<T>(&bytes).map_err(|error| CodecError::RoundTrip(Box::new(error)))?;
     Ok(bytes)
 }
 
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    catch_panic(|| rmp_serde::from_slice(bytes))?.map_err(|error| error.to_string())
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    Ok(catch_panic(|| rmp_serde::from_slice(bytes))??)
 }
 
-fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| panic_text(&*panic))
+fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Panic> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| Panic(panic_text(&*panic)))
 }

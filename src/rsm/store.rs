@@ -9,6 +9,7 @@ use super::error::Reason;
 use super::format::{self, EntryId, Keys, Log, Manifest, Marks, Progress};
 use crate::client::{Client, Cursor, RequestError, Watch, WatchOptions, unexpected_response};
 use crate::logic::clerk::ClerkError;
+use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Select, Target, Txn};
 
 /// The size of the chunks of a snapshot, unless the store has a lower limit.
@@ -240,7 +241,9 @@ fn first_number(results: &[OpResult]) -> Result<u64, Failure> {
 pub(super) fn is_too_large(error: &ClerkError) -> bool {
     match error {
         ClerkError::Operation { error, .. } => is_too_large(error),
-        ClerkError::Limit { limit, .. } => limit == "max_value_bytes" || limit == "max_txn_bytes",
+        ClerkError::Limit { limit, .. } => {
+            matches!(Exceeded::of(limit), Exceeded::Limit(Limit::ValueBytes | Limit::TxnBytes))
+        }
         _ => false,
     }
 }

@@ -19,7 +19,7 @@ use self::writes::{NOTICING, Writes};
 use super::cluster::{Cluster, ClusterOptions};
 use super::faults::{Fault, Faults};
 use super::panics::PanicCollector;
-use super::run::{Outcome, RunPlan};
+use super::run::{Broken, Outcome, RunPlan};
 use super::scenario::Scenario;
 use super::simulate;
 use super::trace::{Kind, Who};
@@ -68,22 +68,12 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         if let Err((rule, what)) = operator.run(plan.duration).await {
             watch.violation(rule, what);
         }
-        for text in panics.take() {
-            watch.violation("no unexpected panics", text);
-        }
         let outcome = Outcome {
-            seed: plan.seed,
-            violations: watch.violations(),
-            hash: watch.hash(),
-            time: watch.now(),
-            steps: watch.steps(),
             calls: operator.writes.calls,
             acknowledged: operator.writes.acknowledged,
             faults: operator.faults,
             kinds: operator.kinds,
-            timeline: watch.take_timeline(),
-            scenario: Scenario::Limits,
-            ..Outcome::default()
+            ..Outcome::collect(Scenario::Limits, plan, watch, &panics)
         };
         cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
         outcome
@@ -102,9 +92,6 @@ fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
     config.limits.max_store_bytes = 3 << 20;
     options
 }
-
-/// The rule that is violated, and how.
-type Broken = (&'static str, String);
 
 impl Operator {
     async fn run(&mut self, duration: Duration) -> Result<(), Broken> {

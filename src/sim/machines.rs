@@ -19,7 +19,7 @@ use super::faults::Fault;
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
 use super::process::ProcessTasks;
-use super::run::{Outcome, RunPlan};
+use super::run::{Broken, Outcome, RunPlan};
 use super::scenario::Scenario;
 use super::simulate;
 use super::trace::{Kind, Who};
@@ -77,23 +77,13 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         if let Err((rule, what)) = world.run(&nemesis, plan.duration).await {
             watch.violation(rule, what);
         }
-        for text in panics.take() {
-            watch.violation("no unexpected panics", text);
-        }
         let calls = world.calls.take();
         let outcome = Outcome {
-            seed: plan.seed,
-            violations: watch.violations(),
-            hash: watch.hash(),
-            time: watch.now(),
-            steps: watch.steps(),
             calls: calls.len() as u64,
             acknowledged: calls.iter().filter(|call| matches!(call.answer, Answer::Seen(_))).count() as u64,
             faults: nemesis.injected() + world.faults.get(),
             kinds,
-            timeline: watch.take_timeline(),
-            scenario: Scenario::Machines,
-            ..Outcome::default()
+            ..Outcome::collect(Scenario::Machines, plan, watch, &panics)
         };
         (0..PROCESSES).for_each(|number| world.kill(number));
         cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
@@ -114,9 +104,6 @@ fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
     config.limits.max_value_bytes = [1 << 10, 1 << 20][random.usize(..2)];
     options
 }
-
-/// The rule that is violated, and how.
-type Broken = (&'static str, String);
 
 impl World {
     async fn run(self: &Rc<Self>, nemesis: &Nemesis, duration: Duration) -> Result<(), Broken> {

@@ -126,21 +126,12 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         {
             watch.violation("liveness", what);
         }
-        for text in panics.take() {
-            watch.violation("no unexpected panics", text);
-        }
         let outcome = Outcome {
-            seed: plan.seed,
-            violations: watch.violations(),
-            hash: watch.hash(),
-            time: watch.now(),
             calls: shared.ledger.borrow().calls,
             acknowledged: shared.ledger.borrow().acknowledged,
             faults: shared.faults.get(),
             kinds: shared.kinds.clone(),
-            timeline: watch.take_timeline(),
-            scenario: Scenario::Members,
-            ..Outcome::default()
+            ..Outcome::collect(Scenario::Members, plan, watch, &panics)
         };
         shared.sites.iter().for_each(Site::crash);
         outcome

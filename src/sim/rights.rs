@@ -175,22 +175,13 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         if let Err(what) = execute(plan, &shared, &nemesis, backup).await {
             watch.violation("liveness", what);
         }
-        for text in panics.take() {
-            watch.violation("no unexpected panics", text);
-        }
         let outcome = Outcome {
-            seed: plan.seed,
-            violations: watch.violations(),
-            hash: watch.hash(),
-            time: watch.now(),
-            steps: watch.steps(),
             calls: shared.calls.get(),
             acknowledged: shared.acknowledged.get(),
             transactions: shared.transactions.get(),
             faults: nemesis.injected() + shared.outages.injected(),
             kinds,
-            timeline: watch.take_timeline(),
-            scenario: Scenario::Rights,
+            ..Outcome::collect(Scenario::Rights, plan, watch, &panics)
         };
         shared.stop();
         outcome

@@ -121,6 +121,33 @@ pub struct Outcome {
     pub scenario: Scenario,
 }
 
+impl Outcome {
+    /// Returns what every scenario reports at its end; the counts of calls and faults are 0. Panics are violations.
+    pub(super) fn collect(
+        scenario: Scenario,
+        plan: &RunPlan,
+        watch: &Watch,
+        panics: &PanicCollector,
+    ) -> Outcome {
+        for text in panics.take() {
+            watch.violation("no unexpected panics", text);
+        }
+        Outcome {
+            seed: plan.seed,
+            violations: watch.violations(),
+            hash: watch.hash(),
+            time: watch.now(),
+            steps: watch.steps(),
+            timeline: watch.take_timeline(),
+            scenario,
+            ..Outcome::default()
+        }
+    }
+}
+
+/// The rule that is violated, and how.
+pub(super) type Broken = (&'static str, String);
+
 /// Executes a run. A panic of the simulation itself is reported as a violation, so that it is noticed among thousands
 /// of runs.
 pub fn run(plan: &RunPlan) -> Outcome {
@@ -141,24 +168,15 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         let etcd = EtcdClients::new(&cluster, port, &kinds);
         execute(plan, &cluster, &nemesis, workload, &etcd).await;
         let watch = cluster.watch();
-        for text in panics.take() {
-            watch.violation("no unexpected panics", text);
-        }
         let calls = watch.calls();
         let (etcd_calls, etcd_acknowledged) = etcd.calls();
         let outcome = Outcome {
-            seed: plan.seed,
-            violations: watch.violations(),
-            hash: watch.hash(),
-            time: watch.now(),
-            steps: watch.steps(),
             calls: calls.len() as u64 + etcd_calls,
             acknowledged: calls.iter().filter(|call| call.reply.is_ok()).count() as u64 + etcd_acknowledged,
             transactions: watch.oracle(|oracle| oracle.ledger.committed()),
             faults: nemesis.injected(),
             kinds,
-            timeline: watch.take_timeline(),
-            scenario: Scenario::Store,
+            ..Outcome::collect(Scenario::Store, plan, watch, &panics)
         };
         for node in cluster.nodes() {
             cluster.crash(node);

@@ -18,7 +18,7 @@ use super::cluster::{Cluster, ClusterOptions};
 use super::faults::Fault;
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
-use super::run::{Outcome, RunPlan, check_calls, recover};
+use super::run::{Broken, Outcome, RunPlan, check_calls, recover};
 use super::scenario::Scenario;
 use super::simulate;
 use super::transactors::{ACCOUNTS, Transactor};
@@ -44,9 +44,6 @@ const WRITE_TIME: Duration = Duration::from_secs(6);
 
 /// The number of clients that make transactions. One more only reads.
 const TRANSACTORS: u32 = 2;
-
-/// The rule that is violated, and how.
-type Broken = (&'static str, String);
 
 struct Run {
     cluster: Cluster,
@@ -74,23 +71,14 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         if let Err((rule, what)) = run.execute(&nemesis, plan.duration / 5).await {
             watch.violation(rule, what);
         }
-        for text in panics.take() {
-            watch.violation("no unexpected panics", text);
-        }
         let calls = watch.calls();
         let outcome = Outcome {
-            seed: plan.seed,
-            violations: watch.violations(),
-            hash: watch.hash(),
-            time: watch.now(),
-            steps: watch.steps(),
             calls: calls.len() as u64,
             acknowledged: calls.iter().filter(|call| call.reply.is_ok()).count() as u64,
             transactions: watch.oracle(|oracle| oracle.ledger.committed()),
             faults: nemesis.injected(),
             kinds,
-            timeline: watch.take_timeline(),
-            scenario: Scenario::Shards,
+            ..Outcome::collect(Scenario::Shards, plan, watch, &panics)
         };
         cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
         outcome

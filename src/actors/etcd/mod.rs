@@ -459,7 +459,7 @@ impl<'a> Client<'a> {
                 ..
             }
         );
-        let shard = Some(self.keys.shard).filter(|_| !is_for_controller);
+        let shard = if is_for_controller { None } else { Some(self.keys.shard) };
         let deadline = Some(REQUEST_TIMEOUT);
         // The controller answers `Busy` until a member has left.
         let fail_fast = !is_for_controller;

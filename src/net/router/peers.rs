@@ -226,6 +226,7 @@ impl Router {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::logic::cluster::{Catalog, Profile};
     use crate::logic::features::FIRST;
 
     #[test]
@@ -245,5 +246,19 @@ mod tests {
         router.set_address(peer, &new);
         assert_eq!(next_two(), [&*new, &*new]);
         assert_eq!(router.address(peer), new);
+    }
+
+    #[test]
+    fn a_node_with_peer_urls_is_also_tried_at_the_address_that_it_announces() {
+        let me = Identity { cluster: "test".to_owned(), node: NodeId(1), store: 1, shards: 1, level: FIRST };
+        let peer = NodeId(2);
+        let router = Router::new(me, [(peer, "old:1".to_owned())]);
+        let peer_urls = vec!["http://old:1".to_owned()];
+        let profiles = vec![Profile { node: Some(peer), peer_urls, ..Profile::default() }];
+        router.adopt_catalog(Catalog { number: 1, profiles, ..Catalog::default() });
+
+        router.set_address(peer, "new:1");
+        assert_eq!(router.address(peer), "old:1", "only the cluster changes such an address");
+        assert_eq!([router.next_address(peer), router.next_address(peer)], ["new:1", "old:1"]);
     }
 }

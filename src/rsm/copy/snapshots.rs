@@ -91,10 +91,10 @@ impl<M: StateMachine> Copy<M> {
         let progress = state.progress;
         let snapshot = match encode(&state.machine) {
             Ok(snapshot) => snapshot,
-            Err(message) => {
+            Err(error) => {
                 tracing::error!(
                     machine = self.shared.name,
-                    "the state cannot be stored, so the log grows: {message}"
+                    "the state cannot be stored, so the log grows: {error}"
                 );
                 self.snapshots.step = Step::Idle;
                 return;

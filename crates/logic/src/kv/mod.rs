@@ -92,6 +92,8 @@ pub use machine::{HeldLock, Machine, Stats};
 pub use mirror::Mirror;
 pub(crate) use read_only::READ_ONLY;
 #[doc(hidden)]
+pub use row::RECORD_OVERHEAD;
+#[doc(hidden)]
 pub use seed::{Seed, SeedSession};
 pub use slot::Sharding;
 pub use snapshot::{Frozen, RestoreError, Restorer};

@@ -53,7 +53,7 @@ const CACHE_LINE: usize = 64;
 
 /// What a record counts for beside its key and value, in the size of the store and in the cost of an entry. It is more
 /// than its header and its share of the tree. Changing it changes which transactions are too costly.
-pub(super) const RECORD_OVERHEAD: u64 = 128;
+pub const RECORD_OVERHEAD: u64 = 128;
 
 /// The block size for the digests of long values. Changing it changes every state hash.
 pub(super) const BLOCK: usize = 32 << 10;

@@ -10,10 +10,10 @@ use crate::kv::{Limits, Stats};
 /// receive a deletion that is larger than the budget, and the node needs hardly more memory than before it.
 const GRACE: Duration = Duration::from_secs(60);
 
-/// The history keeps the revision of a moment for this time, in which a backup takes its copies of the shards.
+/// How long the history keeps the revision of a moment, so that a backup can take its copies of the shards.
 const MOMENT_TIME: Duration = Duration::from_secs(10);
 
-/// Moments within this time count as one, which limits their number.
+/// Moments within this interval count as one, which limits their number.
 const MOMENT_STEP: Duration = Duration::from_secs(1);
 
 /// A proposal that has had no effect after this time is repeated.

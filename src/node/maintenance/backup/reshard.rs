@@ -18,12 +18,9 @@ use crate::logic::cluster::ClusterMap;
 use crate::logic::features::PROGRESS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::LoadStatus;
-use crate::logic::kv::{Sharding, quoted};
+use crate::logic::kv::{RECORD_OVERHEAD, Sharding, quoted};
 use crate::messages::admin::ShardStatus;
 use crate::messages::backup::Part;
-
-/// What a record takes in a store beside its key and value.
-const RECORD_BYTES: u64 = 128;
 
 /// What is being done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,7 +178,7 @@ impl Reshard<'_> {
             };
             for record in placed.records {
                 *sizes.entry(sharding.shard_of(&record.key)).or_default() +=
-                    record.payload() as u64 + RECORD_BYTES;
+                    record.payload() as u64 + RECORD_OVERHEAD;
             }
         }
 

@@ -13,10 +13,10 @@ const RESEND_AFTER: Duration = Duration::from_secs(1);
 /// A shard for which no leader was found in this time is unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_millis(500);
 
-/// A shard that has not answered for this time is silent. That leaves time to try a relay.
+/// A shard that does not answer for this long counts as silent. That leaves time to try a relay.
 const SILENT_AFTER: Duration = Duration::from_millis(1500);
 
-/// A node that has not answered is tried directly again after this time, even if its relay works.
+/// The interval between direct attempts to reach a node that does not answer, even if its relay works.
 const RETRY_DIRECTLY_AFTER: Duration = Duration::from_secs(60);
 
 /// The number of redirections that are followed before a pause, because nodes may name each other.

@@ -401,7 +401,9 @@ impl<R> Queue<R> {
                 }
                 Next::Leave(departure) => {
                     let Waiter { request, claims, .. } = self.remove(place);
-                    if let (Departure::Go, Want::Reserve { attempt, bytes, .. }) = (&departure, want) {
+                    if departure == Departure::Go
+                        && let Want::Reserve { attempt, bytes, .. } = want
+                    {
                         self.add_proposed(attempt, claims, bytes, now);
                     }
                     if let Some(request) = request {

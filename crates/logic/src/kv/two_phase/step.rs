@@ -76,7 +76,7 @@ pub enum Step {
         shards: u32,
         /// Whether to prepare the home's part at once. The leader knows whether other requests wait for its keys.
         reserve: bool,
-        /// If not 0, the transaction only reads, and each part of its first attempt lapses after this time.
+        /// If not 0, the transaction only reads, and each part of its first attempt lapses after this delay.
         #[serde(default, skip_serializing_if = "is_default")]
         lapse_ms: u64,
     },
@@ -90,7 +90,7 @@ pub enum Step {
         user: String,
         /// Whether the attempt has reserved nothing else, so that it may wait for older transactions, too.
         is_first: bool,
-        /// If not 0, the whole transaction only reads, and the participant releases the part after this time.
+        /// If not 0, the whole transaction only reads, and the participant releases the part after this delay.
         #[serde(default, skip_serializing_if = "is_default")]
         lapse_ms: u64,
     },

@@ -8,7 +8,8 @@ use crate::kv::two_phase::index::{Claims, VISITS};
 
 fn any_claim(rng: &mut Rng) -> Option<Claim> {
     let mut key = || Bytes::from(["", "a", "a\0", "aa", "b", "c", "c\0", "d", "e", "f"][rng.usize(0..10)]);
-    let (start, end) = (key(), key());
+    let start = key();
+    let end = key();
     if rng.bool() {
         Some(Claim::of_key(start, rng.bool()))
     } else {

@@ -199,6 +199,7 @@ fn the_work_for_a_part_hardly_grows_with_the_number_that_wait() {
         }
         VISITS.get() / count
     };
-    let (few, many) = (visits_per_part(64), visits_per_part(2000));
+    let few = visits_per_part(64);
+    let many = visits_per_part(2000);
     assert!(many <= 2 * few, "{few} visits with 64 waiters, {many} with 2000");
 }

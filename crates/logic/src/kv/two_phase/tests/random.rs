@@ -208,7 +208,8 @@ impl Cluster {
             Ok(_) => Delivery::Done,
             Err(error) => {
                 let Step::Prepare { attempt, part, is_first, .. } = sent else { panic!("{error}") };
-                let (want, now) = (Want::of_part(attempt, is_first, &part), self.now);
+                let want = Want::of_part(attempt, is_first, &part);
+                let now = self.now;
                 return self.shard(ticket.shard).queue.add(message, want, Claim::of_txn(&part), 0, now);
             }
         };
