@@ -160,7 +160,8 @@ impl<M: StateMachine> Copy<M> {
     }
 
     fn apply_arrived(&mut self) -> Result<(), Reason> {
-        let (Phase::Following(_), Some(state)) = (&self.phase, &mut self.state) else { return Ok(()) };
+        let Phase::Following(_) = &self.phase else { return Ok(()) };
+        let Some(state) = &mut self.state else { return Ok(()) };
         while let Some(next) = self.arrived.first_entry()
             && *next.key() <= state.progress.entries + 1
         {

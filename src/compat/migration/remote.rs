@@ -118,7 +118,8 @@ impl Remote<'_> {
     fn attempt(&mut self) -> Result<Option<String>, Error> {
         let migration = self.migration;
         let own = self.exchange.served().offer.clone();
-        let (mut inputs, mut problems): (Inputs, Vec<String>) = ([(own.node, own.data)].into(), Vec::new());
+        let mut inputs: Inputs = [(own.node, own.data)].into();
+        let mut problems: Vec<String> = Vec::new();
         let mut plans = BTreeMap::new();
         for node in migration.nodes.keys().filter(|node| **node != own.node && !own.without.contains(node)) {
             match self.ask(*node) {

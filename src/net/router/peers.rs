@@ -184,7 +184,8 @@ impl Router {
     /// All nodes that this one knows may have been replaced while it was down. Then only a new node can send it the
     /// current map, which lists that node.
     pub(in crate::net) fn introduce(&self, hello: &Hello) {
-        let (Some(node), Some(map)) = (hello.node, self.map()) else { return };
+        let Some(node) = hello.node else { return };
+        let Some(map) = self.map() else { return };
         let is_newer = map.nodes.keys().all(|known| *known < node);
         let has_address = (1..=MAX_ADDRESS).contains(&hello.address.len());
         if !is_newer || !has_address || hello.peer_store != self.me.store || mutant!(RejectsNewerNodes) {
