@@ -3,7 +3,7 @@
 //!
 //! For a longer run: `QUORATE_FUZZ_CASES=1000000 cargo test --release --test net fuzz`. To repeat a failure, set
 //! `QUORATE_FUZZ_SEED` to the seed that it printed. For coverage-guided fuzzing: `cargo +nightly fuzz run packet`, see
-//! docs/testing.md.
+//! docs/internals/testing.md.
 
 #[path = "../../fuzz/src/lib.rs"]
 mod bodies;

@@ -1,5 +1,5 @@
 //! Holds the present program to what its releases have written and offered. See "Keep releases working" in
-//! docs/testing.md.
+//! docs/internals/testing.md.
 
 #[path = "../common/mod.rs"]
 mod common;

@@ -1,4 +1,4 @@
-//! The binary format of a segment: its header and its frames. `docs/storage.md` is the reference.
+//! The binary format of a segment: its header and its frames. `docs/internals/storage.md` is the reference.
 
 use super::error::StorageError;
 use quorate_logic::ids::NodeId;
@@ -163,7 +163,7 @@ mod tests {
         bytes.extend_from_slice(b"payload");
         seal(&mut bytes, 512, HEADER.salt, 41, 512);
         assert_eq!(bytes.len(), 1024);
-        // A link to `docs/storage.md`, so that the package of this crate contains the page.
+        // A link to `docs/internals/storage.md`, so that the package of this crate contains the page.
         let documented = include_str!("documented.txt");
         assert!(documented.contains(&hex(&bytes[..HEADER_BYTES])), "header {}", hex(&bytes[..HEADER_BYTES]));
         assert!(documented.contains(&hex(&bytes[512..543])), "frame {}", hex(&bytes[512..543]));

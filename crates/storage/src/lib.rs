@@ -1,7 +1,7 @@
 //! The node's write-ahead log and its snapshots, on a real disk or a simulated faulty one.
 //!
 //! All shards of a node share one log: pending batches of all shards become one frame and one durable write.
-//! `docs/storage.md` describes the files byte by byte, and the rules that make them safe.
+//! `docs/internals/storage.md` describes the files byte by byte, and the rules that make them safe.
 //!
 //! In reading order:
 //!

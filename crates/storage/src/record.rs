@@ -1,6 +1,6 @@
 //! The payload of a frame: a sequence of records, each for one shard.
 //!
-//! All numbers are little-endian and of fixed width. `docs/storage.md` has the tables.
+//! All numbers are little-endian and of fixed width. `docs/internals/storage.md` has the tables.
 
 use bytes::{BufMut, Bytes};
 

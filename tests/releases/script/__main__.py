@@ -1,6 +1,6 @@
 """Records a release for the tests in tests/releases, or runs the releases beside the present program.
 
-See "Keep releases working" in docs/testing.md. Needs Python 3.11, git and the package msgpack. `record` also
+See "Keep releases working" in docs/internals/testing.md. Needs Python 3.11, git and the package msgpack. `record` also
 needs `etcd`.
 """
 

@@ -1,4 +1,4 @@
-//! The binary format of a snapshot file. `docs/storage.md` is the reference.
+//! The binary format of a snapshot file. `docs/internals/storage.md` is the reference.
 
 use crate::frame::{u32_at, u64_at};
 use quorate_logic::ids::{LogPosition, ShardId};
