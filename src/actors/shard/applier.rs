@@ -421,8 +421,10 @@ mod tests {
     use actix_supervision::ActorSlot;
 
     use super::*;
+    use crate::logic::features::PROGRESS;
     use crate::logic::ids::ShardId;
-    use crate::logic::kv::op::{Command, LogCommand, Range};
+    use crate::logic::kv::op::{Command, LogCommand, Range, Txn};
+    use crate::logic::kv::two_phase::{Attempt, Step, TxnId};
     use crate::logic::raft::membership::Membership;
 
     /// Stands in for the KV server and the Raft peer, and records their messages.
@@ -462,7 +464,10 @@ mod tests {
 
     fn put(index: Index) -> Entry {
         let (key, value) = (Bytes::from(format!("{index:08}")), Bytes::from_static(b"v"));
-        let command = Command::Do(Op::put(key, value));
+        entry(index, Command::Do(Op::put(key, value)))
+    }
+
+    fn entry(index: Index, command: Command) -> Entry {
         let command = LogCommand::new(0, None, command);
         Entry { index, term: 1, payload: Payload::Command(command.encode()) }
     }
@@ -505,6 +510,32 @@ mod tests {
                 assert!(reported.try_recv().is_err(), "it is reported once");
             });
         }
+    }
+
+    /// Its transaction has committed, so a replica that went on would serve half of it.
+    #[test]
+    fn a_committed_part_that_cannot_be_applied_ends_the_node() {
+        System::new().block_on(async {
+            let (mut applier, others) = rig();
+            let (sender, reported) = std::sync::mpsc::channel();
+            applier.replica.stop_node = Arc::new(move |reason| drop(sender.send(reason)));
+            let applier = applier.start();
+            let id = TxnId { home: ShardId(2), number: 1 };
+            let set_missing = Op::SetValue { key: "missing".into(), value: "".into() };
+            let part = Txn { then: vec![set_missing], ..Txn::default() };
+            let attempt = Attempt { age: 1, id };
+            let prepare = Step::Prepare { attempt, part, user: String::new(), is_first: false, lapse_ms: 0 };
+            let finish = Step::Finish { id, branch: Some(true).into(), over_below: 1 };
+            let prepared =
+                vec![entry(1, Command::use_level(PROGRESS)), entry(2, Command::Step(Box::new(prepare)))];
+            let finished = vec![entry(3, Command::Step(Box::new(finish))), put(4)];
+            for entries in [prepared, finished, vec![put(5)]] {
+                applier.send(ApplierMessage::Committed { entries, report: true }).await.expect("it runs");
+            }
+            let reason = reported.try_recv().expect("the node ends");
+            assert!(reason.contains("commits a part of transaction 1"), "{reason}");
+            assert_eq!(others.send(Recorded).await.expect("it runs").0, 2, "nothing later is answered");
+        });
     }
 
     #[test]
