@@ -53,6 +53,7 @@ const OPERATIONS: Suite = suite("simulated changes of members", "store", "simula
 const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of");
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
 const PROGRESS: Suite = suite("simulated lasting faults", "store", "simulation::shards_make");
+const COPIES: Suite = suite("simulated changes of shards", "store", "simulation::a_copy_to");
 const RESERVATIONS: Suite = suite("failures in transactions", "store", "transactions::");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
 const FOLLOWERS: Suite = suite("reads at followers", "store", "reads::a_follower");
@@ -81,6 +82,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
     (Mutant::LatePrepareReserves, &[TRANSACTIONS, RESERVATIONS]),
     (Mutant::AnswersLapsedReads, &[RESERVATIONS, PROGRESS]),
+    (Mutant::CopiesWhileWritable, &[COPIES]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
     (Mutant::ServesBeforeReplay, &[RIGHTS]),

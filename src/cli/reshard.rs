@@ -1,9 +1,7 @@
 //! reshard, read-only: copy a cluster into one with another number of shards, and stop its writes.
 
 use std::cell::Cell;
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use serde_json::json;
@@ -17,7 +15,7 @@ use crate::logic::access::Token;
 use crate::node::config::Config;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::PortMove;
-use crate::node::maintenance::backup::reshard::{Reshard, Stage};
+use crate::node::maintenance::backup::reshard::{Reshard, Stage, temporary_file};
 
 /// The token for the new cluster, if it is not that for the old one.
 const NEW_TOKEN_VARIABLE: &str = "QUORATE_NEW_TOKEN";
@@ -88,7 +86,8 @@ impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let old_target = self.cluster.target()?;
         let new_target = self.new_target(&old_target)?;
-        let file = temporary_file(&self.temp_dir.clone().unwrap_or_else(std::env::temp_dir))?;
+        let dir = self.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
+        let file = temporary_file(&dir).map_err(|error| unwritable(&dir, &error))?;
         let bar = Progress::bar("resharding", 0);
         let stopped_at = Cell::new(None);
         let progress = |stage, keys: u64, all: u64| {
@@ -160,13 +159,6 @@ impl Args {
 
 fn new_token() -> Token {
     std::env::var(NEW_TOKEN_VARIABLE).map_or_else(|_| cluster::token(), |token| Token::from(token.trim()))
-}
-
-/// Creates a file without a name, so that nothing is left of it if the process is killed.
-fn temporary_file(dir: &Path) -> Result<File, Failure> {
-    let path = dir.join(format!("quorate-reshard-{:016x}", fastrand::u64(..)));
-    let created = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path);
-    created.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| unwritable(dir, &error))
 }
 
 /// Stop or resume all changes of keys and leases.

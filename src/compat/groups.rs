@@ -17,6 +17,16 @@ const PREFIX: &str = "_quorate-group-";
 /// that a restore or a recovery sets.
 const REVISIONS: u64 = 1 << 40;
 
+/// Splits a key of the store into the prefix of its group, which may be empty, and the key in that group.
+pub(crate) fn split_group_prefix(key: &[u8]) -> (&[u8], &[u8]) {
+    let Some(rest) = key.strip_prefix(PREFIX.as_bytes()) else { return (&[], key) };
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    if digits == 0 || rest.get(digits) != Some(&b'/') {
+        return (&[], key);
+    }
+    key.split_at(PREFIX.len() + digits + 1)
+}
+
 /// A group, numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Group(pub u32);

@@ -20,7 +20,7 @@ pub(crate) mod commands;
 #[cfg(feature = "server")]
 mod format1;
 #[cfg(feature = "server")]
-mod groups;
+pub(crate) mod groups;
 #[cfg(feature = "server")]
 pub(crate) mod migration;
 #[cfg(feature = "server")]

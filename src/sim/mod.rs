@@ -40,7 +40,8 @@
 //! * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
 //!   members. `limits`: one in which memory and disk shrink. `machines`: one in which processes call the replicated
 //!   machine of `chain`. `scenario`: selects the kind of run.
-//! * `shards`: a run in which a link stays cut, or a replica group stays dead.
+//! * `shards`: a run in which a link stays cut, or a replica group stays dead. `reshard`: one in which a cluster is
+//!   copied to another number of shards.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
 //! Invariants:
@@ -48,8 +49,7 @@
 //! 2. Nodes run unmodified. They differ from production only in their environment.
 //! 3. Tasks of a process that has ended never run again. After a power failure, unsynced data may be lost.
 //!
-//! Not simulated: TCP below the byte stream, several processes that share a page cache, and parallel threads. (In
-//! production, a node also runs on one thread by default, except for work that may block.)
+//! Not simulated: TCP below the byte stream, several processes that share a page cache, and parallel threads.
 
 #[doc(hidden)]
 pub mod chain;
@@ -69,6 +69,7 @@ mod oracle;
 pub mod panics;
 mod past;
 pub mod process;
+mod reshard;
 mod rights;
 mod run;
 mod scenario;

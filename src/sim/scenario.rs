@@ -8,7 +8,7 @@ use clap::ValueEnum;
 
 use super::run::{Outcome, RunPlan, simulate_run};
 use super::watch::Violation;
-use super::{limits, machines, members, rights, shards};
+use super::{limits, machines, members, reshard, rights, shards};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -27,6 +27,8 @@ pub enum Scenario {
     Limits,
     /// Processes call a replicated state machine, while they and the nodes fail
     Machines,
+    /// An operator copies the cluster to another number of shards, and repeats the command when it is killed
+    Reshard,
 }
 
 impl Scenario {
@@ -39,6 +41,7 @@ impl Scenario {
             Scenario::Members => members::simulate_run(plan),
             Scenario::Limits => limits::simulate_run(plan),
             Scenario::Machines => machines::simulate_run(plan),
+            Scenario::Reshard => reshard::simulate_run(plan),
         };
         catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {
             let rule = "the simulation completes".to_owned();
@@ -49,13 +52,10 @@ impl Scenario {
 
     /// Returns the command that reproduces a run.
     pub fn command(self, plan: &RunPlan) -> String {
-        match self {
-            Scenario::Store => plan.command(),
-            Scenario::Shards => format!("{} --scenario shards", plan.command()),
-            Scenario::Rights => format!("{} --scenario rights", plan.command()),
-            Scenario::Members => format!("{} --scenario members", plan.command()),
-            Scenario::Limits => format!("{} --scenario limits", plan.command()),
-            Scenario::Machines => format!("{} --scenario machines", plan.command()),
+        if self == Scenario::Store {
+            return plan.command();
         }
+        let value = self.to_possible_value().expect("every scenario has a name");
+        format!("{} --scenario {}", plan.command(), value.get_name())
     }
 }

@@ -364,12 +364,17 @@ fn members_plan(seed: u64) -> RunPlan {
     RunPlan { nodes: 3, ..RunPlan::new(seed) }
 }
 
+/// Runs as many seeds with three nodes as the environment variable says, or else the default number.
+fn run_seeds(scenario: Scenario, variable: &str, default: u64) -> Vec<Outcome> {
+    let runs = std::env::var(variable).map_or(default, |text| text.parse().expect("a number"));
+    (0..runs).map(|seed| run_scenario(scenario, &members_plan(seed))).collect()
+}
+
 /// It runs 24 seeds, unless `QUORATE_MEMBERS_SEEDS` is set.
 #[test]
 fn members_keep_one_cluster_that_survives_what_they_promise() {
-    let runs = std::env::var("QUORATE_MEMBERS_SEEDS").map_or(24, |text| text.parse().expect("a number"));
-    let outcomes: Vec<Outcome> =
-        (0..runs).map(|seed| run_scenario(Scenario::Members, &members_plan(seed))).collect();
+    let outcomes = run_seeds(Scenario::Members, "QUORATE_MEMBERS_SEEDS", 24);
+    let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
     assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} writes, {faults} faults");
@@ -386,9 +391,8 @@ fn members_survive_the_rare_cases_that_long_runs_have_found() {
 /// It runs 24 seeds, unless `QUORATE_LIMITS_SEEDS` is set.
 #[test]
 fn writes_are_acknowledged_or_refused_under_shrinking_limits() {
-    let runs = std::env::var("QUORATE_LIMITS_SEEDS").map_or(24, |text| text.parse().expect("a number"));
-    let outcomes: Vec<Outcome> =
-        (0..runs).map(|seed| run_scenario(Scenario::Limits, &members_plan(seed))).collect();
+    let outcomes = run_seeds(Scenario::Limits, "QUORATE_LIMITS_SEEDS", 24);
+    let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
     assert!(acknowledged > 100 * runs && refused > runs, "{acknowledged} writes, {refused} refusals");
@@ -397,15 +401,31 @@ fn writes_are_acknowledged_or_refused_under_shrinking_limits() {
 /// It runs 40 seeds, unless `QUORATE_MACHINES_SEEDS` is set.
 #[test]
 fn copies_of_a_machine_agree_and_are_linearizable() {
-    let runs = std::env::var("QUORATE_MACHINES_SEEDS").map_or(40, |text| text.parse().expect("a number"));
-    let outcomes: Vec<Outcome> =
-        (0..runs).map(|seed| run_scenario(Scenario::Machines, &members_plan(seed))).collect();
+    let outcomes = run_seeds(Scenario::Machines, "QUORATE_MACHINES_SEEDS", 40);
+    let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let failed = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
     assert!(acknowledged > 100 * runs && failed > runs, "{acknowledged} answers, {failed} failures");
     for outcome in outcomes.iter().take(4) {
         assert_eq!(
             Scenario::Machines.run(&members_plan(outcome.seed)).hash,
+            outcome.hash,
+            "a seed repeats its run"
+        );
+    }
+}
+
+/// It runs 24 seeds, unless `QUORATE_RESHARD_SEEDS` is set.
+#[test]
+fn a_copy_to_other_shards_loses_no_write_and_keeps_one_holder() {
+    let outcomes = run_seeds(Scenario::Reshard, "QUORATE_RESHARD_SEEDS", 24);
+    let runs = outcomes.len() as u64;
+    let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
+    assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} writes, {faults} faults");
+    for outcome in outcomes.iter().take(4) {
+        assert_eq!(
+            Scenario::Reshard.run(&members_plan(outcome.seed)).hash,
             outcome.hash,
             "a seed repeats its run"
         );

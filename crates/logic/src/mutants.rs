@@ -136,6 +136,9 @@ mutants! {
     ReadsNeverLapse: "the reservations of a transaction that only reads stay until its home ends them";
     NeverRelays: "the steps of a transaction are only sent directly";
     WritesWhileReadOnly: "a store that is read-only accepts writes";
+    // Copies to another number of shards.
+    CopiesWhileWritable: "the old cluster is copied while it still accepts writes";
+    LeavesLockEntries: "the entries of a lock keep their keys, although its queue has another name";
     // Changes of the cluster.
     RemovesReplacedAtOnce: "a replaced node is removed from the cluster while it still votes or leads";
     RemovesVoters: "the shard controller removes a node that still votes or leads";

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::{BackupError, misplaced_part};
 use crate::client::{SEPARATOR, queue_of_lock};
+use crate::compat::groups::split_group_prefix;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, Record};
@@ -162,6 +163,9 @@ impl Layout {
         entry: &Record,
         placed: &mut Placed,
     ) -> Result<(), BackupError> {
+        let suffix = &entry.key[name.len() + SEPARATOR.len()..];
+        // A client of a group of the first release puts its prefix before the name of the queue, and so before braces.
+        let (group, name) = split_group_prefix(name);
         let mut queues = vec![queue_of_lock(name, self.sharding)];
         // With several shards, the locks `a` and `{a}` share a queue. With one, the entry must block both.
         if let Some(inner) = name.strip_prefix(b"{").and_then(|rest| rest.strip_suffix(b"}"))
@@ -170,9 +174,12 @@ impl Layout {
             queues.push(queue_of_lock(inner, self.sharding));
             queues.dedup();
         }
+        if mutant!(LeavesLockEntries) {
+            queues = vec![[name, SEPARATOR].concat().into()];
+        }
         for queue in queues {
-            let lease = self.lease_for(saved, &queue, false, placed)?;
-            let key = [&queue[..], &entry.key[name.len() + SEPARATOR.len()..]].concat().into();
+            let key = [group, &queue, suffix].concat().into();
+            let lease = self.lease_for(saved, &key, false, placed)?;
             placed.records.push(Record { key, lifetime: Lifetime::Lease(lease), ..entry.clone() });
         }
         Ok(())
@@ -256,6 +263,18 @@ mod tests {
         let expected = ["{a}//1:1", "a//1:1"].map(|key| (key.to_owned(), Lifetime::Lease(id(1, 101))));
         assert_eq!(place(&mut fewer, 8, &[("{a}//1:1", 1)]), expected);
         assert_eq!(fewer.effects.parted_leases, 0);
+    }
+
+    #[test]
+    fn the_prefix_of_a_group_stays_before_the_queue_of_its_lock() {
+        let mut more = Layout::new(Sharding::new(8), &BTreeSet::new(), None, 100);
+        let lease = Lifetime::Lease(id(Sharding::new(8).shard_of(b"a").0, 101));
+        let expected = [("_quorate-group-2/{a}//1:1".to_owned(), lease)];
+        assert_eq!(place(&mut more, 1, &[("_quorate-group-2/a//1:1", 1)]), expected);
+
+        let mut fewer = Layout::new(Sharding::new(1), &BTreeSet::new(), None, 100);
+        let placed = place(&mut fewer, 8, &[("_quorate-group-2/{a}//1:1", 1)]);
+        assert_eq!(placed[1].0, "_quorate-group-2/a//1:1");
     }
 
     #[test]

@@ -5,8 +5,10 @@
 //! that follows from the revisions of the old one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{BufReader, BufWriter, Seek};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, BufWriter, Seek};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -68,6 +70,14 @@ struct Survey {
     obstacles: Vec<String>,
 }
 
+/// Creates a private file without a name, so that nothing is left of it however the process ends.
+pub(crate) fn temporary_file(dir: &Path) -> io::Result<File> {
+    let path = dir.join(format!("quorate-reshard-{:016x}", fastrand::u64(..)));
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    fs::remove_file(&path)?;
+    Ok(file)
+}
+
 fn refused<T>(text: String) -> Result<T, BackupError> {
     Err(BackupError::Refused(text))
 }
@@ -88,7 +98,9 @@ impl Reshard<'_> {
             self.accept(&mut self.save(&clusters, Stage::Checking).await?)?;
         }
         // From here on no transaction commits, and the moment waits for the parts of those that have.
-        self.old.set_read_only(true).await?;
+        if !mutant!(CopiesWhileWritable) {
+            self.old.set_read_only(true).await?;
+        }
         let mut survey = self.save(&clusters, Stage::Reading).await?;
         if let Err(refusal) = self.accept(&mut survey) {
             // Clients have added the cause since the first check. No earlier attempt relies on the switch.
