@@ -44,6 +44,7 @@ const CORES: &[&str] = &[
     "src/rsm/calls.rs",
     "src/rsm/format.rs",
     "src/rsm/state.rs",
+    "crates/etcd/src/logic/",
     "crates/logic/src/",
     "crates/mapreduce/src/logic/",
     "crates/supervision/src/core",
@@ -287,12 +288,12 @@ fn imports_run_one_way() {
 }
 
 #[test]
-fn the_cores_of_mapreduce_do_not_import_its_engine() {
+fn cores_do_not_import_the_rest_of_their_crate() {
     let mut problems = Vec::new();
-    for source in rust_files("crates/mapreduce/src/logic") {
+    for source in ["crates/etcd/src/logic", "crates/mapreduce/src/logic"].into_iter().flat_map(rust_files) {
         for (number, line) in source.code.iter().enumerate() {
             if line.replace("crate::logic::", "").contains("crate::") {
-                problems.push(format!("{}:{}: imports the engine", source.name, number + 1));
+                problems.push(format!("{}:{}: imports code outside `logic`", source.name, number + 1));
             }
         }
     }

@@ -223,7 +223,7 @@ impl Stream<'_> {
         self.memory.resize(needed).map_err(|refusal| Status::from(refusal).message.into_owned())?;
         let created = self.watchers.create(request, changes.clone());
         self.memory.set(self.watchers.bytes());
-        let (number, id) = created?;
+        let (number, id) = created.map_err(|status| status.message)?;
         let origin = if request.start_revision > 0 { Origin::Client } else { Origin::Present };
         self.subscriber.tell(Subscribe::Start { number, changes, origin });
         self.client.gateway.spec.watchers.inc();

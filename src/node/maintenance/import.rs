@@ -1,11 +1,10 @@
 //! Imports the keys and leases of etcd, with their versions, revisions and IDs. See `docs/etcd-import.md`.
 //!
 //! * `live`: from a running etcd.
-//! * `file`: from a snapshot. `bolt`: its format.
+//! * `file`: from a snapshot.
 //! * `accounts`: the users and roles.
 
 mod accounts;
-pub(super) mod bolt;
 mod file;
 mod live;
 
@@ -17,7 +16,7 @@ pub(crate) use self::file::{Snapshot, from_file};
 pub(crate) use self::live::from_running;
 use crate::client::{Client, Loader};
 use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::etcd::keyspace::{Keyspace, lease_id};
+use crate::logic::etcd::keyspace::{Keyspace, lease_id, record};
 use crate::logic::etcd::proto::KeyValue;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Lifetime, LoadedLease, Range, Record, Revision};
@@ -108,18 +107,6 @@ fn unfinished(Failure { message, code }: Failure) -> Failure {
     let advice = "The import is unfinished, and its shard serves no clients: repeat it, or run \
                   `quorate import --cancel`";
     Failure::new(code, format!("{message}. {advice}"))
-}
-
-/// Returns the record for a key of etcd. That of a deletion has version 0.
-pub(super) fn record(keys: &Keyspace, kv: KeyValue) -> Record {
-    Record {
-        key: keys.key(&kv.key),
-        value: kv.value,
-        version: kv.version as u64,
-        created: kv.create_revision as Revision,
-        modified: kv.mod_revision as Revision,
-        lifetime: if kv.lease == 0 { Lifetime::Forever } else { Lifetime::Lease(keys.lease(kv.lease)) },
-    }
 }
 
 impl Destination {

@@ -1,28 +1,22 @@
 //! Turns the data directories of a stopped etcd into those of a cluster. See `docs/etcd-takeover.md`.
 //!
-//! 1. Each node reads the `files` of its member: the database, and the log (`wal`) with its `entries`. It finds the
-//!    `members`, applies the entries that the database lacks (`replay`), and converts the result (`data`).
-//! 2. The nodes `exchange` what they have, and follow the rules of the `agreement` (`participant`), until a majority
-//!    has a copy of the same data in its `directory`.
+//! 1. Each node reads the `files` of its member, the database and the log, and converts them with
+//!    [`quorate_etcd::files`].
+//! 2. The nodes `exchange` what they have, and follow the rules of that module's `agreement` (`participant`), until a
+//!    majority has a copy of the same data in its `directory`.
 //! 3. These nodes start as founders with that snapshot. All others start as founders with an empty replica, which
 //!    cannot win an election, and get the data from the leader.
 //! 4. A `fence` keeps etcd from starting again.
 //!
 //! A `forecast` does only the first step, and so do the targets in `fuzz`.
 
-mod agreement;
-mod data;
 mod directory;
-mod entries;
 mod exchange;
 mod fence;
 mod files;
 mod forecast;
 pub mod fuzz;
-mod members;
 mod participant;
-mod replay;
-mod wal;
 
 use std::collections::BTreeMap;
 use std::path::Path;

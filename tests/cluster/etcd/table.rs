@@ -64,7 +64,8 @@ fn manual() -> Vec<Rule> {
 
 /// The name and the paths in gRPC and JSON of each call that the etcd port has.
 static CALLS: LazyLock<Vec<(String, String, Option<String>)>> = LazyLock::new(|| {
-    let source = std::fs::read_to_string(project_file("src/logic/etcd/method.rs")).expect("the source");
+    let source =
+        std::fs::read_to_string(project_file("crates/etcd/src/logic/method.rs")).expect("the source");
     let call = regex::Regex::new(r#"(?m)^    \w+ "(/[\w.]+/(\w+))"(?: "([^"]+)")?"#).expect("a pattern");
     let paths = |found: regex::Captures<'_>| {
         (found[2].to_owned(), found[1].to_owned(), found.get(3).map(|path| path.as_str().to_owned()))

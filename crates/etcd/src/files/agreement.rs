@@ -16,39 +16,39 @@ use serde::{Deserialize, Serialize};
 
 /// An attempt to agree. The default precedes all attempts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Ballot {
+pub struct Ballot {
     round: u64,
     member: u64,
 }
 
 /// How up-to-date the files of a member are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub struct Progress {
     /// The last entry of its log.
-    pub(super) term: u64,
-    pub(super) index: u64,
+    pub term: u64,
+    pub index: u64,
     /// Differs only between members that were restored from different snapshots.
-    pub(super) revision: u64,
+    pub revision: u64,
 }
 
 /// What a member tells the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Offer {
-    pub(super) member: u64,
-    pub(super) progress: Progress,
-    pub(super) promised: Ballot,
-    pub(super) accepted: Ballot,
+pub struct Offer {
+    pub member: u64,
+    pub progress: Progress,
+    pub promised: Ballot,
+    pub accepted: Ballot,
     /// Whether it [can lead](Offer::can_lead). Members that are behind it then open no ballots.
-    pub(super) is_candidate: bool,
+    pub is_candidate: bool,
 }
 
 /// The sets of voters of which a majority each must agree. There are two while a change may be uncommitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Quorum(pub(super) Vec<BTreeSet<u64>>);
+pub struct Quorum(pub Vec<BTreeSet<u64>>);
 
 /// What a member does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
     /// What it has accepted is chosen.
     Finish,
     /// Accepts what this member has accepted.
@@ -72,12 +72,12 @@ impl Offer {
     }
 
     /// Whether this member is the most up-to-date of a quorum.
-    pub(super) fn can_lead(&self, quorum: &Quorum, others: &[Offer]) -> bool {
+    pub fn can_lead(&self, quorum: &Quorum, others: &[Offer]) -> bool {
         self.has_quorum(quorum, others, |other| other.rank() < self.rank())
     }
 
     /// `quorum` is that of the data that this member has accepted, or else that of its own.
-    pub(super) fn next_step(&self, quorum: &Quorum, others: &[Offer]) -> Step {
+    pub fn next_step(&self, quorum: &Quorum, others: &[Offer]) -> Step {
         let has_accepted = self.accepted != Ballot::default();
         if has_accepted && self.has_quorum(quorum, others, |other| other.accepted == self.accepted) {
             return Step::Finish;
@@ -105,7 +105,7 @@ impl Offer {
         }
     }
 
-    pub(super) fn may_accept(&self, ballot: Ballot) -> bool {
+    pub fn may_accept(&self, ballot: Ballot) -> bool {
         ballot > self.accepted && ballot >= self.promised
     }
 }

@@ -11,9 +11,10 @@
 //!
 //! Numbers are little-endian, as on all common machines. A position counts from its element.
 
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom};
 
-use crate::logic::etcd::bolt::{BRANCH, IS_BUCKET, LEAF, MAGIC, VERSION, fnv};
+use super::{Error, damaged};
+use crate::logic::bolt::{BRANCH, IS_BUCKET, LEAF, MAGIC, VERSION, fnv};
 
 /// The size of the header of a page, of an element, and of the header of a bucket.
 const HEADER: u64 = 16;
@@ -25,25 +26,6 @@ const MAX_KEY_BYTES: u32 = 32 << 10;
 /// Twice the largest value of the store.
 const MAX_VALUE_BYTES: u64 = 16 << 20;
 
-/// Why a file cannot be read.
-#[derive(Debug)]
-pub(in crate::node::maintenance) enum Error {
-    Io(io::Error),
-    /// It has no valid meta page.
-    Foreign,
-    Damaged(String),
-}
-
-impl From<io::Error> for Error {
-    fn from(error: io::Error) -> Error {
-        Error::Io(error)
-    }
-}
-
-pub(in crate::node::maintenance) fn damaged<T>(text: impl Into<String>) -> Result<T, Error> {
-    Err(Error::Damaged(text.into()))
-}
-
 /// The place of some bytes in the file.
 #[derive(Clone, Copy, Debug)]
 struct Extent {
@@ -51,7 +33,7 @@ struct Extent {
     length: u64,
 }
 
-pub(super) struct Bolt<R> {
+pub struct Bolt<R> {
     file: R,
     page_size: u64,
     pages: u64,
@@ -59,14 +41,14 @@ pub(super) struct Bolt<R> {
 }
 
 /// An entry of a bucket.
-pub(super) struct Entry {
-    pub(super) key: Vec<u8>,
+pub struct Entry {
+    pub key: Vec<u8>,
     value: Extent,
     is_bucket: bool,
 }
 
 /// A position in a bucket.
-pub(in crate::node::maintenance) struct Cursor {
+pub struct Cursor {
     /// The pages from the root to the current leaf.
     path: Vec<Page>,
     /// The number of pages that it may still visit. A tree has no page twice.
@@ -98,7 +80,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 impl<R: Read + Seek> Bolt<R> {
     /// Finds the last transaction in a file of this length.
-    pub(super) fn open(file: R, length: u64) -> Result<Bolt<R>, Error> {
+    pub fn open(file: R, length: u64) -> Result<Bolt<R>, Error> {
         let mut bolt = Bolt { file, page_size: 0, pages: 0, root: 0 };
         let mut newest = None;
         // The first meta page may be incomplete after a crash, so the place of the second is not known.
@@ -172,7 +154,7 @@ impl<R: Read + Seek> Bolt<R> {
     }
 
     /// Returns a cursor for a bucket of the top level, if it exists.
-    pub(super) fn bucket(&mut self, name: &str) -> Result<Option<Cursor>, Error> {
+    pub fn bucket(&mut self, name: &str) -> Result<Option<Cursor>, Error> {
         let mut top = self.cursor(self.root)?;
         while let Some(Entry { key, value, is_bucket }) = self.next(&mut top)? {
             if key != name.as_bytes() {
@@ -193,7 +175,7 @@ impl<R: Read + Seek> Bolt<R> {
     }
 
     /// Returns the next entry, in the order of the keys.
-    pub(super) fn next(&mut self, cursor: &mut Cursor) -> Result<Option<Entry>, Error> {
+    pub fn next(&mut self, cursor: &mut Cursor) -> Result<Option<Entry>, Error> {
         while let Some(page) = cursor.path.last_mut() {
             let at = page.next;
             let Some(element) = page.elements.get(at..at + HEADER as usize) else {
@@ -227,7 +209,7 @@ impl<R: Read + Seek> Bolt<R> {
         Ok(None)
     }
 
-    pub(super) fn value(&mut self, entry: &Entry) -> Result<Vec<u8>, Error> {
+    pub fn value(&mut self, entry: &Entry) -> Result<Vec<u8>, Error> {
         if entry.is_bucket || entry.value.length > MAX_VALUE_BYTES {
             return damaged(format!(
                 "the value at byte {} is a bucket, or exceeds 16 MiB",

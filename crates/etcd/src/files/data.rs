@@ -2,77 +2,93 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use quorate_logic::cluster::{Catalog, ClusterMap, Member, Profile, RESERVED_KEYS, address_of};
+use quorate_logic::features::NEWEST;
+use quorate_logic::ids::{GroupId, LogPosition, NodeId, ShardId};
+use quorate_logic::kv::limits::caps;
+use quorate_logic::kv::{Machine, Seed, Sharding, quoted};
+use quorate_logic::raft::entry::{SnapshotMark, SnapshotMeta};
+use quorate_logic::raft::membership::Membership;
 use serde::{Deserialize, Serialize};
 
 use super::agreement::{Progress, Quorum};
 use super::members::Members;
 use super::replay::Store;
 use super::wal::Wal;
-use crate::logic::cluster::{Catalog, ClusterMap, Member, Profile, RESERVED_KEYS, address_of};
-use crate::logic::etcd::accounts;
-use crate::logic::etcd::keyspace::Keyspace;
-use crate::logic::features::NEWEST;
-use crate::logic::ids::{GroupId, LogPosition, NodeId, ShardId};
-use crate::logic::kv::limits::caps;
-use crate::logic::kv::{Machine, Seed, Sharding, quoted};
-use crate::logic::raft::entry::{SnapshotMark, SnapshotMeta};
-use crate::logic::raft::membership::Membership;
-use crate::node::maintenance::import::record;
+use crate::logic::accounts::{self, StoredError};
+use crate::logic::keyspace::{Keyspace, record};
 
-pub(super) const SHARD: ShardId = ShardId(1);
+pub const SHARD: ShardId = ShardId(1);
 
 const V2_KEYS: &str =
     "etcd has had keys of the v2 API, which Quorate does not serve; they stay in etcd's files";
 
+/// What etcd has, and a cluster cannot have.
+#[derive(Debug, thiserror::Error)]
+pub enum ConvertError {
+    #[error("it has raised the alarm CORRUPT, so its members may have different data")]
+    Corrupt,
+    #[error("the peer URL of its member {0:x} does not have the form http://HOST:PORT or https://HOST:PORT")]
+    PeerUrl(u64),
+    #[error("it has more than {} leases", caps::LEASES)]
+    TooManyLeases,
+    #[error("its key {} begins with {RESERVED_KEYS}, which is reserved", quoted(.0))]
+    ReservedKey(Bytes),
+    #[error("its key {} exceeds 64 KiB, or the value 8 MiB", quoted(.0))]
+    TooLarge(Bytes),
+    #[error(transparent)]
+    Accounts(#[from] StoredError),
+}
+
 /// A cluster that can take the place of etcd, without its store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Cluster {
-    pub(super) quorum: Quorum,
+pub struct Cluster {
+    pub quorum: Quorum,
     /// Its name is new at each conversion, so nodes with different data never accept each other.
-    pub(super) map: ClusterMap,
-    pub(super) catalog: Catalog,
+    pub map: ClusterMap,
+    pub catalog: Catalog,
 }
 
 /// What the members agree on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Plan {
-    pub(super) cluster: Cluster,
+pub struct Plan {
+    pub cluster: Cluster,
     /// The snapshot of the store: its position and members, its file name and its digest.
-    pub(super) snapshot: (SnapshotMeta, String, u32),
+    pub snapshot: (SnapshotMeta, String, u32),
 }
 
 impl Plan {
-    pub(super) fn mark(&self) -> SnapshotMark {
+    pub fn mark(&self) -> SnapshotMark {
         let (meta, name, digest) = self.snapshot.clone();
         SnapshotMark { meta, name, digest }
     }
 }
 
 /// The converted data of one member.
-pub(super) struct Data {
-    pub(super) member: u64,
-    pub(super) progress: Progress,
+pub struct Data {
+    pub member: u64,
+    pub progress: Progress,
     /// The last entry that the member knows to be committed.
-    pub(super) committed: LogPosition,
+    pub committed: LogPosition,
     /// The number of entries that were only in the log.
-    pub(super) replayed: u64,
-    pub(super) cluster: Cluster,
-    pub(super) machine: Machine,
-    pub(super) meta: SnapshotMeta,
-    pub(super) warnings: Vec<String>,
+    pub replayed: u64,
+    pub cluster: Cluster,
+    pub machine: Machine,
+    pub meta: SnapshotMeta,
+    pub warnings: Vec<String>,
 }
 
 impl Data {
-    /// The error says what a cluster cannot have.
-    pub(super) fn convert(
+    pub fn convert(
         wal: &Wal,
         committed: LogPosition,
         replayed: u64,
         members: &Members,
         store: Store,
-    ) -> Result<Data, String> {
+    ) -> Result<Data, ConvertError> {
         if store.is_corrupt() {
-            return Err("it has raised the alarm CORRUPT, so its members may have different data".to_owned());
+            return Err(ConvertError::Corrupt);
         }
         let mut cluster = cluster_of(wal, members)?;
         accounts::import(&store.accounts, &mut cluster.map, &mut cluster.catalog)?;
@@ -89,7 +105,7 @@ impl Data {
 }
 
 /// Every member gets a node, and every voter is a founder: one without a name may have started all the same.
-fn cluster_of(wal: &Wal, members: &Members) -> Result<Cluster, String> {
+fn cluster_of(wal: &Wal, members: &Members) -> Result<Cluster, ConvertError> {
     let mut sorted = Vec::from_iter(&members.by_id);
     sorted.sort_by_key(|&(_, member)| (member.name.is_empty(), &member.name));
     let mut catalog =
@@ -97,9 +113,7 @@ fn cluster_of(wal: &Wal, members: &Members) -> Result<Cluster, String> {
     let mut nodes = BTreeMap::new();
     for (node, (id, member)) in (1..).map(NodeId).zip(sorted) {
         let Some(address) = member.peer_urls.first().and_then(|url| address_of(url)) else {
-            return Err(format!(
-                "the peer URL of its member {id:x} does not have the form http://HOST:PORT or https://HOST:PORT"
-            ));
+            return Err(ConvertError::PeerUrl(*id));
         };
         nodes.insert(node, Member { address, store: 0, removed: false });
         catalog.profiles.push(Profile {
@@ -117,11 +131,11 @@ fn cluster_of(wal: &Wal, members: &Members) -> Result<Cluster, String> {
     Ok(Cluster { quorum: members.quorum(), map, catalog })
 }
 
-fn machine_of(mut store: Store, applied: u64, warnings: &mut Vec<String>) -> Result<Machine, String> {
+fn machine_of(mut store: Store, applied: u64, warnings: &mut Vec<String>) -> Result<Machine, ConvertError> {
     let keys = Keyspace::new("", Sharding::new(1));
     let mut seed = Seed::new(SHARD, applied, store.revision as u64, 0).with_history();
     if store.leases.len() as u64 > caps::LEASES {
-        return Err(format!("it has more than {} leases", caps::LEASES));
+        return Err(ConvertError::TooManyLeases);
     }
     for (id, ttl) in &store.leases {
         let ttl_ms = ((*ttl).max(1) as u64).saturating_mul(1000);
@@ -131,10 +145,10 @@ fn machine_of(mut store: Store, applied: u64, warnings: &mut Vec<String>) -> Res
     // Each key is freed as soon as it is converted.
     for (key, mut kv) in std::mem::take(&mut store.keys) {
         if key.starts_with(RESERVED_KEYS.as_bytes()) {
-            return Err(format!("its key {} begins with {RESERVED_KEYS}, which is reserved", quoted(&key)));
+            return Err(ConvertError::ReservedKey(key));
         }
         if key.len() as u64 > caps::KEY_BYTES || kv.value.len() as u64 > caps::VALUE_BYTES {
-            return Err(format!("its key {} exceeds 64 KiB, or the value 8 MiB", quoted(&key)));
+            return Err(ConvertError::TooLarge(key));
         }
         if kv.lease != 0 && !store.leases.contains_key(&kv.lease) {
             lost = Some(kv.lease);

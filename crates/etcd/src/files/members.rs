@@ -10,7 +10,7 @@ use prost::Message;
 use serde::Deserialize;
 
 use super::agreement::Quorum;
-use super::entries::{UNREADABLE, V2Request, decode};
+use super::entries::{EntryError, V2Request, decode};
 
 /// The maximum size of a replica group.
 const MAX_MEMBERS: usize = 31;
@@ -24,14 +24,14 @@ const ADD_LEARNER: i32 = 3;
 /// A member, or a part of one, in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(super) struct Member {
-    pub(super) name: String,
+pub struct Member {
+    pub name: String,
     #[serde(rename = "peerURLs")]
-    pub(super) peer_urls: Vec<String>,
+    pub peer_urls: Vec<String>,
     #[serde(rename = "clientURLs")]
-    pub(super) client_urls: Vec<String>,
+    pub client_urls: Vec<String>,
     #[serde(rename = "isLearner")]
-    pub(super) is_learner: bool,
+    pub is_learner: bool,
 }
 
 #[derive(Deserialize)]
@@ -77,33 +77,33 @@ struct Attributes {
 
 /// The members as of some entry.
 #[derive(Default)]
-pub(super) struct Members {
-    pub(super) by_id: BTreeMap<u64, Member>,
+pub struct Members {
+    pub by_id: BTreeMap<u64, Member>,
     removed: BTreeSet<u64>,
     /// The voters before the last change, if that may be uncommitted.
     earlier_voters: Option<BTreeSet<u64>>,
     /// The present and former members according to the database.
-    pub(super) in_database: BTreeSet<u64>,
+    pub in_database: BTreeSet<u64>,
     /// Whether clients have written to the v2 store.
-    pub(super) has_v2_keys: bool,
+    pub has_v2_keys: bool,
 }
 
-pub(super) fn parse_id(text: &[u8]) -> Option<u64> {
+pub fn parse_id(text: &[u8]) -> Option<u64> {
     u64::from_str_radix(str::from_utf8(text).ok()?, 16).ok()
 }
 
-fn parse_member(json: &[u8]) -> Result<Member, String> {
-    serde_json::from_slice(json).map_err(|_| UNREADABLE.to_owned())
+fn parse_member(json: &[u8]) -> Result<Member, EntryError> {
+    serde_json::from_slice(json).map_err(|_| EntryError::Unreadable)
 }
 
 /// Returns the member whose name and client URLs a request sets.
-pub(super) fn described_by(request: &V2Request) -> Option<u64> {
+pub fn described_by(request: &V2Request) -> Option<u64> {
     let id = request.path.strip_prefix(b"/0/members/")?.strip_suffix(b"/attributes")?;
     parse_id(id).filter(|_| request.method == "PUT")
 }
 
 /// Whether a request of a client writes to the v2 store.
-pub(super) fn writes_v2_key(request: &V2Request) -> bool {
+pub fn writes_v2_key(request: &V2Request) -> bool {
     request.path.starts_with(b"/1/") && matches!(&*request.method, "PUT" | "POST")
 }
 
@@ -117,7 +117,7 @@ impl V2Node {
 
 impl Members {
     /// Reads a snapshot of the v2 store.
-    pub(super) fn of_snapshot(json: &[u8]) -> Option<Members> {
+    pub fn of_snapshot(json: &[u8]) -> Option<Members> {
         let root = serde_json::from_slice::<V2Node>(json).ok()?.root?;
         let mut members = Members { has_v2_keys: root.list(&["1"]).next().is_some(), ..Members::default() };
         for (id, node) in root.list(&["0", "members"]) {
@@ -132,16 +132,16 @@ impl Members {
         (1..=MAX_MEMBERS).contains(&members.by_id.len()).then_some(members)
     }
 
-    pub(super) fn voters(&self) -> BTreeSet<u64> {
+    pub fn voters(&self) -> BTreeSet<u64> {
         self.by_id.iter().filter(|(_, member)| !member.is_learner).map(|(id, _)| *id).collect()
     }
 
-    pub(super) fn quorum(&self) -> Quorum {
+    pub fn quorum(&self) -> Quorum {
         Quorum(self.earlier_voters.iter().cloned().chain([self.voters()]).collect())
     }
 
     /// Applies a change of the members. etcd checks it only then, so the log also has those that it has refused.
-    pub(super) fn change(&mut self, data: &Bytes, is_committed: bool) -> Result<(), String> {
+    pub fn change(&mut self, data: &Bytes, is_committed: bool) -> Result<(), EntryError> {
         let Change { kind, id, json } = decode(data)?;
         // A leader proposes a change only when the previous one is committed.
         self.earlier_voters = (!is_committed).then(|| self.voters()).filter(|voters| !voters.is_empty());
@@ -166,23 +166,23 @@ impl Members {
             // etcd would also forget that the member is a learner, although its Raft does not.
             (UPDATE, Some(member)) if !is_taken => member.peer_urls = new.peer_urls,
             (ADD | ADD_LEARNER | UPDATE, _) => {}
-            _ => return Err(UNREADABLE.to_owned()),
+            _ => return Err(EntryError::Unreadable),
         }
         if self.by_id.len() > MAX_MEMBERS {
-            return Err(format!("leads to more than {MAX_MEMBERS} members"));
+            return Err(EntryError::TooManyMembers(MAX_MEMBERS));
         }
         Ok(())
     }
 
     /// Applies what a member has said about itself.
-    pub(super) fn describe(&mut self, data: &Bytes) -> Result<(), String> {
+    pub fn describe(&mut self, data: &Bytes) -> Result<(), EntryError> {
         let SetAttributes { id, attributes: Attributes { name, client_urls } } = decode(data)?;
         self.by_id.entry(id).and_modify(|member| (member.name, member.client_urls) = (name, client_urls));
         Ok(())
     }
 
     /// The same before etcd 3.6.
-    pub(super) fn describe_v2(&mut self, request: &V2Request) -> Result<(), String> {
+    pub fn describe_v2(&mut self, request: &V2Request) -> Result<(), EntryError> {
         let Some(id) = described_by(request) else { return Ok(()) };
         let Member { name, client_urls, .. } = parse_member(&request.value)?;
         self.by_id.entry(id).and_modify(|member| (member.name, member.client_urls) = (name, client_urls));

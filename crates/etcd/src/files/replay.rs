@@ -9,14 +9,14 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_logic::kv::op::Relation;
 
-use super::entries::{Header, Request, UNREADABLE, decode, field};
-use crate::logic::etcd::accounts::{Stored, apply_stored, permits};
-use crate::logic::etcd::proto::{
+use super::entries::{EntryError, Header, Request, decode, field};
+use crate::logic::accounts::{Stored, apply_stored, permits};
+use crate::logic::proto::{
     Compare, DeleteRangeRequest, KeyValue, Lease, LeaseGrantRequest, PutRequest, RequestOp, RevisionRequest,
     TxnRequest,
 };
-use crate::logic::kv::op::Relation;
 
 /// The kinds of alarms.
 const NO_SPACE: i32 = 1;
@@ -70,15 +70,15 @@ impl Passes {
 
 /// The state of a member of etcd, without the history.
 #[derive(Default)]
-pub(super) struct Store {
-    pub(super) member: u64,
-    pub(super) revision: i64,
+pub struct Store {
+    pub member: u64,
+    pub revision: i64,
     /// The revision of the last compaction; -1 if there was none.
-    pub(super) compacted: i64,
-    pub(super) keys: BTreeMap<Bytes, KeyValue>,
+    pub compacted: i64,
+    pub keys: BTreeMap<Bytes, KeyValue>,
     /// The times to live in seconds.
-    pub(super) leases: BTreeMap<i64, i64>,
-    pub(super) accounts: Stored,
+    pub leases: BTreeMap<i64, i64>,
+    pub accounts: Stored,
     /// The keys that have a lease, after its ID.
     leased: BTreeSet<(i64, Bytes)>,
     /// Their kinds and members.
@@ -100,7 +100,7 @@ fn passes_when_full(txn: &TxnRequest) -> Passes {
 
 impl Store {
     /// Stores a key, or with version 0 deletes it.
-    pub(super) fn set(&mut self, kv: KeyValue) {
+    pub fn set(&mut self, kv: KeyValue) {
         // The old key is part of the buffer with the old value, so it must go, too.
         if let Some(old) = self.keys.remove(&kv.key) {
             self.leased.remove(&(old.lease, old.key));
@@ -111,13 +111,13 @@ impl Store {
         }
     }
 
-    pub(super) fn restore_alarm(&mut self, stored: &Bytes) -> Result<(), String> {
+    pub fn restore_alarm(&mut self, stored: &Bytes) -> Result<(), EntryError> {
         let StoredAlarm { member, kind } = decode(stored)?;
         self.alarms.insert((kind, member));
         Ok(())
     }
 
-    pub(super) fn change_alarm(&mut self, body: &Bytes) -> Result<(), String> {
+    pub fn change_alarm(&mut self, body: &Bytes) -> Result<(), EntryError> {
         match decode(body)? {
             AlarmChange { action: ACTIVATE, member, kind } => self.alarms.insert((kind, member)),
             AlarmChange { action: DEACTIVATE, member, kind } => self.alarms.remove(&(kind, member)),
@@ -130,7 +130,7 @@ impl Store {
     /// only when keys or users change, and a put that has failed for lack of its lease must fail again.
     ///
     /// `requests` are those of the log, each with whether that index covers it. `is_complete`: there were no others.
-    pub(super) fn forget_later_leases(
+    pub fn forget_later_leases(
         &mut self,
         requests: impl Iterator<Item = (bool, Request)>,
         is_complete: bool,
@@ -164,8 +164,8 @@ impl Store {
         self.has_alarm(CORRUPT)
     }
 
-    /// Applies a request that concerns keys, leases or users. The error is the rest of a sentence about its entry.
-    pub(super) fn apply(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), String> {
+    /// Applies a request that concerns keys, leases or users.
+    pub fn apply(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), EntryError> {
         let is_full = self.has_alarm(NO_SPACE);
         let before = self.revision;
         let passes = match field {
@@ -208,12 +208,12 @@ impl Store {
             _ => return self.apply_without_keys(header, field, body),
         };
         if passes == Passes::InSomeReleases && self.revision != before {
-            return Err("is a write that some releases of etcd execute and others refuse".to_owned());
+            return Err(EntryError::DependsOnRelease);
         }
         Ok(())
     }
 
-    fn apply_without_keys(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), String> {
+    fn apply_without_keys(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), EntryError> {
         match field {
             field::COMPACT => {
                 let RevisionRequest { revision } = decode(body)?;
@@ -228,14 +228,13 @@ impl Store {
                 }
             }
             field::FIRST_OF_AUTH..=field::LAST_OF_AUTH if self.accounts.is_root(&header.user) => {
-                let applied = apply_stored(&mut self.accounts, field as u32, body);
-                applied.map_err(|why| format!("changes users or roles, which fails here ({why})"))?;
+                apply_stored(&mut self.accounts, field as u32, body)?;
             }
             field::FIRST_OF_AUTH..=field::LAST_OF_AUTH => {}
             // Every lease starts again with its whole time to live.
             field::RANGE | field::CHECKPOINT => {}
             field::CLUSTER_VERSION | field::DOWNGRADE | field::DOWNGRADE_TEST => {}
-            _ => return Err(UNREADABLE.to_owned()),
+            _ => return Err(EntryError::Unreadable),
         }
         Ok(())
     }
@@ -389,7 +388,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::etcd::proto::RangeRequest;
+    use crate::logic::proto::RangeRequest;
 
     fn put(key: &'static str) -> RequestOp {
         RequestOp {
@@ -403,7 +402,7 @@ mod tests {
     }
 
     /// Applies a transaction that this member has received. Returns the revision after it.
-    fn run(store: &mut Store, member: u64, txn: &TxnRequest) -> Result<i64, String> {
+    fn run(store: &mut Store, member: u64, txn: &TxnRequest) -> Result<i64, EntryError> {
         let header = Header { id: member << 48, ..Header::default() };
         store.apply(&header, field::TXN, &txn.encode_to_vec().into()).map(|()| store.revision)
     }

@@ -12,10 +12,10 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_logic::ids::LogPosition;
 
 use super::entries::Entry;
-use crate::logic::ids::LogPosition;
-use crate::node::maintenance::import::bolt::{Error, damaged};
+use super::{Error, damaged};
 
 /// The kinds of records.
 const IDENTITY: i64 = 1;
@@ -57,16 +57,16 @@ struct State {
 
 /// What the segments have said so far.
 #[derive(Default)]
-pub(super) struct Wal {
-    pub(super) member: u64,
-    pub(super) cluster: u64,
-    pub(super) term: u64,
-    pub(super) commit: u64,
+pub struct Wal {
+    pub member: u64,
+    pub cluster: u64,
+    pub term: u64,
+    pub commit: u64,
     /// The recorded snapshots.
-    pub(super) snapshots: Vec<LogPosition>,
+    pub snapshots: Vec<LogPosition>,
     /// The entries that the caller wants to keep.
-    pub(super) entries: Vec<Entry>,
-    pub(super) last: LogPosition,
+    pub entries: Vec<Entry>,
+    pub last: LogPosition,
     /// The index from which on no entry is missing.
     first: u64,
     /// The first entry of each term.
@@ -76,7 +76,7 @@ pub(super) struct Wal {
 }
 
 /// Returns the sequence number in the name of a segment.
-pub(super) fn sequence_of(name: &str) -> Option<u64> {
+pub fn sequence_of(name: &str) -> Option<u64> {
     let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
     u64::from_str_radix(index, 16).and(u64::from_str_radix(sequence, 16)).ok()
 }
@@ -89,7 +89,7 @@ fn has_empty_sector(frame: &[u8], offset: u64) -> bool {
 
 impl Wal {
     /// Reads the next segment, which has this length. Only the last one may end with an incomplete write.
-    pub(super) fn read_segment(
+    pub fn read_segment(
         &mut self,
         mut file: impl Read,
         length: u64,
@@ -199,7 +199,7 @@ impl Wal {
     }
 
     /// Drops the entries that a snapshot replaces. Those that lead up to it stay.
-    pub(super) fn start_after(&mut self, snapshot: LogPosition) -> Result<(), Error> {
+    pub fn start_after(&mut self, snapshot: LogPosition) -> Result<(), Error> {
         let leads_up = (self.first..=self.last.index).contains(&snapshot.index)
             && self.position(snapshot.index) == snapshot;
         if !self.last.is_later_than(snapshot) {
@@ -221,12 +221,12 @@ impl Wal {
     }
 
     /// Whether the log begins with an empty database. Only a restore writes a snapshot in the first term.
-    pub(super) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.first <= 1 && self.snapshots.iter().all(|snapshot| snapshot.term != 1)
     }
 
     /// Returns the position of the entry with this index.
-    pub(super) fn position(&self, index: u64) -> LogPosition {
+    pub fn position(&self, index: u64) -> LogPosition {
         let first = self.terms.iter().rfind(|first| first.index <= index);
         LogPosition { index, term: first.map_or(0, |first| first.term) }
     }

@@ -4,6 +4,13 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use prost::Message;
+use quorate_logic::access::{
+    Access, Account, AccountChange, AccountError, Accounts, KeyRanges, PasswordHash, Permission, ROOT,
+    Roster, Secret, User, Users,
+};
+use quorate_logic::cluster::{Catalog, ClusterMap};
+use quorate_logic::kv::Sharding;
+use quorate_logic::kv::op::Range;
 use ring::digest::{Context, SHA256};
 
 use super::keyspace::Keyspace;
@@ -11,13 +18,6 @@ use super::proto::{
     self, GrantPermissionRequest, NameRequest, PasswordRequest, RevokePermissionRequest, UserAddOptions,
     UserAddRequest, UserRoleRequest,
 };
-use crate::logic::access::{
-    Access, Account, AccountChange, AccountError, Accounts, KeyRanges, PasswordHash, Permission, ROOT,
-    Roster, Secret, User, Users,
-};
-use crate::logic::cluster::{Catalog, ClusterMap};
-use crate::logic::kv::Sharding;
-use crate::logic::kv::op::Range;
 
 /// The types of a permission.
 const READ: i32 = 0;
@@ -30,17 +30,32 @@ const NOTHING: i32 = 3;
 const ALL: Bytes = Bytes::from_static(&[0]);
 
 /// The cost with which etcd hashes passwords by default.
-pub(crate) const DEFAULT_COST: u32 = 10;
+pub const DEFAULT_COST: u32 = 10;
+
+/// Why the users and roles of etcd, or a change of them in its log, cannot be converted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoredError {
+    #[error("the {kind} \"{name}\" of etcd is damaged, or its name is not UTF-8")]
+    Damaged { kind: &'static str, name: String },
+    #[error("cannot take the users and roles of etcd: {0}")]
+    Merge(AccountError),
+    #[error(transparent)]
+    Limit(AccountError),
+    #[error("the request in field {0} of the entry is damaged")]
+    DamagedRequest(u32),
+    #[error("the entry has a request of an unknown kind, in field {0}")]
+    UnknownRequest(u32),
+}
 
 /// Users and roles as etcd stores them.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub struct Stored {
     /// `authEnabled` and `authRevision` of the bucket `auth`.
-    pub(crate) is_enabled: bool,
-    pub(crate) revision: u64,
+    pub is_enabled: bool,
+    pub revision: u64,
     /// The keys and values of the buckets `authUsers` and `authRoles`, in ascending order.
-    pub(crate) users: Vec<(Bytes, Bytes)>,
-    pub(crate) roles: Vec<(Bytes, Bytes)>,
+    pub users: Vec<(Bytes, Bytes)>,
+    pub roles: Vec<(Bytes, Bytes)>,
 }
 
 /// The values have the hashes of passwords.
@@ -77,7 +92,7 @@ fn plain_keys() -> Keyspace {
 }
 
 /// Returns a permission on the keys of a port as one on the keys of the store.
-pub(crate) fn permission(keys: &Keyspace, granted: &proto::Permission) -> Permission {
+pub fn permission(keys: &Keyspace, granted: &proto::Permission) -> Permission {
     let proto::Permission { kind, key, range_end } = granted;
     let range_end = match &range_end[..] {
         [] => Bytes::new(),
@@ -95,7 +110,7 @@ pub(crate) fn permission(keys: &Keyspace, granted: &proto::Permission) -> Permis
 }
 
 /// The inverse of [`permission`]. Returns the part that concerns the port, if there is one.
-pub(crate) fn permission_at(keys: &Keyspace, granted: &Permission) -> Option<proto::Permission> {
+pub fn permission_at(keys: &Keyspace, granted: &Permission) -> Option<proto::Permission> {
     let kind = match (granted.read, granted.write) {
         (true, false) => READ,
         (false, true) => WRITE,
@@ -121,17 +136,17 @@ pub(crate) fn permission_at(keys: &Keyspace, granted: &Permission) -> Option<pro
 }
 
 /// Returns the permission that etcd shows for the role `root`.
-pub(crate) fn root_permission() -> proto::Permission {
+pub fn root_permission() -> proto::Permission {
     proto::Permission { kind: READ_WRITE, key: Bytes::new(), range_end: ALL }
 }
 
 /// Decodes the field `hashedPassword`.
-pub(crate) fn decode_hash(text: &str) -> Option<PasswordHash> {
+pub fn decode_hash(text: &str) -> Option<PasswordHash> {
     BASE64_STANDARD.decode(text).ok().map(|hash| PasswordHash::new(&hash))
 }
 
 /// Hashes a password, which is slow to resist guessing. Only its first 72 bytes count.
-pub(crate) fn hash_password(password: &str, cost: u32, random: &[u8]) -> PasswordHash {
+pub fn hash_password(password: &str, cost: u32, random: &[u8]) -> PasswordHash {
     let salt = *random.first_chunk().expect("there must be 16 random bytes");
     let parts = bcrypt::hash_with_salt(password, cost, salt).expect("the cost must be valid");
     // This is the variant that etcd writes.
@@ -142,12 +157,10 @@ pub(crate) fn hash_password(password: &str, cost: u32, random: &[u8]) -> Passwor
 ///
 /// # Errors
 /// If a user or role cannot be decoded.
-pub(crate) fn roster(stored: &Stored, keys: &Keyspace) -> Result<Roster, String> {
-    let invalid = |kind: &str, key: &[u8]| {
-        format!(
-            "the {kind} \"{}\" of etcd is damaged, or its name is not UTF-8",
-            key[..key.len().min(64)].escape_ascii()
-        )
+pub fn roster(stored: &Stored, keys: &Keyspace) -> Result<Roster, StoredError> {
+    let invalid = |kind, key: &[u8]| StoredError::Damaged {
+        kind,
+        name: key[..key.len().min(64)].escape_ascii().to_string(),
     };
     let changes = stored.revision.saturating_sub(1);
     let mut accounts = Accounts { is_enabled: stored.is_enabled, changes, ..Accounts::default() };
@@ -179,11 +192,10 @@ pub(crate) fn roster(stored: &Stored, keys: &Keyspace) -> Result<Roster, String>
 ///
 /// # Errors
 /// If a user or role is damaged, or a limit is exceeded.
-pub(crate) fn import(stored: &Stored, map: &mut ClusterMap, catalog: &mut Catalog) -> Result<(), String> {
+pub fn import(stored: &Stored, map: &mut ClusterMap, catalog: &mut Catalog) -> Result<(), StoredError> {
     let saved = roster(stored, &plain_keys())?;
     catalog.accounts.prepare(map);
-    let merged = catalog.accounts.merge(&mut map.users, &saved);
-    merged.map_err(|error| format!("cannot take the users and roles of etcd: {error}"))?;
+    catalog.accounts.merge(&mut map.users, &saved).map_err(StoredError::Merge)?;
     catalog.accounts.is_enabled |= stored.is_enabled;
     Ok(())
 }
@@ -191,7 +203,7 @@ pub(crate) fn import(stored: &Stored, map: &mut ClusterMap, catalog: &mut Catalo
 /// Returns the users and roles as etcd stores them. `has_users`: the settings of the port ask for a login.
 ///
 /// The prefixes of a user become a role. etcd has no tokens, so a user with one gets no password.
-pub(crate) fn export_port(users: &Users, accounts: &Accounts, keys: &Keyspace, has_users: bool) -> Stored {
+pub fn export_port(users: &Users, accounts: &Accounts, keys: &Keyspace, has_users: bool) -> Stored {
     let mut roles = accounts.roles.clone();
     let mut stored = Stored {
         is_enabled: accounts.is_enabled || has_users,
@@ -227,7 +239,7 @@ pub(crate) fn export_port(users: &Users, accounts: &Accounts, keys: &Keyspace, h
 }
 
 /// Returns the permission for all keys with a prefix.
-pub(crate) fn permission_for_prefix(prefix: &[u8], read: bool, write: bool) -> Permission {
+pub fn permission_for_prefix(prefix: &[u8], read: bool, write: bool) -> Permission {
     let Range { start, end, .. } = Range::prefix(prefix);
     let or_all = |bound: Bytes| if bound.is_empty() { ALL } else { bound };
     Permission { read, write, key: or_all(start), range_end: or_all(end) }
@@ -266,7 +278,7 @@ impl Stored {
 }
 
 /// Whether etcd lets a user read or else write a range, which has the form of its API.
-pub(crate) fn permits(stored: &Stored, user: &str, key: &[u8], range_end: &[u8], write: bool) -> bool {
+pub fn permits(stored: &Stored, user: &str, key: &[u8], range_end: &[u8], write: bool) -> bool {
     if stored.is_root(user) {
         return true;
     }
@@ -287,19 +299,21 @@ pub(crate) fn permits(stored: &Stored, user: &str, key: &[u8], range_end: &[u8],
 ///
 /// # Errors
 /// If the request cannot be replayed.
-pub(crate) fn apply_stored(stored: &mut Stored, field: u32, request: &[u8]) -> Result<(), String> {
+pub(crate) fn apply_stored(stored: &mut Stored, field: u32, request: &[u8]) -> Result<(), StoredError> {
     let Some(change) = logged_change(stored, field, request)? else { return Ok(()) };
     let Roster { mut users, mut accounts } = roster(stored, &plain_keys())?;
     match accounts.apply(&mut users, &change) {
         Ok(()) => *stored = export_port(&users, &accounts, &plain_keys(), false),
-        Err(error @ (AccountError::LongName | AccountError::TooLarge)) => return Err(error.to_string()),
+        Err(error @ (AccountError::LongName | AccountError::TooLarge)) => {
+            return Err(StoredError::Limit(error));
+        }
         Err(_) => {}
     }
     Ok(())
 }
 
-fn logged_change(stored: &Stored, field: u32, request: &[u8]) -> Result<Option<AccountChange>, String> {
-    let invalid = |_| format!("the request in field {field} of the entry is damaged");
+fn logged_change(stored: &Stored, field: u32, request: &[u8]) -> Result<Option<AccountChange>, StoredError> {
+    let invalid = |_| StoredError::DamagedRequest(field);
     let name = || NameRequest::decode(request).map(|request| request.name).map_err(invalid);
     // etcd 3.4 logs the password itself, and later versions its hash.
     let hash = |user: &str, password: &str, hashed: &str, may_be_empty: bool| match hashed.is_empty()
@@ -348,6 +362,6 @@ fn logged_change(stored: &Stored, field: u32, request: &[u8]) -> Result<Option<A
                 RevokePermissionRequest::decode(request).map_err(invalid)?;
             Some(AccountChange::Revoke { role, key, range_end })
         }
-        _ => return Err(format!("the entry has a request of an unknown kind, in field {field}")),
+        _ => return Err(StoredError::UnknownRequest(field)),
     })
 }

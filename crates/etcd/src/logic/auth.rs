@@ -1,33 +1,34 @@
 //! Determines who a client is.
 
+use quorate_logic::access::{Denial, Principal, Rights, Token};
+
 use super::status::Status;
-use crate::logic::access::{Denial, Principal, Rights, Token};
 
 /// What a client has presented.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Credentials {
-    pub(crate) token: Token,
+pub struct Credentials {
+    pub token: Token,
     /// The common name of a verified certificate.
-    pub(crate) common_name: Option<String>,
+    pub common_name: Option<String>,
 }
 
 /// Whom a port admits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Policy {
+pub struct Policy {
     /// Whether clients must be users even while logins are off.
-    pub(crate) has_users: bool,
+    pub has_users: bool,
     /// Whether every verified certificate gives all keys of the port.
-    pub(crate) trusts_certificates: bool,
+    pub trusts_certificates: bool,
 }
 
 impl Policy {
     /// Whether a client must be a user, or have a trusted certificate.
-    pub(crate) fn needs_login(self, rights: &Rights) -> bool {
+    pub fn needs_login(self, rights: &Rights) -> bool {
         self.has_users || rights.has_logins() != Some(false)
     }
 
     /// Returns who a client is. A token overrides a certificate. See [`Rights::user_of`] for `oldest_ms`.
-    pub(crate) fn identify(
+    pub fn identify(
         self,
         credentials: &Credentials,
         rights: &Rights,

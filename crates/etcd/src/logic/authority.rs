@@ -7,7 +7,7 @@
 //! table of HPACK (RFC 7541) keeps every entry that the client can refer to: indexes count from the newest entry.
 
 /// The first bytes of a connection of HTTP/2.
-pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 const FRAME_HEADER: usize = 9;
 const DATA: u8 = 0;
@@ -24,7 +24,7 @@ const FIRST_DYNAMIC_INDEX: usize = 62;
 
 /// Follows the frames of a connection. It needs no buffer, and leaves it to h2 to refuse malformed input.
 #[derive(Debug)]
-pub(crate) struct Repair {
+pub struct Repair {
     header: [u8; FRAME_HEADER],
     /// The number of bytes in `header`.
     filled: usize,
@@ -52,7 +52,7 @@ impl Default for Repair {
 
 impl Repair {
     /// Repairs the next bytes of the connection. Returns the number of frames with data that begin in them.
-    pub(crate) fn apply(&mut self, mut bytes: &mut [u8]) -> usize {
+    pub fn apply(&mut self, mut bytes: &mut [u8]) -> usize {
         let mut data_frames = 0;
         while let Some(&first) = bytes.first() {
             let mut used = 1;

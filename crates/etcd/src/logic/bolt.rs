@@ -12,7 +12,7 @@ const PAGE_BYTES: usize = 4096;
 const HEADER_BYTES: usize = 16;
 
 pub(crate) const MAGIC: u32 = 0xed0c_daed;
-pub(crate) const VERSION: u32 = 2;
+pub const VERSION: u32 = 2;
 
 /// The kinds of pages.
 pub(crate) const BRANCH: u16 = 0x01;
@@ -27,26 +27,26 @@ pub(crate) const IS_BUCKET: u32 = 1;
 const FREELIST_PAGE: u64 = 2;
 
 /// The receiver of the pages wants no more.
-pub(crate) struct Stopped;
+pub struct Stopped;
 
 /// Takes the pages that follow the head.
-pub(crate) type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Stopped>;
+pub type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Stopped>;
 
 /// What the meta pages say about the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Layout {
+pub struct Layout {
     root: u64,
     pages: u64,
 }
 
 impl Layout {
     /// Returns the length of the database, with its head.
-    pub(crate) fn bytes(self) -> usize {
+    pub fn bytes(self) -> usize {
         self.pages as usize * PAGE_BYTES
     }
 
     /// Returns the meta pages and the list of free pages.
-    pub(crate) fn head(self) -> Vec<u8> {
+    pub fn head(self) -> Vec<u8> {
         let mut head = Vec::new();
         for page in 0..FREELIST_PAGE {
             let mut meta = [MAGIC, VERSION, PAGE_BYTES as u32, 0].map(u32::to_le_bytes).concat();
@@ -116,7 +116,7 @@ impl Node {
 }
 
 /// Writes the buckets of a database, one after the other.
-pub(crate) struct Writer<'a> {
+pub struct Writer<'a> {
     sink: Sink<'a>,
     next_page: u64,
     /// The last node of each level of the current bucket, from the leaf upwards.
@@ -126,12 +126,12 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) fn new(sink: Sink<'a>) -> Writer<'a> {
+    pub fn new(sink: Sink<'a>) -> Writer<'a> {
         Writer { sink, next_page: FREELIST_PAGE + 1, levels: vec![Node::default()], buckets: Node::default() }
     }
 
     /// Adds an entry to the current bucket. Keys must ascend.
-    pub(crate) fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<(), Stopped> {
+    pub fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<(), Stopped> {
         let last = self.levels[0].entries.last();
         assert!(last.is_none_or(|last| *last.key < *key), "the keys of a bucket must ascend");
         self.add(0, Entry { key: key.to_vec(), value, child: 0 })
@@ -153,7 +153,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the list of the buckets.
-    pub(crate) fn finish(mut self) -> Result<Layout, Stopped> {
+    pub fn finish(mut self) -> Result<Layout, Stopped> {
         let mut buckets = take(&mut self.buckets);
         buckets.entries.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         let root = self.write(&buckets, LEAF, IS_BUCKET)?;

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::logic::kv::op::Revision;
+use quorate_logic::kv::op::Revision;
 
 /// As in etcd. Between two compactions, slow watchers can catch up even if few revisions are kept.
 const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
@@ -17,12 +17,12 @@ const MIN_STEP: Duration = Duration::from_millis(50);
 
 /// The part of the history that automatic compaction keeps.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Retention {
+pub enum Retention {
     Time(Duration),
     Revisions(u64),
 }
 
-pub(crate) struct Compactor {
+pub struct Compactor {
     retention: Retention,
     /// Revisions with the time at which they were first seen, the oldest first.
     samples: VecDeque<(Duration, Revision)>,
@@ -31,12 +31,12 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    pub(crate) fn new(retention: Retention) -> Compactor {
+    pub fn new(retention: Retention) -> Compactor {
         Compactor { retention, samples: VecDeque::new(), last: None }
     }
 
     /// Returns the time between two calls of [`observe`](Self::observe).
-    pub(crate) fn step(&self) -> Duration {
+    pub fn step(&self) -> Duration {
         match self.retention {
             Retention::Time(time) => (time.min(MAX_INTERVAL) / SAMPLES).max(MIN_STEP),
             Retention::Revisions(_) => REVISIONS_INTERVAL,
@@ -44,7 +44,7 @@ impl Compactor {
     }
 
     /// Takes a revision that the store has reached by `now`. Returns the one at which a leader should compact.
-    pub(crate) fn observe(&mut self, now: Duration, revision: Revision) -> Option<Revision> {
+    pub fn observe(&mut self, now: Duration, revision: Revision) -> Option<Revision> {
         let target = match self.retention {
             Retention::Revisions(count) => revision.saturating_sub(count),
             Retention::Time(time) => {
@@ -65,7 +65,7 @@ impl Compactor {
     }
 
     /// Records that the history begins at `revision` or later.
-    pub(crate) fn compacted(&mut self, now: Duration, revision: Revision) {
+    pub fn compacted(&mut self, now: Duration, revision: Revision) {
         self.last = Some((now, revision));
     }
 }

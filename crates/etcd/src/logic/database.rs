@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_logic::kv::op::{Lifetime, OpResult, Range, Revision};
+use quorate_logic::kv::{ByRevision, Frozen};
 
 use super::accounts::Stored;
 use super::bolt::{Layout, Sink, Stopped, Writer};
 use super::keyspace::{Keyspace, lease_id};
 use super::proto::KeyValue;
 use super::status::Status;
-use crate::logic::kv::op::{Lifetime, OpResult, Range, Revision};
-use crate::logic::kv::{ByRevision, Frozen};
 
 /// The memory for each lease.
-pub(crate) const LEASE_BYTES: usize = size_of::<(u64, i64)>();
+pub const LEASE_BYTES: usize = size_of::<(u64, i64)>();
 
 /// A key with a time to live gets a lease whose ID is this plus its seconds, or a step higher while that is taken.
 const FIRST_LEASE_FOR_TTL: u64 = 1 << 61;
@@ -31,15 +31,15 @@ const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_remove
 
 /// A value of the bucket `lease`.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct StoredLease {
+pub struct StoredLease {
     #[prost(int64, tag = 1)]
-    pub(crate) id: i64,
+    pub id: i64,
     #[prost(int64, tag = 2)]
-    pub(crate) ttl: i64,
+    pub ttl: i64,
 }
 
 /// The contents of a database.
-pub(crate) struct Database<'a> {
+pub struct Database<'a> {
     keys: &'a Keyspace,
     accounts: &'a Stored,
     revision: Revision,
@@ -117,7 +117,7 @@ fn place(revision: Revision, position: u64) -> Vec<u8> {
 
 impl<'a> Database<'a> {
     /// `range` has all keys of the port. Sorting them takes at most `memory_bytes`.
-    pub(crate) fn new(
+    pub fn new(
         store: &'a Frozen,
         keys: &'a Keyspace,
         range: &'a Range,
@@ -130,7 +130,7 @@ impl<'a> Database<'a> {
     }
 
     /// Writes all pages that follow the head. They are the same each time.
-    pub(crate) fn write(&mut self, sink: Sink<'_>) -> Result<Layout, Stopped> {
+    pub fn write(&mut self, sink: Sink<'_>) -> Result<Layout, Stopped> {
         let mut writer = Writer::new(sink);
         self.write_keys(&mut writer)?;
         writer.end_bucket("key")?;

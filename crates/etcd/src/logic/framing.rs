@@ -3,10 +3,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use flate2::{Decompress, FlushDecompress};
+use quorate_logic::kv::limits::caps;
 
 use super::method::Method;
 use super::status::{Code, Status};
-use crate::logic::kv::limits::caps;
 
 /// The length of what precedes each message in gRPC: a flag for compression, and the length.
 pub(super) const PREFIX: usize = 5;
@@ -15,7 +15,7 @@ pub(super) const PREFIX: usize = 5;
 const MAX_JSON_VALUES: usize = 65_536;
 
 /// Returns the prefix of a message of this length.
-pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX], Status> {
+pub fn prefix(length: usize) -> Result<[u8; PREFIX], Status> {
     let too_large = Status::fixed(Code::ResourceExhausted, "the response exceeds 4 GiB; set a limit");
     let [a, b, c, d] = u32::try_from(length).map_err(|_| too_large)?.to_be_bytes();
     Ok([0, a, b, c, d])
@@ -23,7 +23,7 @@ pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX], Status> {
 
 /// Collects the bytes of a stream, and splits them into messages.
 #[derive(Debug)]
-pub(crate) struct Deframer {
+pub struct Deframer {
     buffer: BytesMut,
     max_bytes: usize,
     /// `None` for gRPC.
@@ -41,26 +41,26 @@ struct Scan {
 }
 
 impl Deframer {
-    pub(crate) fn grpc(max_bytes: usize) -> Deframer {
+    pub fn grpc(max_bytes: usize) -> Deframer {
         Deframer { buffer: BytesMut::new(), max_bytes, json: None }
     }
 
     /// For objects that follow each other.
-    pub(crate) fn json(max_bytes: usize) -> Deframer {
+    pub fn json(max_bytes: usize) -> Deframer {
         Deframer { buffer: BytesMut::new(), max_bytes, json: Some(Scan::default()) }
     }
 
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
+    pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
     /// Returns the number of bytes that do not belong to a returned message.
-    pub(crate) fn buffered(&self) -> usize {
+    pub fn buffered(&self) -> usize {
         self.buffer.len()
     }
 
     /// Returns the next message, if it is complete.
-    pub(crate) fn pop(&mut self) -> Result<Option<Bytes>, Status> {
+    pub fn pop(&mut self) -> Result<Option<Bytes>, Status> {
         let message = if self.json.is_some() { self.pop_json() } else { self.pop_grpc() };
         if self.buffer.is_empty() {
             // An idle stream must not keep the memory of its largest message.
@@ -135,12 +135,7 @@ fn decompress(message: &[u8], max_bytes: usize) -> Result<Bytes, Status> {
 }
 
 /// Returns a request in protobuf, if it is safe to decode.
-pub(crate) fn checked(
-    method: Method,
-    is_json: bool,
-    max_bytes: usize,
-    message: Bytes,
-) -> Result<Bytes, Status> {
+pub fn checked(method: Method, is_json: bool, max_bytes: usize, message: Bytes) -> Result<Bytes, Status> {
     let encoded = if is_json { method.request_from_json(&message)? } else { message };
     if encoded.len() > max_bytes {
         return Err(Status::TOO_LARGE);

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_logic::kv::Sharding;
 
 use super::framing::{self, Deframer};
 use super::keyspace::Keyspace;
@@ -11,7 +12,6 @@ use super::proto::{RangeRequest, TxnRequest, WatchRequest};
 use super::status::Status;
 use super::watch::{self, Watchers};
 use super::{authority, range, txn};
-use crate::logic::kv::Sharding;
 
 const MAX_BYTES: usize = 1 << 20;
 
@@ -49,7 +49,7 @@ fn translate(method: Method, name: &str, request: Bytes) -> Result<(), Status> {
         Method::Watch => {
             let Some(create) = WatchRequest::decode(request)?.create_request else { return Ok(()) };
             let cursor = watch::cursor(&keys, &create, 1);
-            Watchers::default().create(&create, cursor).map(drop).map_err(Status::invalid)
+            Watchers::default().create(&create, cursor).map(drop)
         }
         _ => Ok(()),
     }

@@ -10,22 +10,35 @@ use serde_json::{Map, Value};
 
 use super::status::Status;
 
+/// Why a text is not the JSON form of a message.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JsonError {
+    #[error(transparent)]
+    Syntax(serde_json::Error),
+    #[error("expected {0}")]
+    Expected(&'static str),
+    #[error("expected one of {0}")]
+    UnknownName(String),
+    #[error("{0}: {1}")]
+    InField(&'static str, Box<JsonError>),
+}
+
 /// A message, or the type of a field. `names` are those of the values of an enumeration.
-pub(crate) trait Json: Default + PartialEq {
-    fn read(value: &Value, names: &[&str]) -> Result<Self, String>;
+pub(super) trait Json: Default + PartialEq {
+    fn read(value: &Value, names: &[&str]) -> Result<Self, JsonError>;
 
     /// Returns the text. As a [`Value`], a short record would take a kilobyte.
     fn write(&self, names: &[&str]) -> String;
 }
 
 /// The number and the name of a field. etcd writes fields in the order of their numbers, and scripts rely on that.
-pub(crate) type Field = (u32, &'static str);
+pub type Field = (u32, &'static str);
 
 /// The text of each field of a message.
-pub(crate) type Fields = BTreeMap<Field, String>;
+pub type Fields = BTreeMap<Field, String>;
 
 /// A message.
-pub(crate) trait Object {
+pub trait Object {
     fn fields(&self) -> Fields;
 }
 
@@ -47,7 +60,7 @@ fn enclose(open: char, items: impl Iterator<Item = String>, close: char) -> Stri
 
 /// Converts a request from JSON to protobuf.
 pub(super) fn to_protobuf<M: Json + Message>(text: &[u8]) -> Result<Bytes, Status> {
-    let value = serde_json::from_slice(text).map_err(|error| error.to_string());
+    let value = serde_json::from_slice(text).map_err(JsonError::Syntax);
     let message = value.and_then(|value| M::read(&value, &[]));
     Ok(message.map_err(|error| Status::invalid(format!("malformed JSON: {error}")))?.encode_to_vec().into())
 }
@@ -60,15 +73,15 @@ pub(super) fn from_protobuf<M: Object + Message + Default>(encoded: Bytes) -> Fi
 /// Reads a field, whose name may also be in camel case. Unknown fields are ignored.
 pub(super) fn read_field<T: Json>(
     object: &Map<String, Value>,
-    name: &str,
+    name: &'static str,
     names: &[&str],
-) -> Result<T, String> {
+) -> Result<T, JsonError> {
     fn letters(name: &str) -> impl Iterator<Item = u8> {
         name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
     }
     match object.iter().find(|(key, _)| letters(key).eq(letters(name))) {
         None | Some((_, Value::Null)) => Ok(T::default()),
-        Some((_, value)) => T::read(value, names).map_err(|error| format!("{name}: {error}")),
+        Some((_, value)) => T::read(value, names).map_err(|error| JsonError::InField(name, error.into())),
     }
 }
 
@@ -79,7 +92,7 @@ pub(super) fn write_field<T: Json>(object: &mut Fields, field: Field, value: &T,
 }
 
 /// Also reads whole numbers such as `30.0` and `1e3`, as long as floating point represents them exactly.
-fn number<T: std::str::FromStr>(value: &Value) -> Result<T, String> {
+fn number<T: std::str::FromStr>(value: &Value) -> Result<T, JsonError> {
     const EXACT: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
     let parse = |text: &str| {
         text.parse().ok().or_else(|| {
@@ -93,11 +106,11 @@ fn number<T: std::str::FromStr>(value: &Value) -> Result<T, String> {
         Value::Number(number) => parse(&number.to_string()),
         _ => None,
     };
-    parsed.ok_or_else(|| "expected a whole number in the range of the field".to_owned())
+    parsed.ok_or(JsonError::Expected("a whole number in the range of the field"))
 }
 
 impl Json for i64 {
-    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
         number(value)
     }
 
@@ -107,7 +120,7 @@ impl Json for i64 {
 }
 
 impl Json for u64 {
-    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
         number(value)
     }
 
@@ -117,7 +130,7 @@ impl Json for u64 {
 }
 
 impl Json for u32 {
-    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
         number(value)
     }
 
@@ -128,10 +141,10 @@ impl Json for u32 {
 
 /// An enumeration.
 impl Json for i32 {
-    fn read(value: &Value, names: &[&str]) -> Result<Self, String> {
+    fn read(value: &Value, names: &[&str]) -> Result<Self, JsonError> {
         match names.iter().position(|name| Some(*name) == value.as_str()) {
             Some(position) => Ok(position as i32),
-            None => number(value).map_err(|_| format!("expected one of {}", names.join(", "))),
+            None => number(value).map_err(|_| JsonError::UnknownName(names.join(", "))),
         }
     }
 
@@ -141,8 +154,8 @@ impl Json for i32 {
 }
 
 impl Json for bool {
-    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
-        value.as_bool().ok_or_else(|| "expected true or false".to_owned())
+    fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
+        value.as_bool().ok_or(JsonError::Expected("true or false"))
     }
 
     fn write(&self, _: &[&str]) -> String {
@@ -151,8 +164,8 @@ impl Json for bool {
 }
 
 impl Json for String {
-    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
-        value.as_str().map(str::to_owned).ok_or_else(|| "expected a string".to_owned())
+    fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
+        value.as_str().map(str::to_owned).ok_or(JsonError::Expected("a string"))
     }
 
     fn write(&self, _: &[&str]) -> String {
@@ -162,10 +175,10 @@ impl Json for String {
 
 impl Json for Bytes {
     /// Accepts both alphabets of base64, with or without padding.
-    fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
+    fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
         let text = value.as_str().map(|text| text.trim_end_matches('=').replace('-', "+").replace('_', "/"));
         let decoded = text.and_then(|text| BASE64_STANDARD_NO_PAD.decode(text).ok());
-        decoded.map(Bytes::from).ok_or_else(|| "expected a string in base64".to_owned())
+        decoded.map(Bytes::from).ok_or(JsonError::Expected("a string in base64"))
     }
 
     fn write(&self, _: &[&str]) -> String {
@@ -174,7 +187,7 @@ impl Json for Bytes {
 }
 
 impl<T: Json> Json for Option<T> {
-    fn read(value: &Value, names: &[&str]) -> Result<Self, String> {
+    fn read(value: &Value, names: &[&str]) -> Result<Self, JsonError> {
         T::read(value, names).map(Some)
     }
 
@@ -184,8 +197,13 @@ impl<T: Json> Json for Option<T> {
 }
 
 impl<T: Json> Json for Vec<T> {
-    fn read(value: &Value, names: &[&str]) -> Result<Self, String> {
-        value.as_array().ok_or("expected an array")?.iter().map(|value| T::read(value, names)).collect()
+    fn read(value: &Value, names: &[&str]) -> Result<Self, JsonError> {
+        value
+            .as_array()
+            .ok_or(JsonError::Expected("an array"))?
+            .iter()
+            .map(|value| T::read(value, names))
+            .collect()
     }
 
     fn write(&self, names: &[&str]) -> String {

@@ -1,12 +1,12 @@
 //! Maps the keys, ranges and lease IDs of a port to those of the store.
 
 use bytes::Bytes;
+use quorate_logic::ids::ShardId;
+use quorate_logic::kv::Sharding;
+use quorate_logic::kv::op::{LeaseId, Lifetime, Range, Record, Revision};
 
 use super::pair::Pair;
 use super::proto::KeyValue;
-use crate::logic::ids::ShardId;
-use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{LeaseId, Lifetime, Range, Record};
 
 /// The difference between the ID of a lease and its number in the store. The store numbers leases and sessions from 1,
 /// and clients that choose IDs like small ones, too.
@@ -17,34 +17,34 @@ const LAST: &[u8] = &[0xff; 256];
 
 /// The keys of a port. They are in one shard, because etcd has one revision for all keys.
 #[derive(Clone, Debug)]
-pub(crate) struct Keyspace {
-    pub(crate) shard: ShardId,
+pub struct Keyspace {
+    pub shard: ShardId,
     /// What precedes each key in the store: the name of the port in braces, if it has one.
     tag: Bytes,
 }
 
 impl Keyspace {
-    pub(crate) fn new(name: &str, sharding: Sharding) -> Keyspace {
+    pub fn new(name: &str, sharding: Sharding) -> Keyspace {
         let tag = if name.is_empty() { Bytes::new() } else { format!("{{{name}}}").into() };
         Keyspace { shard: sharding.shard_of(&tag), tag }
     }
 
-    pub(crate) fn has_name(&self) -> bool {
+    pub fn has_name(&self) -> bool {
         !self.tag.is_empty()
     }
 
     /// Returns the key in the store.
-    pub(crate) fn key(&self, key: &Bytes) -> Bytes {
+    pub fn key(&self, key: &Bytes) -> Bytes {
         if self.tag.is_empty() { key.clone() } else { [&self.tag[..], &key[..]].concat().into() }
     }
 
     /// Returns the key of the port; `None` if the key of the store belongs to none.
-    pub(crate) fn strip(&self, key: &Bytes) -> Option<Bytes> {
+    pub fn strip(&self, key: &Bytes) -> Option<Bytes> {
         key.starts_with(&self.tag).then(|| key.slice(self.tag.len()..))
     }
 
     /// Returns the range in the store. An empty `end` means one key, and a zero byte means no end.
-    pub(crate) fn range(&self, key: &Bytes, end: &Bytes) -> Range {
+    pub fn range(&self, key: &Bytes, end: &Bytes) -> Range {
         let start = self.key(key);
         let end = match &end[..] {
             [] => [&start[..], &[0]].concat().into(),
@@ -57,7 +57,7 @@ impl Keyspace {
     }
 
     /// Returns the range of all keys.
-    pub(crate) fn all(&self) -> Range {
+    pub fn all(&self) -> Range {
         let zero = Bytes::from_static(&[0]);
         self.range(&zero, &zero)
     }
@@ -66,11 +66,11 @@ impl Keyspace {
         self.key(&Bytes::from_static(LAST))
     }
 
-    pub(crate) fn lease(&self, id: i64) -> LeaseId {
+    pub fn lease(&self, id: i64) -> LeaseId {
         LeaseId { shard: self.shard, revision: (id as u64).wrapping_sub(LEASE_OFFSET) }
     }
 
-    pub(crate) fn key_value(&self, record: Record) -> KeyValue {
+    pub fn key_value(&self, record: Record) -> KeyValue {
         KeyValue {
             key: if self.tag.is_empty() { record.key } else { self.strip(&record.key).unwrap_or_default() },
             create_revision: record.created as i64,
@@ -90,19 +90,19 @@ impl Keyspace {
     }
 
     /// Returns the length of [`encode_page`](Self::encode_page).
-    pub(crate) fn page_len(&self, records: &[Record]) -> usize {
+    pub fn page_len(&self, records: &[Record]) -> usize {
         records.iter().map(|record| self.pair(record).field_len()).sum()
     }
 
     /// Encodes a [`RangeResponse`](super::proto::RangeResponse) that has only these records.
-    pub(crate) fn encode_page(&self, records: &[Record]) -> Bytes {
+    pub fn encode_page(&self, records: &[Record]) -> Bytes {
         const KVS: u8 = 2;
         let mut page = Vec::with_capacity(self.page_len(records));
         records.iter().for_each(|record| self.pair(record).put_field(KVS, &mut page));
         page.into()
     }
 
-    pub(crate) fn key_values(&self, records: Vec<Record>) -> Vec<KeyValue> {
+    pub fn key_values(&self, records: Vec<Record>) -> Vec<KeyValue> {
         records.into_iter().map(|record| self.key_value(record)).collect()
     }
 }
@@ -112,6 +112,18 @@ fn lease_of(lifetime: Lifetime) -> i64 {
 }
 
 /// Returns the ID that a lease has for clients of the port.
-pub(crate) fn lease_id(lease: LeaseId) -> i64 {
+pub fn lease_id(lease: LeaseId) -> i64 {
     lease.revision.wrapping_add(LEASE_OFFSET) as i64
+}
+
+/// Returns the record for a key of etcd. That of a deletion has version 0.
+pub fn record(keys: &Keyspace, kv: KeyValue) -> Record {
+    Record {
+        key: keys.key(&kv.key),
+        value: kv.value,
+        version: kv.version as u64,
+        created: kv.create_revision as Revision,
+        modified: kv.mod_revision as Revision,
+        lifetime: if kv.lease == 0 { Lifetime::Forever } else { Lifetime::Lease(keys.lease(kv.lease)) },
+    }
 }

@@ -1,11 +1,11 @@
 //! The calls of the API, by their paths in gRPC and in JSON.
 
 use bytes::Bytes;
+use quorate_logic::access::Need;
 
 use super::json::{Fields, from_protobuf, to_protobuf};
 use super::proto::*;
 use super::status::{Code, Status};
-use crate::logic::access::Need;
 
 /// How a method is addressed, and how its messages are converted.
 struct Description {
@@ -21,7 +21,7 @@ macro_rules! methods {
     ($($name:ident $grpc:literal $($json:literal)|*: $request:ident -> $response:ident,)*) => {
         /// A call that the gateway serves.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Method {
+        pub enum Method {
             $($name,)*
         }
 
@@ -94,12 +94,12 @@ const UNIMPLEMENTED: Status = Status::fixed(
 );
 
 impl Method {
-    pub(crate) fn of_grpc(path: &str) -> Result<Method, Status> {
+    pub fn of_grpc(path: &str) -> Result<Method, Status> {
         let found = METHODS.iter().find(|known| known.grpc == path).map(|known| known.method);
         found.ok_or(UNIMPLEMENTED)
     }
 
-    pub(crate) fn of_json(path: &str) -> Result<Method, Status> {
+    pub fn of_json(path: &str) -> Result<Method, Status> {
         let path =
             ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|version| path.strip_prefix(version));
         let path = path.ok_or(Status::fixed(Code::NotFound, "not found; the API is below /v3/"))?;
@@ -109,27 +109,27 @@ impl Method {
     }
 
     /// Returns the path in gRPC.
-    pub(crate) fn path(self) -> &'static str {
+    pub fn path(self) -> &'static str {
         METHODS[self as usize].grpc
     }
 
     /// Whether the call has any number of responses.
-    pub(crate) fn is_stream(self) -> bool {
+    pub fn is_stream(self) -> bool {
         self.is_download() || matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Observe)
     }
 
     /// Whether the call is a stream that ends by itself.
-    pub(crate) fn is_download(self) -> bool {
+    pub fn is_download(self) -> bool {
         matches!(self, Method::Snapshot | Method::RangeStream)
     }
 
     /// Whether the call ends within a time limit. The others wait for other clients.
-    pub(crate) fn has_time_limit(self) -> bool {
+    pub fn has_time_limit(self) -> bool {
         !self.is_stream() && !matches!(self, Method::Lock | Method::Campaign)
     }
 
     /// Returns what a client needs to begin the call. Its operations on keys and leases are decided one by one.
-    pub(crate) fn need(self) -> Need<'static> {
+    pub fn need(self) -> Need<'static> {
         use Method::*;
         match self {
             Authenticate => Need::Nothing,
@@ -151,17 +151,17 @@ impl Method {
     }
 
     /// Whether the call gets the revision for its header from a request to the store.
-    pub(crate) fn asks_store(self) -> bool {
+    pub fn asks_store(self) -> bool {
         let is_of_users = matches!(self, Method::UserGet | Method::RoleGet);
         (matches!(self.need(), Need::Keys) && !is_of_users) || self == Method::Compact
     }
 
-    pub(crate) fn all() -> impl Iterator<Item = Method> {
+    pub fn all() -> impl Iterator<Item = Method> {
         METHODS.iter().map(|known| known.method)
     }
 
     /// Returns the name in gRPC, without the service.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         METHODS[self as usize].grpc.rsplit('/').next().unwrap_or_default()
     }
 

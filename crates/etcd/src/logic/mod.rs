@@ -13,36 +13,37 @@
 //! * [`database`]: a snapshot in etcd's format. [`bolt`]: its pages.
 //! * [`fuzz`]: the entry points of the fuzz targets.
 //!
-//! The translation has no replicated state. `net::etcd` serves the connections, and `actors::etcd` makes the requests.
+//! The translation has no replicated state. In the crate `quorate`, `net::etcd` serves the connections, and
+//! `actors::etcd` makes the requests.
 
-pub(crate) mod accounts;
-pub(crate) mod auth;
-pub(crate) mod authority;
-pub(crate) mod bolt;
-pub(crate) mod compaction;
-pub(crate) mod database;
-pub(crate) mod framing;
+pub mod accounts;
+pub mod auth;
+pub mod authority;
+pub mod bolt;
+pub mod compaction;
+pub mod database;
+pub mod framing;
 pub mod fuzz;
-pub(crate) mod json;
-pub(crate) mod keyspace;
-pub(crate) mod method;
+pub mod json;
+pub mod keyspace;
+pub mod method;
 mod pair;
-pub(crate) mod proto;
-pub(crate) mod range;
-pub(crate) mod status;
-pub(crate) mod transcode;
-pub(crate) mod txn;
-pub(crate) mod watch;
+pub mod proto;
+pub mod range;
+pub mod status;
+pub mod transcode;
+pub mod txn;
+pub mod watch;
 
 /// The version of etcd whose behaviour the port has.
 const VERSION: &str = "3.6.6";
 
 /// Returns the version that the port reports, given the value of its setting.
-pub(crate) fn reported_version(setting: &str) -> &str {
+pub fn reported_version(setting: &str) -> &str {
     if setting.is_empty() { VERSION } else { setting }
 }
 
 /// Returns a version without its patch level.
-pub(crate) fn minor_version(version: &str) -> &str {
+pub fn minor_version(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }

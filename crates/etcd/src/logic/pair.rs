@@ -80,11 +80,11 @@ fn put_bytes(field: u8, bytes: &[u8], out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use quorate_logic::kv::Sharding;
+    use quorate_logic::kv::op::{Lifetime, Record};
 
-    use crate::logic::etcd::keyspace::Keyspace;
-    use crate::logic::etcd::proto::RangeResponse;
-    use crate::logic::kv::Sharding;
-    use crate::logic::kv::op::{Lifetime, Record};
+    use crate::logic::keyspace::Keyspace;
+    use crate::logic::proto::RangeResponse;
 
     #[test]
     fn a_page_has_the_bytes_that_prost_would_write() {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::json::{Fields, Json, Object, object, read_field, write_field};
+use super::json::{Fields, Json, JsonError, Object, object, read_field, write_field};
 
 /// Defines messages. A field has a number, a name, its name in JSON if that differs, a type, the type for prost, and
 /// the names of its values if it is an enumeration.
@@ -16,14 +16,14 @@ macro_rules! messages {
     })*) => {$(
         $(#[$doc])*
         #[derive(Clone, PartialEq, prost::Message)]
-        pub(crate) struct $name {
-            $(#[prost($($kind)*, tag = $tag)] pub(crate) $field: $type,)*
+        pub struct $name {
+            $(#[prost($($kind)*, tag = $tag)] pub $field: $type,)*
         }
 
         #[allow(unused_variables, reason = "a message may have no fields")]
         impl Json for $name {
-            fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
-                let object = value.as_object().ok_or("expected an object")?;
+            fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
+                let object = value.as_object().ok_or(JsonError::Expected("an object"))?;
                 Ok($name {
                     $($field: read_field(object, [$($json,)? stringify!($field)][0], &[$($(stringify!($value)),+)?])?,)*
                 })

@@ -1,10 +1,11 @@
 //! Translates reads of ranges, and continues those that exceed one reply of the store.
 
+use quorate_logic::cluster::RESERVED_KEYS;
+use quorate_logic::kv::op::{Op, OpResult, Order, Range, Record, Revision, Revisions, Select};
+
 use super::keyspace::Keyspace;
 use super::proto::RangeRequest;
 use super::status::Status;
-use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::kv::op::{Op, OpResult, Order, Range, Record, Revision, Revisions, Select};
 
 /// The most records of one read, and the memory of each without its key and its value.
 const PAGE_RECORDS: u32 = 4096;
@@ -12,10 +13,10 @@ const RECORD_BYTES: usize = 384;
 
 /// The result of one selection.
 #[derive(Debug)]
-pub(crate) struct Page {
-    pub(crate) records: Vec<Record>,
-    pub(crate) more: bool,
-    pub(crate) count: u64,
+pub struct Page {
+    pub records: Vec<Record>,
+    pub more: bool,
+    pub count: u64,
 }
 
 impl TryFrom<OpResult> for Page {
@@ -37,7 +38,7 @@ impl TryFrom<OpResult> for Page {
 }
 
 /// Returns the read for the first page of a range.
-pub(crate) fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, Status> {
+pub fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, Status> {
     if request.key.is_empty() {
         return Err(Status::EMPTY_KEY);
     }
@@ -92,7 +93,7 @@ fn revisions(min: i64, max: i64) -> Revisions {
 }
 
 /// Returns the read for one page of an operation. The store limits only the keys and values of a page.
-pub(crate) fn one_page(op: &Op) -> Op {
+pub fn one_page(op: &Op) -> Op {
     let mut op = op.clone();
     if let Op::Select(select) = &mut op {
         select.range.max_keys = page_records(select);
@@ -106,7 +107,7 @@ fn page_records(select: &Select) -> u32 {
 
 /// Returns the memory in which the pages of a read can be read and encoded, given the size of the largest record.
 /// `None` if it has at most one record.
-pub(crate) fn page_memory(op: &Op, largest: usize) -> Option<usize> {
+pub fn page_memory(op: &Op, largest: usize) -> Option<usize> {
     let Op::Select(select) = op else { return None };
     let is_one_key = select.range.end.strip_suffix(&[0]) == Some(&select.range.start);
     let records = if select.count_only || is_one_key { 1 } else { page_records(select) as usize };
@@ -114,7 +115,7 @@ pub(crate) fn page_memory(op: &Op, largest: usize) -> Option<usize> {
 }
 
 /// Returns the read for the page after these records, if the store has cut them short. `revision` is that of the reply.
-pub(crate) fn next_page(op: &Op, records: &[Record], more: bool, revision: Revision) -> Option<Op> {
+pub fn next_page(op: &Op, records: &[Record], more: bool, revision: Revision) -> Option<Op> {
     let (Op::Select(select), Some(last), true) = (op, records.last(), more) else { return None };
     let mut next = Select { count: false, ..Select::clone(select) };
     if next.at == 0 {

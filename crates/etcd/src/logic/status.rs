@@ -2,15 +2,15 @@
 
 use std::borrow::Cow;
 
-use crate::logic::access::AccountError;
-use crate::logic::clerk::ClerkError;
-use crate::logic::cluster::{CatalogError, MemberError};
-use crate::logic::kv::limits::{Exceeded, Limit};
-use crate::logic::kv::op::KvError;
+use quorate_logic::access::AccountError;
+use quorate_logic::clerk_error::ClerkError;
+use quorate_logic::cluster::{CatalogError, MemberError};
+use quorate_logic::kv::limits::{Exceeded, Limit};
+use quorate_logic::kv::op::KvError;
 
 /// A status code of gRPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Code {
+pub enum Code {
     Unknown = 2,
     InvalidArgument = 3,
     DeadlineExceeded = 4,
@@ -27,7 +27,7 @@ pub(crate) enum Code {
 
 impl Code {
     /// Returns the HTTP status of a response in JSON, as in etcd 3.6.
-    pub(crate) fn http(self) -> u16 {
+    pub fn http(self) -> u16 {
         match self {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
             Code::Unauthenticated => 401,
@@ -44,14 +44,14 @@ impl Code {
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Status {
-    pub(crate) code: Code,
-    pub(crate) message: Cow<'static, str>,
+pub struct Status {
+    pub code: Code,
+    pub message: Cow<'static, str>,
 }
 
 macro_rules! errors_of_etcd {
     ($($name:ident: $code:ident $text:literal,)*) => {
-        $(pub(crate) const $name: Status = Status::fixed(Code::$code, concat!("etcdserver: ", $text));)*
+        $(pub const $name: Status = Status::fixed(Code::$code, concat!("etcdserver: ", $text));)*
     };
 }
 
@@ -101,18 +101,17 @@ impl Status {
         PERMISSION_DENIED: PermissionDenied "permission denied",
     }
 
-    pub(crate) const UNEXPECTED: Status =
-        Status::fixed(Code::Internal, "the store sent an unexpected response");
+    pub const UNEXPECTED: Status = Status::fixed(Code::Internal, "the store sent an unexpected response");
 
-    pub(crate) const fn fixed(code: Code, message: &'static str) -> Status {
+    pub const fn fixed(code: Code, message: &'static str) -> Status {
         Status { code, message: Cow::Borrowed(message) }
     }
 
-    pub(crate) fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
+    pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
         Status { code, message: message.into() }
     }
 
-    pub(crate) fn invalid(message: impl Into<Cow<'static, str>>) -> Status {
+    pub fn invalid(message: impl Into<Cow<'static, str>>) -> Status {
         Status::new(Code::InvalidArgument, message)
     }
 }

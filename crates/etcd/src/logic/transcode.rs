@@ -18,7 +18,7 @@ const PIECE_BYTES: usize = 128 << 10;
 const MAX_FIELD_BYTES: usize = 32 << 20;
 
 /// Turns responses in the framing of gRPC into one object, or into a line for each.
-pub(crate) struct Transcoder {
+pub struct Transcoder {
     method: Method,
     buffer: BytesMut,
     open: Option<Open>,
@@ -34,24 +34,24 @@ struct Open {
 }
 
 impl Transcoder {
-    pub(crate) fn new(method: Method) -> Transcoder {
+    pub fn new(method: Method) -> Transcoder {
         Transcoder { method, buffer: BytesMut::new(), open: None }
     }
 
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
+    pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    pub(crate) fn buffered(&self) -> usize {
+    pub fn buffered(&self) -> usize {
         self.buffer.len()
     }
 
-    pub(crate) fn is_within_message(&self) -> bool {
+    pub fn is_within_message(&self) -> bool {
         self.open.is_some()
     }
 
     /// Returns the next piece of text, if enough has arrived.
-    pub(crate) fn pop(&mut self) -> Result<Option<String>, Status> {
+    pub fn pop(&mut self) -> Result<Option<String>, Status> {
         let (start, left) = match (&self.open, self.buffer.first_chunk::<PREFIX>()) {
             (Some(open), _) => (0, open.left),
             (None, Some(&[_, a, b, c, d])) => (PREFIX, u32::from_be_bytes([a, b, c, d]) as usize),

@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_logic::cluster::RESERVED_KEYS;
+use quorate_logic::kv::op::{
+    Compare, Lifetime, Op, OpResult, Range, Record, Relation, Revision, Target, Txn,
+};
 
 use super::keyspace::Keyspace;
 use super::proto::{
@@ -11,11 +15,9 @@ use super::proto::{
 };
 use super::range::{self, Page};
 use super::status::{Code, Status};
-use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Range, Record, Relation, Revision, Target, Txn};
 
 /// Checks a transaction, and returns the one for the store. `max_ops` limits the length of each list.
-pub(crate) fn translate(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Result<Txn, Status> {
+pub fn translate(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Result<Txn, Status> {
     let txn = translate_nested(keys, request, max_ops)?;
     for ops in [&request.success, &request.failure] {
         if !matches!(&ops[..], [RequestOp { request_txn: None, .. }]) {
@@ -51,7 +53,7 @@ fn translate_nested(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Re
 }
 
 /// Checks the keys of all conditions with `check`. Their translation may need fewer permissions than etcd asks for.
-pub(crate) fn check_conditions(
+pub fn check_conditions(
     keys: &Keyspace,
     request: &TxnRequest,
     check: &dyn Fn(&Op) -> Result<(), Status>,
@@ -67,7 +69,7 @@ pub(crate) fn check_conditions(
 }
 
 /// Whether the result of a transaction may have many records.
-pub(crate) fn returns_ranges(request: &TxnRequest) -> bool {
+pub fn returns_ranges(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match operation(op) {
         Ok(Operation::Range(range)) => !range.range_end.is_empty() && !range.count_only && range.limit != 1,
         Ok(Operation::Delete(delete)) => returns_range(delete),
@@ -77,7 +79,7 @@ pub(crate) fn returns_ranges(request: &TxnRequest) -> bool {
 }
 
 /// Whether the result of a deletion may have many records.
-pub(crate) fn returns_range(delete: &DeleteRangeRequest) -> bool {
+pub fn returns_range(delete: &DeleteRangeRequest) -> bool {
     delete.prev_kv && !delete.range_end.is_empty()
 }
 
@@ -156,7 +158,7 @@ fn comparison(keys: &Keyspace, compare: &proto::Compare) -> Result<(Target, Rela
 }
 
 /// Returns the operation for a put that neither returns nor keeps anything of the previous record, as most do.
-pub(crate) fn plain_put(keys: &Keyspace, put: &PutRequest) -> Option<Op> {
+pub fn plain_put(keys: &Keyspace, put: &PutRequest) -> Option<Op> {
     let is_plain = !(put.key.is_empty() || put.prev_kv || put.ignore_value || put.ignore_lease);
     is_plain.then(|| Op::Put {
         key: keys.key(&put.key),
@@ -255,15 +257,15 @@ impl<'a> Writes<'a> {
 }
 
 /// A selection in a transaction whose result the store has cut short.
-pub(crate) struct Incomplete<'a> {
+pub struct Incomplete<'a> {
     /// The read for its next page.
-    pub(crate) next: Op,
-    pub(crate) records: &'a mut Vec<Record>,
-    pub(crate) more: &'a mut bool,
+    pub next: Op,
+    pub records: &'a mut Vec<Record>,
+    pub more: &'a mut bool,
 }
 
 /// Whether a result may have an [`Incomplete`] selection.
-pub(crate) fn has_more(result: &OpResult) -> bool {
+pub fn has_more(result: &OpResult) -> bool {
     match result {
         OpResult::Selected { more, .. } => *more,
         OpResult::Txn { results, .. } => results.iter().any(has_more),
@@ -273,7 +275,7 @@ pub(crate) fn has_more(result: &OpResult) -> bool {
 
 /// Returns the selections that must be continued. The history has the state before the transaction and the one after
 /// it, so this fails for a selection between two changes of its keys.
-pub(crate) fn incomplete<'a>(
+pub fn incomplete<'a>(
     txn: &Txn,
     result: &'a mut OpResult,
     revision: Revision,
@@ -310,7 +312,7 @@ pub(crate) fn incomplete<'a>(
 }
 
 /// Returns the error of a transaction whose ranges cannot be completed.
-pub(crate) fn executed_but(reason: &str) -> Status {
+pub fn executed_but(reason: &str) -> Status {
     Status::new(
         Code::Unknown,
         format!("the transaction was executed, but its result cannot be returned: {reason}"),
@@ -334,7 +336,7 @@ fn changes_keys(result: &OpResult) -> bool {
 }
 
 /// Returns the response to a transaction. `header` has the revision after it.
-pub(crate) fn respond(
+pub fn respond(
     keys: &Keyspace,
     request: &TxnRequest,
     result: OpResult,

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_logic::kv::op::{Changes, Event, Revision};
 
 use super::keyspace::Keyspace;
 use super::pair::{self, Pair};
 use super::proto::{ResponseHeader, WatchCreateRequest};
 use super::status::Status;
-use crate::logic::kv::op::{Changes, Event, Revision};
 
 /// The approximate memory of a watcher here and in the watch server, without its keys.
 const WATCHER_BYTES: usize = 1024;
@@ -27,11 +27,11 @@ const FRAGMENT: u8 = 7;
 const EVENTS: u8 = 11;
 
 /// The ID in responses that concern no single watcher.
-pub(crate) const NO_WATCHER: i64 = -1;
+pub const NO_WATCHER: i64 = -1;
 
 /// Events as the fields of a response, encoded once for all their watchers.
 #[derive(Debug)]
-pub(crate) struct EncodedEvents {
+pub struct EncodedEvents {
     bytes: Bytes,
     events: Vec<Encoded>,
 }
@@ -79,7 +79,7 @@ fn encoded_len(keys: &Keyspace, event: &Event) -> usize {
 }
 
 impl EncodedEvents {
-    pub(crate) fn new(keys: &Keyspace, events: &[Event]) -> EncodedEvents {
+    pub fn new(keys: &Keyspace, events: &[Event]) -> EncodedEvents {
         let mut bytes = Vec::with_capacity(events.iter().map(|event| event.payload() + 64).sum());
         let encode = |event: &Event| {
             let start = bytes.len();
@@ -97,7 +97,7 @@ impl EncodedEvents {
 
 /// Encodes what precedes the events in a response. The watchers of a stream often get the same header in a row.
 #[derive(Debug, Default)]
-pub(crate) struct Heads {
+pub struct Heads {
     /// The header with which the buffer begins, and its length there.
     header: Option<ResponseHeader>,
     length: usize,
@@ -105,7 +105,7 @@ pub(crate) struct Heads {
 }
 
 impl Heads {
-    pub(crate) fn encode(&mut self, header: ResponseHeader, watch_id: i64, is_fragment: bool) -> &[u8] {
+    pub fn encode(&mut self, header: ResponseHeader, watch_id: i64, is_fragment: bool) -> &[u8] {
         if self.header.as_ref() != Some(&header) {
             self.buffer.clear();
             pair::begin_field(HEADER, header.encoded_len(), &mut self.buffer);
@@ -121,22 +121,22 @@ impl Heads {
 
 /// The encoded events of one response.
 #[derive(Debug, Default)]
-pub(crate) struct Parts {
-    pub(crate) parts: Vec<Bytes>,
-    pub(crate) length: usize,
+pub struct Parts {
+    pub parts: Vec<Bytes>,
+    pub length: usize,
 }
 
 /// A watcher of a stream.
 #[derive(Debug)]
-pub(crate) struct Watcher {
-    pub(crate) id: i64,
+pub struct Watcher {
+    pub id: i64,
     /// It has all events up to the revision `after`.
-    pub(crate) cursor: Changes,
+    pub cursor: Changes,
     no_puts: bool,
     no_deletions: bool,
     /// A client that reconnects continues after the revision of its last event. So a response is split only for one
     /// that can join the fragments.
-    pub(crate) accepts_fragments: bool,
+    pub accepts_fragments: bool,
     wants_progress: bool,
     /// Whether it has had no event since the last periodic report of progress.
     is_quiet: bool,
@@ -148,13 +148,13 @@ impl Watcher {
     }
 
     /// Returns the length of its events up to a revision, in a response.
-    pub(crate) fn measure(&self, keys: &Keyspace, events: &[Event], upto: Revision) -> usize {
+    pub fn measure(&self, keys: &Keyspace, events: &[Event], upto: Revision) -> usize {
         let wanted = events.iter().filter(|event| self.wants(event.revision(), event.is_deletion(), upto));
         wanted.map(|event| encoded_len(keys, event)).sum()
     }
 
     /// Adds its events up to a revision to a response. Returns the fragments that were full before that.
-    pub(crate) fn collect(
+    pub fn collect(
         &mut self,
         events: &EncodedEvents,
         upto: Revision,
@@ -188,14 +188,14 @@ impl Watcher {
         fragments
     }
 
-    pub(crate) fn reach(&mut self, revision: Revision) {
+    pub fn reach(&mut self, revision: Revision) {
         self.cursor.after = self.cursor.after.max(revision);
     }
 }
 
 /// The watchers of a stream.
 #[derive(Debug, Default)]
-pub(crate) struct Watchers {
+pub struct Watchers {
     by_number: BTreeMap<u64, Watcher>,
     numbers: BTreeMap<i64, u64>,
     next_number: u64,
@@ -210,7 +210,7 @@ pub(crate) struct Watchers {
 }
 
 /// Returns the cursor for a new watcher, given the current revision.
-pub(crate) fn cursor(keys: &Keyspace, request: &WatchCreateRequest, current: Revision) -> Changes {
+pub fn cursor(keys: &Keyspace, request: &WatchCreateRequest, current: Revision) -> Changes {
     let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
     let after = if request.start_revision > 0 { request.start_revision as Revision - 1 } else { current };
     let range = keys.range(&key, &request.range_end);
@@ -221,22 +221,18 @@ pub(crate) fn cursor(keys: &Keyspace, request: &WatchCreateRequest, current: Rev
 }
 
 /// Returns the approximate memory of a watcher.
-pub(crate) fn footprint(cursor: &Changes) -> usize {
+pub fn footprint(cursor: &Changes) -> usize {
     WATCHER_BYTES + cursor.start.len() + cursor.end.len()
 }
 
 impl Watchers {
-    /// Adds a watcher, and returns its number and its ID, or the reason for the client.
-    pub(crate) fn create(
-        &mut self,
-        request: &WatchCreateRequest,
-        cursor: Changes,
-    ) -> Result<(u64, i64), String> {
+    /// Adds a watcher, and returns its number and its ID. The client gets only the message of an error.
+    pub fn create(&mut self, request: &WatchCreateRequest, cursor: Changes) -> Result<(u64, i64), Status> {
         if request.start_revision < 0 {
-            return Err(Status::COMPACTED.message.into_owned());
+            return Err(Status::COMPACTED);
         }
         if cursor.start == cursor.end {
-            return Err("mvcc: watcher range is empty".to_owned());
+            return Err(Status::invalid("mvcc: watcher range is empty"));
         }
         let id = match request.watch_id {
             0 => {
@@ -247,7 +243,7 @@ impl Watchers {
                 self.next_id - 1
             }
             id if self.numbers.contains_key(&id) => {
-                return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
+                return Err(Status::invalid("mvcc: duplicate watch ID provided on the WatchStream"));
             }
             id => id,
         };
@@ -271,7 +267,7 @@ impl Watchers {
     }
 
     /// Removes a watcher, and returns its number if it existed.
-    pub(crate) fn cancel(&mut self, id: i64) -> Option<u64> {
+    pub fn cancel(&mut self, id: i64) -> Option<u64> {
         let number = self.numbers.remove(&id)?;
         let watcher = self.by_number.remove(&number).expect("each ID has its watcher");
         self.bytes -= footprint(&watcher.cursor);
@@ -280,34 +276,34 @@ impl Watchers {
     }
 
     /// Returns the approximate memory of the watchers.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.by_number.len()
     }
 
-    pub(crate) fn get(&mut self, number: u64) -> Option<&mut Watcher> {
+    pub fn get(&mut self, number: u64) -> Option<&mut Watcher> {
         self.by_number.get_mut(&number)
     }
 
-    pub(crate) fn cursors(&self) -> impl Iterator<Item = (u64, &Changes)> {
+    pub fn cursors(&self) -> impl Iterator<Item = (u64, &Changes)> {
         self.by_number.iter().map(|(number, watcher)| (*number, &watcher.cursor))
     }
 
     /// Whether a watcher has asked for periodic reports of progress.
-    pub(crate) fn wants_reports(&self) -> bool {
+    pub fn wants_reports(&self) -> bool {
         self.wanting_progress > 0
     }
 
     /// Notes that the time for a periodic report has come.
-    pub(crate) fn request_report(&mut self) {
+    pub fn request_report(&mut self) {
         self.is_report_due = true;
     }
 
     /// Notes a request for progress, given the current revision.
-    pub(crate) fn request_progress(&mut self, current: Revision) {
+    pub fn request_progress(&mut self, current: Revision) {
         self.progress_requests.truncate(MAX_PROGRESS_REQUESTS - 1);
         self.progress_requests.push_back(current);
     }
@@ -323,13 +319,13 @@ impl Watchers {
     }
 
     /// Returns the least revision and the tag with which to ask the watch server for progress, if there is a reason.
-    pub(crate) fn wanted_progress(&mut self) -> Option<(Revision, u64)> {
+    pub fn wanted_progress(&mut self) -> Option<(Revision, u64)> {
         let least = if self.is_report_due { Some(0) } else { self.requested() };
         least.map(|least| (least, self.next_number))
     }
 
     /// Takes the answer of the watch server. Returns the ID for each notification of this revision.
-    pub(crate) fn progress(&mut self, revision: Revision, tag: u64) -> Vec<i64> {
+    pub fn progress(&mut self, revision: Revision, tag: u64) -> Vec<i64> {
         let mut due = Vec::new();
         if std::mem::take(&mut self.is_report_due) {
             for watcher in self.by_number.range_mut(..tag).map(|(_, watcher)| watcher) {
@@ -351,7 +347,7 @@ impl Watchers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::etcd::proto::WatchResponse;
+    use crate::logic::proto::WatchResponse;
 
     #[test]
     fn heads_are_encoded_like_whole_responses() {

@@ -32,7 +32,7 @@ pub(super) struct Added {
 
 /// Adds the users and roles, with their permissions on the keys of a port.
 pub(super) async fn add(client: &Client, keys: &Keyspace, stored: &Stored) -> Result<Added, Failure> {
-    let saved = roster(stored, keys).map_err(|text| Failure::new(exit::DAMAGED, text))?;
+    let saved = roster(stored, keys).map_err(|error| Failure::new(exit::DAMAGED, error.to_string()))?;
     let mut summary = Summary::default();
     users::merge(client, &saved, &mut summary).await?;
     Ok(Added { summary, has_logins: stored.is_enabled, revision: stored.revision })
@@ -58,25 +58,34 @@ pub(super) async fn add_running(
     Ok(Added { summary: Summary { warnings: vec![warning], ..Summary::default() }, ..Added::default() })
 }
 
-async fn download(etcd: &EtcdClient) -> Result<Stored, String> {
-    let refused = |status: Status| status.message.into_owned();
-    let users: UsersResponse = etcd.call(Method::UserList, &Empty {}).await.map_err(refused)?;
-    let roles: RolesResponse = etcd.call(Method::RoleList, &Empty {}).await.map_err(refused)?;
+/// Why a running etcd does not give its users and roles.
+#[derive(Debug, thiserror::Error)]
+enum DownloadError {
+    #[error("{}", .0.message)]
+    Refused(Status),
+    #[error("cannot keep its snapshot in a temporary file, for which TMPDIR is used: {0}")]
+    Unwritable(#[from] io::Error),
+    #[error("its snapshot does not have etcd's format, or is damaged")]
+    Damaged,
+}
+
+async fn download(etcd: &EtcdClient) -> Result<Stored, DownloadError> {
+    let users: UsersResponse =
+        etcd.call(Method::UserList, &Empty {}).await.map_err(DownloadError::Refused)?;
+    let roles: RolesResponse =
+        etcd.call(Method::RoleList, &Empty {}).await.map_err(DownloadError::Refused)?;
     if users.users.is_empty() && roles.roles.is_empty() {
         return Ok(Stored::default());
     }
-    let unwritable =
-        |error| format!("cannot keep its snapshot in a temporary file, for which TMPDIR is used: {error}");
-    let mut file = nameless_file().map_err(unwritable)?;
-    let mut parts = etcd.stream(Method::Snapshot, &Empty {}).await.map_err(refused)?;
+    let mut file = nameless_file()?;
+    let mut parts = etcd.stream(Method::Snapshot, &Empty {}).await.map_err(DownloadError::Refused)?;
     loop {
         let next = timeout(PART_TIMEOUT, parts.next()).await.unwrap_or(Err(Status::TIMED_OUT));
-        let Some(SnapshotResponse { blob, .. }) = next.map_err(refused)? else { break };
-        file.write_all(&blob).map_err(unwritable)?;
+        let Some(SnapshotResponse { blob, .. }) = next.map_err(DownloadError::Refused)? else { break };
+        file.write_all(&blob)?;
     }
-    io::Seek::rewind(&mut file).map_err(unwritable)?;
-    let snapshot =
-        Snapshot::open(file).map_err(|_| "its snapshot does not have etcd's format, or is damaged")?;
+    io::Seek::rewind(&mut file)?;
+    let snapshot = Snapshot::open(file).map_err(|_| DownloadError::Damaged)?;
     Ok(snapshot.accounts())
 }
 

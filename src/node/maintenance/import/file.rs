@@ -8,9 +8,10 @@ use std::io::{Read, Seek, SeekFrom};
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_etcd::files::bolt::{Bolt, Cursor};
+use quorate_etcd::files::{Error, damaged};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
-use super::bolt::{Bolt, Cursor, Error, damaged};
 use super::{Destination, Imported, Leases, Stage, accounts, unfinished};
 use crate::client::Client;
 use crate::logic::etcd::accounts::Stored;

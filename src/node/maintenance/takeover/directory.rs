@@ -10,10 +10,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_etcd::files::agreement::Ballot;
+use quorate_etcd::files::data::{Plan, SHARD};
 use serde::{Deserialize, Serialize};
 
-use super::agreement::Ballot;
-use super::data::{Plan, SHARD};
 use super::files::Files;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_etcd::files::agreement::{Ballot, Offer};
+use quorate_etcd::files::data::Plan;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::agreement::{Ballot, Offer};
-use super::data::Plan;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::messages::wire::Packet;
 use crate::net::exchange::{DATA_TIMEOUT, MAX_REPLY, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, within};

@@ -7,8 +7,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_etcd::files::wal;
+
+use super::directory;
 use super::files::Files;
-use super::{directory, wal};
 use crate::logic::features::RIGHTS;
 use crate::node::exit::{Failure, REFUSED, UNAVAILABLE};
 use crate::node::machine::environment::NodeFiles;

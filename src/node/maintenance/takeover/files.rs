@@ -15,17 +15,17 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_etcd::files::data::Data;
+use quorate_etcd::files::entries::{CHANGE_OF_MEMBERS, Entry, EntryError, NORMAL, Request, field};
+use quorate_etcd::files::members::{self, Member, Members};
+use quorate_etcd::files::replay::Store;
+use quorate_etcd::files::wal::{Wal, sequence_of};
+use quorate_etcd::files::{Error, damaged};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::data::Data;
-use super::entries::{CHANGE_OF_MEMBERS, Entry, NORMAL, Request, UNREADABLE, field};
-use super::members::{self, Member, Members};
-use super::replay::Store;
-use super::wal::{Wal, sequence_of};
 use crate::logic::ids::LogPosition;
 use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
 use crate::node::maintenance::import::Snapshot;
-use crate::node::maintenance::import::bolt::{Error, damaged};
 
 const DATABASE: &str = "snap/db";
 const OUTDATED_DATABASE: &str = "snap/db.outdated";
@@ -121,18 +121,18 @@ pub(super) struct Indexes {
     pub(super) committed: u64,
 }
 
-/// Applies an entry to what lacks it. The error is the rest of a sentence about the entry.
+/// Applies an entry to what lacks it.
 pub(super) fn apply(
     entry: &Entry,
     indexes: Indexes,
     members: &mut Members,
     store: &mut Store,
-) -> Result<(), String> {
+) -> Result<(), EntryError> {
     let request = match entry.kind {
         NORMAL => Request::parse(&entry.data)?,
         _ if entry.index <= indexes.snapshot => return Ok(()),
         CHANGE_OF_MEMBERS => return members.change(&entry.data, entry.index <= indexes.committed),
-        _ => return Err(UNREADABLE.to_owned()),
+        _ => return Err(EntryError::Unreadable),
     };
     match request {
         // The alarms in a database of etcd 3.4 may be ahead of its consistent index.

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use super::data::Data;
+use quorate_etcd::files::data::Data;
+
 use super::directory;
 use super::files::{Files, read_saved};
 use crate::logic::kv::op::Revision;

@@ -3,11 +3,12 @@
 
 use std::io::Cursor;
 
-use super::data::Data;
+use quorate_etcd::files::data::Data;
+use quorate_etcd::files::members::Members;
+use quorate_etcd::files::replay::Store;
+use quorate_etcd::files::wal::Wal;
+
 use super::files::{Indexes, apply, convert_saved};
-use super::members::Members;
-use super::replay::Store;
-use super::wal::Wal;
 use crate::logic::ids::LogPosition;
 
 /// Reads a database. Returns whether it can be taken over.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_etcd::files::agreement::{Ballot, Offer, Step};
+use quorate_etcd::files::data::{Cluster, Data, Plan};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::agreement::{Ballot, Offer, Step};
 use super::blocking;
-use super::data::{Cluster, Data, Plan};
 use super::directory::Directory;
 use super::exchange::{Exchange, Heard, Peers, Served};
 use crate::logic::cluster::{Catalog, ClusterMap};
