@@ -178,7 +178,7 @@ const FIXED_LIMITS: &[&str] = &[
 const SERVER_NAME: &str = "node.quorate.internal";
 
 /// The code that names the properties of Hadoop, which look like keys of the section `mapreduce`.
-const HADOOP: &str = "src/cli/mr/hadoop/";
+const HADOOP: &str = "crates/hadoop/src/";
 
 struct Source {
     path: PathBuf,

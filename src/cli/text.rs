@@ -1,6 +1,5 @@
 //! Parses and formats keys, values, durations and sizes.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use crate::client::Fence;
 pub(super) use crate::logic::capacity::size_text;
 use crate::logic::hex;
 pub(super) use crate::logic::notation::{parse_ms, parse_size};
+pub(super) use crate::logic::terminal::{Keep, escape, printable};
 use crate::node::exit::Failure;
 
 /// Parses a duration, as [`parse_ms`] does.
@@ -56,49 +56,6 @@ pub(super) fn parse_bytes(text: &str, hex: bool) -> Result<Bytes, Failure> {
     }
     let invalid = || format!("{text:?} is not hexadecimal; write two digits per byte, such as 00ff");
     hex::read(text).map(Bytes::from).ok_or_else(|| Failure::usage(invalid()))
-}
-
-/// The characters that [`escape`] keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Keep {
-    /// Newlines and tabs, for a single value on a terminal.
-    Lines,
-    /// Neither newlines nor tabs, for a field in a line.
-    Nothing,
-}
-
-/// Formats bytes as printable text. Backslashes, control characters and invalid UTF-8 are escaped as `\\`, `\n`, `\t`,
-/// `\r` and `\xNN`. Different bytes give different texts, and no byte can control the terminal.
-pub(super) fn escape(bytes: &[u8], keep: Keep) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\n' | '\t' if keep == Keep::Lines => text.push(c),
-                '\n' => text.push_str("\\n"),
-                '\t' => text.push_str("\\t"),
-                '\r' => text.push_str("\\r"),
-                '\\' => text.push_str("\\\\"),
-                c if c.is_control() => escape_raw(c.encode_utf8(&mut [0; 4]).as_bytes(), &mut text),
-                c => text.push(c),
-            }
-        }
-        escape_raw(chunk.invalid(), &mut text);
-    }
-    text
-}
-
-/// Escapes the control characters of a text that may contain what users or their programs wrote. Unlike [`escape`], it
-/// keeps backslashes, so that commands and paths in a message can be copied.
-pub(super) fn printable(text: &str, keep: Keep) -> String {
-    let parts: Vec<String> = text.split('\\').map(|part| escape(part.as_bytes(), keep)).collect();
-    parts.join("\\")
-}
-
-fn escape_raw(bytes: &[u8], text: &mut String) {
-    for byte in bytes {
-        let _ = write!(text, "\\x{byte:02x}");
-    }
 }
 
 /// Formats a number of things, such as `1 key` or `2 keys`.
@@ -153,16 +110,6 @@ mod tests {
         assert_eq!(parse_bytes("ff", true), Ok(Bytes::from_static(&[0xff])));
         assert_eq!(parse_bytes("é", false), Ok(Bytes::from_static(&[0xc3, 0xa9])));
         assert_eq!(parse_bytes("", false), Ok(Bytes::new()));
-    }
-
-    #[test]
-    fn escaped_text_is_unambiguous_and_has_no_control_characters() {
-        assert_eq!(
-            escape(b"a\\b\n\t\r\x1b[2J\xff\xc3\xa9", Keep::Nothing),
-            "a\\\\b\\n\\t\\r\\x1b[2J\\xff\u{e9}"
-        );
-        assert_eq!(escape(b"a\n\tb\x07", Keep::Lines), "a\n\tb\\x07");
-        assert_eq!(escape("\u{9b}".as_bytes(), Keep::Lines), "\\xc2\\x9b");
     }
 
     #[test]

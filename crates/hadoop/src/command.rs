@@ -8,6 +8,7 @@ use std::path::Path;
 
 use super::options::Shipped;
 use super::paths::utf8;
+use crate::Error;
 
 /// What all commands of a job have in common.
 pub(super) struct Commands<'a> {
@@ -25,7 +26,7 @@ impl Commands<'_> {
         command: &str,
         variables: &str,
         notes: &mut Vec<String>,
-    ) -> Result<String, String> {
+    ) -> Result<String, Error> {
         let mut words = split(command);
         if let Some(program) = words.first_mut() {
             *program = self.locate(program);
@@ -33,7 +34,8 @@ impl Commands<'_> {
         if self.run_here {
             // The copy has other neighbours.
             for word in words.iter_mut().filter(|word| word.starts_with("../") && Path::new(word).exists()) {
-                let absolute = std::path::absolute(&*word).map_err(|error| format!("{word}: {error}"))?;
+                let absolute =
+                    std::path::absolute(&*word).map_err(|error| Error::Path(format!("{word}: {error}")))?;
                 *word = utf8(&absolute)?;
             }
         }
@@ -47,7 +49,7 @@ impl Commands<'_> {
                  sh -c '...'"
             ));
         }
-        let line = shlex::try_join(words.iter().map(String::as_str)).map_err(|error| error.to_string())?;
+        let line = shlex::try_join(words.iter().map(String::as_str)).map_err(Error::invalid)?;
         if line.is_empty() {
             return Ok(line);
         }
@@ -103,7 +105,7 @@ fn split(command: &str) -> Vec<String> {
 }
 
 /// Returns assignments for the shell, which expands the variables in their values.
-fn assignments(variables: &str) -> Result<String, String> {
+fn assignments(variables: &str) -> Result<String, Error> {
     let is_name = |name: &str| {
         name.starts_with(|c: char| !c.is_ascii_digit())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -114,7 +116,7 @@ fn assignments(variables: &str) -> Result<String, String> {
                 value.replace('\\', "\\\\").replace('"', "\\\"").replace('`', "\\`").replace("$(", "\\$(");
             Ok(format!("{name}=\"{value}\" "))
         }
-        _ => Err(format!("{text:?} in the environment of the tasks is not NAME=VALUE")),
+        _ => Err(Error::Invalid(format!("{text:?} in the environment of the tasks is not NAME=VALUE"))),
     };
     variables.split(',').filter(|text| !text.trim().is_empty()).map(assignment).collect()
 }

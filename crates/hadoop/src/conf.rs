@@ -1,5 +1,7 @@
 //! Reads the properties in a configuration file of Hadoop, which is a small subset of XML.
 
+use crate::Error;
+
 /// A `<property>`.
 #[derive(Debug, Default)]
 pub(super) struct Setting {
@@ -22,7 +24,7 @@ impl Setting {
 }
 
 /// Returns the properties in their order. As in Hadoop, those without a value do not count.
-pub(super) fn parse(xml: &str) -> Result<Vec<Setting>, String> {
+pub(super) fn parse(xml: &str) -> Result<Vec<Setting>, Error> {
     let mut settings = Vec::new();
     let mut setting = Setting::default();
     let mut open = Vec::new();
@@ -32,9 +34,10 @@ pub(super) fn parse(xml: &str) -> Result<Vec<Setting>, String> {
     let mut has_root = false;
     while let Some((before, markup)) = rest.split_once('<') {
         let line = || xml[..xml.len() - markup.len()].matches('\n').count() + 1;
-        let invalid = |what: String| format!("line {}: {what}", line());
+        let invalid = |what: String| Error::Invalid(format!("line {}: {what}", line()));
+        let in_line = |error: Error| invalid(error.to_string());
         let until = |end: &str| markup.split_once(end).ok_or_else(|| invalid(format!("{end} is missing")));
-        text += &unescape(before).map_err(invalid)?;
+        text += &unescape(before).map_err(in_line)?;
         if markup.starts_with("!--") {
             rest = until("-->")?.1;
         } else if markup.starts_with("![CDATA[") {
@@ -57,7 +60,7 @@ pub(super) fn parse(xml: &str) -> Result<Vec<Setting>, String> {
                 open.push(name);
                 text.clear();
                 if name == "property" {
-                    setting = from_attributes(attributes).map_err(invalid)?;
+                    setting = from_attributes(attributes).map_err(in_line)?;
                 }
             }
             if tag.starts_with('/') || tag.ends_with('/') {
@@ -72,9 +75,9 @@ pub(super) fn parse(xml: &str) -> Result<Vec<Setting>, String> {
         }
     }
     match open.last() {
-        Some(name) => Err(format!("<{name}> is not closed")),
+        Some(name) => Err(Error::Invalid(format!("<{name}> is not closed"))),
         None if has_root => Ok(settings),
-        None => Err("it has no element <configuration>".to_owned()),
+        None => Err(Error::invalid("it has no element <configuration>")),
     }
 }
 
@@ -91,20 +94,21 @@ fn tag_length(markup: &str) -> Option<usize> {
     })
 }
 
-fn from_attributes(mut attributes: &str) -> Result<Setting, String> {
+fn from_attributes(mut attributes: &str) -> Result<Setting, Error> {
     let mut setting = Setting::default();
     while let Some((name, rest)) = attributes.split_once('=') {
         let mut chars = rest.trim_start().chars();
         let quote = chars.next().filter(|c| ['"', '\''].contains(c));
         let parts = quote.and_then(|quote| chars.as_str().split_once(quote));
-        let (value, rest) = parts.ok_or_else(|| format!("the value of {} is not in quotes", name.trim()))?;
+        let (value, rest) =
+            parts.ok_or_else(|| Error::Invalid(format!("the value of {} is not in quotes", name.trim())))?;
         setting.set(name.trim(), unescape(value)?);
         attributes = rest;
     }
     Ok(setting)
 }
 
-fn unescape(text: &str) -> Result<String, String> {
+fn unescape(text: &str) -> Result<String, Error> {
     let character = |name: &str| match name {
         "lt" => Some('<'),
         "gt" => Some('>'),
@@ -120,7 +124,7 @@ fn unescape(text: &str) -> Result<String, String> {
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let known = part.split_once(';').and_then(|(name, rest)| Some((character(name)?, rest)));
-        let (c, rest) = known.ok_or("an & begins no known entity; write &amp;")?;
+        let (c, rest) = known.ok_or_else(|| Error::invalid("an & begins no known entity; write &amp;"))?;
         plain.push(c);
         plain += rest;
     }

@@ -6,10 +6,9 @@ use std::io::Write;
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
-
-use crate::cli::mr::show;
-use crate::logic::mapreduce::coordinator::JobStatus;
-use crate::logic::mapreduce::counters::{self, TASK};
+use quorate_logic::terminal;
+use quorate_mapreduce::logic::counters::{self, TASK};
+use serde_json::Value;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -27,21 +26,21 @@ const COUNTERS: [(&str, &str, &str); 7] = [
     (counters::OUTPUT_BYTES, "File Output Format Counters", "Bytes Written"),
 ];
 
-pub(super) fn info(message: impl Display) {
+pub fn info(message: impl Display) {
     info_of(JOB, message);
 }
 
 /// Logs as this class of Hadoop does.
 pub(super) fn info_of(class: &str, message: impl Display) {
-    write("INFO", class, &show::message(&message.to_string()));
+    write("INFO", class, &terminal::message(&message.to_string()));
 }
 
-pub(super) fn warn(message: impl Display) {
-    write("WARN", JOB, &show::message(&message.to_string()));
+pub fn warn(message: impl Display) {
+    write("WARN", JOB, &terminal::message(&message.to_string()));
 }
 
-pub(super) fn error(message: impl Display) {
-    write("ERROR", JOB, &show::message(&message.to_string()));
+pub fn error(message: impl Display) {
+    write("ERROR", JOB, &terminal::message(&message.to_string()));
 }
 
 fn write(level: &str, class: &str, message: &str) {
@@ -52,7 +51,7 @@ fn write(level: &str, class: &str, message: &str) {
 }
 
 /// Logs the progress of the job every few seconds.
-pub(super) fn progress(text: &str) {
+pub fn progress(text: &str) {
     static LAST: Mutex<Option<Instant>> = Mutex::new(None);
     let mut last = LAST.lock();
     if last.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL {
@@ -61,19 +60,16 @@ pub(super) fn progress(text: &str) {
     }
 }
 
-/// Logs the counters of a job.
-pub(super) fn counters(status: &JobStatus) {
+/// Logs the counters of a job, which `all` has by group and name.
+pub fn counters(all: &BTreeMap<&str, BTreeMap<&str, Value>>, has_reducers: bool) {
     let mut groups: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
-    let all = show::counters(status);
     for (group, name, amount) in
         all.iter().flat_map(|(group, names)| names.iter().map(move |(name, amount)| (*group, *name, amount)))
     {
         let known = COUNTERS.iter().find(|(own, ..)| (group, name) == (TASK, own));
         let (group, name) = match (known, group, name) {
             (Some((_, group, name)), ..) => (*group, *name),
-            (_, TASK, counters::OUTPUT_RECORDS) if status.reduce.tasks == 0 => {
-                (FRAMEWORK, "Map output records")
-            }
+            (_, TASK, counters::OUTPUT_RECORDS) if !has_reducers => (FRAMEWORK, "Map output records"),
             (_, TASK, counters::OUTPUT_RECORDS) => (FRAMEWORK, "Reduce output records"),
             (_, TASK, counters::COMBINED_RECORDS | counters::SPILLED_RUNS) => continue,
             _ => (group, name),
@@ -82,8 +78,10 @@ pub(super) fn counters(status: &JobStatus) {
     }
     let mut text = format!("Counters: {}", groups.values().map(BTreeMap::len).sum::<usize>());
     for (group, names) in groups {
-        text += &format!("\n\t{}", show::field(group));
-        text.extend(names.into_iter().map(|(name, amount)| format!("\n\t\t{}={amount}", show::field(name))));
+        text += &format!("\n\t{}", terminal::field(group));
+        text.extend(
+            names.into_iter().map(|(name, amount)| format!("\n\t\t{}={amount}", terminal::field(name))),
+        );
     }
     write("INFO", JOB, &text);
 }

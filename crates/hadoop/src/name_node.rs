@@ -7,20 +7,21 @@ use std::io;
 use std::path::Path;
 
 use super::paths::{ROOT_VARIABLE, STATE_DIRECTORY};
+use crate::Error;
 
 /// The file with the names of the name node, one on each line.
 const NAMES: &str = "name-node";
 const DEFAULT_PORT: u16 = 8020;
 
 /// Checks the `HOST:PORT` of a URL. The first one that a command names becomes that of the directory.
-pub(super) fn check(root: &Path, host: &str) -> Result<(), String> {
+pub(super) fn check(root: &Path, host: &str) -> Result<(), Error> {
     if host.is_empty() {
         return Ok(());
     }
     if !host.chars().all(|c| c.is_alphanumeric() || "-._:@[]".contains(c)) {
-        return Err(format!(
+        return Err(Error::Path(format!(
             "{host:?} is not a valid name node; write hdfs://HOST:PORT/PATH or hdfs:///PATH"
-        ));
+        )));
     }
     let file = root.join(STATE_DIRECTORY).join(NAMES);
     if !file.exists() {
@@ -30,17 +31,17 @@ pub(super) fn check(root: &Path, host: &str) -> Result<(), String> {
     let names = match fs::read_to_string(&file) {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(format!("cannot read {}: {error}", file.display())),
+        Err(error) => return Err(Error::Path(format!("cannot read {}: {error}", file.display()))),
     };
     if names.split_whitespace().any(|name| with_port(name) == with_port(host)) {
         return Ok(());
     }
-    Err(format!(
+    Err(Error::Path(format!(
         "hdfs://{host} is a second name node: {ROOT_VARIABLE} stands for hdfs://{}; use another directory for it, or \
          if both are the same, add the line {host} to {}",
         names.split_whitespace().next().unwrap_or_default(),
         file.display()
-    ))
+    )))
 }
 
 /// Creates the file with its content in one step, unless it exists.

@@ -1,23 +1,24 @@
 //! The options of Hadoop Streaming, and the generic options of Hadoop.
 
 use super::properties::Properties;
+use crate::Error;
 
 /// A command line, before its meaning is checked.
 #[derive(Debug, Default)]
-pub(super) struct Options {
-    pub(super) help: bool,
+pub struct Options {
+    pub help: bool,
     /// Lists of paths and patterns.
     pub(super) inputs: Vec<String>,
-    pub(super) output: Option<String>,
-    pub(super) mapper: Option<String>,
-    pub(super) combiner: Option<String>,
-    pub(super) reducer: Option<String>,
+    pub output: Option<String>,
+    pub mapper: Option<String>,
+    pub combiner: Option<String>,
+    pub reducer: Option<String>,
     pub(super) reducers: Option<String>,
-    pub(super) partitioner: Option<String>,
+    pub partitioner: Option<String>,
     pub(super) input_format: Option<String>,
     pub(super) output_format: Option<String>,
     pub(super) lazy_output: bool,
-    pub(super) shipped: Vec<Shipped>,
+    pub shipped: Vec<Shipped>,
     pub(super) variables: Vec<(String, String)>,
     pub(super) properties: Properties,
     /// The options that have no effect here.
@@ -26,18 +27,18 @@ pub(super) struct Options {
 
 /// A file, directory or archive for the working directory of the commands.
 #[derive(Debug)]
-pub(super) struct Shipped {
-    pub(super) path: String,
+pub struct Shipped {
+    pub path: String,
     /// Its name there, if that is not the last part of the path.
-    pub(super) name: Option<String>,
-    pub(super) is_archive: bool,
+    pub name: Option<String>,
+    pub is_archive: bool,
     /// Whether a path without a scheme is on this machine, and not in Hadoop's default file system.
     pub(super) is_local: bool,
 }
 
 impl Shipped {
     /// Parses `PATH#NAME,...`.
-    pub(super) fn list(text: &str, is_archive: bool, is_local: bool) -> impl Iterator<Item = Self> {
+    pub fn list(text: &str, is_archive: bool, is_local: bool) -> impl Iterator<Item = Self> {
         text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(move |item| {
             let (path, name) = item.split_once('#').map_or((item, None), |(path, name)| (path, Some(name)));
             Self { path: path.to_owned(), name: name.map(str::to_owned), is_archive, is_local }
@@ -60,14 +61,16 @@ impl Options {
     }
 
     /// Parses the words after the JAR file. Unlike Hadoop, it also accepts generic options after the others.
-    pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
+    pub fn parse(words: &[&str]) -> Result<Self, Error> {
         let mut options = Self::default();
         let mut words = words.iter().copied().peekable();
         while let Some(word) = words.next() {
             let Some(name) = word.strip_prefix("--").or(word.strip_prefix('-')) else {
-                return Err(format!("unexpected argument {word:?}; quote a command that has arguments"));
+                return Err(Error::Invalid(format!(
+                    "unexpected argument {word:?}; quote a command that has arguments"
+                )));
             };
-            let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
+            let mut value = || words.next().ok_or_else(|| Error::Invalid(format!("{word} needs a value")));
             // As in Hadoop, the first of several values counts.
             let first = |option: &mut Option<String>, value: &str| {
                 option.get_or_insert_with(|| value.to_owned());
@@ -90,7 +93,9 @@ impl Options {
                 "io" => match value()? {
                     text if text.eq_ignore_ascii_case("text") => {}
                     other => {
-                        return Err(format!("-io {other} is not supported; commands read and write text"));
+                        return Err(Error::Invalid(format!(
+                            "-io {other} is not supported; commands read and write text"
+                        )));
                     }
                 },
                 "lazyOutput" => options.lazy_output = true,
@@ -101,7 +106,11 @@ impl Options {
                     options.ignored.push(word.to_owned());
                 }
                 "conf" | "additionalconfspec" => options.properties.load(value()?)?,
-                "inputreader" => return Err(format!("{word} is not supported; a record is a line of text")),
+                "inputreader" => {
+                    return Err(Error::Invalid(format!(
+                        "{word} is not supported; a record is a line of text"
+                    )));
+                }
                 // These take any number of values, so that the shell can expand a pattern.
                 "input" | "file" | "cacheFile" | "cacheArchive" => {
                     options.add_path(name, value()?);
@@ -111,7 +120,11 @@ impl Options {
                 }
                 _ => match name.strip_prefix('D') {
                     Some(property) => options.properties.set(property),
-                    None => return Err(format!("unknown option {word:?}; -help lists the options")),
+                    None => {
+                        return Err(Error::Invalid(format!(
+                            "unknown option {word:?}; -help lists the options"
+                        )));
+                    }
                 },
             }
         }
@@ -134,14 +147,15 @@ impl Options {
     }
 
     /// Adds `NAME=VALUE`, or several of them with spaces between. Hadoop also cuts off a value at a space.
-    fn add_variables(&mut self, text: &str) -> Result<(), String> {
+    fn add_variables(&mut self, text: &str) -> Result<(), Error> {
         let parse = |text: &str| {
             let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty())?;
             Some((name.to_owned(), value.to_owned()))
         };
         let several: Option<Vec<_>> = text.trim().split(' ').map(parse).collect();
         let variables = several.or_else(|| Some(vec![parse(text)?]));
-        self.variables.extend(variables.ok_or_else(|| format!("-cmdenv {text:?} is not NAME=VALUE"))?);
+        self.variables
+            .extend(variables.ok_or_else(|| Error::Invalid(format!("-cmdenv {text:?} is not NAME=VALUE")))?);
         Ok(())
     }
 }

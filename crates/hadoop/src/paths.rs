@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use glob::Pattern;
+use quorate_mapreduce::logic::split::is_url;
 
 use super::name_node;
 use super::patterns::{
@@ -12,25 +13,25 @@ use super::patterns::{
     translate,
 };
 use super::properties::Properties;
-use crate::logic::mapreduce::split::is_url;
+use crate::Error;
 
 /// The directory that stands for HDFS.
 pub(super) const ROOT_VARIABLE: &str = "QUORATE_HADOOP_ROOT";
 /// The name of the user in HDFS.
 pub(super) const USER_VARIABLE: &str = "HADOOP_USER_NAME";
 pub(super) const LOCAL: &str = "file:///";
-pub(super) const HDFS: &str = "hdfs:///";
+pub const HDFS: &str = "hdfs:///";
 /// The directory in the root of HDFS for what Hadoop keeps outside of HDFS. Commands do not list it.
 pub(super) const STATE_DIRECTORY: &str = ".quorate-hadoop";
 
 /// Resolves paths.
 #[derive(Clone, Debug)]
-pub(super) struct FileSystem {
+pub struct FileSystem {
     pub(super) root: Option<PathBuf>,
     /// The URL of the file system of paths without a scheme.
-    pub(super) default: String,
+    pub default: String,
     /// Relative paths in HDFS begin at `/user/NAME`.
-    pub(super) user: String,
+    pub user: String,
 }
 
 /// A file or directory.
@@ -38,7 +39,7 @@ pub(super) struct FileSystem {
 pub(super) struct Entry {
     /// Its path in the form that the user wrote.
     pub(super) shown: String,
-    pub(super) path: PathBuf,
+    pub path: PathBuf,
     /// Whether the user named it as a file of this machine, and not of HDFS.
     pub(super) is_local: bool,
 }
@@ -51,7 +52,7 @@ impl Entry {
     }
 
     /// Returns the last part of its path.
-    pub(super) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
@@ -86,22 +87,24 @@ impl Entry {
 
 impl FileSystem {
     /// Returns the file system that the environment describes. HDFS is the default if there is a directory for it.
-    pub(super) fn from_environment() -> Result<Self, String> {
+    pub fn from_environment() -> Result<Self, Error> {
         let root = std::env::var_os(ROOT_VARIABLE).filter(|root| !root.is_empty());
-        let root =
-            root.map(std::path::absolute).transpose().map_err(|error| format!("{ROOT_VARIABLE}: {error}"))?;
+        let root = root
+            .map(std::path::absolute)
+            .transpose()
+            .map_err(|error| Error::Path(format!("{ROOT_VARIABLE}: {error}")))?;
         if let Some(root) = root.as_ref().filter(|root| !root.is_dir()) {
-            return Err(format!(
+            return Err(Error::Path(format!(
                 "{ROOT_VARIABLE} is {}, which is not a directory; create it",
                 root.display()
-            ));
+            )));
         }
         let default = if root.is_some() { HDFS } else { LOCAL };
         Ok(Self { root, default: default.to_owned(), user: hadoop_user() })
     }
 
     /// Applies the property that says where paths without a scheme are.
-    pub(super) fn set_default(&mut self, properties: &mut Properties) -> Result<(), String> {
+    pub(super) fn set_default(&mut self, properties: &mut Properties) -> Result<(), Error> {
         let Some(url) = properties.word("fs.defaultFS") else { return Ok(()) };
         // Hadoop 1 had no schemes here.
         self.default = match url.as_str() {
@@ -121,68 +124,68 @@ impl FileSystem {
     }
 
     /// Returns the entry for a path that need not exist.
-    pub(super) fn entry(&self, text: &str) -> Result<Entry, String> {
+    pub(super) fn entry(&self, text: &str) -> Result<Entry, Error> {
         let (is_local, path) = self.locate(text)?;
         self.resolve(is_local, path, text)
     }
 
     /// Returns the same, except that paths without a scheme are on this machine.
-    pub(super) fn local(&self) -> Self {
+    pub fn local(&self) -> Self {
         Self { default: LOCAL.to_owned(), ..self.clone() }
     }
 
     /// Returns the absolute path on this machine.
-    pub(super) fn path(&self, text: &str) -> Result<PathBuf, String> {
+    pub fn path(&self, text: &str) -> Result<PathBuf, Error> {
         Ok(self.entry(text)?.path)
     }
 
     /// Returns whether a path is on this machine, and its end after the scheme and the host.
-    fn locate<'a>(&self, text: &'a str) -> Result<(bool, &'a str), String> {
+    fn locate<'a>(&self, text: &'a str) -> Result<(bool, &'a str), Error> {
         let (scheme, host, path) = split_url(text);
         if scheme.is_none() && !host.is_empty() {
-            return Err(format!(
+            return Err(Error::Path(format!(
                 "{text} names the host {host}, but no file system; begin a path with one slash"
-            ));
+            )));
         }
         let url = if scheme.is_some() { text } else { &self.default };
         match split_url(url) {
             (Some("file"), "", _) => Ok((true, path)),
-            (Some("file"), ..) => Err(format!("Wrong FS: {url}, expected: {LOCAL}")),
+            (Some("file"), ..) => Err(Error::Path(format!("Wrong FS: {url}, expected: {LOCAL}"))),
             (Some("hdfs"), host, _) => {
                 self.root.as_ref().map_or(Ok(()), |root| name_node::check(root, host))?;
                 Ok((false, path))
             }
-            _ => Err(format!("{url} is neither on this machine (file:) nor in HDFS (hdfs:)")),
+            _ => Err(Error::Path(format!("{url} is neither on this machine (file:) nor in HDFS (hdfs:)"))),
         }
     }
 
     /// Returns the entry for a path without a scheme and a host.
-    fn resolve(&self, is_local: bool, path: &str, shown: &str) -> Result<Entry, String> {
+    fn resolve(&self, is_local: bool, path: &str, shown: &str) -> Result<Entry, Error> {
         let path = if is_local {
-            local_path(path).map_err(|error| format!("{shown}: {error}"))?
+            local_path(path).map_err(|error| Error::Path(format!("{shown}: {error}")))?
         } else {
             self.hdfs_path(path, shown)?
         };
         Ok(Entry { shown: shown.to_owned(), path, is_local })
     }
 
-    fn hdfs_path(&self, path: &str, shown: &str) -> Result<PathBuf, String> {
+    fn hdfs_path(&self, path: &str, shown: &str) -> Result<PathBuf, Error> {
         let Some(root) = &self.root else {
-            return Err(format!(
+            return Err(Error::Path(format!(
                 "{shown:?} is in HDFS; set {ROOT_VARIABLE} to the directory that stands for HDFS"
-            ));
+            )));
         };
         let home = if path.starts_with('/') { String::new() } else { format!("/user/{}", self.user) };
         let path = normalize(&format!("{home}/{path}"));
         if path.split('/').any(|part| part == "..") {
-            return Err(format!("{shown} is outside of HDFS"));
+            return Err(Error::Path(format!("{shown} is outside of HDFS")));
         }
         Ok(root.iter().chain(Path::new(&path).iter().skip(1)).collect())
     }
 
     /// Refuses a change in HDFS that a link would lead out of it. `follows` says whether the change applies to what the
     /// entry itself links to.
-    pub(super) fn check_inside(&self, entry: &Entry, follows: bool) -> Result<(), String> {
+    pub(super) fn check_inside(&self, entry: &Entry, follows: bool) -> Result<(), Error> {
         let Some(root) = self.root.as_ref().filter(|root| !entry.is_local && entry.path != **root) else {
             return Ok(());
         };
@@ -190,15 +193,15 @@ impl FileSystem {
         let existing = ancestors.find(|path| path.symlink_metadata().is_ok()).unwrap_or(root);
         match (fs::canonicalize(existing), fs::canonicalize(root)) {
             (Ok(path), Ok(root)) if path.starts_with(&root) => Ok(()),
-            _ => Err(format!(
+            _ => Err(Error::Path(format!(
                 "`{}': A link leads out of HDFS; to change what it leads to, name that with file:",
                 entry.shown
-            )),
+            ))),
         }
     }
 
     /// Returns what exists of a path or pattern, sorted by name.
-    pub(super) fn glob(&self, text: &str) -> Result<Vec<Entry>, String> {
+    pub(super) fn glob(&self, text: &str) -> Result<Vec<Entry>, Error> {
         let (is_local, path) = self.locate(text)?;
         let prefix = &text[..text.len() - path.len()];
         let mut all = Vec::new();
@@ -222,14 +225,14 @@ impl FileSystem {
     }
 
     /// Like [`glob`](Self::glob), but a path without wildcards need not exist.
-    pub(super) fn glob_or_new(&self, text: &str) -> Result<Vec<Entry>, String> {
+    pub(super) fn glob_or_new(&self, text: &str) -> Result<Vec<Entry>, Error> {
         let found = self.glob(text)?;
         let is_pattern = has_wildcard(&normalize(split_url(text).2));
         if found.is_empty() && !is_pattern { Ok(vec![self.entry(text)?]) } else { Ok(found) }
     }
 
     /// Returns the inputs of a job for a list of paths, patterns and URLs of objects.
-    pub(super) fn inputs(&self, list: &str) -> Result<Vec<String>, String> {
+    pub(super) fn inputs(&self, list: &str) -> Result<Vec<String>, Error> {
         let mut inputs = Vec::new();
         for text in split_list(list).into_iter().filter(|text| !text.is_empty()) {
             if is_url(text) && !text.starts_with("hdfs:") && !text.starts_with("file:") {
@@ -245,7 +248,7 @@ impl FileSystem {
             let has_hidden_part = |entry: &Entry| entry.path.iter().rev().take(parts.len()).any(is_hidden);
             if found.is_empty() {
                 let path = self.path(text)?;
-                return Err(format!("Input path does not exist: {text} ({})", path.display()));
+                return Err(Error::Path(format!("Input path does not exist: {text} ({})", path.display())));
             } else if parts.is_empty() || text.contains('{') || found.iter().any(has_hidden_part) {
                 inputs.extend(found.iter().map(|entry| utf8(&entry.path)).collect::<Result<Vec<_>, _>>()?);
             } else {
@@ -289,11 +292,12 @@ fn local_path(path: &str) -> std::io::Result<PathBuf> {
 }
 
 /// Returns the entries of directories whose names match one part of a pattern.
-fn matches(entries: &[Entry], part: &str) -> Result<Vec<Entry>, String> {
+fn matches(entries: &[Entry], part: &str) -> Result<Vec<Entry>, Error> {
     let patterns = name_patterns(part)?;
     let mut found = Vec::new();
     for directory in entries.iter().filter(|entry| entry.path.is_dir()) {
-        let children = directory.children().map_err(|error| format!("{}: {error}", directory.shown))?;
+        let children =
+            directory.children().map_err(|error| Error::Path(format!("{}: {error}", directory.shown)))?;
         found.extend(children.into_iter().filter(|child| {
             let name = child.name();
             patterns.iter().any(|pattern| pattern.matches(&name))
@@ -302,8 +306,10 @@ fn matches(entries: &[Entry], part: &str) -> Result<Vec<Entry>, String> {
     Ok(found)
 }
 
-pub(super) fn utf8(path: &Path) -> Result<String, String> {
-    path.to_str().map(str::to_owned).ok_or_else(|| format!("the path {} is not UTF-8", path.display()))
+pub(super) fn utf8(path: &Path) -> Result<String, Error> {
+    path.to_str()
+        .map(str::to_owned)
+        .ok_or_else(|| Error::Path(format!("the path {} is not UTF-8", path.display())))
 }
 
 /// Whether jobs do not read a file with this name.

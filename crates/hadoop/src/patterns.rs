@@ -5,6 +5,8 @@
 
 use glob::Pattern;
 
+use crate::Error;
+
 /// These make a pattern of a path, unless they are escaped.
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
 /// The maximum number of paths that the braces in a pattern stand for.
@@ -53,9 +55,10 @@ pub(super) fn translate(part: &str) -> String {
 }
 
 /// Returns the alternatives of a pattern for names.
-pub(super) fn name_patterns(text: &str) -> Result<Vec<Pattern>, String> {
+pub(super) fn name_patterns(text: &str) -> Result<Vec<Pattern>, Error> {
     let parse = |one: &String| {
-        Pattern::new(&translate(one)).map_err(|error| format!("invalid pattern {text:?}: {}", error.msg))
+        Pattern::new(&translate(one))
+            .map_err(|error| Error::Path(format!("invalid pattern {text:?}: {}", error.msg)))
     };
     expand_braces(text)?.iter().map(parse).collect()
 }
@@ -84,22 +87,22 @@ pub(super) fn split_list(list: &str) -> Vec<&str> {
 }
 
 /// Returns the alternatives of a pattern with `{a,b}`, in their order.
-pub(super) fn expand_braces(text: &str) -> Result<Vec<String>, String> {
+pub(super) fn expand_braces(text: &str) -> Result<Vec<String>, Error> {
     expand(text, |_| true)
 }
 
 /// Returns the alternatives of a pattern, none of which has a slash in braces.
-pub(super) fn expand_slashes(text: &str) -> Result<Vec<String>, String> {
+pub(super) fn expand_slashes(text: &str) -> Result<Vec<String>, Error> {
     expand(text, |group| group.contains('/'))
 }
 
 /// Replaces the braces whose content is selected by each of their alternatives.
-fn expand(text: &str, is_selected: fn(&str) -> bool) -> Result<Vec<String>, String> {
+fn expand(text: &str, is_selected: fn(&str) -> bool) -> Result<Vec<String>, Error> {
     let mut pending = vec![text.to_owned()];
     let mut expanded = Vec::new();
     while let Some(next) = pending.pop() {
-        let groups =
-            groups(&next).ok_or_else(|| format!("invalid pattern {text:?}: a brace is not closed"))?;
+        let groups = groups(&next)
+            .ok_or_else(|| Error::Path(format!("invalid pattern {text:?}: a brace is not closed")))?;
         let Some((open, close)) = groups.into_iter().find(|(open, close)| is_selected(&next[*open..*close]))
         else {
             expanded.push(next);
@@ -108,7 +111,9 @@ fn expand(text: &str, is_selected: fn(&str) -> bool) -> Result<Vec<String>, Stri
         let alternatives = split_list(&next[open + 1..close]).into_iter().rev();
         pending.extend(alternatives.map(|one| format!("{}{one}{}", &next[..open], &next[close + 1..])));
         if pending.len() + expanded.len() > MAX_ALTERNATIVES {
-            return Err(format!("the pattern {text:?} has more than {MAX_ALTERNATIVES} alternatives; use *"));
+            return Err(Error::Path(format!(
+                "the pattern {text:?} has more than {MAX_ALTERNATIVES} alternatives; use *"
+            )));
         }
     }
     Ok(expanded)

@@ -5,6 +5,7 @@ use std::io;
 use std::str::FromStr;
 
 use super::conf::{self, Setting};
+use crate::Error;
 
 /// The old and the new names of the properties that have an effect, or that commands are known to read.
 const RENAMED: &[(&str, &str)] = &[
@@ -113,7 +114,7 @@ impl Properties {
     }
 
     /// Sets the properties of a configuration file, unless the command line sets them.
-    pub(super) fn load(&mut self, path: &str) -> Result<(), String> {
+    pub(super) fn load(&mut self, path: &str) -> Result<(), Error> {
         let local = path.strip_prefix("file://").or(path.strip_prefix("file:")).unwrap_or(path);
         let settings = match std::fs::read(local) {
             Ok(bytes) => conf::parse(&String::from_utf8_lossy(&bytes)),
@@ -123,9 +124,10 @@ impl Properties {
                 ));
                 Ok(Vec::new())
             }
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(Error::invalid(error)),
         };
-        let settings = settings.map_err(|error| format!("cannot read the configuration {path}: {error}"))?;
+        let settings = settings
+            .map_err(|error| Error::Invalid(format!("cannot read the configuration {path}: {error}")))?;
         for Setting { name: written, value, is_final } in settings {
             let name = new_name(&written).to_owned();
             if !self.values.get(&name).is_some_and(|property| property.is_final) {
@@ -146,9 +148,9 @@ impl Properties {
         self.text(name).map(|text| text.trim().to_owned())
     }
 
-    pub(super) fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, String> {
+    pub(super) fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, Error> {
         let number = self.word(name).map(|word| word.parse()).transpose();
-        number.map_err(|_| format!("{} is not a valid number", self.shown(name)))
+        number.map_err(|_| Error::Invalid(format!("{} is not a valid number", self.shown(name))))
     }
 
     /// Returns `None` for anything but `true` and `false`, because Hadoop then takes the default.
@@ -168,14 +170,14 @@ impl Properties {
     }
 
     /// Returns an error if a property would change the result in a way that is not supported.
-    pub(super) fn check(&mut self) -> Result<(), String> {
+    pub(super) fn check(&mut self) -> Result<(), Error> {
         for (name, supported) in UNSUPPORTED {
             let is_supported = |value: &str| supported.is_some_and(|only| only.eq_ignore_ascii_case(value));
             if self.word(name).is_some_and(|value| !is_supported(&value)) {
-                return Err(format!(
+                return Err(Error::Invalid(format!(
                     "{} is not supported, and the result would differ without it",
                     self.shown(name)
-                ));
+                )));
             }
         }
         for name in LEAVING_OUT {

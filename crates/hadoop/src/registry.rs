@@ -9,13 +9,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use quorate_logic::terminal::field;
+use quorate_mapreduce::logic::coordinator::JobStatus;
+use quorate_mapreduce::logic::job::Job;
+use quorate_mapreduce::logic::record::JobId;
 use serde::{Deserialize, Serialize};
 
 use super::log;
 use super::paths::{FileSystem, STATE_DIRECTORY};
-use crate::logic::mapreduce::coordinator::JobStatus;
-use crate::logic::mapreduce::job::Job;
-use crate::logic::mapreduce::record::JobId;
 
 const RECORD: &str = "job.json";
 const LOCK: &str = "lock";
@@ -26,7 +27,7 @@ const MAX_ENDED: usize = 100;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum State {
+pub enum State {
     #[default]
     Running,
     Succeeded,
@@ -37,21 +38,48 @@ pub(super) enum State {
 /// What is known about a job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Record {
+pub struct Record {
     /// The ID without `job_`: a time in milliseconds, `_`, and a number.
-    pub(super) id: String,
-    pub(super) name: String,
-    pub(super) user: String,
-    pub(super) output: String,
-    pub(super) state: State,
+    pub id: String,
+    pub name: String,
+    pub user: String,
+    pub output: String,
+    pub state: State,
     /// The completed shares of the map tasks and of the reduce tasks, in thousandths.
-    pub(super) permille: [u16; 2],
+    pub permille: [u16; 2],
     /// Its number, if it was submitted to a cluster.
-    pub(super) number: Option<JobId>,
+    pub number: Option<JobId>,
+}
+
+impl State {
+    /// Returns the state of the job, that of its application, and the final state of the application.
+    pub fn names(self) -> [&'static str; 3] {
+        match self {
+            Self::Running => ["RUNNING", "RUNNING", "UNDEFINED"],
+            Self::Succeeded => ["SUCCEEDED", "FINISHED", "SUCCEEDED"],
+            Self::Failed => ["FAILED", "FINISHED", "FAILED"],
+            Self::Killed => ["KILLED"; 3],
+        }
+    }
+}
+
+impl Record {
+    pub fn start_ms(&self) -> &str {
+        self.id.split('_').next().unwrap_or_default()
+    }
+
+    /// Returns its name and its user, each for a part of a line.
+    pub fn name_and_user(&self) -> [String; 2] {
+        [&self.name, &self.user].map(|text| if text.is_empty() { "N/A".to_owned() } else { field(text) })
+    }
+
+    pub fn percent(&self) -> String {
+        format!("{}%", self.permille.map(u32::from).iter().sum::<u32>() / 20)
+    }
 }
 
 /// Returns the directory with the jobs. In the root of HDFS, the workers of a cluster find it, too.
-pub(super) fn directory(file_system: &FileSystem) -> Option<PathBuf> {
+pub fn directory(file_system: &FileSystem) -> Option<PathBuf> {
     if let Some(root) = &file_system.root {
         return Some(root.join(STATE_DIRECTORY).join("jobs"));
     }
@@ -61,11 +89,11 @@ pub(super) fn directory(file_system: &FileSystem) -> Option<PathBuf> {
 }
 
 /// The directory of a job.
-pub(super) struct Registered(PathBuf);
+pub struct Registered(PathBuf);
 
 impl Registered {
     /// Returns the jobs, oldest first.
-    pub(super) fn all(directory: &Path) -> Vec<Self> {
+    pub fn all(directory: &Path) -> Vec<Self> {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
         paths.sort();
@@ -73,7 +101,7 @@ impl Registered {
     }
 
     /// Returns `None` if the job has not started, or the user may not see it.
-    pub(super) fn record(&self) -> Option<Record> {
+    pub fn record(&self) -> Option<Record> {
         // Before the record is read, because the process writes its last one before it ends.
         let is_alive = self.is_alive();
         let mut record: Record = serde_json::from_slice(&fs::read(self.0.join(RECORD)).ok()?).ok()?;
@@ -89,17 +117,17 @@ impl Registered {
     }
 
     /// Asks the process of a job on this machine to cancel it.
-    pub(super) fn kill(&self) -> io::Result<()> {
+    pub fn kill(&self) -> io::Result<()> {
         File::create(self.0.join(KILL)).map(drop)
     }
 
-    pub(super) fn logs(&self) -> PathBuf {
+    pub fn logs(&self) -> PathBuf {
         self.0.join(LOGS)
     }
 }
 
 /// The job of this process. It runs even if it cannot be registered.
-pub(super) struct Registration {
+pub struct Registration {
     record: Record,
     /// The directory and its lock.
     place: Option<(Registered, File)>,
@@ -109,7 +137,7 @@ pub(super) struct Registration {
 
 impl Registration {
     /// Chooses an ID that no other job has.
-    pub(super) fn create(file_system: &FileSystem) -> Self {
+    pub fn create(file_system: &FileSystem) -> Self {
         let mut time_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
         let place =
             directory(file_system).ok_or_else(|| "HOME is not set".to_owned()).and_then(|directory| {
@@ -124,33 +152,33 @@ impl Registration {
         Self { record, place: place.ok(), written: None }
     }
 
-    pub(super) fn id(&self) -> &str {
+    pub fn id(&self) -> &str {
         &self.record.id
     }
 
-    pub(super) fn log_directory(&self) -> Option<String> {
+    pub fn log_directory(&self) -> Option<String> {
         self.place.as_ref()?.0.logs().into_os_string().into_string().ok()
     }
 
-    pub(super) fn start(&mut self, job: &Job) {
+    pub fn start(&mut self, job: &Job) {
         self.record.name.clone_from(&job.name);
         self.record.output.clone_from(&job.output.directory);
         self.write();
     }
 
-    pub(super) fn submitted(&mut self, number: JobId) {
+    pub fn submitted(&mut self, number: JobId) {
         self.record.number = Some(number);
         self.write();
     }
 
-    pub(super) fn report(&mut self, status: &JobStatus) {
+    pub fn report(&mut self, status: &JobStatus) {
         self.record.permille = [status.map.permille, status.reduce.permille];
         if self.written.is_some_and(|written| written.elapsed() >= REPORT_INTERVAL) {
             self.write();
         }
     }
 
-    pub(super) fn end(&mut self, state: State) {
+    pub fn end(&mut self, state: State) {
         self.record.state = state;
         if state == State::Succeeded {
             self.record.permille = [1000; 2];
@@ -158,7 +186,7 @@ impl Registration {
         self.write();
     }
 
-    pub(super) fn is_killed(&self) -> bool {
+    pub fn is_killed(&self) -> bool {
         self.place.as_ref().is_some_and(|(Registered(path), _)| path.join(KILL).exists())
     }
 

@@ -6,8 +6,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use super::paths::{ROOT_VARIABLE, hadoop_user, utf8};
-use super::{FAILED, HADOOP_VERSION, NAMES, print_text};
-use crate::node::exit::Failure;
+use super::{HADOOP_VERSION, NAMES};
+use crate::Error;
 
 /// The directory for Hadoop's configuration, below `HADOOP_HOME`.
 pub(super) const CONFIGURATION: &str = "etc/hadoop";
@@ -24,18 +24,17 @@ pub(super) fn has_created(configuration: &Path) -> bool {
     home.is_some_and(|home| jar(home).metadata().is_ok_and(|found| found.len() == 0))
 }
 
-/// Creates what is missing, and prints the commands for the shell that select it.
-pub(super) fn run(home: &str) -> Result<u8, Failure> {
-    let failed = |text: String| Failure::new(FAILED, text);
-    let cannot = |error: io::Error| failed(format!("cannot set up {home}: {error}"));
+/// Creates what is missing, and returns the commands for the shell that select it.
+pub fn run(home: &str) -> Result<String, Error> {
+    let cannot = |error: io::Error| Error::Path(format!("cannot set up {home}: {error}"));
     let home = std::path::absolute(home).map_err(cannot)?;
     let root = std::env::var_os(ROOT_VARIABLE).filter(|root| !root.is_empty());
     let root = root.map_or(Ok(home.join("hdfs")), std::path::absolute).map_err(cannot)?;
     create(&home, &root).map_err(cannot)?;
-    let quote = |path: &Path| shlex::try_join([utf8(path)?.as_str()]).map_err(|error| error.to_string());
-    let home = quote(&home).map_err(failed)?;
-    let root = quote(&root).map_err(failed)?;
-    print_text(&format!(
+    let quote = |path: &Path| shlex::try_join([utf8(path)?.as_str()]).map_err(Error::path);
+    let home = quote(&home)?;
+    let root = quote(&root)?;
+    Ok(format!(
         "export HADOOP_HOME={home}\nexport {ROOT_VARIABLE}={root}\nexport PATH=\"$HADOOP_HOME/bin:$PATH\""
     ))
 }

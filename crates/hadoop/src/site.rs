@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 
 use super::paths::{FileSystem, LOCAL};
 use super::setup;
+use crate::Error;
 
 /// The files whose properties can concern a command.
 const FILES: [&str; 2] = ["core-site.xml", "mapred-site.xml"];
 
 /// The configuration that applies before the options of a command.
 #[derive(Default)]
-pub(super) struct Site {
+pub struct Site {
     files: Vec<String>,
     /// Whether Hadoop's own default for `fs.defaultFS` applies, which is this machine.
     pub(super) is_standalone: bool,
@@ -18,7 +19,7 @@ pub(super) struct Site {
 
 impl Site {
     /// Takes the directory of `--config`, or else of `HADOOP_CONF_DIR`, or else the one that `setup` has created.
-    pub(super) fn find(option: Option<&str>) -> Self {
+    pub fn find(option: Option<&str>) -> Self {
         let variable = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_dir());
         let of_home = || Some(variable("HADOOP_HOME")?.join(setup::CONFIGURATION));
         let directory = option
@@ -32,12 +33,12 @@ impl Site {
     }
 
     /// Returns the options of a command after those that read the files.
-    pub(super) fn before<'a>(&'a self, options: &[&'a str]) -> Vec<&'a str> {
+    pub fn before<'a>(&'a self, options: &[&'a str]) -> Vec<&'a str> {
         self.files.iter().flat_map(|file| ["-conf", file.as_str()]).chain(options.iter().copied()).collect()
     }
 
     /// Returns the file system before any property is applied.
-    pub(super) fn file_system(&self) -> Result<FileSystem, String> {
+    pub fn file_system(&self) -> Result<FileSystem, Error> {
         let mut file_system = FileSystem::from_environment()?;
         if self.is_standalone {
             LOCAL.clone_into(&mut file_system.default);

@@ -4,15 +4,17 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
+use quorate_mapreduce::archive;
+use quorate_mapreduce::job_files::JobFiles;
+use quorate_mapreduce::logic::shipped::{Archive, MAX_BYTES};
+
 use super::options::Shipped;
 use super::paths::{FileSystem, utf8};
-use crate::logic::mapreduce::shipped::{Archive, MAX_BYTES};
-use crate::mapreduce::archive;
-use crate::mapreduce::job_files::JobFiles;
+use crate::Error;
 
 /// Where a job runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub enum Place {
     ThisMachine,
     Cluster,
     /// A cluster below feature level 7, whose workers cannot unpack archives.
@@ -20,38 +22,36 @@ pub(super) enum Place {
 }
 
 /// The directory, which is removed when this is dropped.
-pub(super) struct Stage {
+pub struct Stage {
     directory: PathBuf,
     /// The directory in HDFS for archives that are too large to be shipped, if there are any.
     shared: Option<PathBuf>,
     /// The name of each entry, and the file that the user has named.
     sources: Vec<(String, PathBuf)>,
-    /// The paths of the entries, for [`Job::files`](crate::logic::mapreduce::job::Job::files).
-    pub(super) files: Vec<String>,
-    pub(super) archives: Vec<Archive>,
+    /// The paths of the entries, for [`Job::files`](quorate_mapreduce::logic::job::Job::files).
+    pub files: Vec<String>,
+    pub archives: Vec<Archive>,
 }
 
 impl Stage {
-    pub(super) fn create(
-        shipped: &[Shipped],
-        file_system: &FileSystem,
-        place: Place,
-    ) -> Result<Self, String> {
+    pub fn create(shipped: &[Shipped], file_system: &FileSystem, place: Place) -> Result<Self, Error> {
         let directory = std::env::temp_dir().join(unique_name());
         let created = DirBuilder::new().mode(0o700).create(&directory);
-        created.map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+        created.map_err(|error| Error::Path(format!("cannot create {}: {error}", directory.display())))?;
         let mut stage =
             Self { directory, shared: None, sources: Vec::new(), files: Vec::new(), archives: Vec::new() };
         let mut archives = Vec::new();
         for Shipped { path, name, is_archive, is_local } in shipped {
             let found = if *is_local { file_system.local().glob(path)? } else { file_system.glob(path)? };
             if found.is_empty() {
-                return Err(format!("File: {path} does not exist."));
+                return Err(Error::Path(format!("File: {path} does not exist.")));
             }
             for entry in found {
                 let name = name.clone().unwrap_or_else(|| entry.name());
                 if ["", ".", ".."].contains(&name.as_str()) || name.contains('/') {
-                    return Err(format!("{name:?} is not a valid name for {path} in the working directory"));
+                    return Err(Error::Path(format!(
+                        "{name:?} is not a valid name for {path} in the working directory"
+                    )));
                 }
                 if !stage.add_name(&name, &entry.path)? {
                     continue;
@@ -63,19 +63,21 @@ impl Stage {
             }
         }
         for (archive, source) in archives {
-            stage.add_archive(archive, &source, file_system, place).map_err(|error| stage.explain(error))?;
+            stage
+                .add_archive(archive, &source, file_system, place)
+                .map_err(|error| Error::Path(stage.explain(error.to_string())))?;
         }
         Ok(stage)
     }
 
     /// Returns false if the file has been added before.
-    fn add_name(&mut self, name: &str, source: &Path) -> Result<bool, String> {
+    fn add_name(&mut self, name: &str, source: &Path) -> Result<bool, Error> {
         match self.sources.iter().find(|(other, _)| other == name) {
             Some((_, other)) if other == source => Ok(false),
             Some((_, other)) => {
                 let other = other.display();
                 let source = source.display();
-                Err(format!("{other} and {source} would both be {name}; rename one with #NAME"))
+                Err(Error::Path(format!("{other} and {source} would both be {name}; rename one with #NAME")))
             }
             None => {
                 self.sources.push((name.to_owned(), source.to_owned()));
@@ -84,7 +86,7 @@ impl Stage {
         }
     }
 
-    fn add_link(&mut self, name: &str, source: &Path) -> Result<(), String> {
+    fn add_link(&mut self, name: &str, source: &Path) -> Result<(), Error> {
         let target = self.directory.join(name);
         symlink(source, &target).map_err(|error| cannot_ship(source, &error))?;
         self.files.push(utf8(&target)?);
@@ -97,18 +99,19 @@ impl Stage {
         source: &Path,
         file_system: &FileSystem,
         place: Place,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let shown = source.display().to_string();
-        archive::check(&shown, source, archive.is_zip).map_err(|failure| failure.message)?;
+        archive::check(&shown, source, archive.is_zip).map_err(|failure| Error::Path(failure.message))?;
         if place == Place::OldCluster {
             let target = self.directory.join(&archive.name);
             archive::unpack(&shown, source, archive.is_zip, &target, &|| Ok(()))
-                .map_err(|failure| failure.message)?;
+                .map_err(|failure| Error::Path(failure.message))?;
             self.files.push(utf8(&target)?);
             return Ok(());
         }
         let size = |path: &Path| path.metadata().map_or(0, |found| found.len());
-        let shipped: u64 = JobFiles::find(&self.files)?.files.iter().map(|(_, path)| size(path)).sum();
+        let shipped: u64 =
+            JobFiles::find(&self.files).map_err(Error::path)?.files.iter().map(|(_, path)| size(path)).sum();
         if place == Place::Cluster && shipped + size(source) > MAX_BYTES {
             // Shipped files pass through the memory and the log of every node.
             let path = self
@@ -136,7 +139,7 @@ impl Stage {
     }
 
     /// Replaces the paths in this directory, which mean nothing to the user, by those of the user's files.
-    pub(super) fn explain(&self, message: String) -> String {
+    pub fn explain(&self, message: String) -> String {
         let mut sources: Vec<_> = self.sources.iter().collect();
         // A name may be the start of another one.
         sources.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
@@ -159,8 +162,8 @@ fn unique_name() -> String {
     format!("quorate-hadoop-{:016x}", fastrand::u64(..))
 }
 
-fn cannot_ship(source: &Path, error: &std::io::Error) -> String {
-    format!("cannot ship {}: {error}", source.display())
+fn cannot_ship(source: &Path, error: &std::io::Error) -> Error {
+    Error::Path(format!("cannot ship {}: {error}", source.display()))
 }
 
 /// Returns whether an archive is a zip or a tar file. Like Hadoop, it goes by the suffix, and other files stay packed.

@@ -2,18 +2,20 @@
 
 use std::path::Path;
 
+use quorate_mapreduce::hadoop_classes::{AGGREGATE, AGGREGATE_COMBINER, IDENTITY};
+use quorate_mapreduce::logic::job::{Function, Job, Limits, Role};
+use quorate_mapreduce::logic::key_fields::KeyField;
+use quorate_mapreduce::logic::naming::Codec;
+use quorate_mapreduce::logic::options::JobOptions;
+use quorate_mapreduce::logic::order::KeyOrder;
+use quorate_mapreduce::logic::streaming::{Cut, Hash, RecordKey, Streaming};
+
 use super::BLOCK_BYTES;
 use super::command::Commands;
 use super::options::{Options, Shipped};
 use super::paths::{FileSystem, ROOT_VARIABLE, USER_VARIABLE, utf8};
 use super::properties::Properties;
-use crate::logic::mapreduce::job::{Function, Job, Limits, Role};
-use crate::logic::mapreduce::key_fields::KeyField;
-use crate::logic::mapreduce::naming::Codec;
-use crate::logic::mapreduce::options::JobOptions;
-use crate::logic::mapreduce::order::KeyOrder;
-use crate::logic::mapreduce::streaming::{Cut, Hash, RecordKey, Streaming};
-use crate::mapreduce::hadoop_classes::{AGGREGATE, AGGREGATE_COMBINER, IDENTITY};
+use crate::Error;
 
 const DEFAULT_TIMEOUT_MS: u64 = 600_000;
 /// Stands for no timeout: a hundred years.
@@ -33,13 +35,13 @@ const CACHES: [(&str, bool); 2] =
     [("mapreduce.job.cache.files", false), ("mapreduce.job.cache.archives", true)];
 
 /// A job without its inputs and files, which have yet to be found, and what else its command line asks for.
-pub(super) struct Translation {
-    pub(super) job: Job,
+pub struct Translation {
+    pub job: Job,
     pub(super) inputs: Vec<String>,
-    pub(super) shipped: Vec<Shipped>,
+    pub shipped: Vec<Shipped>,
     /// The output as the user wrote it.
-    pub(super) output: String,
-    pub(super) file_system: FileSystem,
+    pub output: String,
+    pub file_system: FileSystem,
     /// Whether output files without lines are removed.
     pub(super) lazy_output: bool,
     /// Whether the output has the file `_SUCCESS`.
@@ -47,7 +49,7 @@ pub(super) struct Translation {
     /// Whether the lines of the output are thrown away.
     pub(super) discards_output: bool,
     /// Warnings for the user.
-    pub(super) notes: Vec<String>,
+    pub notes: Vec<String>,
     /// The number of map tasks that the user would like to have.
     maps: u64,
     min_split_bytes: u64,
@@ -64,20 +66,20 @@ impl Translation {
 }
 
 /// Translates a command line. `id` becomes the ID of the job.
-pub(super) fn translate(
+pub fn translate(
     mut options: Options,
     mut file_system: FileSystem,
     id: &str,
     on_cluster: bool,
-) -> Result<Translation, String> {
+) -> Result<Translation, Error> {
     let mut properties = std::mem::take(&mut options.properties);
     properties.check()?;
     file_system.set_default(&mut properties)?;
     if options.inputs.is_empty() {
-        return Err("Required argument: -input <name>".into());
+        return Err(Error::invalid("Required argument: -input <name>"));
     }
     let output = options.output.clone().filter(|output| !output.is_empty());
-    let output = output.ok_or("Required argument: -output <name>")?;
+    let output = output.ok_or_else(|| Error::invalid("Required argument: -output <name>"))?;
     for (name, is_archive) in CACHES {
         options.shipped.extend(Shipped::list(&properties.text(name).unwrap_or_default(), is_archive, false));
     }
@@ -100,7 +102,7 @@ pub(super) fn translate(
     let Translator { mut properties, mut job, rules, mut notes, .. } = translator;
     job.add_options(JobOptions { streaming: Some(rules), isolated: true, ..JobOptions::default() });
     job.end_lines_at_cr();
-    job.check()?;
+    job.check().map_err(Error::invalid)?;
     let maps = properties.number("mapreduce.job.maps")?.unwrap_or(1);
     let min_split_bytes = properties.number("mapreduce.input.fileinputformat.split.minsize")?.unwrap_or(0);
     let marks_success = properties.flag("mapreduce.fileoutputcommitter.marksuccessfuljobs").unwrap_or(true);
@@ -152,8 +154,8 @@ fn separator(properties: &mut Properties, name: &str) -> String {
 }
 
 /// Returns the separators of a job with the default input format.
-fn lines(properties: &mut Properties, id: &str, root: Option<String>) -> Result<Streaming, String> {
-    let mut cut = |phase: &str| -> Result<Cut, String> {
+fn lines(properties: &mut Properties, id: &str, root: Option<String>) -> Result<Streaming, Error> {
+    let mut cut = |phase: &str| -> Result<Cut, Error> {
         let separator = separator(properties, &format!("stream.{phase}.output.field.separator"));
         let key_fields = properties.number(&format!("stream.num.{phase}.output.key.fields"))?.unwrap_or(1);
         Ok(Cut { separator, key_fields })
@@ -194,7 +196,7 @@ struct Translator<'a> {
 
 impl Translator<'_> {
     /// Translates the format of the input.
-    fn input_format(&mut self) -> Result<(), String> {
+    fn input_format(&mut self) -> Result<(), Error> {
         let Self { options, properties, job, rules, .. } = self;
         let format = options.input_format.as_deref().unwrap_or("TextInputFormat");
         match class(format) {
@@ -215,10 +217,10 @@ impl Translator<'_> {
                 job.limits.lines_per_task = Some(lines.unwrap_or(1));
             }
             _ => {
-                return Err(format!(
+                return Err(Error::Invalid(format!(
                     "-inputformat {format} is not supported; the formats are TextInputFormat, CombineTextInputFormat, \
                      KeyValueTextInputFormat and NLineInputFormat"
-                ));
+                )));
             }
         }
         if !properties.flag("stream.map.input.ignoreKey").unwrap_or(class(format) == "TextInputFormat") {
@@ -228,7 +230,7 @@ impl Translator<'_> {
     }
 
     /// Translates the format of the output. Returns whether it has no files.
-    fn output_format(&mut self) -> Result<bool, String> {
+    fn output_format(&mut self) -> Result<bool, Error> {
         let Self { options, properties, job, .. } = self;
         job.compress = properties.flag("mapreduce.map.output.compress").unwrap_or(false);
         let format = options.output_format.as_deref().unwrap_or("TextOutputFormat");
@@ -236,9 +238,9 @@ impl Translator<'_> {
             "TextOutputFormat" => {}
             "NullOutputFormat" => return Ok(true),
             _ => {
-                return Err(format!(
+                return Err(Error::Invalid(format!(
                     "-outputformat {format} is not supported; the formats are TextOutputFormat and NullOutputFormat"
-                ));
+                )));
             }
         }
         if properties.flag("mapreduce.output.fileoutputformat.compress") == Some(true) {
@@ -248,10 +250,10 @@ impl Translator<'_> {
                 Some("BZip2Codec") => Codec::Bzip2,
                 Some("ZStandardCodec") => Codec::Zstd,
                 Some(_) => {
-                    return Err(format!(
+                    return Err(Error::Invalid(format!(
                         "{} is not supported; the codecs are GzipCodec, DefaultCodec, BZip2Codec and ZStandardCodec",
                         properties.shown(CODEC)
-                    ));
+                    )));
                 }
             });
         }
@@ -259,14 +261,14 @@ impl Translator<'_> {
     }
 
     /// Translates the mapper, the combiner, the reducer, and the number of reducers.
-    fn functions(&mut self, on_cluster: bool) -> Result<(), String> {
+    fn functions(&mut self, on_cluster: bool) -> Result<(), Error> {
         let options = self.options;
         let reducers = self.properties.number("mapreduce.job.reduces")?;
         let reducers = match &options.reducers {
             _ if options.reducer.as_deref() == Some("NONE") => 0,
-            Some(text) => {
-                text.parse().map_err(|_| format!("-numReduceTasks {text:?} is not a valid number"))?
-            }
+            Some(text) => text
+                .parse()
+                .map_err(|_| Error::Invalid(format!("-numReduceTasks {text:?} is not a valid number")))?,
             None => reducers.unwrap_or(1),
         };
         self.job.reducers = Some(reducers);
@@ -297,9 +299,10 @@ impl Translator<'_> {
                     Some(class) => class == "LongWritable",
                 };
                 if reducers > 0 && !takes_numbers {
-                    return Err("the identity mapper makes the offset of each line its key, which fails in Hadoop \
-                                where keys must be text; use -mapper cat, or -inputformat KeyValueTextInputFormat"
-                        .into());
+                    return Err(Error::invalid(
+                        "the identity mapper makes the offset of each line its key, which fails in Hadoop \
+                                where keys must be text; use -mapper cat, or -inputformat KeyValueTextInputFormat",
+                    ));
                 }
                 self.job.order.numeric = reducers > 0;
                 self.rules.hash = Hash::Long;
@@ -314,7 +317,7 @@ impl Translator<'_> {
         role: Role,
         text: Option<&str>,
         commands: &Commands<'_>,
-    ) -> Result<Option<Function>, String> {
+    ) -> Result<Option<Function>, Error> {
         // Hadoop drops an empty setting on the way to the tasks. Only the mapper then fails.
         let Some(text) = text.filter(|text| role == Role::Mapper || !text.is_empty()) else {
             return Ok(None);
@@ -327,7 +330,9 @@ impl Translator<'_> {
                 }
                 (Role::Combiner, "ValueAggregatorCombiner") => Ok(Some(builtin(AGGREGATE_COMBINER))),
                 (Role::Reducer, "ValueAggregatorReducer") => Ok(Some(builtin(AGGREGATE))),
-                _ => Err(format!("-{role} {text} is a Java class, which is not supported; use a command")),
+                _ => Err(Error::Invalid(format!(
+                    "-{role} {text} is a Java class, which is not supported; use a command"
+                ))),
             };
         }
         let own = self.properties.text(if role == Role::Reducer {
@@ -340,7 +345,7 @@ impl Translator<'_> {
     }
 
     /// Translates the comparator.
-    fn order(&mut self) -> Result<(), String> {
+    fn order(&mut self) -> Result<(), Error> {
         match self.properties.word(COMPARATOR).as_deref().map(class) {
             None | Some("Text$Comparator") => {
                 self.note_unused(COMPARATOR_OPTIONS, &format!("-D {COMPARATOR}"))
@@ -355,16 +360,16 @@ impl Translator<'_> {
             }
             Some(_) => {
                 let shown = self.properties.shown(COMPARATOR);
-                return Err(format!(
+                return Err(Error::Invalid(format!(
                     "{shown} is not supported; the only comparator is KeyFieldBasedComparator"
-                ));
+                )));
             }
         }
         Ok(())
     }
 
     /// Translates the partitioner.
-    fn partitions(&mut self) -> Result<(), String> {
+    fn partitions(&mut self) -> Result<(), Error> {
         let property = self.properties.word("mapred.partitioner.class");
         let name =
             self.options.partitioner.clone().or(property).unwrap_or_else(|| "HashPartitioner".to_owned());
@@ -376,7 +381,7 @@ impl Translator<'_> {
             "KeyFieldBasedPartitioner" => {
                 let fields = match self.properties.number::<u32>(PARTITION_FIELDS)? {
                     Some(0) => Vec::new(),
-                    Some(last) => vec![format!("1,{last}").parse()?],
+                    Some(last) => vec![format!("1,{last}").parse().map_err(Error::invalid)?],
                     None => self.key_options(PARTITIONER_OPTIONS)?.0,
                 };
                 if fields.is_empty() {
@@ -387,10 +392,10 @@ impl Translator<'_> {
                 }
             }
             _ => {
-                return Err(format!(
+                return Err(Error::Invalid(format!(
                     "-partitioner {name} is not supported; the partitioners are HashPartitioner and \
                      KeyFieldBasedPartitioner"
-                ));
+                )));
             }
         }
         Ok(())
@@ -407,7 +412,7 @@ impl Translator<'_> {
     }
 
     /// Parses options such as `-k1,1 -k2,2nr`. Returns the fields, and the order of those that have none of their own.
-    fn key_options(&mut self, name: &str) -> Result<(Vec<KeyField>, KeyOrder), String> {
+    fn key_options(&mut self, name: &str) -> Result<(Vec<KeyField>, KeyOrder), Error> {
         let text = self.properties.text(name).unwrap_or_default();
         let shown = self.properties.shown(name);
         let mut fields = Vec::new();
@@ -416,7 +421,7 @@ impl Translator<'_> {
         while let Some(word) = words.next() {
             if let Some(field) = word.strip_prefix("-k") {
                 let field = if field.is_empty() { words.next().unwrap_or_default() } else { field };
-                fields.push(field.parse().map_err(|error| format!("{shown}: {error}"))?);
+                fields.push(field.parse().map_err(|error| Error::Invalid(format!("{shown}: {error}")))?);
             } else if ["-n", "-r", "-nr"].contains(&word) {
                 order.numeric |= word.contains('n');
                 order.reverse |= word.contains('r');
@@ -447,7 +452,7 @@ impl Translator<'_> {
     }
 
     /// Translates the limits of tasks.
-    fn limits(&mut self) -> Result<(), String> {
+    fn limits(&mut self) -> Result<(), Error> {
         let Self { properties, job, .. } = self;
         job.limits.task_timeout_ms = match properties.number::<i64>("mapreduce.task.timeout")? {
             None => DEFAULT_TIMEOUT_MS,

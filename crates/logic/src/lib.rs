@@ -8,6 +8,7 @@
 //!
 //! * [`ids`]: nodes, shards, terms and log positions. [`hex`]: bytes as hexadecimal text.
 //! * [`messagepack`]: a MessagePack decoder. `notation`: durations, sizes and addresses as text.
+//! * `terminal`: escapes the control characters of a text.
 //! * [`raft`]: consensus, for one replica of a replicated log.
 //! * [`features`]: feature levels, for clusters with nodes of different versions.
 //! * [`cluster`]: the cluster configuration: the nodes, and the placement of shards.
@@ -65,6 +66,8 @@ pub mod mutants;
 pub mod notation;
 pub mod raft;
 pub mod requests;
+#[doc(hidden)]
+pub mod terminal;
 pub mod verify;
 #[doc(hidden)]
 pub mod watch;

@@ -11,26 +11,10 @@ use crate::logic::mapreduce::coordinator::{JobState, JobStatus, PhaseProgress, S
 use crate::logic::mapreduce::counters::{OUTPUT_BYTES, OUTPUT_RECORDS, TASK};
 use crate::logic::mapreduce::problems::FileProblems;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
+pub(super) use crate::logic::terminal::{field, indented, message};
 use crate::mapreduce::local::JobReport;
 use crate::messages::mapreduce::JobSummary;
 use crate::node::mapreduce::collect::no_output;
-
-/// Formats a name that a user or a program chose, for a part of a line.
-pub(super) fn field(name: &str) -> String {
-    printable(name, Keep::Nothing)
-}
-
-/// Indents the lines of a message after the first, so that a name with a line end cannot pass for another message.
-pub(super) fn indented(message: &str) -> String {
-    let mut lines = message.split('\n');
-    let first = lines.next().unwrap_or_default().to_owned();
-    lines.fold(first, |text, line| text + if line.starts_with(' ') { "\n" } else { "\n  " } + line)
-}
-
-/// Formats a message of several lines that contains such names.
-pub(super) fn message(text: &str) -> String {
-    printable(&indented(text), Keep::Lines)
-}
 
 /// Formats a job for a table.
 pub(super) fn row(job: &JobSummary) -> [String; 6] {

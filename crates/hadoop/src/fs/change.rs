@@ -7,8 +7,9 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use super::copy::write_with;
-use super::{Outcome, Shell, at, illegal, problem, trash};
-use crate::cli::mr::hadoop::paths::Entry;
+use super::{Outcome, Shell, at, problem, trash};
+use crate::Error;
+use crate::paths::Entry;
 
 pub(super) fn create_directory(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     shell.each_new(paths, &mut |shell, Entry { shown, path, .. }| match path.metadata() {
@@ -30,7 +31,7 @@ pub(super) fn touch(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let time = match shell.value("-t") {
         None => SystemTime::now(),
         Some(text) => parse_time(text).ok_or_else(|| {
-            illegal(format!(
+            Error::Usage(format!(
                 "Unable to parse the specified timestamp {text}. The expected format is yyyyMMdd:HHmmss"
             ))
         })?,
@@ -118,7 +119,7 @@ pub(super) fn remove_empty(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
 /// Only prints what Hadoop prints: there is one copy of each file.
 pub(super) fn replicas(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
     let Ok(count @ 1..) = arguments[0].parse::<i16>() else {
-        return Err(illegal("Illegal replication, a positive integer expected".to_owned()));
+        return Err(Error::Usage("Illegal replication, a positive integer expected".to_owned()));
     };
     let mut awaited = Vec::new();
     shell.walk(&arguments[1..], true, &mut |shell, Entry { shown, path, .. }| {
@@ -140,7 +141,7 @@ pub(super) fn owner(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
         || !names.chars().all(is_valid)
         || names.matches(':').count() > usize::from(shell.name == "chown")
     {
-        return Err(illegal(format!("'{names}' does not match expected pattern for [owner][:group].")));
+        return Err(Error::Usage(format!("'{names}' does not match expected pattern for [owner][:group].")));
     }
     shell.each(&arguments[1..], &mut |shell, Entry { shown, path, .. }| {
         if shell.file_system.is_in_hdfs(path) {
@@ -156,7 +157,7 @@ pub(super) fn owner(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
 pub(super) fn mode(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
     let text = arguments[0];
     if changed_mode(text, 0, false).is_none() {
-        return Err(illegal(format!("chmod : mode '{text}' does not match the expected pattern.")));
+        return Err(Error::Usage(format!("chmod : mode '{text}' does not match the expected pattern.")));
     }
     shell.walk(&arguments[1..], shell.has("-R"), &mut |shell, entry @ Entry { shown, path, .. }| {
         // A link below a directory may lead anywhere.

@@ -5,9 +5,9 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use super::change::remove_all;
-use super::{Outcome, Shell, at, existing, existing_or_new, failed, problem};
-use crate::cli::mr::hadoop::paths::{Entry, FileSystem};
-use crate::node::exit::Failure;
+use super::{Outcome, Shell, at, existing, existing_or_new, problem};
+use crate::Error;
+use crate::paths::{Entry, FileSystem};
 
 pub(super) fn put(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let (sources, target) = split_target(paths);
@@ -36,7 +36,7 @@ pub(super) fn put(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
 
 pub(super) fn get(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let (sources, target) = split_target(paths);
-    copy_to(shell, sources, &shell.file_system.local().entry(target).map_err(failed)?)
+    copy_to(shell, sources, &shell.file_system.local().entry(target)?)
 }
 
 pub(super) fn copy(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
@@ -54,7 +54,7 @@ pub(super) fn rename(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let hdfs = shell.file_system.clone();
     let rename = |source: &Entry, target: &Entry| {
         for entry in [source, target] {
-            hdfs.check_inside(entry, false).map_err(failed)?;
+            hdfs.check_inside(entry, false)?;
         }
         if hdfs.is_in_hdfs(&source.path) != hdfs.is_in_hdfs(&target.path) {
             return Err(problem(&source.shown, "Does not match target filesystem"));
@@ -83,7 +83,7 @@ fn split_target<'a>(paths: &'a [&'a str]) -> (&'a [&'a str], &'a str) {
 }
 
 /// Returns the target of a command. As in Hadoop, a pattern must have one match.
-fn destination(file_system: &FileSystem, text: &str) -> Result<Entry, Failure> {
+fn destination(file_system: &FileSystem, text: &str) -> Result<Entry, Error> {
     let found = <[Entry; 1]>::try_from(existing_or_new(file_system, text)?);
     found.map(|[entry]| entry).map_err(|_| problem(text, "Too many matches"))
 }
@@ -94,7 +94,7 @@ fn pairs(
     sources: &[&str],
     from: &FileSystem,
     target: &Entry,
-) -> Result<Vec<(Entry, Entry)>, Failure> {
+) -> Result<Vec<(Entry, Entry)>, Error> {
     let text = target.shown.as_str();
     let sources = shell.expand(from, sources)?;
     // The home directory exists in HDFS, even if nothing was put there yet.
@@ -136,7 +136,7 @@ fn check_outside(source: &Entry, target: &Entry) -> Outcome {
         Some((_, to)) if to.starts_with(&from) => "is a subdirectory of itself",
         _ => return Ok(()),
     };
-    Err(failed(format!("`{}' to `{}': {what}", source.shown, target.shown)))
+    Err(Error::Path(format!("`{}' to `{}': {what}", source.shown, target.shown)))
 }
 
 /// Copies a file, or a directory with all that is in it.
@@ -190,7 +190,7 @@ pub(super) fn merge(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
             to.write_all(if ends_line { b"\n" } else { b"" })
         })
     };
-    let path = shell.file_system.local().path(target).map_err(failed)?;
+    let path = shell.file_system.local().path(target)?;
     // Only here does Hadoop write through a link.
     let path = if is_stream(&path) { path } else { fs::canonicalize(&path).unwrap_or(path) };
     write_with(&path, &mut append).map_err(at(target))

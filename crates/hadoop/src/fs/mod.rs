@@ -8,18 +8,17 @@ mod copy;
 mod show;
 mod trash;
 
-use std::io::{self, Write};
+use std::io::{self, BufWriter, StdoutLock, Write};
+
+use quorate_logic::terminal::{Keep, printable};
 
 use super::options::Options;
 use super::paths::{Entry, FileSystem, HDFS};
 use super::properties::Properties;
 use super::site::Site;
-use super::{FAILED, HELP, UNKNOWN, print_text};
-use crate::cli::output::Output;
-use crate::cli::text::{Keep, printable};
-use crate::node::exit::{self, Failure};
+use crate::Error;
 
-type Outcome = Result<(), Failure>;
+type Outcome = Result<(), Error>;
 type Run = fn(&mut Shell<'_>, &[&str]) -> Outcome;
 /// Does the work of a command for one file or directory.
 type Visit<'a> = &'a mut dyn FnMut(&mut Shell<'_>, &Entry) -> Outcome;
@@ -65,51 +64,65 @@ const COMMANDS: [(&str, &str, usize, usize, Run); 33] = [
     ("touchz", "", 1, ANY, change::create_empty),
 ];
 
-/// Runs a command, and returns its exit code.
-pub(super) fn run(site: &Site, words: &[&str]) -> Result<u8, Failure> {
+/// How a command has ended. The errors have been printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    Succeeded,
+    /// It has failed for at least one path.
+    Failed,
+    /// The arguments do not fit the command.
+    Misused,
+    /// The caller must print the help.
+    WantsHelp,
+}
+
+/// Runs a command.
+pub fn run(site: &Site, words: &[&str]) -> Result<Ending, Error> {
     let (generic, words) = words.split_at(Options::count_generic(words));
     let word = words.first().copied().unwrap_or_default();
     if ["-help", "-usage"].contains(&word) {
-        return print_text(HELP);
+        return Ok(Ending::WantsHelp);
     }
     match execute(site, generic, word, words.get(1..).unwrap_or_default()) {
-        Err(failure) if failure.code == UNKNOWN => {
-            print_error(word, &failure);
-            Ok(UNKNOWN)
+        Err(error @ Error::Usage(_)) => {
+            print_error(word, &error);
+            Ok(Ending::Misused)
         }
         result => result,
     }
 }
 
-fn execute(site: &Site, generic: &[&str], word: &str, words: &[&str]) -> Result<u8, Failure> {
+fn execute(site: &Site, generic: &[&str], word: &str, words: &[&str]) -> Result<Ending, Error> {
     let Some((name, known, min, max, run)) =
         COMMANDS.into_iter().find(|(name, ..)| word.strip_prefix('-') == Some(name))
     else {
         let names = COMMANDS.map(|(name, ..)| format!("-{name}")).join(", ");
-        return Err(illegal(format!("Unknown command\nThe commands are {names}")));
+        return Err(Error::Usage(format!("Unknown command\nThe commands are {names}")));
     };
     let (flags, arguments) = split_flags(name, known, words)?;
     let count = arguments.len();
     if count < min {
-        return Err(illegal(format!("Not enough arguments: expected {min} but got {count}")));
+        return Err(Error::Usage(format!("Not enough arguments: expected {min} but got {count}")));
     } else if count > max {
-        return Err(illegal(format!("Too many arguments: expected {max} but got {count}")));
+        return Err(Error::Usage(format!("Too many arguments: expected {max} but got {count}")));
     } else if arguments.contains(&"") {
         // An unset variable in a script must not stand for the home directory.
-        return Err(illegal("Can not create a Path from an empty string".to_owned()));
+        return Err(Error::Usage("Can not create a Path from an empty string".to_owned()));
     }
-    let mut file_system = site.file_system().map_err(failed)?;
+    let mut file_system = site.file_system()?;
     if !site.is_standalone {
         // A script that removes its input from HDFS before it puts it there must not remove the original.
         HDFS.clone_into(&mut file_system.default);
     }
-    let mut properties = Options::parse(&site.before(generic)).map_err(illegal)?.properties;
-    file_system.set_default(&mut properties).map_err(failed)?;
-    let mut shell = Shell { name, flags, file_system, properties, out: Output::new(false), errors: 0 };
+    let mut properties =
+        Options::parse(&site.before(generic)).map_err(|error| Error::Usage(error.to_string()))?.properties;
+    file_system.set_default(&mut properties)?;
+    let out = Output(BufWriter::new(io::stdout().lock()));
+    let mut shell = Shell { name, flags, file_system, properties, out, errors: 0 };
     let result = run(&mut shell, arguments);
     shell.report(result)?;
     shell.out.flush()?;
-    Ok(if shell.errors == 0 { exit::OK } else { FAILED })
+    Ok(if shell.errors == 0 { Ending::Succeeded } else { Ending::Failed })
 }
 
 /// The flags of a command line, each with its value, if it takes one.
@@ -120,7 +133,7 @@ fn split_flags<'a>(
     name: &str,
     known: &str,
     mut words: &'a [&'a str],
-) -> Result<(Flags<'a>, &'a [&'a str]), Failure> {
+) -> Result<(Flags<'a>, &'a [&'a str]), Error> {
     let mut flags = Vec::new();
     while let [word, rest @ ..] = words
         && word.starts_with('-')
@@ -132,7 +145,7 @@ fn split_flags<'a>(
             (None, _) if flag == "--" => return Ok((flags, rest)),
             // A mode such as `-w`, and an expression.
             (None, _) if ["chmod", "find"].contains(&name) => break,
-            (None, _) => return Err(illegal(format!("Illegal option {word}"))),
+            (None, _) => return Err(Error::Usage(format!("Illegal option {word}"))),
             (Some(known), [value, rest @ ..]) if known.ends_with('=') => (*value, rest),
             _ => ("", rest),
         };
@@ -142,39 +155,47 @@ fn split_flags<'a>(
     Ok((flags, words))
 }
 
-fn print_error(command: &str, failure: &Failure) {
+fn print_error(command: &str, error: &Error) {
     // The exit code tells of the error, too.
-    let _ = writeln!(io::stderr(), "{}", printable(&format!("{command}: {}", failure.message), Keep::Lines));
-}
-
-/// Returns an error in the command line.
-fn illegal(text: String) -> Failure {
-    Failure::new(UNKNOWN, text)
-}
-
-fn failed(text: String) -> Failure {
-    Failure::new(FAILED, text)
+    let _ = writeln!(io::stderr(), "{}", printable(&format!("{command}: {error}"), Keep::Lines));
 }
 
 /// Returns an error in the form that libraries recognize.
-fn problem(path: &str, what: &str) -> Failure {
-    failed(format!("`{path}': {what}"))
+fn problem(path: &str, what: &str) -> Error {
+    Error::Path(format!("`{path}': {what}"))
 }
 
-fn at(path: &str) -> impl Fn(io::Error) -> Failure {
+fn at(path: &str) -> impl Fn(io::Error) -> Error {
     move |error| problem(path, error.to_string().split(" (os error").next().unwrap_or_default())
 }
 
 /// Returns the matches of a path or pattern, of which there must be one.
-fn existing(file_system: &FileSystem, text: &str) -> Result<Vec<Entry>, Failure> {
-    let found = file_system.glob(text).map_err(failed)?;
+fn existing(file_system: &FileSystem, text: &str) -> Result<Vec<Entry>, Error> {
+    let found = file_system.glob(text)?;
     if found.is_empty() { Err(problem(text, "No such file or directory")) } else { Ok(found) }
 }
 
 /// Like [`existing`], but a path without wildcards need not exist.
-fn existing_or_new(file_system: &FileSystem, text: &str) -> Result<Vec<Entry>, Failure> {
-    let found = file_system.glob_or_new(text).map_err(failed)?;
+fn existing_or_new(file_system: &FileSystem, text: &str) -> Result<Vec<Entry>, Error> {
+    let found = file_system.glob_or_new(text)?;
     if found.is_empty() { Err(problem(text, "No such file or directory")) } else { Ok(found) }
+}
+
+/// Standard output, locked and buffered.
+struct Output(BufWriter<StdoutLock<'static>>);
+
+impl Output {
+    fn raw(&mut self, bytes: &[u8]) -> Outcome {
+        self.0.write_all(bytes).map_err(Error::Output)
+    }
+
+    fn line(&mut self, text: impl std::fmt::Display) -> Outcome {
+        writeln!(self.0, "{text}").map_err(Error::Output)
+    }
+
+    fn flush(&mut self) -> Outcome {
+        self.0.flush().map_err(Error::Output)
+    }
 }
 
 /// A command that is running.
@@ -200,8 +221,8 @@ impl<'a> Shell<'a> {
     /// Prints an error about one path, after which the command continues with the next.
     fn report(&mut self, result: Outcome) -> Outcome {
         match result {
-            Err(failure) if failure.code == FAILED => {
-                print_error(self.name, &failure);
+            Err(error @ (Error::Invalid(_) | Error::Path(_))) => {
+                print_error(self.name, &error);
                 self.errors += 1;
                 Ok(())
             }
@@ -210,7 +231,7 @@ impl<'a> Shell<'a> {
     }
 
     /// Returns the matches of paths and patterns, and reports those that have none.
-    fn expand(&mut self, file_system: &FileSystem, texts: &[&str]) -> Result<Vec<Entry>, Failure> {
+    fn expand(&mut self, file_system: &FileSystem, texts: &[&str]) -> Result<Vec<Entry>, Error> {
         let mut all = Vec::new();
         for text in texts {
             self.report(existing(file_system, text).map(|found| all.extend(found)))?;
@@ -260,6 +281,6 @@ impl<'a> Shell<'a> {
 
     /// See [`FileSystem::check_inside`].
     fn check_inside(&self, entry: &Entry, follows: bool) -> Outcome {
-        self.file_system.check_inside(entry, follows).map_err(failed)
+        self.file_system.check_inside(entry, follows)
     }
 }

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use glob::{MatchOptions, Pattern};
+use quorate_mapreduce::cat::decompressed;
 use rustix::fs::Access;
 
-use super::{Outcome, Shell, at, failed, illegal, problem};
-use crate::cli::mr::hadoop::BLOCK_BYTES;
-use crate::cli::mr::hadoop::paths::{Entry, STATE_DIRECTORY, user_name};
-use crate::cli::mr::hadoop::patterns::name_patterns;
-use crate::mapreduce::cat::decompressed;
-use crate::node::exit::Failure;
+use super::{Outcome, Shell, at, problem};
+use crate::BLOCK_BYTES;
+use crate::Error;
+use crate::paths::{Entry, STATE_DIRECTORY, user_name};
+use crate::patterns::name_patterns;
 
 /// What `-head` and `-tail` print, in bytes.
 const END_BYTES: u64 = 1024;
@@ -24,7 +24,7 @@ const FOLLOW_INTERVAL_MS: u64 = 5000;
 /// The group of all files.
 const GROUP: &str = "supergroup";
 
-fn open(entry: &Entry) -> Result<File, Failure> {
+fn open(entry: &Entry) -> Result<File, Error> {
     if entry.path.is_dir() {
         return Err(problem(&entry.shown, "Is a directory"));
     }
@@ -62,7 +62,7 @@ pub(super) fn head(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
 
 pub(super) fn tail(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let interval = shell.value("-s").map_or(Ok(FOLLOW_INTERVAL_MS), str::parse);
-    let interval = interval.map_err(|_| illegal("-s takes a number of milliseconds".to_owned()))?;
+    let interval = interval.map_err(|_| Error::Usage("-s takes a number of milliseconds".to_owned()))?;
     shell.each(paths, &mut |shell, entry| {
         let mut file = open(entry)?;
         let start = file.metadata().map_err(at(&entry.shown))?.len().saturating_sub(END_BYTES);
@@ -79,9 +79,9 @@ pub(super) fn tail(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
 
 pub(super) fn test(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let flag = match shell.flags[..] {
-        [] => return Err(illegal("No test flag given".to_owned())),
+        [] => return Err(Error::Usage("No test flag given".to_owned())),
         [(flag, _)] => flag,
-        _ => return Err(illegal("Only one test flag is allowed".to_owned())),
+        _ => return Err(Error::Usage("Only one test flag is allowed".to_owned())),
     };
     let holds = |entry: &Entry| {
         entry.path.metadata().is_ok_and(|found| match flag {
@@ -95,7 +95,7 @@ pub(super) fn test(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
         })
     };
     for text in paths {
-        let found = shell.file_system.glob(text).map_err(failed)?;
+        let found = shell.file_system.glob(text)?;
         shell.errors += usize::from(found.is_empty() || !found.iter().all(holds));
     }
     Ok(())
@@ -193,7 +193,7 @@ fn describe(shell: &mut Shell<'_>, Entry { shown, path, .. }: &Entry) -> Outcome
 pub(super) fn status(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
     let (format, paths) = match arguments {
         [format] if format.contains('%') => {
-            return Err(illegal("Not enough arguments: expected 1 but got 0".into()));
+            return Err(Error::Usage("Not enough arguments: expected 1 but got 0".into()));
         }
         [format, paths @ ..] if format.contains('%') => (*format, paths),
         paths => ("%y", paths),
@@ -322,10 +322,11 @@ pub(super) fn find(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
             "-print" => Expression::Print("\n"),
             "-print0" => Expression::Print("\0"),
             "-name" | "-iname" => {
-                let pattern = words.next().ok_or_else(|| failed(format!("{word} needs a pattern")))?;
-                Expression::Name(name_patterns(pattern).map_err(failed)?, *word == "-name")
+                let pattern =
+                    words.next().ok_or_else(|| Error::Invalid(format!("{word} needs a pattern")))?;
+                Expression::Name(name_patterns(pattern)?, *word == "-name")
             }
-            _ => return Err(failed(format!("Unexpected argument: {word}"))),
+            _ => return Err(Error::Invalid(format!("Unexpected argument: {word}"))),
         });
     }
     if !expressions.iter().any(|expression| matches!(expression, Expression::Print(_))) {

@@ -9,32 +9,33 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::change::{parse_time, remove_all};
-use super::{Outcome, Shell, at, failed, problem};
-use crate::cli::mr::hadoop::log;
-use crate::cli::mr::hadoop::paths::Entry;
-use crate::node::exit::Failure;
+use super::{Outcome, Shell, at, problem};
+use crate::Error;
+use crate::log;
+use crate::paths::Entry;
 
 const CURRENT: &str = "Current";
 
 /// Returns for how long the trash keeps files. Zero: there is no trash.
-fn interval(shell: &mut Shell<'_>) -> Result<Duration, Failure> {
-    let minutes: f64 = shell.properties.number("fs.trash.interval").map_err(failed)?.unwrap_or(0.0);
+fn interval(shell: &mut Shell<'_>) -> Result<Duration, Error> {
+    let minutes: f64 = shell.properties.number("fs.trash.interval")?.unwrap_or(0.0);
     Ok(Duration::try_from_secs_f64(minutes.max(0.0) * 60.0).unwrap_or(Duration::MAX))
 }
 
-fn trash(shell: &Shell<'_>, is_local: bool) -> Result<Entry, Failure> {
+fn trash(shell: &Shell<'_>, is_local: bool) -> Result<Entry, Error> {
     let url = if is_local {
         let home = std::env::home_dir().filter(|home| home.is_absolute());
-        let home = home.ok_or_else(|| failed("the trash is in the home directory; set HOME".to_owned()))?;
+        let home =
+            home.ok_or_else(|| Error::Path("the trash is in the home directory; set HOME".to_owned()))?;
         format!("file:{}/.Trash", home.display())
     } else {
         format!("hdfs:///user/{}/.Trash", shell.file_system.user)
     };
-    shell.file_system.entry(&url).map_err(failed)
+    shell.file_system.entry(&url)
 }
 
 /// Moves a file or directory to the trash. Returns false if there is none, or the entry is in it.
-pub(super) fn keep(shell: &mut Shell<'_>, entry: &Entry) -> Result<bool, Failure> {
+pub(super) fn keep(shell: &mut Shell<'_>, entry: &Entry) -> Result<bool, Error> {
     if interval(shell)?.is_zero() {
         return Ok(false);
     }
@@ -80,7 +81,7 @@ fn free_name(directory: &Entry, name: &str, may_be_directory: bool) -> Entry {
 }
 
 pub(super) fn expunge(shell: &mut Shell<'_>, _: &[&str]) -> Outcome {
-    let is_local = shell.file_system.entry(shell.value("-fs").unwrap_or("/")).map_err(failed)?.is_local;
+    let is_local = shell.file_system.entry(shell.value("-fs").unwrap_or("/"))?.is_local;
     let trash = trash(shell, is_local)?;
     if !trash.path.is_dir() {
         return Ok(());

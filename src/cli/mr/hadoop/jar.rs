@@ -1,27 +1,25 @@
 //! hadoop jar: runs a job of Hadoop Streaming, on this machine or on a cluster.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 
 use clap::{Args, FromArgMatches};
+use quorate_hadoop::launch::{find_paths, remove_unwanted_files};
+use quorate_hadoop::log;
+use quorate_hadoop::options::Options;
+use quorate_hadoop::registry::{Registration, State};
+use quorate_hadoop::site::Site;
+use quorate_hadoop::stage::{Place, Stage};
+use quorate_hadoop::translate::{Translation, translate};
 
-use super::options::Options;
-use super::paths::utf8;
-use super::registry::{Registration, State};
-use super::site::Site;
-use super::stage::{Place, Stage};
-use super::translate::{Translation, translate};
-use super::{FAILED, HELP, UNKNOWN, log, print_text};
+use super::{FAILED, HELP, UNKNOWN, print_text};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::mr::reading::warn_about_input;
-use crate::cli::mr::{files, local, problems, submit};
+use crate::cli::mr::{files, local, problems, show, submit};
 use crate::cli::progress;
 use crate::logic::features::REPLICAS;
-use crate::logic::mapreduce::job::{Function, SUCCESS};
+use crate::logic::mapreduce::job::Function;
 use crate::logic::mapreduce::options::JobOptions;
-use crate::mapreduce::encoder::empty_file;
-use crate::mapreduce::input::find;
 use crate::mapreduce::local::{JobReport, LocalOptions};
 use crate::node::exit::{self, Failure};
 
@@ -45,7 +43,7 @@ pub(super) fn run(site: &Site, words: &[&str]) -> Result<u8, Failure> {
     let outcome = match Options::parse(&site.before(words)) {
         Ok(options) if options.help => return print_text(HELP),
         Ok(options) => run_job(site, options),
-        Err(text) => Err(invalid(text)),
+        Err(error) => Err(error.into()),
     };
     let Err(Failure { message, code }) = outcome else { return Ok(exit::OK) };
     log::error(message);
@@ -63,11 +61,11 @@ fn not_launched(text: String) -> Failure {
 }
 
 fn run_job(site: &Site, options: Options) -> Result<(), Failure> {
-    let cluster = cluster().map_err(invalid)?;
-    let file_system = site.file_system().map_err(invalid)?;
+    let cluster = cluster()?;
+    let file_system = site.file_system()?;
     let mut registration = Registration::create(&file_system);
     let id = registration.id().to_owned();
-    let mut translation = translate(options, file_system, &id, cluster.is_some()).map_err(invalid)?;
+    let mut translation = translate(options, file_system, &id, cluster.is_some())?;
     translation.notes.iter().for_each(log::warn);
     let place = place(&translation, cluster.as_ref()).map_err(|failure| not_launched(failure.message))?;
     let hadoop_combiner = has_combiner_command(&translation) && place != Place::OldCluster;
@@ -78,7 +76,7 @@ fn run_job(site: &Site, options: Options) -> Result<(), Failure> {
     });
     let Translation { shipped, file_system, .. } = &translation;
     let stage = (!shipped.is_empty()).then(|| Stage::create(shipped, file_system, place));
-    let stage = stage.transpose().map_err(invalid)?;
+    let stage = stage.transpose()?;
     run_staged(translation, stage.as_ref(), cluster, &mut registration).map_err(|failure| match &stage {
         Some(stage) => Failure::new(failure.code, stage.explain(failure.message)),
         None => failure,
@@ -105,8 +103,8 @@ fn run_staged(
     registration: &mut Registration,
 ) -> Result<(), Failure> {
     let id = registration.id().to_owned();
-    add_files(&mut translation, stage, cluster.is_some()).map_err(invalid)?;
-    find_paths(&mut translation).map_err(not_launched)?;
+    add_files(&mut translation, stage, cluster.is_some())?;
+    find_paths(&mut translation).map_err(|error| not_launched(error.to_string()))?;
     if cluster.is_none() && stage.is_none() && translation.job.runs_commands() {
         files::note_left_out(&translation.job).into_iter().for_each(log::warn);
     }
@@ -137,13 +135,13 @@ fn run_staged(
     problems::warn_of_commands(&report.status);
     log::info(" map 100% reduce 100%");
     log::info(format_args!("Job job_{id} completed successfully"));
-    log::counters(&report.status);
+    log::counters(&show::counters(&report.status), report.status.reduce.tasks > 0);
     log::info(format_args!("Output directory: {}", translation.output));
     Ok(())
 }
 
 /// Returns the cluster that the environment names.
-pub(super) fn cluster() -> Result<Option<ClusterArgs>, String> {
+pub(super) fn cluster() -> Result<Option<ClusterArgs>, Failure> {
     let Some(endpoints) = std::env::var_os(CLUSTER_VARIABLE).filter(|value| !value.is_empty()) else {
         return Ok(None);
     };
@@ -153,7 +151,7 @@ pub(super) fn cluster() -> Result<Option<ClusterArgs>, String> {
     let parsed =
         parser.try_get_matches_from(words).and_then(|matches| ClusterArgs::from_arg_matches(&matches));
     parsed.map(Some).map_err(|_| {
-        format!("{CLUSTER_VARIABLE} is {endpoints:?}; write the addresses of nodes, HOST:PORT,...")
+        invalid(format!("{CLUSTER_VARIABLE} is {endpoints:?}; write the addresses of nodes, HOST:PORT,..."))
     })
 }
 
@@ -162,31 +160,15 @@ fn add_files(
     Translation { job, .. }: &mut Translation,
     stage: Option<&Stage>,
     on_cluster: bool,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     if let Some(stage) = stage.filter(|_| job.runs_commands()) {
         job.files.clone_from(&stage.files);
         job.add_options(JobOptions { archives: stage.archives.clone(), ..JobOptions::default() });
     }
     if on_cluster || stage.is_some() {
         // The options have the same names here, with one dash.
-        files::check_commands(job, "-").map_err(|failure| failure.message)?;
+        files::check_commands(job, "-").map_err(|failure| invalid(failure.message))?;
     }
-    Ok(())
-}
-
-/// Adds the inputs to the job, and checks what Hadoop checks before it starts one.
-fn find_paths(translation: &mut Translation) -> Result<(), String> {
-    let Translation { job, inputs, output, file_system, discards_output, .. } = translation;
-    if *discards_output {
-        // The output may exist then.
-        let name = format!("_temporary-{:016x}", fastrand::u64(..));
-        job.output.directory = utf8(&Path::new(&job.output.directory).join(name))?;
-    } else if fs::symlink_metadata(&job.output.directory).is_ok() {
-        return Err(format!("Output directory {output} already exists; remove it or choose another one"));
-    }
-    job.inputs = inputs.iter().map(|list| file_system.inputs(list)).collect::<Result<Vec<_>, _>>()?.concat();
-    let bytes = find(&job.inputs, &[])?.files.iter().map(|file| file.version.size).sum();
-    translation.divide(bytes);
     Ok(())
 }
 
@@ -207,30 +189,4 @@ fn execute(
         })?;
     log::info(format_args!("`quorate mr status {}` shows the job on the cluster", finished.job));
     Ok(report)
-}
-
-/// Removes the files that Hadoop would not have written.
-fn remove_unwanted_files(
-    Translation { job, lazy_output, marks_success, discards_output, .. }: &Translation,
-) -> io::Result<()> {
-    let directory = Path::new(&job.output.directory);
-    if *discards_output {
-        if *marks_success {
-            fs::rename(directory.join(SUCCESS), directory.with_file_name(SUCCESS))?;
-        }
-        return fs::remove_dir_all(directory);
-    }
-    if *lazy_output {
-        let empty = empty_file(job.naming().codec)?;
-        for entry in fs::read_dir(directory)? {
-            let path = entry?.path();
-            if !path.ends_with(SUCCESS)
-                && path.metadata()?.len() == empty.len() as u64
-                && fs::read(&path)? == empty
-            {
-                fs::remove_file(path)?;
-            }
-        }
-    }
-    if *marks_success { Ok(()) } else { fs::remove_file(directory.join(SUCCESS)) }
 }

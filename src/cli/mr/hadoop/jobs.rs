@@ -5,8 +5,9 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::paths::FileSystem;
-use super::registry::{self, Record, Registered, State};
+use quorate_hadoop::paths::FileSystem;
+use quorate_hadoop::registry::{self, Record, Registered, State};
+
 use super::{FAILED, UNKNOWN, jar, print_text};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::mr::show;
@@ -37,12 +38,12 @@ fn failed(text: String) -> Failure {
 
 /// Returns the jobs of this machine, and those of the cluster that the environment names.
 fn all() -> Result<Vec<Known>, Failure> {
-    let directory = registry::directory(&FileSystem::from_environment().map_err(failed)?);
+    let directory = registry::directory(&FileSystem::from_environment()?);
     let known =
         |job: Registered| Some(Known { record: job.record()?, registered: Some(job), on_cluster: None });
     let mut jobs: Vec<Known> =
         directory.iter().flat_map(|path| Registered::all(path)).filter_map(known).collect();
-    let Some(cluster) = jar::cluster().map_err(failed)? else { return Ok(jobs) };
+    let Some(cluster) = jar::cluster()? else { return Ok(jobs) };
     for JobSummary { job, name, output, submitted_ms, status, .. } in
         cluster.run(async |client| Ok(client.jobs().await?))?
     {
@@ -88,34 +89,6 @@ fn find(text: &str) -> Result<Known, Failure> {
     };
     let id = parse_id(text).ok_or_else(unknown)?;
     all()?.into_iter().find(|job| job.record.id == id).ok_or_else(unknown)
-}
-
-impl State {
-    /// Returns the state of the job, that of its application, and the final state of the application.
-    fn names(self) -> [&'static str; 3] {
-        match self {
-            Self::Running => ["RUNNING", "RUNNING", "UNDEFINED"],
-            Self::Succeeded => ["SUCCEEDED", "FINISHED", "SUCCEEDED"],
-            Self::Failed => ["FAILED", "FINISHED", "FAILED"],
-            Self::Killed => ["KILLED"; 3],
-        }
-    }
-}
-
-impl Record {
-    fn start_ms(&self) -> &str {
-        self.id.split('_').next().unwrap_or_default()
-    }
-
-    /// Returns its name and its user, each for a part of a line.
-    fn name_and_user(&self) -> [String; 2] {
-        [&self.name, &self.user]
-            .map(|text| if text.is_empty() { "N/A".to_owned() } else { show::field(text) })
-    }
-
-    fn percent(&self) -> String {
-        format!("{}%", self.permille.map(u32::from).iter().sum::<u32>() / 20)
-    }
 }
 
 fn row(cells: &[&str]) -> String {

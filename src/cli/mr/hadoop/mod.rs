@@ -1,49 +1,28 @@
 //! hadoop: takes the command lines of Hadoop.
 //!
-//! * `jar.rs`: runs a job of Hadoop Streaming. `options.rs`, `properties.rs` and `conf.rs` read its command line,
-//!   `translate.rs` and `command.rs` turn it into a job, `stage.rs` gathers its files, and `log.rs` reports on it.
-//! * `fs/`: the commands for files. `paths.rs`: where Hadoop's paths are on this machine.
-//!   `patterns.rs`: their syntax. `name_node.rs`: their hosts.
-//! * `jobs.rs`: lists and kills jobs, and shows their logs. `registry.rs`: what jobs leave for it.
-//! * `setup.rs`: creates the links to this program. `site.rs`: finds the configuration.
+//! * `jar.rs`: runs a job of Hadoop Streaming.
+//! * `jobs.rs`: lists and kills jobs, and shows their logs.
+//!
+//! All that needs no cluster is in the crate [`quorate_hadoop`].
 //!
 //! Scripts and libraries read the output and the exit codes of these commands. So they are those of Hadoop, and the
 //! rules for other commands do not apply.
 
-mod command;
-mod conf;
-mod fs;
 mod jar;
 mod jobs;
-mod log;
-mod name_node;
-mod options;
-mod paths;
-mod patterns;
-mod properties;
-mod registry;
-mod setup;
-mod site;
-mod stage;
-mod translate;
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+use quorate_hadoop::site::Site;
+use quorate_hadoop::{Error, HADOOP_VERSION, NAMES, fs, setup};
+
 pub(super) use self::jobs::{attempt_logs, is_id};
-use self::site::Site;
-use crate::cli::output::print;
-use crate::node::exit::Failure;
+use crate::cli::output::{self, print};
+use crate::node::exit::{self, Failure};
 
 /// The name of the command.
 const NAME: &str = "hadoop";
-/// Hadoop's programs. Each of these names stands for the command, also as the name of a link to this program.
-const NAMES: [&str; 4] = [NAME, "hdfs", "yarn", "mapred"];
-/// The size of a block of HDFS, and so of a split. With smaller ones, a mapper that skips the first line of its input
-/// would lose lines that it does not lose in Hadoop.
-const BLOCK_BYTES: u64 = 128 << 20;
-/// The release of Hadoop that `version` names. Libraries choose commands and names of properties by it.
-const HADOOP_VERSION: &str = "3.4.0";
 /// Hadoop's exit code for invalid options and for failures.
 const FAILED: u8 = 1;
 /// Hadoop's exit code if `jar` or `fs` cannot make sense of its arguments.
@@ -111,7 +90,7 @@ impl Args {
         match words {
             ["jar", jar, options @ ..] => jar::check_name(jar).and_then(|()| jar::run(&site, options)),
             ["streaming", options @ ..] => jar::run(&site, options),
-            ["setup", home] => setup::run(home),
+            ["setup", home] => print_text(&setup::run(home)?),
             ["setup", ..] => Err(Failure::new(FAILED, "write `hadoop setup` and the directory to create")),
             // Scripts ask for these before their first job. There are no classes, and HDFS is always writable.
             ["classpath"] | ["classpath", "--glob"] => print_text(""),
@@ -121,7 +100,7 @@ impl Args {
             ["jar"] => {
                 Err(Failure::new(UNKNOWN, "write `hadoop jar hadoop-streaming.jar` and the options of a job"))
             }
-            ["fs" | "dfs", words @ ..] => fs::run(&site, words),
+            ["fs" | "dfs", words @ ..] => run_fs(&site, words),
             ["job", words @ ..] => jobs::job(words),
             ["application" | "app", words @ ..] => jobs::application(words),
             ["logs", words @ ..] => jobs::logs(words),
@@ -163,6 +142,26 @@ fn shell_options<'a>(mut words: &'a [&'a str]) -> Result<(Option<&'a str>, &'a [
             ["--loglevel", _, rest @ ..] | ["--debug", rest @ ..] => rest,
             _ => return Ok((config, words)),
         };
+    }
+}
+
+/// Runs a command for files, and returns its exit code.
+fn run_fs(site: &Site, words: &[&str]) -> Result<u8, Failure> {
+    Ok(match fs::run(site, words)? {
+        fs::Ending::Succeeded => exit::OK,
+        fs::Ending::Failed => FAILED,
+        fs::Ending::Misused => UNKNOWN,
+        fs::Ending::WantsHelp => print_text(HELP)?,
+    })
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Usage(text) => Failure::new(UNKNOWN, text),
+            Error::Invalid(text) | Error::Path(text) => Failure::new(FAILED, text),
+            Error::Output(error) => output::failed(error),
+        }
     }
 }
 
