@@ -123,12 +123,12 @@ impl EtcdClients {
         let shared = &self.0;
         let living = || shared.leases.borrow().iter().copied().find(|lease| shared.has_lease(*lease));
         if let Some(lease) = settle(living).await {
-            shared.check(leases::RULE, Err(format!("lease {lease:x} is not renewed, but does not end")));
+            shared.violation(leases::RULE, format!("lease {lease:x} is not renewed, but does not end"));
         }
         let behind =
             || shared.watchers.borrow().iter().map(|at| at.get()).find(|at| !watches::has_all(shared, *at));
         if let Some(at) = settle(behind).await {
-            shared.check(watches::RULE, Err(format!("a watcher stays at {at:?} of {}", shared.revision())));
+            shared.violation(watches::RULE, format!("a watcher stays at {at:?} of {}", shared.revision()));
         }
     }
 
@@ -148,10 +148,8 @@ async fn settle<T>(find: impl Fn() -> Option<T>) -> Option<T> {
 }
 
 impl Shared {
-    fn check(&self, rule: &str, result: Result<(), String>) {
-        if let Err(what) = result {
-            self.cluster.watch().violation(rule, what);
-        }
+    fn violation(&self, rule: &str, what: String) {
+        self.cluster.watch().violation(rule, what);
     }
 
     fn has_any(&self, faults: &[Fault]) -> bool {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::run::Broken;
 use super::workload::Call;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, Op, OpResult, Relation, Reply, Target, Txn};
@@ -67,7 +68,7 @@ impl Ledger {
         shard: ShardId,
         milestone: Milestone,
         model: impl Fn(ShardId) -> Option<&'a StoreModel>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Broken> {
         let decided = match milestone {
             Milestone::Decided(decided) => decided,
             Milestone::ReadBegun(id) => {
@@ -82,18 +83,18 @@ impl Ledger {
             }
             Milestone::Released { id, branch } => {
                 let owed = self.owed.remove(&(id, shard));
-                return (owed == branch)
-                    .then_some(())
-                    .ok_or_else(|| format!("{shard} applies branch {branch:?} of {id:?}, not {owed:?}"));
+                if owed != branch {
+                    return Err((RULE, format!("{shard} applies branch {branch:?} of {id:?}, not {owed:?}")));
+                }
+                return Ok(());
             }
         };
-        if self.torn_reads.contains(&decided.id) {
-            return Err(format!(
-                "{:?} is decided, although its parts were never reserved at once",
-                decided.id
-            ));
+        let id = decided.id;
+        if self.torn_reads.contains(&id) {
+            let what = format!("{id:?} is decided, although its parts were never reserved at once");
+            return Err((RULE, what));
         }
-        decided.check(model).map_err(|what| format!("{:?} of {:?} {what}", decided.id, decided.txn))?;
+        decided.check(model).map_err(|what| (RULE, format!("{id:?} of {:?} {what}", decided.txn)))?;
         let Ok(result @ OpResult::Txn { succeeded, .. }) = &decided.outcome else { return Ok(()) };
         self.committed += 1;
         if !decided.can_lapse {
@@ -104,24 +105,26 @@ impl Ledger {
         results.push(result.clone());
         match results.iter().filter(|result| has_effect(&decided.txn, result)).count() {
             0 | 1 => Ok(()),
-            _ => Err(format!("{:?} takes effect twice: {results:?}", decided.txn)),
+            _ => Err((RULE, format!("{:?} takes effect twice: {results:?}", decided.txn))),
         }
     }
 
     /// Checks a result that a client has just received.
-    pub(super) fn check_answer(&self, command: &Command, result: &OpResult) -> Result<(), String> {
+    pub(super) fn check_answer(&self, command: &Command, result: &OpResult) -> Result<(), Broken> {
         let Some(number) = number_of(command) else { return Ok(()) };
         match self.results.get(&number) {
             Some(committed) if committed.contains(result) => Ok(()),
-            committed => Err(format!("{command:?} returns {result:?}, but the log has {committed:?}")),
+            committed => {
+                Err((RULE, format!("{command:?} returns {result:?}, but the log has {committed:?}")))
+            }
         }
     }
 
     /// Checks at the end of a run that all committed parts are applied. Gives each transaction that had no answer its
     /// result, which may have come at any time, and removes those without an effect.
-    pub(super) fn settle(&self, calls: Vec<Call>) -> Result<Vec<Call>, String> {
+    pub(super) fn settle(&self, calls: Vec<Call>) -> Result<Vec<Call>, Broken> {
         if let Some((id, shard)) = self.owed.keys().next() {
-            return Err(format!("{shard} has not applied its part of {id:?}"));
+            return Err((RULE, format!("{shard} has not applied its part of {id:?}")));
         }
         let mut settled = Vec::new();
         for call in calls {
@@ -134,7 +137,7 @@ impl Ledger {
             let mut results = self.results.get(&number).into_iter().flatten();
             let Some(result) = results.find(|result| has_effect(txn, result)).cloned() else { continue };
             if !error.is_maybe() {
-                return Err(format!("{txn:?} has committed, but its client was told: {error}"));
+                return Err((RULE, format!("{txn:?} has committed, but its client was told: {error}")));
             }
             settled.push(Call { after: u64::MAX, reply: Ok(Reply { revision: 0, result }), ..call });
         }

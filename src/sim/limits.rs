@@ -19,7 +19,7 @@ use self::writes::{NOTICING, Writes};
 use super::cluster::{Cluster, ClusterOptions};
 use super::faults::{Fault, Faults};
 use super::panics::PanicCollector;
-use super::run::{Broken, Outcome, RunPlan};
+use super::run::{Broken, LIVENESS, Outcome, RunPlan};
 use super::scenario::Scenario;
 use super::simulate;
 use super::trace::{Kind, Who};
@@ -65,9 +65,7 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
             faults: 0,
         };
         let watch = cluster.watch();
-        if let Err((rule, what)) = operator.run(plan.duration).await {
-            watch.violation(rule, what);
-        }
+        watch.check(operator.run(plan.duration).await);
         let outcome = Outcome {
             calls: operator.writes.calls,
             acknowledged: operator.writes.acknowledged,
@@ -162,6 +160,6 @@ impl Operator {
     }
 
     async fn wait_for_leaders(&self) -> Result<(), Broken> {
-        self.cluster.wait_for_leader(RECOVERY).await.map(drop).map_err(|what| ("liveness", what))
+        self.cluster.wait_for_leader(RECOVERY).await.map(drop).map_err(|what| (LIVENESS, what))
     }
 }

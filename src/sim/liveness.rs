@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, address};
 use super::nemesis::Nemesis;
+use super::run::{Broken, LIVENESS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Command;
 
@@ -24,10 +25,7 @@ const COMMANDS: u32 = 8;
 const MAX_PAUSE_MS: u64 = 800;
 
 /// Lets the operator issue commands, and checks the service after each.
-///
-/// # Errors
-/// A message, if a client is not served in time.
-pub(super) async fn check_under_commands(cluster: &Cluster, nemesis: &Nemesis) -> Result<(), String> {
+pub(super) async fn check_under_commands(cluster: &Cluster, nemesis: &Nemesis) -> Result<(), Broken> {
     for _ in 0..COMMANDS {
         nemesis.operate();
         for _ in 0..1 + cluster.random() % 4 {
@@ -39,21 +37,19 @@ pub(super) async fn check_under_commands(cluster: &Cluster, nemesis: &Nemesis) -
 }
 
 /// Checks that all shards serve a new client that knows a single node of the cluster.
-///
-/// # Errors
-/// A message, if the client is not served in time.
-pub(super) async fn check_service(cluster: &Cluster) -> Result<(), String> {
-    let map = cluster.map().ok_or("the cluster does not exist")?;
+pub(super) async fn check_service(cluster: &Cluster) -> Result<(), Broken> {
+    let map = cluster.map().ok_or_else(|| (LIVENESS, "the cluster does not exist".to_owned()))?;
     let is_live = |node: &NodeId| map.is_member(*node) && cluster.is_up(*node);
     let live: Vec<NodeId> = cluster.nodes().into_iter().filter(is_live).collect();
-    let known = *live.get(cluster.random() as usize % live.len().max(1)).ok_or("no node is running")?;
+    let known = live.get(cluster.random() as usize % live.len().max(1));
+    let known = *known.ok_or_else(|| (LIVENESS, "no node is running".to_owned()))?;
     let limit = cluster.election_timeout() * ELECTION_TIMEOUTS + FIXED_DELAYS;
     let client = cluster.client("newcomer", |options| {
         options.endpoints = vec![address(known)];
         options.stateless = true;
         options.deadline = Some(limit);
     });
-    let client = client.await.map_err(|error| format!("cannot start a client: {error}"))?;
+    let client = client.await.map_err(|error| (LIVENESS, format!("cannot start a client: {error}")))?;
     let began = Instant::now();
     let request = async |shard: ShardId| {
         let served = match shard {
@@ -61,8 +57,9 @@ pub(super) async fn check_service(cluster: &Cluster) -> Result<(), String> {
             // A write that may be repeated, and changes no key of the history.
             _ => client.with_shard(shard).write(Command::Grant { ttl_ms: 500, window: 0 }).await.map(drop),
         };
+        let took = began.elapsed();
         served.map_err(|error| {
-            format!("{shard} has not served a client that knows {known} after {:?}: {error}", began.elapsed())
+            (LIVENESS, format!("{shard} has not served a client that knows {known} after {took:?}: {error}"))
         })
     };
     let served = join_all(cluster.shards().map(request)).await.into_iter().collect();

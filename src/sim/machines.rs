@@ -19,7 +19,7 @@ use super::faults::Fault;
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
 use super::process::ProcessTasks;
-use super::run::{Broken, Outcome, RunPlan};
+use super::run::{Broken, LIVENESS, Outcome, RunPlan};
 use super::scenario::Scenario;
 use super::simulate;
 use super::trace::{Kind, Who};
@@ -74,9 +74,7 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         });
         let nemesis = Nemesis::new(&cluster, kinds.clone());
         let watch = cluster.watch();
-        if let Err((rule, what)) = world.run(&nemesis, plan.duration).await {
-            watch.violation(rule, what);
-        }
+        watch.check(world.run(&nemesis, plan.duration).await);
         let calls = world.calls.take();
         let outcome = Outcome {
             calls: calls.len() as u64,
@@ -123,8 +121,8 @@ impl World {
         }
         let client = self.cluster.client("c0", |_| {}).await.expect("a simulated client starts");
         let states = timeout(RECOVERY, self.final_states(&client)).await;
-        let states = states
-            .map_err(|_| ("liveness", format!("a copy does not serve {RECOVERY:?} after the faults")))?;
+        let states =
+            states.map_err(|_| (LIVENESS, format!("a copy does not serve {RECOVERY:?} after the faults")))?;
         let states = states.map_err(|error| ("no copy stops", error.to_string()))?;
         // A command with an unknown outcome may have arrived between two of the queries.
         let last = states.last().expect("there are copies");

@@ -27,12 +27,13 @@ use self::writes::Ledger;
 use super::cluster::ClusterOptions;
 use super::faults::{Fault, Faults};
 use super::panics::PanicCollector;
-use super::run::{Outcome, RunPlan};
+use super::run::{Broken, LIVENESS, Outcome, RunPlan};
 use super::scenario::Scenario;
 use super::simulate;
 use super::trace::{Kind, Who};
 use super::watch::Watch;
 use crate::logic::etcd::method::Method;
+use crate::logic::etcd::status::{Code, Status};
 use crate::net::etcd::EtcdClient;
 use crate::net::memory::MemoryNetwork;
 use crate::node::config::Config;
@@ -93,18 +94,17 @@ impl Shared {
         method: Method,
         request: &impl Message,
         patience: Duration,
-    ) -> Result<A, String> {
+    ) -> Result<A, Status> {
         let call = async {
             let client = EtcdClient::dial(&*self.network.host("client"), &site.client_address()).await?;
             client.call(method, request).await
         };
-        let outcome = timeout(patience, call).await.map_err(|_| "no answer in time".to_owned())?;
-        outcome.map_err(|status| status.message.into_owned())
+        timeout(patience, call).await.map_err(|_| Status::new(Code::DeadlineExceeded, "no answer in time"))?
     }
 }
 
 /// Repeats an attempt until it succeeds. The error says what has not happened.
-async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> Result<T, String> {
+async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> Result<T, Broken> {
     let end = Instant::now() + RECOVERY;
     while Instant::now() < end {
         if let Some(found) = attempt().await {
@@ -112,7 +112,7 @@ async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) 
         }
         sleep(Duration::from_millis(100)).await;
     }
-    Err(format!("{what} after {RECOVERY:?}"))
+    Err((LIVENESS, format!("{what} after {RECOVERY:?}")))
 }
 
 pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
@@ -121,10 +121,10 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
     simulate(async || {
         let shared = Rc::new(prepare(plan));
         let watch = &shared.watch;
-        if let Err(what) = execute(plan, &shared).await
+        if let Err((rule, what)) = execute(plan, &shared).await
             && !watch.is_violated()
         {
-            watch.violation("liveness", what);
+            watch.violation(rule, what);
         }
         let outcome = Outcome {
             calls: shared.ledger.borrow().calls,
@@ -166,7 +166,7 @@ fn prepare(plan: &RunPlan) -> Shared {
 }
 
 /// Returns an error if the cluster does not serve its clients. All other violations go to the monitor.
-async fn execute(plan: &RunPlan, shared: &Rc<Shared>) -> Result<(), String> {
+async fn execute(plan: &RunPlan, shared: &Rc<Shared>) -> Result<(), Broken> {
     found(shared, if shared.chance(0.35) { 1 } else { plan.nodes as usize }).await?;
     for number in 1..=plan.clients {
         spawn_local(writes::write_forever(shared.clone(), number));
@@ -183,7 +183,7 @@ async fn execute(plan: &RunPlan, shared: &Rc<Shared>) -> Result<(), String> {
 }
 
 /// Creates the cluster.
-async fn found(shared: &Shared, count: usize) -> Result<(), String> {
+async fn found(shared: &Shared, count: usize) -> Result<(), Broken> {
     let founders = &shared.sites[..count];
     let members = founders.iter().map(|site| (site.name.clone(), site.peer_urls())).collect();
     let mut flags = Bootstrap { token: "first".to_owned(), members, ..Bootstrap::default() };

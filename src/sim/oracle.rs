@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::ledger::{self, Ledger};
+use super::run::Broken;
 use super::watchers;
 use crate::actors::shard::observer::Observation;
 use crate::logic::ids::{Index, NodeId, ShardId};
@@ -39,7 +40,7 @@ impl Oracle {
         shard: ShardId,
         node: NodeId,
         seen: &Observation<'_>,
-    ) -> Result<(), (&'static str, String)> {
+    ) -> Result<(), Broken> {
         if shard == ShardId::SYSTEM {
             return Ok(());
         }
@@ -53,7 +54,7 @@ impl Oracle {
                 for entry in &output.committed {
                     result = result.and(self.apply(shard, entry));
                 }
-                return result.map_err(|what| (ledger::RULE, what));
+                return result;
             }
             Observation::Applied { position, machine } => {
                 known.forgotten = known.forgotten.max(machine.journal().floor());
@@ -80,7 +81,7 @@ impl Oracle {
     }
 
     /// Applies a committed entry of a known shard, unless another replica has committed it before.
-    fn apply(&mut self, shard: ShardId, entry: &Entry) -> Result<(), String> {
+    fn apply(&mut self, shard: ShardId, entry: &Entry) -> Result<(), Broken> {
         let known = self.shards.get_mut(&shard).expect("the shard is known");
         known.apply(entry);
         let milestones = known.model.take_milestones();
@@ -129,14 +130,15 @@ impl Oracle {
         shard: ShardId,
         select: &Select,
         mut found: OpResult,
-    ) -> Result<(), String> {
-        let mut expected = self.shards[&shard].model.select(select).map_err(|error| error.to_string())?;
+    ) -> Result<(), Broken> {
+        let expected = self.shards[&shard].model.select(select);
+        let mut expected = expected.map_err(|error| (watchers::RULE, error.to_string()))?;
         found.age_by(u64::MAX);
         expected.age_by(u64::MAX);
         if found == expected {
             Ok(())
         } else {
-            Err(format!("{select:?} returns {found:?}, expected {expected:?}"))
+            Err((watchers::RULE, format!("{select:?} returns {found:?}, expected {expected:?}")))
         }
     }
 
@@ -146,12 +148,14 @@ impl Oracle {
         shard: ShardId,
         asked: Revision,
         oldest: Revision,
-    ) -> Result<(), String> {
+    ) -> Result<(), Broken> {
         let forgotten = self.shards[&shard].forgotten;
         if asked < oldest && oldest <= forgotten + 1 {
             return Ok(());
         }
-        Err(format!("revision {asked} is said to be before {oldest}, but {shard} has all after {forgotten}"))
+        let what =
+            format!("revision {asked} is said to be before {oldest}, but {shard} has all after {forgotten}");
+        Err((watchers::RULE, what))
     }
 }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
+use super::run::Broken;
 use super::watch::Watch;
 use super::watchers::RULE;
 use crate::client::{Client, RequestError};
@@ -40,9 +41,8 @@ impl PastClient {
             match self.random.u8(0..40) {
                 0 => drop(self.client.with_shard(shard).write(Command::Compact { below: revision }).await),
                 1..15 => {
-                    if let Err(what) = self.read(shard, revision).await {
-                        self.monitor.violation(RULE, what);
-                    }
+                    let checked = self.read(shard, revision).await;
+                    self.monitor.check(checked);
                 }
                 _ => {
                     let txn = self.txn(1);
@@ -60,7 +60,7 @@ impl PastClient {
         (shard, now.saturating_sub(self.random.u64(0..back)).max(1))
     }
 
-    async fn read(&mut self, shard: ShardId, at: Revision) -> Result<(), String> {
+    async fn read(&mut self, shard: ShardId, at: Revision) -> Result<(), Broken> {
         let random = &mut self.random;
         let range = Range { max_keys: random.u32(0..6), ..Range::default() };
         let order = [Order::Key, Order::Key, Order::Modified, Order::Value][random.usize(0..4)];
@@ -74,7 +74,7 @@ impl PastClient {
             }
             Err(RequestError::FutureRevision { .. }) if !is_committed => Ok(()),
             Err(RequestError::Other(ClerkError::Timeout { .. } | ClerkError::Unavailable(_))) => Ok(()),
-            Err(error) => Err(format!("{select:?} fails: {error}")),
+            Err(error) => Err((RULE, format!("{select:?} fails: {error}"))),
         })
     }
 

@@ -17,7 +17,7 @@ use super::cluster::{Cluster, ClusterOptions};
 use super::faults::Fault;
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
-use super::run::{Broken, Outcome, RunPlan};
+use super::run::{Broken, Outcome, PROGRESS, RunPlan};
 use super::scenario::Scenario;
 use super::simulate;
 use super::trace::{Kind, Who};
@@ -50,7 +50,6 @@ const COUNTER: &str = "counter";
 
 const LOCK: &str = "lock";
 
-const PROGRESS: &str = "progress";
 const NO_LOSS: &str = "a copy loses no write";
 const ONE_HOLDER: &str = "a lock keeps its one holder";
 
@@ -82,9 +81,7 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         let run = Run::start(plan, random);
         let nemeses = [&run.old, &run.new].map(|cluster| Nemesis::new(cluster, kinds.clone()));
         let watch = run.new.watch();
-        if let Err((rule, what)) = run.execute(plan, &nemeses).await {
-            watch.violation(rule, what);
-        }
+        watch.check(run.execute(plan, &nemeses).await);
         for violation in run.old.watch().violations() {
             watch.violation(&violation.rule, format!("in the old cluster: {}", violation.what));
         }

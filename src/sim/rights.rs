@@ -38,7 +38,7 @@ use super::cluster::{Cluster, ClusterOptions};
 use super::faults::{Fault, Faults};
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
-use super::run::{Outcome, RunPlan};
+use super::run::{Broken, LIVENESS, Outcome, RunPlan};
 use super::scenario::Scenario;
 use super::{etcd, simulate};
 use crate::logic::access::{PASSWORD_COSTS, Token};
@@ -172,9 +172,7 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         let shared = Shared::start(options, aimed, !others.is_empty());
         let nemesis = Nemesis::new(&shared.cluster, others);
         let watch = shared.cluster.watch();
-        if let Err(what) = execute(plan, &shared, &nemesis, backup).await {
-            watch.violation("liveness", what);
-        }
+        watch.check(execute(plan, &shared, &nemesis, backup).await);
         let outcome = Outcome {
             calls: shared.calls.get(),
             acknowledged: shared.acknowledged.get(),
@@ -227,9 +225,9 @@ async fn execute(
     plan: &RunPlan,
     shared: &Rc<Shared>,
     nemesis: &Nemesis,
-    backup: Option<Result<restore::Backup, String>>,
-) -> Result<(), String> {
-    shared.cluster.wait_for_leader(RECOVERY).await?;
+    backup: Option<Result<restore::Backup, Broken>>,
+) -> Result<(), Broken> {
+    shared.cluster.wait_for_leader(RECOVERY).await.map_err(|what| (LIVENESS, what))?;
     match backup {
         Some(backup) => backup?.restore(shared, plan.clients).await?,
         None => operator::set_up(shared, shared.chance(0.2)).await?,
@@ -243,8 +241,9 @@ async fn execute(
         join_all(tasks).await
     };
     let run = timeout(plan.duration + RECOVERY, join(nemesis.run(plan.duration), rounds)).await;
-    let ((), tasks) = run.map_err(|_| format!("a round goes on {RECOVERY:?} after the last fault"))?;
-    tasks.into_iter().try_for_each(|ended| ended.map_err(|error| error.to_string()))?;
+    let ((), tasks) =
+        run.map_err(|_| (LIVENESS, format!("a round goes on {RECOVERY:?} after the last fault")))?;
+    tasks.into_iter().try_for_each(|ended| ended.map_err(|error| (LIVENESS, error.to_string())))?;
     if shared.cluster.watch().is_violated() {
         return Ok(());
     }

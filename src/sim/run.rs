@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::cluster::{Cluster, ClusterOptions};
 use super::etcd::{self, EtcdClients};
 use super::faults::{Fault, Faults};
-use super::ledger;
 use super::liveness::{check_service, check_under_commands};
 use super::nemesis::{LONGEST_HANG, Nemesis};
 use super::panics::PanicCollector;
@@ -22,7 +21,7 @@ use super::simulate;
 use super::trace::Line;
 use super::transactors::{Transactor, check_fence};
 use super::watch::{Violation, Watch};
-use super::watchers::{self, Watcher};
+use super::watchers::Watcher;
 use super::workload::{WorkloadClient, WorkloadOptions, check_history_of, read_all};
 use crate::client::Client;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
@@ -147,6 +146,11 @@ impl Outcome {
 
 /// The rule that is violated, and how.
 pub(super) type Broken = (&'static str, String);
+
+/// The rule that the cluster completes its work after the last fault.
+pub(super) const PROGRESS: &str = "progress";
+/// The rule that a cluster without faults serves its clients in time.
+pub(super) const LIVENESS: &str = "liveness";
 
 /// Executes a run. A panic of the simulation itself is reported as a violation, so that it is noticed among thousands
 /// of runs.
@@ -275,18 +279,16 @@ async fn execute(
         }
     };
     if timeout(RECOVERY, clients_end).await.is_err() {
-        watch.violation("progress", format!("clients are still waiting {RECOVERY:?} after the last fault"));
+        watch.violation(PROGRESS, format!("clients are still waiting {RECOVERY:?} after the last fault"));
     }
-    if let Err(what) = recover(cluster, nemesis, RECOVERY).await {
-        watch.violation("progress", what);
-    } else if let Err(what) = stays_available(cluster, nemesis, healed).await {
-        watch.violation("liveness", what);
-    }
+    let recovered = async {
+        recover(cluster, nemesis, RECOVERY).await?;
+        stays_available(cluster, nemesis, healed).await
+    };
+    watch.check(recovered.await);
     for watcher in watchers {
-        if !watch.is_violated()
-            && let Err(what) = watcher.catch_up(cluster, RECOVERY).await
-        {
-            watch.violation(watchers::RULE, what);
+        if !watch.is_violated() {
+            watch.check(watcher.catch_up(cluster, RECOVERY).await);
         }
     }
     if !watch.is_violated() {
@@ -297,16 +299,14 @@ async fn execute(
         return;
     }
     watch.end();
-    if let Err((rule, what)) = check_calls(watch, shards) {
-        watch.violation(rule, what);
-    }
+    watch.check(check_calls(watch, shards));
 }
 
-/// Checks the calls of a run that has ended. The error has the name of the rule.
-pub(super) fn check_calls(watch: &Watch, shards: u32) -> Result<(), (&'static str, String)> {
-    check_fence(watch, Sharding::new(shards)).map_err(|what| ("fencing", what))?;
+/// Checks the calls of a run that has ended.
+pub(super) fn check_calls(watch: &Watch, shards: u32) -> Result<(), Broken> {
+    check_fence(watch, Sharding::new(shards))?;
     let calls = watch.calls();
-    let calls = watch.oracle(|oracle| oracle.ledger.settle(calls)).map_err(|what| (ledger::RULE, what))?;
+    let calls = watch.oracle(|oracle| oracle.ledger.settle(calls))?;
     check_history_of(&calls, Some(shards)).map_err(|what| ("linearizability", what))?;
     if shards > 1 {
         check_history_of(&calls, None).map_err(|what| ("the checker needs no number of shards", what))?;
@@ -315,14 +315,15 @@ pub(super) fn check_calls(watch: &Watch, shards: u32) -> Result<(), (&'static st
 }
 
 /// Checks that a cluster that has recovered serves clients in time, also while an operator changes it.
-async fn stays_available(cluster: &Cluster, nemesis: &Nemesis, healed: Instant) -> Result<(), String> {
+async fn stays_available(cluster: &Cluster, nemesis: &Nemesis, healed: Instant) -> Result<(), Broken> {
     if nemesis.injects(Fault::Hang) {
         sleep_until(healed + LONGEST_HANG).await;
     }
     check_service(cluster).await?;
     if nemesis.injects(Fault::Replace) {
         check_under_commands(cluster, nemesis).await?;
-        recover(cluster, nemesis, cluster.election_timeout() * MOVE_ELECTION_TIMEOUTS).await?;
+        let limit = cluster.election_timeout() * MOVE_ELECTION_TIMEOUTS;
+        recover(cluster, nemesis, limit).await.map_err(|(_, what)| (LIVENESS, what))?;
         check_service(cluster).await?;
     }
     Ok(())
@@ -370,10 +371,10 @@ fn unsettled(cluster: &Cluster, shard: ShardId, lost: &BTreeSet<NodeId>) -> Opti
 }
 
 /// Waits after the last fault until all keys can be read and all replicas are equal.
-pub(super) async fn recover(cluster: &Cluster, nemesis: &Nemesis, limit: Duration) -> Result<(), String> {
+pub(super) async fn recover(cluster: &Cluster, nemesis: &Nemesis, limit: Duration) -> Result<(), Broken> {
     let client = cluster.client("c0", |options| options.deadline = Some(limit)).await;
-    let client = client.map_err(|error| format!("cannot start a client: {error}"))?;
-    read_all(cluster.watch(), &client).await?;
+    let client = client.map_err(|error| (PROGRESS, format!("cannot start a client: {error}")))?;
+    read_all(cluster.watch(), &client).await.map_err(|what| (PROGRESS, what))?;
     let deadline = Instant::now() + limit;
     loop {
         let lost = nemesis.lost();
@@ -383,9 +384,9 @@ pub(super) async fn recover(cluster: &Cluster, nemesis: &Nemesis, limit: Duratio
         }
         if Instant::now() >= deadline {
             let what = unsettled.unwrap_or_else(|| "a node has a replica that belongs elsewhere".to_owned());
-            return Err(format!(
-                "replicas are not equal, idle and in place {limit:?} after the last fault: {what}"
-            ));
+            let what =
+                format!("replicas are not equal, idle and in place {limit:?} after the last fault: {what}");
+            return Err((PROGRESS, what));
         }
         sleep(Duration::from_millis(50)).await;
     }

@@ -18,7 +18,7 @@ use super::cluster::{Cluster, ClusterOptions};
 use super::faults::Fault;
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
-use super::run::{Broken, Outcome, RunPlan, check_calls, recover};
+use super::run::{Broken, Outcome, PROGRESS, RunPlan, check_calls, recover};
 use super::scenario::Scenario;
 use super::simulate;
 use super::transactors::{ACCOUNTS, Transactor};
@@ -28,6 +28,8 @@ use crate::logic::clerk::ClerkError;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Command, Op, Range, Select, Txn};
+
+const READ_ONLY: &str = "a read-only cluster does not change";
 
 /// The ordinary faults of this scenario.
 const FAULTS: [Fault; 6] =
@@ -68,9 +70,7 @@ pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
         let client = cluster.client("checker", |options| options.deadline = Some(TRANSACTION_TIME)).await;
         let client = client.expect("the client has endpoints");
         let mut run = Run { cluster: cluster.clone(), sharding, client, random };
-        if let Err((rule, what)) = run.execute(&nemesis, plan.duration / 5).await {
-            watch.violation(rule, what);
-        }
+        watch.check(run.execute(&nemesis, plan.duration / 5).await);
         let calls = watch.calls();
         let outcome = Outcome {
             calls: calls.len() as u64,
@@ -106,26 +106,25 @@ fn moment() -> Op {
 
 impl Run {
     async fn execute(&mut self, nemesis: &Nemesis, faulty_time: Duration) -> Result<(), Broken> {
-        let progress = |what| ("progress", what);
         let stopped = Rc::new(Cell::new(false));
         let clients = self.start_clients(&stopped).await.map_err(|error| ("clients", error.to_string()))?;
         nemesis.run(faulty_time).await;
         nemesis.retire();
-        self.cluster.wait_for_leader(RECOVERY).await.map_err(progress)?;
+        self.cluster.wait_for_leader(RECOVERY).await.map_err(|what| (PROGRESS, what))?;
 
         let link = self.cut_a_link();
-        self.check_transactions().await.map_err(|what| progress(format!("with {link} cut, {what}")))?;
-        self.check_read_only().await.map_err(|what| ("a read-only cluster does not change", what))?;
+        self.check_transactions(&link).await?;
+        self.check_read_only().await?;
         self.cluster.heal_network();
-        self.check_dead_group().await.map_err(progress)?;
+        self.check_dead_group().await?;
 
         stopped.set(true);
         for client in clients {
             let ended =
-                timeout(RECOVERY, client).await.map_err(|_| progress("a client still waits".to_owned()))?;
+                timeout(RECOVERY, client).await.map_err(|_| (PROGRESS, "a client still waits".to_owned()))?;
             ended.map_err(|error| ("clients", error.to_string()))?;
         }
-        recover(&self.cluster, nemesis, RECOVERY).await.map_err(progress)?;
+        recover(&self.cluster, nemesis, RECOVERY).await?;
         let watch = self.cluster.watch();
         if watch.is_violated() {
             return Ok(());
@@ -202,40 +201,41 @@ impl Run {
         format!("the link between {one} and {other}")
     }
 
-    async fn check_transactions(&mut self) -> Result<(), String> {
+    async fn check_transactions(&mut self, link: &str) -> Result<(), Broken> {
+        let failed = |what: &str, error| (PROGRESS, format!("with {link} cut, {what}: {error}"));
         for home in self.shards() {
             let writes = self.sharding.all().map(|shard| self.write_in(shard)).collect();
             let written = self.client.with_shard(home).write(batch(writes)).await;
-            written.map_err(|error| format!("a transaction of {home} fails: {error}"))?;
+            written.map_err(|error| failed(&format!("a transaction of {home} fails"), error))?;
         }
         let moment =
-            self.client.moment_of_cluster().await.map_err(|error| format!("a moment fails: {error}"))?;
+            self.client.moment_of_cluster().await.map_err(|error| failed("a moment fails", error))?;
         for (shard, at) in moment {
             let select = Op::Select(Box::new(Select { at, ..Select::default() }));
             let read = self.client.with_shard(shard).read(select).await;
-            read.map_err(|error| format!("{shard} cannot be read at the moment: {error}"))?;
+            read.map_err(|error| failed(&format!("{shard} cannot be read at the moment"), error))?;
         }
         Ok(())
     }
 
-    async fn check_read_only(&mut self) -> Result<(), String> {
-        let failed = |error: ClerkError| format!("a request fails: {error}");
+    async fn check_read_only(&mut self) -> Result<(), Broken> {
+        let failed = |error: ClerkError| (READ_ONLY, format!("a request fails: {error}"));
         self.client.set_read_only(true).await.map_err(failed)?;
         let before = self.client.moment_of_cluster().await.map_err(failed)?;
         let shard = self.any_shard();
         let hasty = self.client.with_deadline(Duration::from_millis(self.random.u64(100..1500)));
         if hasty.write(Command::Do(self.write_in(shard))).await.is_ok() {
-            return Err(format!("{shard} has accepted a write"));
+            return Err((READ_ONLY, format!("{shard} has accepted a write")));
         }
         let after = self.client.moment_of_cluster().await.map_err(failed)?;
         if before != after {
-            return Err(format!("the revisions have changed from {before:?} to {after:?}"));
+            return Err((READ_ONLY, format!("the revisions have changed from {before:?} to {after:?}")));
         }
         self.client.set_read_only(false).await.map_err(failed)
     }
 
     /// Kills a group while each of its shards takes a moment, and starts it again after the check.
-    async fn check_dead_group(&mut self) -> Result<(), String> {
+    async fn check_dead_group(&mut self) -> Result<(), Broken> {
         let victim = self.any_shard();
         let dead: BTreeSet<NodeId> = self.cluster.replicas(victim);
         let (lost, healthy): (Vec<_>, Vec<_>) =
@@ -245,8 +245,8 @@ impl Run {
         }
         let payment = [victim, healthy[0]].map(|shard| self.increment("payment", shard));
         let command = batch(payment.to_vec());
-        let receipt =
-            self.client.receipt_for(&command).await.map_err(|error| format!("no receipt: {error}"))?;
+        let receipt = self.client.receipt_for(&command).await;
+        let receipt = receipt.map_err(|error| (PROGRESS, format!("no receipt: {error}")))?;
         // A slow way back keeps the moment open for longer.
         for from in self.cluster.nodes() {
             let delay = Duration::from_millis(self.random.u64(5..50));
@@ -263,29 +263,31 @@ impl Run {
         dead.iter().for_each(|node| self.cluster.crash(*node));
         calls.iter().for_each(JoinHandle::abort);
 
-        let failed = |what: &str, error| format!("with {dead:?} dead, {what} fails: {error}");
+        let failed = |what: &str, error| (PROGRESS, format!("with {dead:?} dead, {what} fails: {error}"));
         for shard in &healthy {
             let written =
                 self.client.with_deadline(WRITE_TIME).write(Command::Do(self.write_in(*shard))).await;
             written.map_err(|error| failed("a write to another group", error))?;
         }
         let writes = healthy.iter().map(|shard| self.write_in(*shard)).collect();
-        self.client
-            .write(batch(writes))
-            .await
-            .map_err(|error| failed("a transaction of the others", error))?;
+        let written = self.client.write(batch(writes)).await;
+        written.map_err(|error| failed("a transaction of the others", error))?;
         self.cluster.heal_network();
         dead.iter().for_each(|node| self.cluster.start_node(*node));
 
         let patient = self.client.with_deadline(RECOVERY);
-        let settlement = patient.settle(receipt).await.map_err(|error| format!("cannot settle: {error}"))?;
+        let settlement =
+            patient.settle(receipt).await.map_err(|error| (PROGRESS, format!("cannot settle: {error}")))?;
         sleep(Duration::from_millis(self.random.u64(..500))).await;
         for op in payment {
-            let found =
-                patient.get(op.key().clone()).await.map_err(|error| format!("cannot read: {error}"))?;
+            let found = patient.get(op.key().clone()).await;
+            let found = found.map_err(|error| (PROGRESS, format!("cannot read: {error}")))?;
             match (&settlement, &found) {
                 (Settlement::Executed(_), Some(_)) | (Settlement::NoEffect, None) => {}
-                _ => return Err(format!("a payment is settled as {settlement:?}, but its key is {found:?}")),
+                _ => {
+                    let what = format!("a payment is settled as {settlement:?}, but its key is {found:?}");
+                    return Err((PROGRESS, what));
+                }
             }
         }
         Ok(())

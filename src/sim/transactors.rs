@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::ledger::{self, RULE};
+use super::run::Broken;
 use super::watch::Watch;
 use super::workload::{Call, DEADLINE, EXPIRING, WorkloadOptions, call};
 use crate::client::Client;
@@ -85,10 +86,8 @@ impl Transactor {
 
     async fn call(&self, client: &Client, command: Command) -> Result<Reply, ClerkError> {
         let reply = call(&self.watch, self.number, client, command.clone()).await;
-        if let Ok(Reply { result, .. }) = &reply
-            && let Err(what) = self.watch.oracle(|oracle| oracle.ledger.check_answer(&command, result))
-        {
-            self.watch.violation(RULE, what);
+        if let Ok(Reply { result, .. }) = &reply {
+            self.watch.check(self.watch.oracle(|oracle| oracle.ledger.check_answer(&command, result)));
         }
         reply
     }
@@ -339,12 +338,11 @@ fn number(record: &Record) -> Option<i64> {
 }
 
 /// Checks that no holder of the lock has written after a later one.
-pub(super) fn check_fence(watch: &Watch, sharding: Sharding) -> Result<(), String> {
+pub(super) fn check_fence(watch: &Watch, sharding: Sharding) -> Result<(), Broken> {
     let request = Changes { previous: true, ..Changes::of(&Range::prefix(TOKENS), 0) };
     let mut events =
         sharding.all().flat_map(|shard| watch.oracle(|it| it.changes(shard, &request, u64::MAX)));
-    match events.find(|event| event.previous.as_ref().and_then(number) > number(&event.record)) {
-        Some(event) => Err(format!("an earlier holder of the lock has written after a later one: {event:?}")),
-        None => Ok(()),
-    }
+    let late = events.find(|event| event.previous.as_ref().and_then(number) > number(&event.record));
+    let Some(event) = late else { return Ok(()) };
+    Err(("fencing", format!("an earlier holder of the lock has written after a later one: {event:?}")))
 }

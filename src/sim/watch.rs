@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::invariants::{self, Invariant, Rule, Step};
 use super::oracle::Oracle;
+use super::run::Broken;
 use super::shard_view::{Replica, ShardView};
 use super::trace::{Kind, Line, Who, describe, mix};
 use super::workload::Call;
@@ -136,6 +137,13 @@ impl Watch {
     /// Reports a violation that was detected elsewhere.
     pub fn violation(&self, rule: &str, what: String) {
         self.state().report(vec![(rule.to_owned(), what)]);
+    }
+
+    /// Reports the result of a check, if it is a violation.
+    pub(super) fn check(&self, result: Result<(), Broken>) {
+        if let Err((rule, what)) = result {
+            self.violation(rule, what);
+        }
     }
 
     /// Records that the process of a node has ended.

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
 use super::oracle::without_ttls;
+use super::run::Broken;
 use super::watch::Watch;
 use crate::client::{Batch, Client, Cursor, RequestError, WatchOptions};
 use crate::logic::clerk::ClerkError;
@@ -58,15 +59,15 @@ impl Watcher {
             Rc::new(Checker { monitor: cluster.watch().clone(), request, positions: RefCell::new(None) });
         let own = checker.clone();
         let task = spawn_local(async move {
-            if let Err(what) = own.follow(&client, options, &mut random, &stopped).await {
-                own.monitor.violation(RULE, format!("watcher {number}: {what}"));
+            if let Err((rule, what)) = own.follow(&client, options, &mut random, &stopped).await {
+                own.monitor.violation(rule, format!("watcher {number}: {what}"));
             }
         });
         Ok(Watcher { checker, task })
     }
 
     /// Waits until the watcher has all changes that are committed now.
-    pub(super) async fn catch_up(&self, cluster: &Cluster, limit: Duration) -> Result<(), String> {
+    pub(super) async fn catch_up(&self, cluster: &Cluster, limit: Duration) -> Result<(), Broken> {
         let Checker { monitor, request, positions } = &*self.checker;
         let revision = |shard| (shard, monitor.oracle(|oracle| oracle.revision(shard)));
         let now: BTreeMap<ShardId, Revision> = cluster.shards().map(revision).collect();
@@ -77,9 +78,9 @@ impl Watcher {
         let deadline = Instant::now() + limit;
         while !positions.borrow().as_ref().is_some_and(|positions| positions.iter().all(has_all)) {
             if Instant::now() >= deadline {
-                return Err(format!(
-                    "a watcher of {request:?} is at {positions:?}, not at {now:?}, after {limit:?}"
-                ));
+                let what =
+                    format!("a watcher of {request:?} is at {positions:?}, not at {now:?}, after {limit:?}");
+                return Err((RULE, what));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -101,7 +102,7 @@ impl Checker {
         options: WatchOptions,
         random: &mut fastrand::Rng,
         stopped: &Cell<bool>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Broken> {
         let mut resume: Option<Cursor> = None;
         loop {
             let from = |cursor| options.clone().after(cursor).allow_future();
@@ -111,7 +112,7 @@ impl Checker {
                     sleep(Duration::from_millis(100)).await;
                     continue;
                 }
-                Err(error) => return Err(format!("cannot watch: {error}")),
+                Err(error) => return Err((RULE, format!("cannot watch: {error}"))),
             };
             if resume.is_none() {
                 let start =
@@ -119,7 +120,8 @@ impl Checker {
                 self.positions.replace(Some(start.collect()));
             }
             resume = loop {
-                match watch.next().await.ok_or("the stream has ended without an error")? {
+                let next = watch.next().await;
+                match next.ok_or_else(|| (RULE, "the stream has ended without an error".to_owned()))? {
                     Ok(batch) => self.check(batch)?,
                     Err(RequestError::Compacted { asked, oldest }) => {
                         self.check_compacted(watch.cursor(), asked, oldest)?;
@@ -129,10 +131,13 @@ impl Checker {
                         sleep(Duration::from_millis(10)).await;
                         break None;
                     }
-                    Err(error) => return Err(error.to_string()),
+                    Err(error) => return Err((RULE, error.to_string())),
                 }
                 match random.u8(0..40) {
-                    0 => break Some(watch.cursor().to_string().parse().map_err(|error| format!("{error}"))?),
+                    0 => {
+                        let cursor = watch.cursor().to_string().parse::<Cursor>();
+                        break Some(cursor.map_err(|error| (RULE, error.to_string()))?);
+                    }
                     1 if !stopped.get() => sleep(Duration::from_millis(random.u64(0..4000))).await,
                     _ => {}
                 }
@@ -140,15 +145,14 @@ impl Checker {
         }
     }
 
-    fn check(&self, Batch { shard, events, upto, is_partial, .. }: Batch) -> Result<(), String> {
+    fn check(&self, Batch { shard, events, upto, is_partial, .. }: Batch) -> Result<(), Broken> {
         let mut positions = self.positions.borrow_mut();
-        let (after, received) =
-            positions.as_mut().and_then(|all| all.get_mut(&shard)).ok_or("a foreign shard")?;
+        let position = positions.as_mut().and_then(|all| all.get_mut(&shard));
+        let (after, received) = position.ok_or_else(|| (RULE, "a foreign shard".to_owned()))?;
         let committed = self.monitor.oracle(|oracle| oracle.revision(shard));
         if upto < *after || upto > committed {
-            return Err(format!(
-                "{shard} goes from revision {after} to {upto}, and {committed} is committed"
-            ));
+            let what = format!("{shard} goes from revision {after} to {upto}, and {committed} is committed");
+            return Err((RULE, what));
         }
         received.extend(without_ttls(events));
         let request = Changes { after: *after, ..self.request.clone() };
@@ -161,18 +165,18 @@ impl Checker {
         }
         let whole = expected.partition_point(|event| event.revision() <= upto);
         if received.len() < whole || !expected.starts_with(received) {
-            return Err(format!(
-                "{shard} from revision {after} to {upto} has {received:?}, expected {expected:?}"
-            ));
+            let what =
+                format!("{shard} from revision {after} to {upto} has {received:?}, expected {expected:?}");
+            return Err((RULE, what));
         }
         received.drain(..whole);
         *after = upto;
         Ok(())
     }
 
-    fn check_compacted(&self, cursor: &Cursor, asked: Revision, oldest: Revision) -> Result<(), String> {
-        let mut result =
-            Err(format!("revision {asked} is compacted, but a watcher at {cursor} needs an earlier one"));
+    fn check_compacted(&self, cursor: &Cursor, asked: Revision, oldest: Revision) -> Result<(), Broken> {
+        let what = format!("revision {asked} is compacted, but a watcher at {cursor} needs an earlier one");
+        let mut result = Err((RULE, what));
         // A poll that waits passes the revisions without events for it. The error does not name its shard.
         for (shard, after) in cursor.revisions().filter(|(_, after)| *after < asked) {
             let request = Changes { after, ..self.request.clone() };

@@ -144,7 +144,7 @@ impl Caller {
             status.code,
             Code::Unavailable | Code::ResourceExhausted | Code::NotFound | Code::Unknown
         ) {
-            self.shared.check(RULE, Err(text.clone()));
+            self.shared.violation(RULE, text.clone());
         }
         self.note(Kind::Failed, text);
         // A node that is down refuses at once, and virtual time must pass.

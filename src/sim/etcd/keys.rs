@@ -7,9 +7,10 @@ use super::caller::Caller;
 use super::{end_of, revision_of};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse,
 };
+use crate::logic::etcd::status::Status;
 
 const RULE: &str = "linearizability of etcd's calls";
 
@@ -23,44 +24,46 @@ pub(super) async fn run(mut caller: Caller, think: Duration) {
     loop {
         caller.pause(MIN_THINK_MS.max(think.as_millis() as u64)).await;
         let is_last = caller.is_stopped();
-        let checked = match caller.random.u8(0..10) {
+        let answered = match caller.random.u8(0..10) {
             0 if !is_last => delete(&mut caller).await,
             1..5 if !is_last => put(&mut caller).await,
             _ => read(&mut caller).await,
         };
-        if let Some(checked) = checked {
-            caller.shared.check(RULE, checked);
-            if is_last {
-                return;
-            }
+        if is_last && answered.is_ok() {
+            return;
         }
     }
 }
 
-async fn read(caller: &mut Caller) -> Option<Result<(), String>> {
+async fn read(caller: &mut Caller) -> Result<(), Status> {
     let serializable = !caller.is_stopped() && caller.random.u8(0..5) == 0;
     let request =
         RangeRequest { key: KEYS.into(), range_end: end_of(KEYS), serializable, ..Default::default() };
     let before = caller.shared.revision();
-    let RangeResponse { header, kvs, .. } = caller.call(Method::Range, &request).await.ok()?;
+    let RangeResponse { header, kvs, .. } = caller.call(Method::Range, &request).await?;
     let at = revision_of(&header);
     if !serializable {
         if at < before {
-            return Some(Err(format!("a read returns revision {at}, but {before} was committed before it")));
+            let what = format!("a read returns revision {at}, but {before} was committed before it");
+            caller.shared.violation(RULE, what);
+            return Ok(());
         }
         caller.shared.read.update(|read| read.max(at));
     } else if kvs.is_empty() && at <= 1 {
         // The replica may not have begun its history yet.
-        return Some(Ok(()));
+        return Ok(());
     }
-    Some(caller.shared.records(KEYS, at).and_then(|expected| match kvs == expected {
-        true => Ok(()),
-        false => Err(format!("a read returns {kvs:?} at revision {at}, expected {expected:?}")),
-    }))
+    let what = match caller.shared.records(KEYS, at) {
+        Ok(expected) if kvs == expected => return Ok(()),
+        Ok(expected) => format!("a read returns {kvs:?} at revision {at}, expected {expected:?}"),
+        Err(what) => what,
+    };
+    caller.shared.violation(RULE, what);
+    Ok(())
 }
 
 /// Writes up to three keys in one revision.
-async fn put(caller: &mut Caller) -> Option<Result<(), String>> {
+async fn put(caller: &mut Caller) -> Result<(), Status> {
     let value = caller.value();
     let put = |number| {
         let put =
@@ -70,28 +73,29 @@ async fn put(caller: &mut Caller) -> Option<Result<(), String>> {
     let request =
         TxnRequest { success: (caller.random.u8(0..3)..3).map(put).collect(), ..Default::default() };
     let before = caller.shared.revision();
-    let at = revision_of(&caller.call::<TxnResponse>(Method::Txn, &request).await.ok()?.header);
-    Some(caller.shared.records(KEYS, at).and_then(|found| {
-        let written = found.iter().filter(|kv| kv.value == value && kv.mod_revision == at as i64).count();
-        if at > before && written == request.success.len() {
-            Ok(())
-        } else {
-            Err(format!("{request:?} after revision {before} returns {at}, which has {found:?}"))
+    let at = revision_of(&caller.call::<TxnResponse>(Method::Txn, &request).await?.header);
+    let is_written = |kv: &&KeyValue| kv.value == value && kv.mod_revision == at as i64;
+    let what = match caller.shared.records(KEYS, at) {
+        Ok(found) if at > before && found.iter().filter(is_written).count() == request.success.len() => {
+            return Ok(());
         }
-    }))
+        Ok(found) => format!("{request:?} after revision {before} returns {at}, which has {found:?}"),
+        Err(what) => what,
+    };
+    caller.shared.violation(RULE, what);
+    Ok(())
 }
 
-async fn delete(caller: &mut Caller) -> Option<Result<(), String>> {
+async fn delete(caller: &mut Caller) -> Result<(), Status> {
     let request = DeleteRangeRequest { key: KEYS.into(), range_end: end_of(KEYS), prev_kv: false };
     let before = caller.shared.revision();
-    let DeleteRangeResponse { header, deleted, .. } =
-        caller.call(Method::DeleteRange, &request).await.ok()?;
+    let DeleteRangeResponse { header, deleted, .. } = caller.call(Method::DeleteRange, &request).await?;
     let at = revision_of(&header);
     let earlier = at - u64::from(deleted > 0);
     let count = |at| caller.shared.records(KEYS, at).map(|found| found.len() as i64);
-    Some(if earlier >= before && (count(earlier), count(at)) == (Ok(deleted), Ok(0)) {
-        Ok(())
-    } else {
-        Err(format!("a deletion after revision {before} returns {deleted} keys and revision {at}"))
-    })
+    if earlier < before || count(earlier) != Ok(deleted) || count(at) != Ok(0) {
+        let what = format!("a deletion after revision {before} returns {deleted} keys and revision {at}");
+        caller.shared.violation(RULE, what);
+    }
+    Ok(())
 }

@@ -48,7 +48,7 @@ impl Granted {
             && !shared.has_any(&[Fault::ClockLeap])
         {
             let what = format!("lease {id:x} of {ttl:?} has ended {:?} after a renewal", renewed.elapsed());
-            shared.check(RULE, Err(what));
+            shared.violation(RULE, what);
         }
     }
 
@@ -69,13 +69,11 @@ impl Granted {
                     Some(0) if self.shared.has_lease(id) => {
                         return self
                             .shared
-                            .check(RULE, Err(format!("lease {id:x} lives, but is not renewed")));
+                            .violation(RULE, format!("lease {id:x} lives, but is not renewed"));
                     }
                     Some(0) => return self.check_alive(),
                     Some(_) if !was_alive => {
-                        return self
-                            .shared
-                            .check(RULE, Err(format!("lease {id:x} is renewed after its end")));
+                        return self.shared.violation(RULE, format!("lease {id:x} is renewed after its end"));
                     }
                     Some(_) => {
                         self.renewed = sent;
@@ -97,7 +95,7 @@ impl Granted {
         } else if caller.call::<Done>(Method::LeaseRevoke, &Lease { id: self.id }).await.is_ok()
             && self.shared.has_lease(self.id)
         {
-            self.shared.check(RULE, Err(format!("lease {:x} lives after its revocation", self.id)));
+            self.shared.violation(RULE, format!("lease {:x} lives after its revocation", self.id));
         }
     }
 }

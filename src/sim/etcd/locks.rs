@@ -104,7 +104,7 @@ impl Locker {
         let shared = &self.caller.shared;
         let lease = self.lease;
         if shared.has_lease(lease) {
-            shared.check(RULE, Err(format!("lease {lease:x} lives, but its call fails: {}", status.message)));
+            shared.violation(RULE, format!("lease {lease:x} lives, but its call fails: {}", status.message));
         }
     }
 
@@ -126,7 +126,7 @@ impl Locker {
             Ok(Some(first)) if first.key == leader.key && first.lease == lease => {
                 leader.rev = if self.is_election { leader.rev } else { first.create_revision };
             }
-            first => shared.check(RULE, Err(format!("{leader:?} wins at revision {at}, behind {first:?}"))),
+            first => shared.violation(RULE, format!("{leader:?} wins at revision {at}, behind {first:?}")),
         }
         if !shared.has_lease(lease) {
             return Ok(None);
@@ -134,7 +134,7 @@ impl Locker {
         let holding = Holding { leader, value: Some(value) };
         let other = shared.holder.replace(Some(holding.clone())).map(|other| other.leader.lease);
         if let Some(other) = other.filter(|other| *other != lease && shared.has_lease(*other)) {
-            shared.check(RULE, Err(format!("the living leases {other:x} and {lease:x} both hold the lock")));
+            shared.violation(RULE, format!("the living leases {other:x} and {lease:x} both hold the lock"));
         }
         Ok(Some(holding))
     }
@@ -171,10 +171,8 @@ impl Locker {
                 && value.is_none_or(|value| *value == first.value)
         };
         if shared.has_lease(self.lease) && !first.as_ref().is_some_and(is_own) {
-            shared.check(
-                RULE,
-                Err(format!("{holding:?} has a living lease, but the queue begins with {first:?}")),
-            );
+            let what = format!("{holding:?} has a living lease, but the queue begins with {first:?}");
+            shared.violation(RULE, what);
         }
     }
 
@@ -215,7 +213,7 @@ pub(super) async fn observe(mut caller: Caller) {
             let first = head(&caller.shared, at);
             if at < last || first.as_ref() != Ok(&kv) {
                 let what = format!("an observer at revision {last} gets {kv:?} at {at}, expected {first:?}");
-                caller.shared.check(RULE, Err(what));
+                caller.shared.violation(RULE, what);
             }
             last = at;
         }

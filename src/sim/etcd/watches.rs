@@ -11,6 +11,7 @@ use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{Empty, Event, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{self, Changes, Revision};
+use crate::sim::run::Broken;
 use crate::sim::trace::Kind;
 
 pub(super) const RULE: &str = "etcd's watches";
@@ -75,10 +76,10 @@ impl Watcher {
             };
             let request = WatchRequest { create_request: Some(create), ..Default::default() };
             if let Some(mut stream) = self.caller.stream(Method::Watch, &request).await
-                && let Err(what) = self.follow(&mut stream).await
+                && let Err((_, what)) = self.follow(&mut stream).await
             {
                 let what = format!("client {} at {}: {what}", self.caller.number, stream.node);
-                return self.caller.shared.check(RULE, Err(what));
+                return self.caller.shared.violation(RULE, what);
             }
             let is_long = !self.caller.is_stopped() && self.caller.random.u8(0..5) == 0;
             self.caller.pause(if is_long { 4000 } else { 100 }).await;
@@ -86,7 +87,7 @@ impl Watcher {
     }
 
     /// Reads a stream until it fails, or the watcher leaves it.
-    async fn follow(&mut self, stream: &mut Stream) -> Result<(), String> {
+    async fn follow(&mut self, stream: &mut Stream) -> Result<(), Broken> {
         let shared = self.caller.shared.clone();
         // The revision that the answer to the open request for progress must reach.
         let mut requested = None;
@@ -97,16 +98,15 @@ impl Watcher {
         while let Some(response) = stream.next::<WatchResponse>().await {
             let at = revision_of(&response.header);
             if at > shared.revision().max(1) {
-                return Err(format!("revision {at} is not committed: {response:?}"));
+                return Err((RULE, format!("revision {at} is not committed: {response:?}")));
             }
             let after = self.position.get().unwrap_or(at);
             if response.canceled {
                 let oldest = response.compact_revision as Revision;
                 self.caller.note(Kind::Failed, format!("the watch after {after} is compacted at {oldest}"));
                 if follows.is_some() && follows == replica(&shared, stream.node) {
-                    return Err(format!(
-                        "it has kept up until revision {after}, but is compacted at {oldest}"
-                    ));
+                    let what = format!("it has kept up until revision {after}, but is compacted at {oldest}");
+                    return Err((RULE, what));
                 }
                 self.position.set(None);
                 return shared.oracle(|oracle| oracle.check_compacted(shared.keys.shard, after + 1, oldest));
@@ -114,7 +114,8 @@ impl Watcher {
             if response.watch_id == NO_WATCHER
                 && let Some(least) = requested.take().filter(|least| at < *least)
             {
-                return Err(format!("progress is {at}, but a read before its request has returned {least}"));
+                let what = format!("progress is {at}, but a read before its request has returned {least}");
+                return Err((RULE, what));
             }
             let upto = if response.created { after } else { response.events.last().map_or(at, revision) };
             self.check_events(response.events, after, upto)?;
@@ -140,7 +141,7 @@ impl Watcher {
         Ok(())
     }
 
-    fn check_events(&self, found: Vec<Event>, after: Revision, upto: Revision) -> Result<(), String> {
+    fn check_events(&self, found: Vec<Event>, after: Revision, upto: Revision) -> Result<(), Broken> {
         let shared = &self.caller.shared;
         let mut expected = events(shared, after, upto, self.wants_previous);
         // A compaction removes the values before its revision.
@@ -153,6 +154,6 @@ impl Watcher {
         if found == expected {
             return Ok(());
         }
-        Err(format!("from revision {after} to {upto} it gets {found:?}, expected {expected:?}"))
+        Err((RULE, format!("from revision {after} to {upto} it gets {found:?}, expected {expected:?}")))
     }
 }

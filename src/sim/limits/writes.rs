@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::Broken;
+use super::{Broken, LIVENESS};
 use crate::client::Client;
 use crate::logic::access::AccountChange;
 use crate::logic::clerk::ClerkError;
@@ -171,7 +171,7 @@ impl Writes {
         let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number}")).collect();
         let answers = join_all(keys.iter().map(|key| self.client.get(key.clone()))).await;
         for (key, answer) in keys.iter().zip(answers) {
-            let record = answer.map_err(|error| ("liveness", format!("get {key}: {error}")))?;
+            let record = answer.map_err(|error| (LIVENESS, format!("get {key}: {error}")))?;
             let found = record.map(|record| record.value.len());
             let wanted = self.lengths.get(key).copied();
             if found != wanted && !self.uncertain.contains(key) {

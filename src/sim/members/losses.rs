@@ -6,6 +6,7 @@ use tokio::time::sleep;
 
 use super::site::Site;
 use super::{Shared, operator, survey, writes};
+use crate::sim::run::{Broken, LIVENESS};
 use crate::sim::trace::{Kind, Who};
 
 const RULE: &str = "a promised failure is survived";
@@ -17,11 +18,11 @@ const NOTICING: u32 = 6;
 const TRIAL: Duration = Duration::from_secs(3);
 
 /// Destroys a ready member, if the list of members and their probes, or the metric of the leader, allow that.
-pub(super) async fn lose_one(shared: &Shared) -> Result<(), String> {
+pub(super) async fn lose_one(shared: &Shared) {
     sleep(shared.election_timeout * NOTICING).await;
     let ready = survey::ready(shared).await;
-    let Some(asked) = shared.choose(&ready) else { return Ok(()) };
-    let Some(mut voters) = survey::list(shared, asked).await else { return Ok(()) };
+    let Some(asked) = shared.choose(&ready) else { return };
+    let Some(mut voters) = survey::list(shared, asked).await else { return };
     voters.retain(survey::Listed::is_voter);
     let is_ready = |site: &Site| ready.iter().any(|other| other.name == site.name);
     let ready_voters = voters.iter().filter(|listed| is_ready(listed.site)).count();
@@ -34,7 +35,7 @@ pub(super) async fn lose_one(shared: &Shared) -> Result<(), String> {
         }
     }
     if !is_promised {
-        return Ok(());
+        return;
     }
     shared.inject(format!("{} loses its disk", victim.name));
     victim.lose_disk();
@@ -42,19 +43,18 @@ pub(super) async fn lose_one(shared: &Shared) -> Result<(), String> {
     if witness.is_some() && shared.chance(0.5) {
         victim.start();
     }
-    if let Err(what) = writes::audit(shared).await {
+    if let Err((_, what)) = writes::audit(shared).await {
         let promise = format!("{ready_voters} of {} voters were ready", voters.len());
         shared.watch.violation(RULE, format!("{promise}, but without {}, {what}", victim.name));
     }
     victim.retire();
-    Ok(())
 }
 
 /// Loses all members but one, and recovers the cluster from that. Before, the others may start with empty disks.
 /// Afterwards, they may come back with their data.
 ///
 /// A majority that cannot reach the survivor is a cluster of its own, as the manual says. So all links work here.
-pub(super) async fn lose_most(shared: &Shared) -> Result<(), String> {
+pub(super) async fn lose_most(shared: &Shared) -> Result<(), Broken> {
     operator::heal(shared);
     writes::audit(shared).await?;
     let kept = shared.ledger.borrow().keys.clone();
@@ -77,7 +77,7 @@ pub(super) async fn lose_most(shared: &Shared) -> Result<(), String> {
 
     survivor.crash();
     shared.watch.note(Who::World, Kind::Heal, format!("the cluster is recovered from {}", survivor.name));
-    survivor.recover().map_err(|failure| format!("the recovery has failed: {failure}"))?;
+    survivor.recover().map_err(|failure| (LIVENESS, format!("the recovery has failed: {failure}")))?;
     shared.ledger.borrow_mut().recover(kept);
     survivor.start();
     writes::audit(shared).await?;

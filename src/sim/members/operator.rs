@@ -5,8 +5,10 @@ use super::survey::{self, Listed};
 use super::{PATIENCE, Shared, eventually, losses, writes};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{MemberAddRequest, MemberAddResponse, MemberListResponse, MemberRequest};
+use crate::logic::etcd::status::Status;
 use crate::node::process::member::Bootstrap;
 use crate::sim::faults::Fault;
+use crate::sim::run::Broken;
 use crate::sim::trace::{Kind, Who};
 
 /// The operator adds no member to a list of this length.
@@ -15,7 +17,7 @@ const MOST_MEMBERS: usize = 5;
 /// A port on which no member listens.
 const CLOSED_PORT: u16 = 1;
 
-pub(super) async fn step(shared: &Shared) -> Result<(), String> {
+pub(super) async fn step(shared: &Shared) -> Result<(), Broken> {
     let has = |kind| shared.kinds.contains(&kind);
     let drawn = shared.random.borrow_mut().u8(..20);
     match drawn {
@@ -27,7 +29,7 @@ pub(super) async fn step(shared: &Shared) -> Result<(), String> {
             }
         }
         12..14 => heal(shared),
-        14..18 if has(Fault::Wipe) => losses::lose_one(shared).await?,
+        14..18 if has(Fault::Wipe) => losses::lose_one(shared).await,
         18.. if has(Fault::Wipe) => losses::lose_most(shared).await?,
         _ => {}
     }
@@ -96,13 +98,11 @@ async fn change_members(shared: &Shared) {
 }
 
 /// Records the outcome of a call, and returns whether it has succeeded.
-fn report<A>(shared: &Shared, call: String, outcome: &Result<A, String>) -> bool {
-    let kind = if outcome.is_ok() { Kind::Call } else { Kind::Failed };
-    shared.watch.note(
-        Who::World,
-        kind,
-        format!("{call}: {}", outcome.as_ref().err().map_or("done", |it| it)),
-    );
+fn report<A>(shared: &Shared, call: String, outcome: &Result<A, Status>) -> bool {
+    match outcome {
+        Ok(_) => shared.watch.note(Who::World, Kind::Call, format!("{call}: done")),
+        Err(status) => shared.watch.note(Who::World, Kind::Failed, format!("{call}: {}", status.message)),
+    }
     outcome.is_ok()
 }
 
@@ -128,11 +128,8 @@ async fn add(shared: &Shared, asked: &Site, members: &[Listed<'_>]) {
     }
     let request = MemberAddRequest { peer_urls: site.peer_urls(), is_learner: shared.chance(0.3) };
     let call = format!("MemberAdd {} (learner: {}) at {}", site.name, request.is_learner, asked.name);
-    report(
-        shared,
-        call,
-        &shared.call::<MemberAddResponse>(asked, Method::MemberAdd, &request, PATIENCE).await,
-    );
+    let outcome = shared.call::<MemberAddResponse>(asked, Method::MemberAdd, &request, PATIENCE).await;
+    report(shared, call, &outcome);
     site.start();
 }
 
@@ -164,7 +161,7 @@ async fn remove(shared: &Shared, asked: &Site, listed: &Listed<'_>) {
 }
 
 /// Ends all faults, and checks that each member that still has its data catches up.
-pub(super) async fn repair(shared: &Shared) -> Result<(), String> {
+pub(super) async fn repair(shared: &Shared) -> Result<(), Broken> {
     heal(shared);
     writes::audit(shared).await?;
     let all_are_ready = async || {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::{PATIENCE, Shared, eventually};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use crate::sim::run::Broken;
 use crate::sim::trace::{Kind, Who};
 
 const RULE: &str = "one cluster";
@@ -54,8 +55,8 @@ async fn write(shared: &Shared, client: u32) -> bool {
     let text = format!("put w/{calls} at {}", site.name);
     let revision = match shared.call::<PutResponse>(site, Method::Put, &request, WRITE_PATIENCE).await {
         Ok(response) => response.header.unwrap_or_default().revision,
-        Err(error) => {
-            shared.watch.note(Who::Client(client), Kind::Failed, format!("{text}: {error}"));
+        Err(status) => {
+            shared.watch.note(Who::Client(client), Kind::Failed, format!("{text}: {}", status.message));
             return false;
         }
     };
@@ -75,7 +76,7 @@ async fn write(shared: &Shared, client: u32) -> bool {
 }
 
 /// Waits until the cluster acknowledges a write, and checks that it has all earlier ones.
-pub(super) async fn audit(shared: &Shared) -> Result<(), String> {
+pub(super) async fn audit(shared: &Shared) -> Result<(), Broken> {
     eventually("no write is acknowledged", async || write(shared, 0).await.then_some(())).await?;
     let mut missing = shared.ledger.borrow().keys.clone();
     let request = RangeRequest { key: "w/".into(), range_end: "w0".into(), ..RangeRequest::default() };

@@ -14,6 +14,7 @@ use crate::client::{Client, Consistency, Range};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::sim::nemesis::LONGEST_HANG;
+use crate::sim::run::{Broken, LIVENESS};
 
 /// How long a node may take after the last fault until it knows all changes. One of its actors may still hang.
 const CATCHING_UP: Duration = LONGEST_HANG.saturating_add(Duration::from_secs(3));
@@ -44,7 +45,7 @@ pub(super) async fn check_effects(shared: &Shared, client: &Client) -> Result<()
 }
 
 /// Checks that a random port of every node serves a present credential, and no credential that lacks the right.
-pub(super) async fn check_recovery(shared: &Rc<Shared>) -> Result<(), String> {
+pub(super) async fn check_recovery(shared: &Rc<Shared>) -> Result<(), Broken> {
     let healed = Instant::now();
     let mut ports = vec![Port::Native, Port::Etcd];
     ports.extend(shared.has_http.then_some(Port::Http));
@@ -53,7 +54,8 @@ pub(super) async fn check_recovery(shared: &Rc<Shared>) -> Result<(), String> {
     try_join_all(places.iter().map(|place| check_served(shared, *place, healed + RECOVERY))).await?;
     try_join_all(places.iter().map(|place| check_refused(shared, *place))).await?;
     let client = operator::client(shared).await.with_deadline(RECOVERY);
-    check_effects(shared, &client).await.map_err(|error| format!("the operator is not served: {error}"))
+    let checked = check_effects(shared, &client).await;
+    checked.map_err(|error| (LIVENESS, format!("the operator is not served: {error}")))
 }
 
 /// Returns a random wish that a port can serve, and that all possible states allow, or all deny.
@@ -67,7 +69,7 @@ fn draw_wish(shared: &Shared, port: Port, is_allowed: bool) -> Option<Wish> {
     (!wishes.is_empty()).then(|| shared.choose(&wishes))
 }
 
-async fn check_served(shared: &Rc<Shared>, place: (Port, NodeId), deadline: Instant) -> Result<(), String> {
+async fn check_served(shared: &Rc<Shared>, place: (Port, NodeId), deadline: Instant) -> Result<(), Broken> {
     let Some((credential, request)) = draw_wish(shared, place.0, true) else { return Ok(()) };
     // A password that was set twice, once with an unknown outcome, has ended its first tokens.
     let reuses_login = shared.history.borrow().unknown() == 0;
@@ -76,7 +78,8 @@ async fn check_served(shared: &Rc<Shared>, place: (Port, NodeId), deadline: Inst
         match outcome {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() >= deadline => {
-                return Err(format!("{request:?} of {credential:?} at {place:?} still fails: {error}"));
+                let what = format!("{request:?} of {credential:?} at {place:?} still fails: {error}");
+                return Err((LIVENESS, what));
             }
             Err(_) => sleep(PAUSE).await,
         }
@@ -84,7 +87,7 @@ async fn check_served(shared: &Rc<Shared>, place: (Port, NodeId), deadline: Inst
 }
 
 /// The caller reports any other request that is served. A stale read may be, but only until its node has caught up.
-async fn check_refused(shared: &Rc<Shared>, place: (Port, NodeId)) -> Result<(), String> {
+async fn check_refused(shared: &Rc<Shared>, place: (Port, NodeId)) -> Result<(), Broken> {
     let Some((credential, mut request)) = draw_wish(shared, place.0, false) else { return Ok(()) };
     if let Request::Read(directory, _) = request
         && place.0 != Port::Http
@@ -99,5 +102,6 @@ async fn check_refused(shared: &Rc<Shared>, place: (Port, NodeId)) -> Result<(),
     if call().await.is_err() {
         return Ok(());
     }
-    Err(format!("{request:?} of {credential:?} at {place:?} is still served after the last fault"))
+    let what = format!("{request:?} of {credential:?} at {place:?} is still served after the last fault");
+    Err((LIVENESS, what))
 }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::history::Epoch;
 use super::model::{Change, Credential, DIRECTORIES, Request, Secret};
-use super::ports::{Connection, Port, token_of};
+use super::ports::{CallError, Connection, Port, token_of};
 use super::{RULE, Shared, Signal};
 use crate::logic::access::Token;
 use crate::logic::ids::NodeId;
@@ -152,7 +152,7 @@ impl Caller {
     }
 
     /// Makes a request, after a login if the port needs one. A watch lasts as long as `patience`.
-    pub(super) async fn call(&mut self, request: Request, patience: Duration) -> Result<(), String> {
+    pub(super) async fn call(&mut self, request: Request, patience: Duration) -> Result<(), CallError> {
         if let Some(credential @ Credential { secret: Secret::Password(_), .. }) = self.credential
             && self.connection.needs_login()
         {
@@ -164,7 +164,7 @@ impl Caller {
         self.send(request, patience).await
     }
 
-    async fn send(&mut self, request: Request, patience: Duration) -> Result<(), String> {
+    async fn send(&mut self, request: Request, patience: Duration) -> Result<(), CallError> {
         let shared = self.shared.clone();
         let id = shared.calls.get();
         shared.calls.set(id + 1);
@@ -191,9 +191,9 @@ impl Caller {
             claim.check(&shared, newest, "was served");
         };
         let outcome = timeout(patience, self.connection.send(request, id, &mut served)).await;
-        let outcome = outcome.unwrap_or_else(|_| Err("given up".to_owned()));
+        let outcome = outcome.unwrap_or(Err(CallError::GivenUp));
         if let Err(error) = &outcome {
-            note(Kind::Failed, error);
+            note(Kind::Failed, &error.to_string());
         }
         if is_served {
             shared.acknowledged.update(|calls| calls + 1);

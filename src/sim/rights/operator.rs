@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::history::Epoch;
 use super::model::{Access, Change, Credential, DIRECTORIES, Directory, Name, ROOT, SPREAD, Secret};
-use super::ports::{self, end_of, password_of, token_of};
+use super::ports::{self, CallError, end_of, password_of, token_of};
 use super::{Shared, callers};
 use crate::client::Client;
 use crate::logic::access::{self, AccountChange, PASSWORD_COSTS, Permission, Token, User};
@@ -21,6 +21,7 @@ use crate::logic::etcd::proto::{
 };
 use crate::logic::etcd::status::Status;
 use crate::net::etcd::EtcdClient;
+use crate::sim::run::{Broken, LIVENESS};
 use crate::sim::trace::{Kind, Who};
 
 /// No change concerns this user, so the operator is never locked out.
@@ -53,7 +54,7 @@ pub(super) async fn client(shared: &Shared) -> Client {
 }
 
 /// Adds the first users, roles and keys.
-pub(super) async fn set_up(shared: &Shared, has_logins: bool) -> Result<(), String> {
+pub(super) async fn set_up(shared: &Shared, has_logins: bool) -> Result<(), Broken> {
     let client = client(shared).await;
     let user = |user, secret| Change::AddUser(Credential { user, secret }, None);
     let mut changes = vec![
@@ -69,7 +70,7 @@ pub(super) async fn set_up(shared: &Shared, has_logins: bool) -> Result<(), Stri
     changes.extend(has_logins.then_some(Change::Logins(true)));
     for change in changes {
         let made = make_at_native_port(shared, &client, change).await;
-        made.map_err(|error| format!("{change:?} fails without faults: {error}"))?;
+        made.map_err(|error| (LIVENESS, format!("{change:?} fails without faults: {error}")))?;
     }
     publish(shared, &client).await;
     Ok(())
@@ -120,7 +121,7 @@ fn draw_any(shared: &Shared) -> Change {
 }
 
 /// Makes a change at the etcd port of a random node, or at the native port.
-pub(super) async fn make(shared: &Shared, client: &Client, change: Change) -> Result<(), String> {
+pub(super) async fn make(shared: &Shared, client: &Client, change: Change) -> Result<(), CallError> {
     let is_native_only = matches!(
         change,
         Change::AddUser(Credential { secret: Secret::Token(_), .. }, _)
@@ -134,7 +135,7 @@ pub(super) async fn make(shared: &Shared, client: &Client, change: Change) -> Re
             connection.set_token(token().expose());
             let call = async {
                 let answer = timeout(PATIENCE, call_etcd(&connection, change)).await;
-                answer.map_err(|_| "given up".to_owned())?.map_err(|status| status.message.to_string())
+                answer.map_err(|_| CallError::GivenUp)?.map_err(CallError::Etcd)
             };
             if record(shared, change, &format!("the etcd port of {node}"), call).await.is_ok() {
                 return Ok(());
@@ -144,15 +145,14 @@ pub(super) async fn make(shared: &Shared, client: &Client, change: Change) -> Re
     make_at_native_port(shared, client, change).await
 }
 
-async fn make_at_native_port(shared: &Shared, client: &Client, change: Change) -> Result<(), String> {
+async fn make_at_native_port(shared: &Shared, client: &Client, change: Change) -> Result<(), CallError> {
     let port = "the native port";
     if let Change::AddUser(credential @ Credential { user, secret: Secret::Token(_) }, directory) = change {
         let prefix = directory.map(|it| String::from_utf8_lossy(&shared.key(it, "")).into_owned());
         let access = access::Access { write: prefix.into_iter().collect(), ..Default::default() };
         let added = User { token: token_of(credential).digest(), access };
         let call = client.change_cluster(ClusterChange::AddUser { name: user.to_owned(), user: added });
-        return record(shared, change, port, async { call.await.map(drop).map_err(|it| it.to_string()) })
-            .await;
+        return record(shared, change, port, async { Ok(call.await.map(drop)?) }).await;
     }
     // The attempts have the same ID, so together they are one change.
     let id = shared.cluster.random().max(1);
@@ -162,7 +162,7 @@ async fn make_at_native_port(shared: &Shared, client: &Client, change: Change) -
         loop {
             match client.change_catalog(id, account.clone()).await {
                 Ok(_) => return Ok(()),
-                Err(error) if attempts == MAX_ATTEMPTS => return Err(error.to_string()),
+                Err(error) if attempts == MAX_ATTEMPTS => return Err(error.into()),
                 Err(_) => attempts += 1,
             }
             sleep(shared.time(&[200])).await;
@@ -176,8 +176,8 @@ async fn record(
     shared: &Shared,
     change: Change,
     port: &str,
-    call: impl Future<Output = Result<(), String>>,
-) -> Result<(), String> {
+    call: impl Future<Output = Result<(), CallError>>,
+) -> Result<(), CallError> {
     if let Change::AddUser(credential, _) | Change::SetPassword(credential) = change
         && !shared.credentials.borrow().contains(&credential)
     {

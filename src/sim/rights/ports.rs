@@ -19,6 +19,7 @@ use super::history::Epoch;
 use super::model::{Credential, Directory, Request, SPREAD, Secret};
 use crate::client::{Client, Consistency, Op, OpResult, Range, Txn, WatchOptions};
 use crate::logic::access::{AccountChange, Token};
+use crate::logic::clerk::ClerkError;
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
     AuthenticateRequest, AuthenticateResponse, Done, KeyValue, PutRequest, RangeRequest, RangeResponse,
@@ -102,6 +103,19 @@ pub(super) async fn dial_etcd(shared: &Shared, host: &str, node: NodeId) -> Resu
     EtcdClient::dial(&*shared.cluster.network().host(host), &etcd::address(node)).await
 }
 
+/// Why a call has no successful answer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    #[error("given up")]
+    GivenUp,
+    #[error(transparent)]
+    Native(#[from] ClerkError),
+    #[error("{}", .0.message)]
+    Etcd(Status),
+    #[error(transparent)]
+    Other(Box<dyn Error>),
+}
+
 /// The connection of a client. It stays open between calls, so that it outlives changes.
 pub(super) struct Connection {
     shared: Rc<Shared>,
@@ -130,12 +144,17 @@ impl Connection {
     }
 
     /// Sends a request. A watch ends only with an error.
-    pub(super) async fn send(&mut self, request: Request, id: u64, served: Served<'_>) -> Result<(), String> {
+    pub(super) async fn send(
+        &mut self,
+        request: Request,
+        id: u64,
+        served: Served<'_>,
+    ) -> Result<(), CallError> {
         let name = format!("{WRITE}{id}");
         match self.port {
-            Port::Native => self.send_native(request, name, served).await.map_err(|error| error.to_string()),
-            Port::Etcd => self.send_etcd(request, name, served).await.map_err(|it| it.message.to_string()),
-            Port::Http => self.send_http(request, served).await.map_err(|error| error.to_string()),
+            Port::Native => self.send_native(request, name, served).await.map_err(CallError::Other),
+            Port::Etcd => self.send_etcd(request, name, served).await.map_err(CallError::Etcd),
+            Port::Http => self.send_http(request, served).await.map_err(CallError::Other),
         }
     }
 

@@ -15,6 +15,7 @@ use super::model::{Credential, Request};
 use super::{RECOVERY, Shared, Signal, operator, outages};
 use crate::node::maintenance::backup::{self, BackupError, Target};
 use crate::sim::cluster::ClusterOptions;
+use crate::sim::run::{Broken, LIVENESS};
 use crate::sim::trace::{Kind, Who};
 
 /// The maximum number of calls of a stranger. An outage can make a restore long.
@@ -43,23 +44,23 @@ impl Write for File {
 
 impl Backup {
     /// Takes the backup of a new cluster with one node, and otherwise these options.
-    pub(super) async fn take(options: &ClusterOptions) -> Result<Backup, String> {
+    pub(super) async fn take(options: &ClusterOptions) -> Result<Backup, Broken> {
         let options =
             ClusterOptions { config: options.config.clone(), ..ClusterOptions::new(!options.seed, 1) };
         let source = Shared::start(options, Vec::new(), false);
-        source.cluster.wait_for_leader(RECOVERY).await?;
+        source.cluster.wait_for_leader(RECOVERY).await.map_err(|what| (LIVENESS, what))?;
         operator::set_up(&source, true).await?;
         let client = operator::client(&source).await;
         operator::publish_as(&source, &client, RESTORED).await;
         let file = File::default();
         let saved = backup::save(&client, &mut Target::Stream(Box::new(file.clone())), &|_, _| {}).await;
         source.stop();
-        saved.map_err(|error| format!("a backup fails without faults: {error}"))?;
+        saved.map_err(|error| (LIVENESS, format!("a backup fails without faults: {error}")))?;
         let history = source.history.borrow().restored();
         Ok(Backup { bytes: file.0.take(), history, credentials: source.credentials.take() })
     }
 
-    pub(super) async fn restore(self, shared: &Rc<Shared>, clients: u32) -> Result<(), String> {
+    pub(super) async fn restore(self, shared: &Rc<Shared>, clients: u32) -> Result<(), Broken> {
         let cluster = &shared.cluster;
         shared.history.replace(self.history);
         shared.credentials.replace(self.credentials);
@@ -99,7 +100,7 @@ impl Backup {
 }
 
 /// Repeats the restore until it is complete.
-async fn load(shared: &Shared, bytes: &[u8]) -> Result<(), String> {
+async fn load(shared: &Shared, bytes: &[u8]) -> Result<(), Broken> {
     let cluster = &shared.cluster;
     let began = Instant::now();
     let controller = outages::controller(cluster);
@@ -112,12 +113,13 @@ async fn load(shared: &Shared, bytes: &[u8]) -> Result<(), String> {
         } else {
             cluster.client("operator", |options| options.token = operator::token()).await
         };
-        match backup::restore(&client.map_err(|error| error.to_string())?, bytes, &|_| {}).await {
+        let client = client.map_err(|error| (LIVENESS, error.to_string()))?;
+        match backup::restore(&client, bytes, &|_| {}).await {
             Ok(_) => break,
             // The last attempt has opened all shards, and has only missed the answer.
             Err(BackupError::Refused(_)) if is_repeated => break,
             Err(error) if began.elapsed() > RECOVERY => {
-                return Err(format!("a restore still fails: {error}"));
+                return Err((LIVENESS, format!("a restore still fails: {error}")));
             }
             Err(error) => cluster.watch().note(Who::World, Kind::Failed, format!("restore: {error}")),
         }
