@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::catalog::invalid;
 #[doc(hidden)]
 pub use self::catalog::{CATALOG_KEY, Catalog, CatalogChange, CatalogError, Configuration};
 #[doc(hidden)]
@@ -379,7 +380,7 @@ impl ClusterMap {
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
     ) -> Result<ClusterMap, String> {
-        self.apply(change, down, &Replaced::new())
+        self.apply(change, down, &Replaced::new()).map_err(|error| error.to_string())
     }
 
     fn apply(
@@ -387,7 +388,7 @@ impl ClusterMap {
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
         replaced: &Replaced,
-    ) -> Result<ClusterMap, String> {
+    ) -> Result<ClusterMap, CatalogError> {
         let mut next = self.clone();
         match change {
             ClusterChange::Admit { store, address, replace } => next.admit(*store, address, *replace)?,
@@ -424,26 +425,27 @@ impl ClusterMap {
         next
     }
 
-    fn member(&self, node: NodeId) -> Result<&Member, String> {
+    fn member(&self, node: NodeId) -> Result<&Member, CatalogError> {
         match self.nodes.get(&node) {
             Some(member) if !member.removed => Ok(member),
-            Some(_) => Err(format!("{node} was removed from the cluster; node numbers are not reused")),
-            None => Err(format!("the cluster has no node {node}; see `quorate node list`")),
+            Some(_) => {
+                Err(invalid(format!("{node} was removed from the cluster; node numbers are not reused")))
+            }
+            None => Err(invalid(format!("the cluster has no node {node}; see `quorate node list`"))),
         }
     }
 
-    fn group(&self, group: GroupId) -> Result<&ReplicaGroup, String> {
+    fn group(&self, group: GroupId) -> Result<&ReplicaGroup, CatalogError> {
         let known = || {
             let groups = self.groups.keys().filter(|group| is_data_group(group));
             groups.map(|group| group.0.to_string()).collect::<Vec<_>>().join(", ")
         };
         match (self.groups.get(&group), group) {
             (Some(found), _) => Ok(found),
-            (None, GroupId::SYSTEM) => {
-                Err("a cluster with one data shard has no system group; name the group of that shard"
-                    .to_owned())
-            }
-            (None, _) => Err(format!("there is no replica {group}; the groups are {}", known())),
+            (None, GroupId::SYSTEM) => Err(invalid(
+                "a cluster with one data shard has no system group; name the group of that shard",
+            )),
+            (None, _) => Err(invalid(format!("there is no replica {group}; the groups are {}", known()))),
         }
     }
 
@@ -452,9 +454,9 @@ impl ClusterMap {
         self.number + 1
     }
 
-    fn admit(&mut self, store: u64, address: &str, replace: Option<NodeId>) -> Result<(), String> {
+    fn admit(&mut self, store: u64, address: &str, replace: Option<NodeId>) -> Result<(), CatalogError> {
         if store == 0 {
-            return Err("the ID of a data directory cannot be 0".to_owned());
+            return Err(invalid("the ID of a data directory cannot be 0"));
         }
         if let Some(node) = self.node_of(store) {
             self.member(node)?;
@@ -468,14 +470,14 @@ impl ClusterMap {
             self.nodes.entry(old).and_modify(|member| member.removed = true);
         }
         if let Some((node, _)) = self.members().find(|(_, member)| member.address == address) {
-            return Err(format!(
+            return Err(invalid(format!(
                 "{address} is already the address of {node}; give the new node its own address"
-            ));
+            )));
         }
         if self.nodes.len() >= MAX_NODES {
-            return Err(format!(
+            return Err(invalid(format!(
                 "the cluster has had {MAX_NODES} nodes, including removed ones, which is the maximum"
-            ));
+            )));
         }
         let node = NodeId(self.nodes.last_key_value().map_or(0, |(node, _)| node.0) + 1);
         self.nodes.insert(node, Member { address: address.to_owned(), store, removed: false });
@@ -493,23 +495,23 @@ impl ClusterMap {
         group.since = since;
     }
 
-    fn join(&mut self, groups: &Groups) -> Result<(), String> {
+    fn join(&mut self, groups: &Groups) -> Result<(), CatalogError> {
         for (id, nodes) in groups {
             if !is_data_group(id) {
-                return Err("replica groups are numbered from 1".to_owned());
+                return Err(invalid("replica groups are numbered from 1"));
             }
             match self.groups.get(id) {
                 Some(known) if known.nodes == *nodes => continue,
                 Some(_) => {
-                    return Err(format!(
+                    return Err(invalid(format!(
                         "replica {id} already exists with other nodes; choose another number, or change it with \
                          `quorate group replace`"
-                    ));
+                    )));
                 }
                 None => {}
             }
             if nodes.is_empty() || nodes.len() > MAX_REPLICAS {
-                return Err(format!("a replica group has 1 to {MAX_REPLICAS} nodes"));
+                return Err(invalid(format!("a replica group has 1 to {MAX_REPLICAS} nodes")));
             }
             for node in nodes {
                 self.member(*node)?;
@@ -522,7 +524,7 @@ impl ClusterMap {
         Ok(())
     }
 
-    fn leave(&mut self, groups: &BTreeSet<GroupId>, down: &BTreeSet<NodeId>) -> Result<(), String> {
+    fn leave(&mut self, groups: &BTreeSet<GroupId>, down: &BTreeSet<NodeId>) -> Result<(), CatalogError> {
         let before = self.groups.clone();
         let mut leaving = BTreeSet::new();
         for id in groups.iter().filter(|id| is_data_group(id)) {
@@ -532,7 +534,7 @@ impl ClusterMap {
             return Ok(());
         }
         if !self.groups.keys().any(is_data_group) {
-            return Err("the last replica group cannot leave; add another one first".to_owned());
+            return Err(invalid("the last replica group cannot leave; add another one first"));
         }
         // The machines may be shut down afterwards, so the system shard moves, too.
         for node in leaving {
@@ -565,38 +567,41 @@ impl ClusterMap {
         }
     }
 
-    fn move_shard(&mut self, shard: ShardId, to: GroupId) -> Result<(), String> {
+    fn move_shard(&mut self, shard: ShardId, to: GroupId) -> Result<(), CatalogError> {
         if shard == ShardId::SYSTEM || to == GroupId::SYSTEM {
-            return Err(
-                "the system shard moves node by node: `quorate group replace 0 --node N --with M`".to_owned()
-            );
+            return Err(invalid(
+                "the system shard moves node by node: `quorate group replace 0 --node N --with M`",
+            ));
         }
         self.group(to)?;
         let shards = self.shards;
         let since = self.next_number();
         let before = self.replicas(shard).collect();
         let owner = self.owners.get_mut(shard.0 as usize - 1);
-        let owner = owner
-            .ok_or_else(|| format!("there is no shard {}; the data shards are 1 to {shards}", shard.0))?;
+        let owner = owner.ok_or_else(|| {
+            invalid(format!("there is no shard {}; the data shards are 1 to {shards}", shard.0))
+        })?;
         if owner.group != to {
             *owner = Owner { group: to, since, before };
         }
         Ok(())
     }
 
-    fn replace(&mut self, group: GroupId, node: NodeId, with: NodeId) -> Result<(), String> {
+    fn replace(&mut self, group: GroupId, node: NodeId, with: NodeId) -> Result<(), CatalogError> {
         self.member(with)?;
         let nodes = &self.group(group)?.nodes;
         match (nodes.contains(&node), nodes.contains(&with)) {
-            (true, true) if node == with => return Err(format!("{node} cannot replace itself")),
+            (true, true) if node == with => return Err(invalid(format!("{node} cannot replace itself"))),
             (true, true) => {
-                return Err(format!("{with} already belongs to {group}; choose a node that does not"));
+                return Err(invalid(format!(
+                    "{with} already belongs to {group}; choose a node that does not"
+                )));
             }
             (true, false) => {}
             // The change was already made.
             (false, true) => return Ok(()),
             (false, false) => {
-                return Err(format!("{node} does not belong to {group}; see `quorate node list`"));
+                return Err(invalid(format!("{node} does not belong to {group}; see `quorate node list`")));
             }
         }
         if is_data_group(&group) {
@@ -613,21 +618,23 @@ impl ClusterMap {
     }
 
     /// Checks that a node has no data shards yet.
-    fn check_free(&self, node: NodeId) -> Result<(), String> {
+    fn check_free(&self, node: NodeId) -> Result<(), CatalogError> {
         match self.groups_of(node).find(is_data_group) {
-            Some(other) => Err(format!("{node} already belongs to {other}; choose a node without replicas")),
+            Some(other) => {
+                Err(invalid(format!("{node} already belongs to {other}; choose a node without replicas")))
+            }
             None => Ok(()),
         }
     }
 
-    fn extend(&mut self, group: GroupId, node: NodeId) -> Result<(), String> {
+    fn extend(&mut self, group: GroupId, node: NodeId) -> Result<(), CatalogError> {
         self.member(node)?;
         let nodes = &self.group(group)?.nodes;
         if nodes.contains(&node) {
             return Ok(());
         }
         if nodes.len() >= MAX_REPLICAS {
-            return Err(format!("a replica group has at most {MAX_REPLICAS} nodes"));
+            return Err(invalid(format!("a replica group has at most {MAX_REPLICAS} nodes")));
         }
         if is_data_group(&group) {
             self.check_free(node)?;
@@ -642,7 +649,7 @@ impl ClusterMap {
         shrink: bool,
         down: &BTreeSet<NodeId>,
         replaced: &Replaced,
-    ) -> Result<(), String> {
+    ) -> Result<(), CatalogError> {
         self.member(node)?;
         // The system shard comes last: it is small, so any node can take it, and it must not occupy a node that could
         // take data.
@@ -660,55 +667,55 @@ impl ClusterMap {
                 && (!shrink || left == 0)
             {
                 let or_shrink = if left == 0 { "" } else { ", or use --shrink" };
-                return Err(format!(
+                return Err(invalid(format!(
                     "{best} could take the replicas of {node}, but does not answer; start it, or add another node \
                      with `quorate node --join`{or_shrink}"
-                ));
+                )));
             }
             if spare.is_none() && left == 0 {
-                return Err(format!(
+                return Err(invalid(format!(
                     "{node} has the only replicas; add another node with `quorate node --join` first"
-                ));
+                )));
             }
             if spare.is_none() && left < SAFE_REPLICAS && !shrink {
-                return Err(format!(
+                return Err(invalid(format!(
                     "no free node can take the replicas of {node}, which would leave {left}; add another node with \
                      `quorate node --join` first, or use --shrink"
-                ));
+                )));
             }
             self.replace_member(group, Some(node), spare);
             let nodes = &self.groups[&group].nodes;
             let silent: Vec<String> = nodes.intersection(down).map(NodeId::to_string).collect();
             if 2 * silent.len() >= nodes.len() && !mutant!(DrainsToDeadNode) {
-                return Err(format!(
+                return Err(invalid(format!(
                     "without {node}, {group} would have no majority that answers; first start or replace {}",
                     silent.join(", ")
-                ));
+                )));
             }
         }
         Ok(())
     }
 
-    fn remove(&mut self, node: NodeId) -> Result<(), String> {
+    fn remove(&mut self, node: NodeId) -> Result<(), CatalogError> {
         if self.is_removed(node) {
             return Ok(());
         }
         self.member(node)?;
         // The last one: replacing a node of a data group also moves its replica of the system shard.
         if let Some(group) = self.groups_of(node).last() {
-            return Err(format!(
+            return Err(invalid(format!(
                 "{node} still has replicas; move them with `quorate node drain {0}`, or to a certain node with \
                  `quorate group replace {1} --node {0} --with N`",
                 node.0, group.0
-            ));
+            )));
         }
         self.nodes.entry(node).and_modify(|member| member.removed = true);
         Ok(())
     }
 
-    fn add_user(&mut self, name: &str, user: &User) -> Result<(), String> {
+    fn add_user(&mut self, name: &str, user: &User) -> Result<(), CatalogError> {
         if self.level < USERS {
-            return Err("some nodes run a version that does not support users; upgrade them first".to_owned());
+            return Err(invalid("some nodes run a version that does not support users; upgrade them first"));
         }
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         if self.level >= REPLICAS {
@@ -716,20 +723,22 @@ impl ClusterMap {
                 || name.len() > MAX_NAME_BYTES
                 || name.contains(|c: char| c.is_control() || c.is_whitespace())
             {
-                return Err(format!(
+                return Err(invalid(format!(
                     "a user name has 1 to {MAX_NAME_BYTES} bytes, without spaces or control characters"
-                ));
+                )));
             }
         } else if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
-            return Err(
-                "a user name consists of 1 to 64 letters, digits, dots, dashes and underscores".to_owned()
-            );
+            return Err(invalid(
+                "a user name consists of 1 to 64 letters, digits, dots, dashes and underscores",
+            ));
         }
         if user.access.etcd_rules || !user.access.readable.is_empty() || !user.access.writable.is_empty() {
-            return Err("a user gets ranges of keys only through roles; see `quorate role`".to_owned());
+            return Err(invalid("a user gets ranges of keys only through roles; see `quorate role`"));
         }
         if self.users.get(name).is_some_and(|known| known != user) {
-            return Err(format!("user {name} already exists; remove it first, or choose another name"));
+            return Err(invalid(format!(
+                "user {name} already exists; remove it first, or choose another name"
+            )));
         }
         self.users.insert(name.to_owned(), user.clone());
         let prefixes = |user: &User| {
@@ -739,17 +748,17 @@ impl ClusterMap {
         let with_tokens = self.users.iter().filter(|(_, user)| !user.access.etcd_rules);
         let bytes: usize = with_tokens.map(|(name, user)| 128 + name.len() + prefixes(user)).sum();
         if bytes > MAX_USER_BYTES {
-            return Err(
-                "the users and their key prefixes are too large in total; remove some first".to_owned()
-            );
+            return Err(invalid(
+                "the users and their key prefixes are too large in total; remove some first",
+            ));
         }
         Ok(())
     }
 
-    fn remove_user(&mut self, name: &str) -> Result<(), String> {
+    fn remove_user(&mut self, name: &str) -> Result<(), CatalogError> {
         let Some(user) = self.users.remove(name) else { return Ok(()) };
         if user.access.admin && !self.users.values().any(|user| user.access.admin) {
-            return Err(format!("{name} is the last administrator; add another one first"));
+            return Err(invalid(format!("{name} is the last administrator; add another one first")));
         }
         Ok(())
     }

@@ -8,9 +8,24 @@ use super::{Access, KeyRange, KeyRanges};
 use crate::kv::op::{Command, Compare, Op, Range, Target, Txn};
 use crate::kv::quoted;
 
-const ADMINISTER: &str = "administer the cluster";
+/// A permission that a user lacks. Its text is the end of a sentence: `write "a/b"`.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Missing {
+    #[error("administer the cluster")]
+    Administer,
+    #[error("list the leases")]
+    ListLeases,
+    #[error("write")]
+    WriteAny,
+    #[error("read {0}")]
+    Read(String),
+    #[error("write {0}")]
+    Write(String),
+    #[error("{verb} {keys}")]
+    Range { verb: &'static str, keys: String },
+}
 
-/// What a user may do. A check returns the missing permission as the end of a sentence: `write "a/b"`.
+/// What a user may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permissions {
     read: KeyRanges,
@@ -50,7 +65,7 @@ impl Permissions {
         self.admin || self.etcd_rules || !self.write.is_empty()
     }
 
-    pub(super) fn check_command(&self, command: &Command) -> Result<(), String> {
+    pub(super) fn check_command(&self, command: &Command) -> Result<(), Missing> {
         if self.admin {
             return Ok(());
         }
@@ -71,11 +86,11 @@ impl Permissions {
             | Command::Restricted { .. }
             | Command::Step(_)
             | Command::SetReadOnly { .. }
-            | Command::RequireRights { .. } => Err(ADMINISTER.to_owned()),
+            | Command::RequireRights { .. } => Err(Missing::Administer),
         }
     }
 
-    pub(super) fn check_op(&self, op: &Op) -> Result<(), String> {
+    pub(super) fn check_op(&self, op: &Op) -> Result<(), Missing> {
         if self.admin {
             return Ok(());
         }
@@ -99,21 +114,21 @@ impl Permissions {
             Op::DeleteRange { start, end } => self.check_range(&self.write, "delete", start, end),
             Op::Txn(txn) => self.check_txn(txn),
             Op::Lease { keys: None, .. } => self.check_leases(),
-            Op::Leases { .. } => Err("list the leases".to_owned()),
-            Op::LoadStatus => Err(ADMINISTER.to_owned()),
+            Op::Leases { .. } => Err(Missing::ListLeases),
+            Op::LoadStatus => Err(Missing::Administer),
         }
     }
 
-    fn check_leases(&self) -> Result<(), String> {
-        if self.may_have_leases() { Ok(()) } else { Err("write".to_owned()) }
+    fn check_leases(&self) -> Result<(), Missing> {
+        if self.may_have_leases() { Ok(()) } else { Err(Missing::WriteAny) }
     }
 
-    fn check_txn(&self, txn: &Txn) -> Result<(), String> {
+    fn check_txn(&self, txn: &Txn) -> Result<(), Missing> {
         txn.conditions().try_for_each(|compare| self.check_compare(compare))?;
         txn.ops().try_for_each(|op| self.check_op(op))
     }
 
-    fn check_compare(&self, compare: &Compare) -> Result<(), String> {
+    fn check_compare(&self, compare: &Compare) -> Result<(), Missing> {
         if !compare.range_end.is_empty() {
             return self.check_range(&self.read, "read", &compare.key, &compare.range_end);
         }
@@ -124,12 +139,12 @@ impl Permissions {
         self.check_read(&compare.key)
     }
 
-    fn check_read(&self, key: &[u8]) -> Result<(), String> {
-        if self.has_key(&self.read, key) { Ok(()) } else { Err(format!("read {}", quoted(key))) }
+    fn check_read(&self, key: &[u8]) -> Result<(), Missing> {
+        if self.has_key(&self.read, key) { Ok(()) } else { Err(Missing::Read(quoted(key))) }
     }
 
-    fn check_write(&self, key: &[u8]) -> Result<(), String> {
-        if self.has_key(&self.write, key) { Ok(()) } else { Err(format!("write {}", quoted(key))) }
+    fn check_write(&self, key: &[u8]) -> Result<(), Missing> {
+        if self.has_key(&self.write, key) { Ok(()) } else { Err(Missing::Write(quoted(key))) }
     }
 
     fn has_key(&self, allowed: &KeyRanges, key: &[u8]) -> bool {
@@ -138,7 +153,13 @@ impl Permissions {
     }
 
     /// Checks the keys from `start` to before `end`. An empty `end` means all keys from `start` on.
-    fn check_range(&self, allowed: &KeyRanges, verb: &str, start: &[u8], end: &[u8]) -> Result<(), String> {
+    fn check_range(
+        &self,
+        allowed: &KeyRanges,
+        verb: &'static str,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<(), Missing> {
         if allowed.covers(start, end) || self.covers_queue(allowed, start, end) {
             return Ok(());
         }
@@ -146,7 +167,7 @@ impl Permissions {
             [] => format!("all keys from {}", quoted(start)),
             _ => format!("the keys from {} to {}", quoted(start), quoted(end)),
         };
-        Err(format!("{verb} {keys}"))
+        Err(Missing::Range { verb, keys })
     }
 
     /// Whether a range lies within the queue of one lock, and is allowed without the braces.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::login::{Claim, TokenKey};
+use super::permissions::Missing;
 use super::{Permissions, Secret, Token, Users};
 use crate::cluster::Catalog;
 use crate::kv::op::{Command, Op};
@@ -160,10 +161,11 @@ impl Rights {
             ) => return Ok(()),
             (Principal::User(login), _) => (login, self.permissions(login).ok_or(Denial::LoginEnded)?),
         };
+        let lacks = |missing: Missing| Denial::Lacks(missing.to_string());
         match need {
             Need::Nothing | Need::Map | Need::Status | Need::Keys => Ok(()),
-            Need::Op(op) => user.check_op(op).map_err(Denial::Lacks),
-            Need::Command(command) => user.check_command(command).map_err(Denial::Lacks),
+            Need::Op(op) => user.check_op(op).map_err(lacks),
+            Need::Command(command) => user.check_command(command).map_err(lacks),
             Need::Maintenance => allow_if(user.admin || !user.etcd_rules, ADMINISTER),
             Need::Jobs => allow_if(user.admin || user.jobs, "run jobs"),
             Need::Account(name) => allow_if(user.admin || *login.name == *name, ADMINISTER),

@@ -83,10 +83,8 @@ pub enum CatalogError {
     Unconfirmed(Vec<ShardId>),
 }
 
-impl From<String> for CatalogError {
-    fn from(reason: String) -> Self {
-        CatalogError::Invalid(reason)
-    }
+pub(super) fn invalid(reason: impl Into<String>) -> CatalogError {
+    CatalogError::Invalid(reason.into())
 }
 
 /// All that the shard controller changes in one transaction.
@@ -136,7 +134,7 @@ impl Configuration {
             CatalogChange::Nothing => {}
             _ if self.map.level < REPLICAS => {
                 let text = "some node has an older version, or cannot be reached; `quorate status` names it";
-                return Err(CatalogError::Invalid(text.to_owned()));
+                return Err(invalid(text));
             }
             CatalogChange::Member(change) => next.change_member(change, down)?,
             CatalogChange::Account(change) => {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use super::catalog::{CatalogError, invalid};
 use super::{ClusterChange, ClusterMap};
 use crate::ids::{NodeId, ShardId};
 
@@ -63,22 +64,22 @@ impl ClusterMap {
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
         replaced: &Replaced,
-    ) -> Result<(ClusterMap, Replaced), String> {
+    ) -> Result<(ClusterMap, Replaced), CatalogError> {
         let next = self.apply(change, down, replaced)?;
         let mut replaced = replaced.clone();
         if let ClusterChange::Admit { store, address, replace: Some(old) } = change
             && self.node_of(*store).is_none()
         {
             if self.is_unassigned(*old) && replaced.contains(old) {
-                return Err(format!(
+                return Err(invalid(format!(
                     "{old} is already being replaced; if its replacement is lost, replace that node; see \
                      `quorate node list`"
-                ));
+                )));
             }
             if self.member(*old)?.address == *address && !down.contains(old) {
-                return Err(format!(
+                return Err(invalid(format!(
                     "{old} is still running at {address}; stop it first, or give the new node its own address"
-                ));
+                )));
             }
             replaced.insert(*old);
         }

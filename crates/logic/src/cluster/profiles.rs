@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Catalog, CatalogError, Configuration};
+use super::catalog::{Catalog, CatalogError, Configuration, invalid};
 use super::{ClusterChange, ClusterMap, MAX_REPLICAS, is_data_group};
 use crate::ids::{GroupId, NodeId};
 use crate::notation::parse_endpoint;
@@ -172,10 +172,9 @@ impl Configuration {
                 let node = self.map.node_of(store).expect("the node was admitted");
                 match self.catalog.profile(node) {
                     Some(profile) if !profile.peer_urls.is_empty() && !profile.is_at(address) => {
-                        return Err(format!(
+                        return Err(invalid(format!(
                             "{node} has peer URLs; change them with `etcdctl member update`"
-                        )
-                        .into());
+                        )));
                     }
                     Some(_) => {}
                     None => self.take_expected(node, address)?,
@@ -186,7 +185,10 @@ impl Configuration {
                 profiles.filter(|profile| profile.node == Some(node)).for_each(|own| own.is_learner = false);
             }
             ClusterChange::Remove { node } if self.catalog.learners().contains(&node) => {
-                return Err(format!("{node} is a learner; first run `quorate node drain {}`", node.0).into());
+                return Err(invalid(format!(
+                    "{node} is a learner; first run `quorate node drain {}`",
+                    node.0
+                )));
             }
             _ => {}
         }
@@ -245,12 +247,12 @@ impl Configuration {
         if self.map.groups.keys().filter(|group| is_data_group(group)).count() > 1 {
             let text = "the cluster has several replica groups; add the node with `quorate node --join`, and choose \
                         its group with `quorate group add`";
-            return Err(text.to_owned().into());
+            return Err(invalid(text));
         }
         if self.catalog.members(&self.map).len() >= MAX_REPLICAS {
-            return Err(
-                format!("the cluster has {MAX_REPLICAS} members, which is the maximum; remove one").into()
-            );
+            return Err(invalid(format!(
+                "the cluster has {MAX_REPLICAS} members, which is the maximum; remove one"
+            )));
         }
         self.store(Profile { id, peer_urls: peer_urls.to_vec(), is_learner, ..Profile::default() });
         Ok(())
@@ -258,24 +260,23 @@ impl Configuration {
 
     fn start(&mut self, address: &str, description: &Description) -> Result<(), CatalogError> {
         if let Some(node) = self.map.node_of(description.store).filter(|_| description.store != 0) {
-            return Ok(self.map.member(node).map(drop)?);
+            return self.map.member(node).map(drop);
         }
         let Some(profile) = self.catalog.profiles.iter().find(|profile| profile.is_at(address)) else {
             let text =
                 format!("no member has the peer address {address}; first add it with `etcdctl member add`");
-            return Err(text.into());
+            return Err(invalid(text));
         };
         let address = address_of(&profile.peer_urls[0]).ok_or(MemberError::BadUrls)?;
         let node = match profile.node {
             // A founder that was absent when the others created the cluster.
             Some(node) if self.map.nodes[&node].store == 0 => node,
             Some(_) => {
-                return Err(format!(
+                return Err(invalid(format!(
                     "the member {:x} at {address} has started before, with another data directory; restore that \
                      directory, or run `etcdctl member remove {0:x}` and `etcdctl member add`",
                     profile.id
-                )
-                .into());
+                )));
             }
             None => {
                 self.map.admit(description.store, &address, None)?;
@@ -299,7 +300,7 @@ impl Configuration {
 
     fn join_groups(&mut self, node: NodeId) -> Result<(), CatalogError> {
         let groups: Vec<GroupId> = self.map.groups.keys().copied().collect();
-        Ok(groups.into_iter().try_for_each(|group| self.map.extend(group, node))?)
+        groups.into_iter().try_for_each(|group| self.map.extend(group, node))
     }
 
     fn describe(&mut self, node: NodeId, description: &Description) -> Result<(), CatalogError> {
@@ -307,11 +308,11 @@ impl Configuration {
         if client_urls.len() > MAX_URLS || client_urls.iter().chain([&name]).any(|text| text.len() > MAX_TEXT)
         {
             let text = format!("a member has at most {MAX_URLS} client URLs, and texts of {MAX_TEXT} bytes");
-            return Err(text.into());
+            return Err(invalid(text));
         }
         let known = self.map.member(node)?.store;
         if store == 0 || known != store && (known != 0 || self.map.node_of(store).is_some()) {
-            return Err(format!("{node} has another data directory").into());
+            return Err(invalid(format!("{node} has another data directory")));
         }
         self.map.nodes.entry(node).and_modify(|member| member.store = store);
         if !self.catalog.has_description(&self.map, node, description) {

@@ -79,7 +79,7 @@ fn a_machine_with_a_new_disk_can_replace_itself() {
 #[test]
 fn a_node_that_is_running_cannot_be_replaced_at_its_address() {
     let replace = |down| map(3).change_with_replaced(&admit(200, "n3:1", Some(3)), &nodes(down), &nodes(&[]));
-    assert!(replace(&[2]).expect_err("n3 answers").contains("n3 is still running at n3:1"));
+    assert!(replace(&[2]).expect_err("n3 answers").to_string().contains("n3 is still running at n3:1"));
     let (map, replaced) = replace(&[3]).expect("n3 is down");
     assert!(map.is_removed(NodeId(3)) && replaced.is_empty());
 }
@@ -91,11 +91,10 @@ fn a_replaced_node_stays_a_member_until_it_is_removed_or_gets_replicas_again() {
     assert_eq!((replicas(&map, 1), map.is_member(NodeId(3)), &replaced), (vec![1, 2, 4], true, &nodes(&[3])));
     let next = |change| map.change_with_replaced(&change, &none, &replaced);
     assert_eq!(next(first), Ok((map.clone(), replaced.clone())), "the change is idempotent");
-    assert!(
-        next(admit(201, "n5:1", Some(3))).expect_err("n4 replaces it").contains("already being replaced")
-    );
+    let error = next(admit(201, "n5:1", Some(3))).expect_err("n4 replaces it");
+    assert!(error.to_string().contains("already being replaced"));
     let drain = ClusterChange::Drain { node: NodeId(1), shrink: false };
-    assert!(next(drain).expect_err("n3 is not a spare").contains("no free node"));
+    assert!(next(drain).expect_err("n3 is not a spare").to_string().contains("no free node"));
     let replaced_after = |change| next(change).expect("possible").1;
     assert_eq!(replaced_after(admit(201, "n5:1", Some(4))), nodes(&[3, 4]));
     assert_eq!(replaced_after(replace(1, 4, 3)), none);
