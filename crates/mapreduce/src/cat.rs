@@ -38,6 +38,7 @@ pub fn cat_with<E>(
     to_error: impl Fn(String) -> E,
     mut line: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<FileProblems, E> {
+    let failed = |failure: TaskFailure| to_error(failure.message);
     let mut found = find(inputs, &[]).map_err(&to_error)?;
     let control = Control::default();
     if bytes.is_some() {
@@ -47,7 +48,7 @@ pub fn cat_with<E>(
                 found.files.len()
             )));
         }
-        found.inspect_objects(0, &control).map_err(&to_error)?;
+        found.inspect_objects(0, &control).map_err(failed)?;
     }
     let Found { files, skipped, has_new_formats } = found;
     let reading = Reading { has_new_formats, ..reading };
@@ -61,7 +62,6 @@ pub fn cat_with<E>(
         if range.length == 0 {
             continue;
         }
-        let failed = |failure: TaskFailure| to_error(failure.message);
         let mut records =
             LineReader::open(&range, reading, *Limits::RECORD_BYTES.end(), &control).map_err(failed)?;
         if reading.header {

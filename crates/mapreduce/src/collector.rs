@@ -53,9 +53,7 @@ impl<'a> Collector<'a> {
         control: &'a Control,
     ) -> Result<Self, TaskFailure> {
         let fold = match &task.setup.job.combiner {
-            Some(Function::Builtin { name, args }) => {
-                env.functions.make_reducer(name, args).map_err(TaskFailure::permanent)?.fold()
-            }
+            Some(Function::Builtin { name, args }) => env.functions.make_reducer(name, args)?.fold(),
             _ => None,
         };
         let memory = memory.saturating_sub(BUFFERS);

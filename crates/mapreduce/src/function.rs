@@ -54,6 +54,7 @@
 use std::collections::BTreeMap;
 
 use super::{builtin, hadoop_classes};
+use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Attempt, Setup};
 use crate::logic::split::FileRange;
 
@@ -235,11 +236,11 @@ impl Functions {
         self.reducers.insert(name.into(), Box::new(move |args| Ok(Box::new(make(args)?))));
     }
 
-    pub(super) fn make_mapper(&self, name: &str, args: &[String]) -> Result<Box<dyn Mapper>, String> {
+    pub(super) fn make_mapper(&self, name: &str, args: &[String]) -> Result<Box<dyn Mapper>, TaskFailure> {
         make("mapper", &self.mappers, name, args)
     }
 
-    pub(super) fn make_reducer(&self, name: &str, args: &[String]) -> Result<Box<dyn Reducer>, String> {
+    pub(super) fn make_reducer(&self, name: &str, args: &[String]) -> Result<Box<dyn Reducer>, TaskFailure> {
         make("reducer", &self.reducers, name, args)
     }
 }
@@ -249,12 +250,12 @@ fn make<F: ?Sized>(
     available: &BTreeMap<String, Make<F>>,
     name: &str,
     args: &[String],
-) -> Result<Box<F>, String> {
+) -> Result<Box<F>, TaskFailure> {
     let make = available.get(name).ok_or_else(|| {
-        let names: Vec<&str> = available.keys().map(String::as_str).collect();
-        format!("unknown {kind} {name:?}; the available {kind}s are {}", names.join(", "))
+        let names = available.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        TaskFailure::permanent(format!("unknown {kind} {name:?}; the available {kind}s are {names}"))
     })?;
-    make(args)
+    make(args).map_err(TaskFailure::permanent)
 }
 
 #[cfg(test)]

@@ -81,12 +81,23 @@ impl Reducer for Aggregate {
     }
 }
 
+/// Why the values of a key cannot be aggregated.
+#[derive(Debug, thiserror::Error)]
+enum ValueError {
+    #[error("the key has no value")]
+    Missing,
+    #[error("{0} is not a 64-bit integer")]
+    NotInteger(String),
+    #[error("{0} is not a number")]
+    NotNumber(String),
+}
+
 fn fold<T>(
     values: &mut dyn Values,
-    parse: impl Fn(&[u8]) -> Result<T, String>,
+    parse: impl Fn(&[u8]) -> Result<T, ValueError>,
     combine: impl Fn(T, T) -> T,
-) -> Result<T, String> {
-    let mut result = parse(values.next().ok_or("the key has no value")?)?;
+) -> Result<T, ValueError> {
+    let mut result = parse(values.next().ok_or(ValueError::Missing)?)?;
     while let Some(value) = values.next() {
         result = combine(result, parse(value)?);
     }
@@ -96,8 +107,8 @@ fn fold<T>(
 /// Returns how often each value occurs.
 fn count(
     values: &mut dyn Values,
-    parse: impl Fn(&[u8]) -> Result<(&[u8], i64), String>,
-) -> Result<BTreeMap<Vec<u8>, i64>, String> {
+    parse: impl Fn(&[u8]) -> Result<(&[u8], i64), ValueError>,
+) -> Result<BTreeMap<Vec<u8>, i64>, ValueError> {
     let mut counts = BTreeMap::<Vec<u8>, i64>::new();
     while let Some(value) = values.next() {
         let (value, more) = parse(value)?;
@@ -110,19 +121,19 @@ fn count(
 }
 
 /// Parses `VALUE` or `VALUE TAB COUNT`.
-fn with_count(text: &[u8]) -> Result<(&[u8], i64), String> {
+fn with_count(text: &[u8]) -> Result<(&[u8], i64), ValueError> {
     match text.iter().rposition(|byte| *byte == b'\t') {
         Some(tab) => Ok((&text[..tab], long(&text[tab + 1..])?)),
         None => Ok((text, 1)),
     }
 }
 
-fn long(text: &[u8]) -> Result<i64, String> {
-    String::from_utf8_lossy(text).parse().map_err(|_| format!("{} is not a 64-bit integer", quoted(text)))
+fn long(text: &[u8]) -> Result<i64, ValueError> {
+    String::from_utf8_lossy(text).parse().map_err(|_| ValueError::NotInteger(quoted(text)))
 }
 
-fn double(text: &[u8]) -> Result<f64, String> {
-    String::from_utf8_lossy(text).trim().parse().map_err(|_| format!("{} is not a number", quoted(text)))
+fn double(text: &[u8]) -> Result<f64, ValueError> {
+    String::from_utf8_lossy(text).trim().parse().map_err(|_| ValueError::NotNumber(quoted(text)))
 }
 
 /// Returns the number of counts, and their minimum, median, maximum, mean and standard deviation.

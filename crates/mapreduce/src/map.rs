@@ -98,7 +98,7 @@ pub(super) fn run_mapper(
     };
     match &task.setup.job.mapper {
         Function::Builtin { name, args } => input.read(&mut |range, records| {
-            let mapper = functions.make_mapper(name, args).map_err(TaskFailure::permanent)?;
+            let mapper = functions.make_mapper(name, args)?;
             run_function(mapper, task, range, records, control, out)
         })?,
         Function::Command { line } if task.options.combines_files => {

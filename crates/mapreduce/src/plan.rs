@@ -174,26 +174,25 @@ fn cut_by_lines(
     options: &JobOptions,
     max_line: u32,
     control: &Control,
-) -> Result<Vec<Split>, String> {
+) -> Result<Vec<Split>, TaskFailure> {
     let reading = options.reading();
     let mut splits = Vec::new();
     for file in files.iter().filter(|file| file.version.size > 0) {
         if file.compression != Compression::Plain {
-            return Err(format!(
+            return Err(TaskFailure::permanent(format!(
                 "the input {} is compressed, so it cannot be divided by lines; decompress it, or leave out {}",
                 file.path,
                 options.wording("--lines-per-task", "NLineInputFormat")
-            ));
+            )));
         }
         let file = FileRange::from(file.clone());
         let add = |splits: &mut Vec<Split>, offset: u64, end: u64| {
             splits.push(Split::new(&[FileRange { offset, length: end - offset, ..file.clone() }]));
         };
-        let to_text = |failure: TaskFailure| failure.message;
-        let mut records = LineReader::open(&file, reading, max_line, control).map_err(to_text)?;
+        let mut records = LineReader::open(&file, reading, max_line, control)?;
         let mut start = 0;
         let mut count = 0;
-        while let Some((offset, _)) = records.next().map_err(to_text)? {
+        while let Some((offset, _)) = records.next()? {
             if count == lines {
                 add(&mut splits, start, offset);
                 start = offset;
@@ -201,7 +200,7 @@ fn cut_by_lines(
             }
             count += u64::from(offset > 0 || !reading.header);
         }
-        records.finish().map_err(to_text)?;
+        records.finish()?;
         add(&mut splits, start, file.length);
     }
     Ok(splits)
@@ -214,7 +213,7 @@ fn uncompressed_bytes(file: &InputFile) -> u64 {
     }
 }
 
-fn check_functions(job: &Job, functions: &Functions) -> Result<(), String> {
+fn check_functions(job: &Job, functions: &Functions) -> Result<(), TaskFailure> {
     if let Function::Builtin { name, args } = &job.mapper {
         functions.make_mapper(name, args)?;
     }
@@ -232,20 +231,19 @@ fn sample_with_files(
     splits: &[Split],
     functions: &Functions,
     control: &Control,
-) -> Result<Vec<Vec<u8>>, String> {
-    let is_isolated = setup.job.options()?.isolated;
+) -> Result<Vec<Vec<u8>>, TaskFailure> {
+    let is_isolated = setup.job.options().map_err(TaskFailure::permanent)?.isolated;
     if setup.job.files.is_empty() && !is_isolated {
         return sample(setup, splits, functions, control);
     }
-    let files = JobFiles::find(&setup.job.files)?;
+    let files = JobFiles::find(&setup.job.files).map_err(TaskFailure::permanent)?;
     let directory = std::env::temp_dir().join(format!("quorate-sample-{:016x}", fastrand::u64(..)));
     let keys = if is_isolated {
         let layout =
             if setup.job.files.is_empty() { Layout::of_caller(&setup.job) } else { Layout::of_files(&files) };
         Workspaces::new(layout, &directory).run(control, || sample(setup, splits, functions, control))
     } else {
-        let created = files.create_directory(&directory, control).map_err(|failure| failure.message);
-        created.and_then(|()| sample(setup, splits, functions, control))
+        files.create_directory(&directory, control).and_then(|()| sample(setup, splits, functions, control))
     };
     // A command that was killed may still write there.
     let _ = std::fs::remove_dir_all(directory);
@@ -258,23 +256,22 @@ fn sample(
     splits: &[Split],
     functions: &Functions,
     control: &Control,
-) -> Result<Vec<Vec<u8>>, String> {
+) -> Result<Vec<Vec<u8>>, TaskFailure> {
     let limit = Duration::from_millis(setup.job.limits.task_timeout_ms);
     let mut sample = KeySample::default();
-    cancel_after(limit, control, || collect_samples(setup, splits, functions, control, &mut sample))?
-        .map_err(|failure| failure.message)?;
+    cancel_after(limit, control, || collect_samples(setup, splits, functions, control, &mut sample))??;
     if sample.keys.is_empty() && control.is_cancelled() {
-        return Err(format!(
+        return Err(TaskFailure::permanent(format!(
             "the mapper {} emitted no key within {limit:?} when the input was sampled for range partitioning; \
              increase --task-timeout, or use one reducer",
             setup.job.mapper
-        ));
+        )));
     }
     Ok(sample.keys)
 }
 
 /// Runs `work`, and cancels it after `limit`.
-fn cancel_after<T>(limit: Duration, control: &Control, work: impl FnOnce() -> T) -> Result<T, String> {
+fn cancel_after<T>(limit: Duration, control: &Control, work: impl FnOnce() -> T) -> Result<T, TaskFailure> {
     std::thread::scope(|threads| {
         let (done, waiting) = channel::<()>();
         let timer = move || {
@@ -283,7 +280,7 @@ fn cancel_after<T>(limit: Duration, control: &Control, work: impl FnOnce() -> T)
             }
         };
         let timer = std::thread::Builder::new().name("sample-clock".into()).spawn_scoped(threads, timer);
-        timer.map_err(|error| format!("cannot start a thread: {error}"))?;
+        timer.map_err(|error| TaskFailure::machine(format!("cannot start a thread: {error}")))?;
         let result = work();
         drop(done);
         Ok(result)

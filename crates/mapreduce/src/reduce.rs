@@ -90,7 +90,7 @@ pub(super) fn run_function<P: Pairs + Send>(
             return Command { role, line, task, range: None, position: 0 }.reduce(pairs, control, out);
         }
     };
-    let mut reducer = functions.make_reducer(name, args).map_err(TaskFailure::permanent)?;
+    let mut reducer = functions.make_reducer(name, args)?;
     let mut emitter = Emitter::new(out);
     let mut key = Vec::new();
     let mut keys = 0;

@@ -2,6 +2,8 @@
 
 use glob::{MatchOptions, Pattern};
 
+use crate::logic::failure::TaskFailure;
+
 /// The options of all patterns for paths: `*` does not match a slash.
 pub(super) const OPTIONS: MatchOptions = MatchOptions {
     case_sensitive: true,
@@ -14,10 +16,13 @@ pub(super) const OPTIONS: MatchOptions = MatchOptions {
 pub(super) struct Exclusions(Vec<Pattern>);
 
 impl Exclusions {
-    pub(super) fn new(patterns: &[String]) -> Result<Self, String> {
+    pub(super) fn new(patterns: &[String]) -> Result<Self, TaskFailure> {
         let parse = |pattern: &String| {
             Pattern::new(pattern.trim_end_matches('/')).map_err(|error| {
-                format!("--exclude {pattern:?} is invalid at character {}: {}", error.pos, error.msg)
+                TaskFailure::permanent(format!(
+                    "--exclude {pattern:?} is invalid at character {}: {}",
+                    error.pos, error.msg
+                ))
             })
         };
         patterns.iter().map(parse).collect::<Result<_, _>>().map(Self)
@@ -63,7 +68,7 @@ mod tests {
         for (pattern, path) in [("*.tmp", "a.tmp2"), ("*/c", "a/b/c"), ("b/c", "a/b/c"), ("*", "")] {
             assert!(!excluded(pattern, path), "{pattern} {path}");
         }
-        let error = Exclusions::new(&["[".to_string()]).expect_err("no pattern");
+        let error = Exclusions::new(&["[".to_string()]).expect_err("no pattern").to_string();
         assert!(error.starts_with("--exclude \"[\" is invalid at character"), "{error}");
     }
 }

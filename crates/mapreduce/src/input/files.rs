@@ -17,17 +17,38 @@ use super::{Found, HIDDEN, OpenInput, UNSUPPORTED_FORMAT, WILDCARDS};
 use crate::logic::failure::TaskFailure;
 use crate::logic::split::{Compression, FileRange, FileVersion, Format, InputFile};
 
-const NOT_UTF8: &str = "has a name that is not UTF-8; rename it";
+/// Why a path cannot be an input. The text follows the path.
+#[derive(Debug, thiserror::Error)]
+enum Problem {
+    #[error("does not exist")]
+    Missing,
+    #[error("cannot be read: {0}")]
+    Unreadable(io::Error),
+    #[error("has a name that is not UTF-8; rename it")]
+    NotUtf8,
+    #[error("is neither a file nor a directory")]
+    Special,
+    #[error("is a link to a directory, which is not followed")]
+    Link,
+    #[error("{UNSUPPORTED_FORMAT}")]
+    Format,
+}
+
+impl From<io::Error> for Problem {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::NotFound { Self::Missing } else { Self::Unreadable(error) }
+    }
+}
 
 /// Adds the files that match an input, sorted by name.
-pub(super) fn find(input: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), String> {
+pub(super) fn find(input: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), TaskFailure> {
     let path = Path::new(input);
     let mut search = Search { exclusions, found, seen: None };
     let (base, rest) = split_at_existing(input);
     if !path.exists() && rest.contains(WILDCARDS) {
         return search.add_matches(base, rest);
     }
-    let unreadable = |problem: String| format!("the input {} {problem}", path.display());
+    let unreadable = |problem| TaskFailure::permanent(format!("the input {} {problem}", path.display()));
     if path.is_dir() {
         let entries = sorted_entries(path).map_err(unreadable)?;
         return search.add_entries(&entries, "");
@@ -60,14 +81,17 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Adds the matches of a pattern in the directory `base`, which is empty or ends with a slash.
-    fn add_matches(&mut self, base: &str, rest: &str) -> Result<(), String> {
+    fn add_matches(&mut self, base: &str, rest: &str) -> Result<(), TaskFailure> {
         let input = format!("{base}{rest}");
         let escaped = Pattern::escape(base);
         let pattern = format!("{escaped}{rest}");
         let (prefix, recursive) = without_trailing_stars(&pattern);
         let matches = glob::glob(prefix).map_err(|error| {
             let position = error.pos.saturating_sub(escaped.len() - base.len());
-            format!("the input pattern {input:?} is invalid at character {position}: {}", error.msg)
+            TaskFailure::permanent(format!(
+                "the input pattern {input:?} is invalid at character {position}: {}",
+                error.msg
+            ))
         })?;
         self.seen = Some(HashSet::new());
         let mut has_matches = self.skip_matches_that_are_not_utf8(prefix, base);
@@ -76,7 +100,8 @@ impl Search<'_> {
                 Ok(path) if recursive && !path.is_dir() => continue,
                 Ok(path) => path,
                 Err(error) => {
-                    self.skip(error.path(), &problem(error.error()));
+                    let path = error.path().to_owned();
+                    self.skip(&path, io::Error::from(error).into());
                     has_matches = true;
                     continue;
                 }
@@ -88,7 +113,10 @@ impl Search<'_> {
             let relative = path.strip_prefix(base).unwrap_or(&path).to_string_lossy().into_owned();
             self.add(&path, &relative)?;
         }
-        if has_matches { Ok(()) } else { Err(format!("no file matches the input {input:?}")) }
+        if !has_matches {
+            return Err(TaskFailure::permanent(format!("no file matches the input {input:?}")));
+        }
+        Ok(())
     }
 
     /// Lists the names that match the last part of a pattern, but that the crate `glob` passes over. Returns whether
@@ -109,13 +137,13 @@ impl Search<'_> {
             let text = if base.is_empty() { relative.clone() } else { path.to_string_lossy() };
             let is_match = last.matches(&name.to_string_lossy()) && !matches_hidden(pattern, &text);
             if is_match && !self.exclusions.matches(&relative) && self.is_first_visit(&path) {
-                self.skip(&path, NOT_UTF8);
+                self.skip(&path, Problem::NotUtf8);
             }
         }
         self.found.skipped.count > before
     }
 
-    fn add_entries(&mut self, entries: &[DirEntry], directory: &str) -> Result<(), String> {
+    fn add_entries(&mut self, entries: &[DirEntry], directory: &str) -> Result<(), TaskFailure> {
         for entry in entries {
             let name = entry.file_name();
             let path = entry.path();
@@ -126,7 +154,7 @@ impl Search<'_> {
             let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
             if is_link && path.is_dir() && !self.exclusions.matches(&relative) {
                 // Such links may form a cycle.
-                self.skip(&path, "is a link to a directory, which is not followed");
+                self.skip(&path, Problem::Link);
             } else {
                 self.add(&path, &relative)?;
             }
@@ -135,19 +163,19 @@ impl Search<'_> {
     }
 
     /// Adds a file, or all files below a directory. `relative` is its path below the input.
-    fn add(&mut self, path: &Path, relative: &str) -> Result<(), String> {
+    fn add(&mut self, path: &Path, relative: &str) -> Result<(), TaskFailure> {
         if !self.is_first_visit(path) || self.exclusions.matches(relative) {
             return Ok(());
         }
         if path.is_dir() {
             match sorted_entries(path) {
                 Ok(entries) => return self.add_entries(&entries, relative),
-                Err(problem) => self.skip(path, &problem),
+                Err(problem) => self.skip(path, problem),
             }
         } else {
             match inspect(path) {
                 Ok(inspected) => return self.add_file(inspected),
-                Err(problem) => self.skip(path, &problem),
+                Err(problem) => self.skip(path, problem),
             }
         }
         Ok(())
@@ -157,12 +185,12 @@ impl Search<'_> {
         self.seen.as_mut().is_none_or(|seen| seen.insert(path.to_owned()))
     }
 
-    fn add_file(&mut self, Inspected { file, has_new_format }: Inspected) -> Result<(), String> {
+    fn add_file(&mut self, Inspected { file, has_new_format }: Inspected) -> Result<(), TaskFailure> {
         self.found.has_new_formats |= has_new_format;
         self.found.add(file)
     }
 
-    fn skip(&mut self, path: &Path, problem: &str) {
+    fn skip(&mut self, path: &Path, problem: Problem) {
         self.found.skipped.add(format!("{} {problem}", path.display()));
     }
 }
@@ -194,38 +222,27 @@ fn without_trailing_stars(pattern: &str) -> (&str, bool) {
 }
 
 /// Returns the entries of a directory, or the problem if it cannot be read.
-fn sorted_entries(path: &Path) -> Result<Vec<DirEntry>, String> {
-    let entries = fs::read_dir(path).and_then(|entries| entries.collect::<Result<Vec<_>, _>>());
-    let mut entries = entries.map_err(|error| problem(&error))?;
+fn sorted_entries(path: &Path) -> Result<Vec<DirEntry>, Problem> {
+    let mut entries = fs::read_dir(path)?.collect::<Result<Vec<_>, _>>()?;
     entries.sort_by_key(DirEntry::file_name);
     Ok(entries)
 }
 
 /// Checks that a file can be read, and finds out its format. Returns the problem if it cannot be an input.
-fn inspect(path: &Path) -> Result<Inspected, String> {
+fn inspect(path: &Path) -> Result<Inspected, Problem> {
     // Opening a named pipe would wait for a writer.
-    if !fs::metadata(path).map_err(|error| problem(&error))?.is_file() {
-        return Err("is neither a file nor a directory".into());
+    if !fs::metadata(path)?.is_file() {
+        return Err(Problem::Special);
     }
-    let name = path.to_str().ok_or(NOT_UTF8)?;
-    let read = || {
-        let file = File::open(path)?;
-        let metadata = file.metadata()?;
-        Ok((sample(&file, metadata.len())?, metadata, file))
-    };
-    let (sample, metadata, file) = read().map_err(|error| problem(&error))?;
-    let format = Format::of(name, &sample).ok_or(UNSUPPORTED_FORMAT)?;
+    let name = path.to_str().ok_or(Problem::NotUtf8)?;
+    let file = File::open(path)?;
+    let metadata = file.metadata()?;
+    let sample = sample(&file, metadata.len())?;
+    let format = Format::of(name, &sample).ok_or(Problem::Format)?;
     let has_new_format = !sample.is_empty() && is_new(format, &sample, file);
     let version = FileVersion { size: metadata.len(), fingerprint: fingerprint(&sample) };
     let file = InputFile { path: name.to_string(), compression: format.compression(), version };
     Ok(Inspected { file, has_new_format })
-}
-
-fn problem(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::NotFound => "does not exist".into(),
-        _ => format!("cannot be read: {error}"),
-    }
 }
 
 /// Returns the first and last bytes of a file with this size.

@@ -57,9 +57,11 @@ pub struct Found {
 }
 
 impl Found {
-    fn add(&mut self, file: InputFile) -> Result<(), String> {
+    fn add(&mut self, file: InputFile) -> Result<(), TaskFailure> {
         if self.files.len() >= MAX_FILES {
-            return Err(format!("the job has more than {MAX_FILES} input files; merge them, or use fewer"));
+            return Err(TaskFailure::permanent(format!(
+                "the job has more than {MAX_FILES} input files; merge them, or use fewer"
+            )));
         }
         self.files.push(file);
         Ok(())

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use super::{Found, UNSUPPORTED_FORMAT};
 use crate::decompress;
+use crate::logic::failure::TaskFailure;
 use crate::logic::split::{Compression, FileRange, Format, InputFile};
 use crate::logic::text::Encoding;
 use crate::task::Control;
@@ -49,7 +50,7 @@ fn content_has_mark(format: Format, file: impl Read + Send) -> bool {
 impl Found {
     /// Reads the first bytes of the objects that are larger than `bytes`, before they are divided. Their names may not
     /// tell that they are compressed. Smaller objects are not worth a request, because their tasks see these bytes.
-    pub(crate) fn inspect_objects(&mut self, bytes: u64, control: &Control) -> Result<(), String> {
+    pub(crate) fn inspect_objects(&mut self, bytes: u64, control: &Control) -> Result<(), TaskFailure> {
         let is_divided = |file: &InputFile| {
             super::local_path(&file.path).is_none()
                 && file.compression == Compression::Plain
@@ -57,8 +58,9 @@ impl Found {
         };
         for (at, head) in heads(&self.files, 0, &is_divided, control)? {
             let object = &mut self.files[at];
-            let format = Format::of(&object.path, &head)
-                .ok_or_else(|| format!("the input {} {UNSUPPORTED_FORMAT}", object.path))?;
+            let format = Format::of(&object.path, &head).ok_or_else(|| {
+                TaskFailure::permanent(format!("the input {} {UNSUPPORTED_FORMAT}", object.path))
+            })?;
             object.compression = format.compression();
             self.has_new_formats |= format != Format::Plain || Encoding::of_mark(&head).is_some();
         }
@@ -67,7 +69,7 @@ impl Found {
 
     /// Skips the objects that are named like the blocks of Hadoop, but have another format. The objects of `input`
     /// begin at `first`.
-    pub(super) fn skip_objects_with_frames(&mut self, first: usize, input: &str) -> Result<(), String> {
+    pub(super) fn skip_objects_with_frames(&mut self, first: usize, input: &str) -> Result<(), TaskFailure> {
         let is_doubtful = |file: &InputFile| Format::is_named_as_blocks(&file.path) && file.version.size > 0;
         let mut removed = 0;
         for (at, head) in heads(&self.files, first, &is_doubtful, &Control::default())? {
@@ -76,7 +78,7 @@ impl Found {
                 continue;
             }
             if path == input {
-                return Err(format!("the input {input} {UNSUPPORTED_FORMAT}"));
+                return Err(TaskFailure::permanent(format!("the input {input} {UNSUPPORTED_FORMAT}")));
             }
             self.skipped.add(format!("{path} {UNSUPPORTED_FORMAT}"));
             self.files.remove(at - removed);
@@ -92,11 +94,11 @@ fn heads(
     first: usize,
     is_wanted: &dyn Fn(&InputFile) -> bool,
     control: &Control,
-) -> Result<Vec<(usize, Vec<u8>)>, String> {
+) -> Result<Vec<(usize, Vec<u8>)>, TaskFailure> {
     let read = |at: usize| {
         let describe = |error: io::Error| match super::task_failure_in(&error) {
-            Some(failure) => failure.message.clone(),
-            None => format!("cannot read {}: {error}", files[at].path),
+            Some(failure) => failure.clone(),
+            None => TaskFailure::permanent(format!("cannot read {}: {error}", files[at].path)),
         };
         super::head(&FileRange::from(files[at].clone()), control).map(|head| (at, head)).map_err(describe)
     };

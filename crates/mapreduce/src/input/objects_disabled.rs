@@ -4,13 +4,14 @@ use std::io;
 
 use super::exclude::Exclusions;
 use super::{Found, OpenInput, unknown_scheme};
+use crate::logic::failure::TaskFailure;
 use crate::logic::split::FileRange;
 use crate::task::Control;
 
 pub(super) const MEMORY: usize = 0;
 
-pub(super) fn find(url: &str, _: &Exclusions, _: &mut Found) -> Result<(), String> {
-    Err(unsupported(url))
+pub(super) fn find(url: &str, _: &Exclusions, _: &mut Found) -> Result<(), TaskFailure> {
+    Err(TaskFailure::permanent(unsupported(url)))
 }
 
 pub(super) fn open<'a>(range: &FileRange, _: &'a Control) -> io::Result<OpenInput<'a>> {

@@ -12,6 +12,14 @@ pub struct TaskFailure {
     pub message: String,
 }
 
+/// For the released functions whose error is a message for the user.
+#[doc(hidden)]
+impl From<TaskFailure> for String {
+    fn from(failure: TaskFailure) -> Self {
+        failure.message
+    }
+}
+
 /// The cause of a failure, which determines whether the task is retried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {

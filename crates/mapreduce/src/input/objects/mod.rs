@@ -40,16 +40,16 @@ const UNREADABLE_KEY: &str =
     "has a key with an empty part, a part . or .., or a control character; rename it";
 
 /// Adds the objects that match an input, sorted by key.
-pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), String> {
+pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), TaskFailure> {
     let object_url = ObjectUrl::parse(url)?;
     let store = stores::find(&object_url)?;
     let max_files = super::MAX_FILES.saturating_sub(found.files.len());
     let search = search::find_objects(store, object_url, exclusions.clone(), max_files);
     // There is no control here that could cancel the request.
     let objects = background::start(search).and_then(|objects| objects.wait(&Control::default()));
-    match objects.map_err(|error| error.message(url, &format!("find {url}")))? {
+    match objects.map_err(|error| error.failure(url, &format!("find {url}")))? {
         Objects::Named(object) if Compression::is_unsupported(&object.path) => {
-            Err(format!("the input {url} {UNSUPPORTED_FORMAT}"))
+            Err(TaskFailure::permanent(format!("the input {url} {UNSUPPORTED_FORMAT}")))
         }
         Objects::Named(object) => {
             let name = object.path.rsplit('/').next().unwrap_or_default();
@@ -73,7 +73,7 @@ pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Res
     }
 }
 
-fn add(found: &mut Found, object: InputFile) -> Result<(), String> {
+fn add(found: &mut Found, object: InputFile) -> Result<(), TaskFailure> {
     found.has_new_formats |=
         !matches!(Format::of_name(&object.path), Format::Plain | Format::Gzip | Format::Zstd);
     found.add(object)
@@ -81,10 +81,9 @@ fn add(found: &mut Found, object: InputFile) -> Result<(), String> {
 
 /// Opens an object one byte before a range, or at its beginning.
 pub(super) fn open<'a>(range: &FileRange, control: &'a Control) -> io::Result<OpenInput<'a>> {
-    let permanent = |text: String| io::Error::other(TaskFailure::permanent(text));
-    let url = ObjectUrl::parse(&range.file).map_err(permanent)?;
-    let store = stores::find(&url).map_err(permanent)?;
-    let path = url.path().map_err(permanent)?;
+    let url = ObjectUrl::parse(&range.file).map_err(io::Error::other)?;
+    let store = stores::find(&url).map_err(io::Error::other)?;
+    let path = url.path().map_err(io::Error::other)?;
     let reader = Reader::new(store, path, range, control);
     Ok(OpenInput { reader: Box::new(reader), changes: None })
 }

@@ -31,7 +31,7 @@ pub(super) async fn find_objects(
     exclusions: Exclusions,
     max_files: usize,
 ) -> Result<Objects, StoreError> {
-    let path = url.path().map_err(StoreError::InvalidKey)?;
+    let path = url.path().map_err(|failure| StoreError::InvalidKey(failure.message))?;
     if !url.key.is_empty() && !url.key.ends_with('/') {
         match with_timeout(store.head(&path)).await {
             Ok(found) => return Ok(Objects::Named(input(&url, &found))),
@@ -39,7 +39,7 @@ pub(super) async fn find_objects(
             Err(error) => return Err(error),
         }
     }
-    let filter = Filter::new(&path).map_err(StoreError::InvalidKey)?;
+    let filter = Filter::new(&path)?;
     let mut listing = store.list(Some(&filter.prefix));
     let mut found = Vec::new();
     let mut has_matches = false;
@@ -86,16 +86,20 @@ struct Filter {
 }
 
 impl Filter {
-    fn new(path: &Path) -> Result<Self, String> {
+    fn new(path: &Path) -> Result<Self, StoreError> {
         let key = path.as_ref();
         let Some(wildcard) = key.find(WILDCARDS) else {
             return Ok(Self { prefix: path.clone(), pattern: None });
         };
         let pattern = Pattern::new(key).map_err(|error| {
-            format!("the input pattern {key:?} is invalid at character {}: {}", error.pos, error.msg)
+            StoreError::InvalidKey(format!(
+                "the input pattern {key:?} is invalid at character {}: {}",
+                error.pos, error.msg
+            ))
         })?;
         let literal = key[..wildcard].rsplit_once('/').map_or("", |(literal, _)| literal);
-        let prefix = Path::parse(literal).map_err(|error| format!("the input pattern {key:?}: {error}"))?;
+        let prefix = Path::parse(literal)
+            .map_err(|error| StoreError::InvalidKey(format!("the input pattern {key:?}: {error}")))?;
         Ok(Self { prefix, pattern: Some(pattern) })
     }
 
@@ -145,7 +149,7 @@ mod tests {
         assert_eq!(find(""), ["a.txt", "b.txt", "c.log", "d/deep/e.txt", "d/f", "odd[1].txt"]);
         assert!(
             Filter::new(&Path::parse("a/[.txt").expect("a path"))
-                .is_err_and(|text| text.contains("is invalid"))
+                .is_err_and(|error| error.message("", "").contains("is invalid"))
         );
     }
 

@@ -16,6 +16,7 @@ use super::error::summary;
 use super::listing::Connector;
 use super::url::ObjectUrl;
 use crate::input::unknown_scheme;
+use crate::logic::failure::TaskFailure;
 
 /// The timeout of a single request, including the connection. Three of them fit into the total timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(14);
@@ -53,16 +54,18 @@ pub fn register(url: &str, store: Arc<dyn ObjectStore>) -> Result<(), String> {
 }
 
 /// Returns the store of a URL.
-pub(super) fn find(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, String> {
+pub(super) fn find(url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, TaskFailure> {
     let mut stores = STORES.lock();
     let root = url.root();
     if let Some(store) = stores.get(&root) {
         return Ok(store.clone());
     }
     if let Some(error) = unknown_scheme(&root) {
-        return Err(error);
+        return Err(TaskFailure::permanent(error));
     }
-    let store = build(url).map_err(|error| format!("cannot use the store {root}: {}", summary(&error)))?;
+    let store = build(url).map_err(|error| {
+        TaskFailure::permanent(format!("cannot use the store {root}: {}", summary(&error)))
+    })?;
     stores.insert(root, store.clone());
     Ok(store)
 }

@@ -2,6 +2,8 @@
 
 use object_store::path::Path;
 
+use crate::logic::failure::TaskFailure;
+
 /// A URL, split into a store and a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ObjectUrl {
@@ -15,27 +17,30 @@ pub(super) struct ObjectUrl {
 
 impl ObjectUrl {
     /// Parses a URL.
-    pub(super) fn parse(url: &str) -> Result<Self, String> {
-        let (scheme, rest) =
-            url.split_once("://").ok_or_else(|| format!("{url} is not a valid URL: it has no scheme"))?;
+    pub(super) fn parse(url: &str) -> Result<Self, TaskFailure> {
+        let Some((scheme, rest)) = url.split_once("://") else {
+            return Err(TaskFailure::permanent(format!("{url} is not a valid URL: it has no scheme")));
+        };
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
         let scheme = scheme.to_ascii_lowercase();
         if bucket.rsplit_once('@').is_some_and(|(user, _)| user.contains(':')) {
-            return Err(format!(
+            return Err(TaskFailure::permanent(format!(
                 "an input {scheme}://... contains a password, which would be stored and displayed with the job; set \
                  credentials in the environment instead"
-            ));
+            )));
         }
         let parsed = Self { scheme, bucket: bucket.to_string(), key: key.to_string() };
         if parsed.is_http() && rest.contains('?') {
             // The query may contain a signature, which is a secret.
             let scheme = parsed.scheme;
-            return Err(format!("an input {scheme}://... has a query (?...), which is not supported"));
+            return Err(TaskFailure::permanent(format!(
+                "an input {scheme}://... has a query (?...), which is not supported"
+            )));
         }
         if !parsed.is_http() && bucket.contains(crate::input::WILDCARDS) {
-            return Err(format!(
+            return Err(TaskFailure::permanent(format!(
                 "the input {url} has a pattern in the bucket name; patterns are supported only in keys"
-            ));
+            )));
         }
         Ok(parsed)
     }
@@ -56,10 +61,12 @@ impl ObjectUrl {
     }
 
     /// Returns the key in the format of the store.
-    pub(super) fn path(&self) -> Result<Path, String> {
+    pub(super) fn path(&self) -> Result<Path, TaskFailure> {
         // Like other tools, this expects unencoded keys in URLs, except for HTTP.
         let path = if self.is_http() { Path::from_url_path(&self.key) } else { Path::parse(&self.key) };
-        path.map_err(|error| format!("the input {}/{} is invalid: {error}", self.root(), self.key))
+        path.map_err(|error| {
+            TaskFailure::permanent(format!("the input {}/{} is invalid: {error}", self.root(), self.key))
+        })
     }
 
     pub(super) fn is_http(&self) -> bool {
@@ -99,15 +106,16 @@ mod tests {
     #[test]
     fn secrets_are_rejected_and_do_not_appear_in_errors() {
         for url in ["https://me:secret@host/x", "s3://key:secret@bucket/x", "https://host/x?sig=secret"] {
-            let error = ObjectUrl::parse(url).expect_err(url);
+            let error = ObjectUrl::parse(url).expect_err(url).to_string();
             assert!(!error.contains("secret"), "{error}");
         }
     }
 
     #[test]
     fn invalid_urls_are_rejected() {
-        assert!(ObjectUrl::parse("s3://b*/x").expect_err("a pattern").contains("in the bucket name"));
+        let error = ObjectUrl::parse("s3://b*/x").expect_err("a pattern");
+        assert!(error.to_string().contains("in the bucket name"));
         let result = ObjectUrl::parse("s3://b/a//x").expect("a URL").path();
-        assert!(result.expect_err("an empty part").contains("the input s3://b/a//x is invalid"));
+        assert!(result.expect_err("an empty part").to_string().contains("the input s3://b/a//x is invalid"));
     }
 }
