@@ -30,7 +30,7 @@ const WINDOW_LINES: usize = 256;
 const WINDOW_BYTES: usize = 4 << 20;
 
 /// The number of a line, and what it does, or why it is invalid.
-type Parsed = (usize, Result<Step, String>);
+type Parsed = (usize, Result<Step, Failure>);
 
 /// The operation of a line with its condition.
 #[derive(Default)]
@@ -165,7 +165,7 @@ fn read_lines(input: impl Read, lines: &mpsc::Sender<Parsed>) {
             {
                 Ok(step) if step.txn.is_empty() => continue,
                 Ok(step) if step.txn.then.is_empty() => {
-                    Err("`check` needs an atomic batch; use --version".to_owned())
+                    Err(Failure::usage("`check` needs an atomic batch; use --version"))
                 }
                 parsed => parsed,
             };
@@ -177,8 +177,8 @@ fn read_lines(input: impl Read, lines: &mpsc::Sender<Parsed>) {
     };
     let problem = match send_all() {
         Ok(()) => return,
-        Err(TextError::Line { number, cause }) => (number, Err(cause)),
-        Err(TextError::Io(error)) => (last + 1, Err(error.to_string())),
+        Err(TextError::Line { number, cause }) => (number, Err(Failure::usage(cause))),
+        Err(TextError::Io(error)) => (last + 1, Err(Failure::usage(error.to_string()))),
     };
     // The receiver is gone only if an earlier line has failed.
     let _ = lines.blocking_send(problem);
@@ -207,7 +207,7 @@ async fn apply_windows(
     let mut next = lines.recv().await;
     while let Some((first, parsed)) = &next {
         if let Err(problem) = parsed {
-            return Err(at_line(*first, *first, Failure::usage(problem)));
+            return Err(at_line(*first, *first, Failure::usage(&problem.message)));
         }
         // Concurrent commands can take effect in any order, so a key may occur only once among them.
         let mut window = Vec::new();
@@ -346,24 +346,22 @@ fn parse_all(input: &[u8]) -> Result<(Batch, Option<String>), Vec<String>> {
 }
 
 /// Parses a line that has a problem today in the syntax of earlier releases.
-fn earlier_form(line: &str, problem: String) -> Result<Step, String> {
+fn earlier_form(line: &str, problem: Failure) -> Result<Step, Failure> {
     translate([line]).map(|batch| Step { txn: batch.txn, ..Step::default() }).ok_or(problem)
 }
 
 /// Parses a command or a JSON object.
-fn parse_line(command: &mut clap::Command, line: &str) -> Result<Step, String> {
+fn parse_line(command: &mut clap::Command, line: &str) -> Result<Step, Failure> {
     if line.starts_with('{') {
         return parse_json(line);
     }
-    let mut step = Step::default();
-    parse_command(command, line.trim_end(), &mut step)?;
-    Ok(step)
+    parse_command(command, line.trim_end())
 }
 
 /// Parses an operation, or a record as `quorate range --json` prints it, which becomes a put.
-fn parse_json(line: &str) -> Result<Step, String> {
+fn parse_json(line: &str) -> Result<Step, Failure> {
     const FIELDS: [&str; 7] = ["key", "value", "lifetime", "ttl_ms", "version", "created", "modified"];
-    let problem = |error: serde_json::Error| error.to_string();
+    let problem = |error: serde_json::Error| Failure::usage(error.to_string());
     let step =
         |then, is_exported| Step { txn: Txn { then, ..Txn::default() }, is_exported, is_atomic: false };
     let mut object: Map<String, Value> = serde_json::from_str(line).map_err(problem)?;
@@ -372,12 +370,12 @@ fn parse_json(line: &str) -> Result<Step, String> {
     }
     Fields::remove_from(&mut object);
     if let Some(unknown) = object.keys().find(|field| !FIELDS.contains(&field.as_str())) {
-        return Err(format!("unknown field {unknown:?}; a record has {}", FIELDS.join(", ")));
+        return Err(Failure::usage(format!("unknown field {unknown:?}; a record has {}", FIELDS.join(", "))));
     }
     if let Some(ttl_ms) = object.remove("ttl_ms")
         && object.insert("lifetime".to_owned(), json!({"ttl_ms": ttl_ms})).is_some()
     {
-        return Err("a record has either lifetime or ttl_ms, not both".to_owned());
+        return Err(Failure::usage("a record has either lifetime or ttl_ms, not both"));
     }
     let Record { key, value, lifetime, created, .. } =
         serde_json::from_value(object.into()).map_err(problem)?;
@@ -389,23 +387,25 @@ fn parse_json(line: &str) -> Result<Step, String> {
     Ok(step(vec![Op::Put { key, value, lifetime }], is_exported))
 }
 
-/// Parses a command and adds it to the step.
-fn parse_command(command: &mut clap::Command, line: &str, step: &mut Step) -> Result<(), String> {
-    let words = shlex::split(line).ok_or("a quote is not closed")?;
+/// Parses a command.
+fn parse_command(command: &mut clap::Command, line: &str) -> Result<Step, Failure> {
+    let words = shlex::split(line).ok_or_else(|| Failure::usage("a quote is not closed"))?;
     // The rest of clap's message is about the usage of the whole command line.
     let first_paragraph = |error: clap::Error| {
         let text = error.to_string();
         let lines = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
-        lines.collect::<Vec<_>>().join(" ").trim_start_matches("error: ").to_owned()
+        Failure::usage(lines.collect::<Vec<_>>().join(" ").trim_start_matches("error: "))
     };
     let matches = command.try_get_matches_from_mut(words).map_err(first_paragraph)?;
     let reads_input = |(_, args): (_, &clap::ArgMatches)| matches!(args.try_get_one("stdin"), Ok(Some(true)));
     if matches.subcommand().is_some_and(reads_input) {
-        return Err("--stdin cannot be used in a batch; give a value or --file PATH".to_owned());
+        return Err(Failure::usage("--stdin cannot be used in a batch; give a value or --file PATH"));
     }
     let line = Line::from_arg_matches(&matches).map_err(first_paragraph)?;
-    step.is_atomic = matches!(&line, Line::Change(command) if command.is_atomic());
-    line.add_to(&mut step.txn).map_err(|failure| failure.message)
+    let is_atomic = matches!(&line, Line::Change(command) if command.is_atomic());
+    let mut step = Step { is_atomic, ..Step::default() };
+    line.add_to(&mut step.txn)?;
+    Ok(step)
 }
 
 impl Line {

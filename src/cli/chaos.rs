@@ -103,11 +103,13 @@ Existing files can still be overwritten, so the log fills its current segments f
 }
 
 /// Parses a percentage with at most one decimal, and returns it in thousandths.
-fn parse_permille(text: &str) -> Result<u16, String> {
+fn parse_permille(text: &str) -> Result<u16, Failure> {
     let (whole, tenths) = text.split_once('.').unwrap_or((text, "0"));
     let permille = format!("{whole}{tenths}").parse().ok().filter(|_| !whole.is_empty() && tenths.len() == 1);
     permille.filter(|permille| *permille <= 1000).ok_or_else(|| {
-        format!("{text:?} is not a percentage; write a number from 0 to 100, such as 5 or 0.5")
+        Failure::usage(format!(
+            "{text:?} is not a percentage; write a number from 0 to 100, such as 5 or 0.5"
+        ))
     })
 }
 
@@ -115,10 +117,10 @@ fn parse_permille(text: &str) -> Result<u16, String> {
 /// optional, as it does for fields of type `Option`.
 type FreeSpace = Option<u64>;
 
-fn parse_free_space(text: &str) -> Result<FreeSpace, String> {
+fn parse_free_space(text: &str) -> Result<FreeSpace, Failure> {
     match text {
         "heal" => Ok(None),
-        size => parse_size(size).map(Some).map_err(|problem| format!("{problem}, or `heal`")),
+        size => parse_size(size).map(Some).map_err(|problem| Failure::usage(format!("{problem}, or `heal`"))),
     }
 }
 

@@ -75,16 +75,19 @@ pub(super) fn token() -> Token {
 }
 
 /// Parses a node ID such as `2` or `n2`.
-pub(super) fn parse_node(text: &str) -> Result<NodeId, String> {
+pub(super) fn parse_node(text: &str) -> Result<NodeId, Failure> {
     match text.strip_prefix('n').unwrap_or(text).parse() {
         Ok(id) if id > 0 => Ok(NodeId(id)),
-        _ => Err(format!("{text:?} is not a valid node ID; write its number, such as 2 or n2")),
+        _ => {
+            Err(Failure::usage(format!("{text:?} is not a valid node ID; write its number, such as 2 or n2")))
+        }
     }
 }
 
 /// Parses what is between two commas in a list of addresses: any number of them, which spaces separate.
-pub(super) fn parse_endpoint(text: &str) -> Result<String, String> {
-    Ok(text.split_whitespace().map(notation::parse_endpoint).collect::<Result<Vec<_>, _>>()?.join(" "))
+pub(super) fn parse_endpoint(text: &str) -> Result<String, Failure> {
+    let addresses: Result<Vec<_>, _> = text.split_whitespace().map(notation::parse_endpoint).collect();
+    Ok(addresses.map_err(Failure::usage)?.join(" "))
 }
 
 /// Returns the addresses in the results of [`parse_endpoint`].
@@ -168,8 +171,7 @@ impl ClusterArgs {
         if endpoints.is_empty()
             && let Some(list) = environment.filter(|list| !list.is_empty())
         {
-            endpoints =
-                list.split(',').map(parse_endpoint).collect::<Result<_, _>>().map_err(Failure::usage)?;
+            endpoints = list.split(',').map(parse_endpoint).collect::<Result<_, _>>()?;
         }
         if !endpoints.is_empty() && endpoints.iter().all(String::is_empty) {
             return Err(Failure::usage("the list of endpoints is empty; write HOST:PORT,HOST:PORT,..."));

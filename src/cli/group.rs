@@ -93,10 +93,10 @@ pub(super) struct ChangeArgs {
 }
 
 /// Parses the number of a replica group.
-pub(super) fn parse_group(text: &str) -> Result<GroupId, String> {
+pub(super) fn parse_group(text: &str) -> Result<GroupId, Failure> {
     text.parse()
         .map(GroupId)
-        .map_err(|_| format!("{text:?} is not a valid group; write its number, such as 2"))
+        .map_err(|_| Failure::usage(format!("{text:?} is not a valid group; write its number, such as 2")))
 }
 
 /// Returns the name of a group in tables.

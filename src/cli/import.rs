@@ -64,12 +64,13 @@ pub(super) struct Args {
     cluster: ClusterArgs,
 }
 
-pub(super) fn parse_port(name: &str) -> Result<String, String> {
+pub(super) fn parse_port(name: &str) -> Result<String, Failure> {
     if name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
         Ok(name.to_owned())
     } else {
-        Err("write the value of etcd.name: at most 64 letters, digits, dots, dashes or underscores"
-            .to_owned())
+        Err(Failure::usage(
+            "write the value of etcd.name: at most 64 letters, digits, dots, dashes or underscores",
+        ))
     }
 }
 

@@ -222,8 +222,8 @@ pub(super) fn load(file: Option<&Path>, data: Option<&Path>) -> Result<(Config, 
     Ok((config, text))
 }
 
-fn parse_address(text: &str) -> Result<String, String> {
-    check_address(text).map(|()| text.to_owned())
+fn parse_address(text: &str) -> Result<String, Failure> {
+    check_address(text).map(|()| text.to_owned()).map_err(Failure::usage)
 }
 
 /// What to do with a node that is not in the configuration.

@@ -86,10 +86,12 @@ pub(super) struct Args {
     pub(super) json: bool,
 }
 
-fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+fn parse_seeds(text: &str) -> Result<Range<u64>, Failure> {
     let parts = text.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
     parts.filter(|seeds: &Range<u64>| !seeds.is_empty()).ok_or_else(|| {
-        format!("{text:?} is not a valid range of seeds; write FIRST..END, such as 0..1000 for 0 to 999")
+        Failure::usage(format!(
+            "{text:?} is not a valid range of seeds; write FIRST..END, such as 0..1000 for 0 to 999"
+        ))
     })
 }
 

@@ -12,35 +12,37 @@ pub(super) use crate::logic::terminal::{Keep, escape, printable};
 use crate::node::exit::Failure;
 
 /// Parses a duration, as [`parse_ms`] does.
-pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
-    parse_ms(text).map(Duration::from_millis)
+pub(super) fn parse_duration(text: &str) -> Result<Duration, Failure> {
+    parse_ms(text).map(Duration::from_millis).map_err(Failure::usage)
 }
 
 /// Parses a duration of at least 1 ms.
-pub(super) fn parse_ttl(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_ttl(text: &str) -> Result<Duration, Failure> {
     match parse_duration(text)? {
-        Duration::ZERO => Err("the time must be at least 1ms".into()),
+        Duration::ZERO => Err(Failure::usage("the time must be at least 1ms")),
         ttl => Ok(ttl),
     }
 }
 
 /// Parses a revision. In requests, 0 would mean the current one.
-pub(super) fn parse_revision(text: &str) -> Result<u64, String> {
+pub(super) fn parse_revision(text: &str) -> Result<u64, Failure> {
     text.parse().ok().filter(|revision| *revision > 0).ok_or_else(|| {
-        format!("{text:?} is not a revision; write a number above 0, such as `modified` in `quorate get KEY --json`")
+        Failure::usage(format!(
+            "{text:?} is not a revision; write a number above 0, such as `modified` in `quorate get KEY --json`"
+        ))
     })
 }
 
 /// Parses a fence: the holder's key in the queue of a lock, a colon and the fencing token.
-pub(super) fn parse_fence(text: &str) -> Result<Fence, String> {
+pub(super) fn parse_fence(text: &str) -> Result<Fence, Failure> {
     let parts = text.rsplit_once(':').and_then(|(place, token)| Some((place, token.parse().ok()?)));
     match parts {
         Some((place, token)) if token > 0 => {
             Ok(Fence { place: Bytes::copy_from_slice(place.as_bytes()), token })
         }
-        _ => Err(format!(
+        _ => Err(Failure::usage(format!(
             "{text:?} is not a valid fence; use the value of QUORATE_FENCE, which `quorate lock` sets for its command"
-        )),
+        ))),
     }
 }
 

@@ -77,9 +77,7 @@ impl Args {
             error => format!("{name}, {error}"),
         };
         for entry in Entries::new(input).map_err(|error| Failure::usage(describe(error)))? {
-            let added = entry.and_then(|(number, text)| {
-                add(&mut history, number as u64, &text).map_err(|cause| TextError::Line { number, cause })
-            });
+            let added = entry.and_then(|(number, text)| add(&mut history, number, &text));
             problems.extend(added.err().map(describe));
             if problems.len() == MAX_PROBLEMS {
                 problems.push("stopped after this line; there may be more invalid lines".into());
@@ -90,10 +88,12 @@ impl Args {
     }
 }
 
-fn add(history: &mut History, number: u64, text: &str) -> Result<(), String> {
+fn add(history: &mut History, number: usize, text: &str) -> Result<(), TextError> {
+    let invalid = |cause| TextError::Line { number, cause };
     let operation = serde_json::from_str::<Operation>(text)
-        .or_else(|error| compat::commands::history::translate(text).unwrap_or(Err(error.to_string())))?;
-    history.add(number, operation)
+        .or_else(|error| compat::commands::history::translate(text).unwrap_or(Err(error.into())))
+        .map_err(|error| invalid(error.to_string()))?;
+    history.add(number as u64, operation).map_err(invalid)
 }
 
 fn check(history: History, budget: u64) -> Report {

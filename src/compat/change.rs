@@ -10,6 +10,22 @@ use bytes::Bytes;
 use crate::logic::hex;
 use crate::logic::kv::op::{Compare, Lifetime, Op, Relation, Txn, Version};
 
+/// Why a line of a batch or a history is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LineError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("missing field `{0}`")]
+    Missing(&'static str),
+    #[error("{0:?} is not hexadecimal, with two digits per byte")]
+    NotHex(String),
+    #[error("{0:?} is not ok, no_key, version, maybe, unknown or failed")]
+    UnknownResult(String),
+    /// The fields do not fit together.
+    #[error("{0}")]
+    Invalid(&'static str),
+}
+
 /// A change of a key.
 pub(super) struct Change {
     pub(super) key: Bytes,
@@ -39,14 +55,13 @@ impl Change {
 }
 
 /// Reads a key or value that is given as text or in hexadecimal.
-pub(super) fn bytes(text: Option<String>, digits: Option<String>) -> Result<Option<Bytes>, String> {
+pub(super) fn bytes(text: Option<String>, digits: Option<String>) -> Result<Option<Bytes>, LineError> {
     match (text, digits) {
         (text, None) => Ok(text.map(Bytes::from)),
-        (None, Some(digits)) => match hex::read(&digits) {
-            Some(bytes) => Ok(Some(bytes.into())),
-            None => Err(format!("{digits:?} is not hexadecimal, with two digits per byte")),
-        },
-        (Some(_), Some(_)) => Err("a key or value is given both as text and in hexadecimal".to_owned()),
+        (None, Some(digits)) => Ok(Some(hex::read(&digits).ok_or(LineError::NotHex(digits))?.into())),
+        (Some(_), Some(_)) => {
+            Err(LineError::Invalid("a key or value is given both as text and in hexadecimal"))
+        }
     }
 }
 

@@ -114,10 +114,11 @@ impl<R: Read> Lines<R> {
 }
 
 /// Returns the text of a line, or why it is invalid.
-fn decode_line(encoding: Encoding, line: &[u8]) -> Result<String, String> {
+fn decode_line(encoding: Encoding, number: usize, line: &[u8]) -> Result<String, TextError> {
+    let invalid = |cause| TextError::Line { number, cause };
     let mut bytes = Vec::with_capacity(line.len());
     if !encoding.decode(line, &mut bytes) {
-        return Err("invalid UTF-16; save the text as UTF-8".to_owned());
+        return Err(invalid("invalid UTF-16; save the text as UTF-8".to_owned()));
     }
     String::from_utf8(bytes).or_else(|error| {
         let lossy = String::from_utf8_lossy(error.as_bytes());
@@ -126,10 +127,10 @@ fn decode_line(encoding: Encoding, line: &[u8]) -> Result<String, String> {
             return Ok(lossy.into_owned());
         }
         let byte = error.as_bytes()[error.utf8_error().valid_up_to()];
-        Err(format!(
+        Err(invalid(format!(
             "invalid UTF-8 (the byte {byte:#04x}); if the text is in Latin-1 or Windows-1252, save it as UTF-8, or \
              convert it with `iconv -f windows-1252 -t utf-8`"
-        ))
+        )))
     })
 }
 
@@ -148,7 +149,7 @@ impl<R: Read> Iterator for Lines<R> {
         self.start += end.end;
         self.encoding = (!line_end.is_empty()).then_some(encoding);
         let ends_with_cr = !line_end.is_empty() && !line_end.contains(&b'\n');
-        Some(decode_line(encoding, line).map_err(|cause| self.problem(cause)).map(|mut text| {
+        Some(decode_line(encoding, self.number, line).map(|mut text| {
             // Files that were joined have byte order marks in the middle.
             text.drain(..text.len() - text.trim_start_matches('\u{feff}').len());
             Line { number: self.number, text, ends_with_cr }

@@ -209,7 +209,7 @@ impl Admin {
             if to == Some(me) {
                 return reply(AdminReply::Done);
             }
-            check_successor(&peer, me, to).map_err(ServerError::Invalid)?;
+            check_successor(&peer, me, to)?;
             let sent = ports.transfer.tell(PeerMessage::TransferLeader { to });
             sent.map_err(|_| ServerError::NotLeader { leader: None })?;
             reply(AdminReply::Done)
@@ -254,22 +254,21 @@ impl Admin {
 
 /// Checks that `to`, or any other voter, can take over from the leader `me`. A transfer that cannot succeed would block
 /// writes until it times out.
-fn check_successor(leader: &ReplicaStatus, me: NodeId, to: Option<NodeId>) -> Result<(), String> {
+fn check_successor(leader: &ReplicaStatus, me: NodeId, to: Option<NodeId>) -> Result<(), ServerError> {
     let voters = &leader.membership.voters;
     let shard = leader.status.shard.0;
     let answers = |node: &NodeId| *node != me && !leader.status.unreachable.contains(node);
-    match to {
-        Some(to) if !voters.contains(&to) => {
-            Err(format!("node {} is not another voter of shard {shard}", to.0))
-        }
+    let reason = match to {
+        Some(to) if !voters.contains(&to) => format!("node {} is not another voter of shard {shard}", to.0),
         Some(to) if !answers(&to) => {
-            Err(format!("{to} does not answer the leader of shard {shard}; start it, or choose another node"))
+            format!("{to} does not answer the leader of shard {shard}; start it, or choose another node")
         }
         None if !voters.iter().any(answers) => {
-            Err(format!("shard {shard} has no other voter that answers; see `quorate status`"))
+            format!("shard {shard} has no other voter that answers; see `quorate status`")
         }
-        _ => Ok(()),
-    }
+        _ => return Ok(()),
+    };
+    Err(ServerError::Invalid(reason))
 }
 
 fn reply(reply: AdminReply) -> Result<Answer, ServerError> {

@@ -21,7 +21,7 @@ use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Version};
 use crate::logic::mapreduce::job::{MAX_REDUCERS, Plan};
 use crate::logic::mapreduce::record::{JobEvent, JobId};
-use crate::logic::messagepack;
+use crate::logic::messagepack::from_slice;
 
 /// The prefix of all keys of MapReduce.
 pub const PREFIX: &str = "_quorate/mapreduce/";
@@ -86,7 +86,7 @@ impl History {
 
     /// Returns the time of the last record. 0: there is none, or it is unreadable.
     pub fn last_time(&self) -> u64 {
-        let last = self.values.last().and_then(|(_, value)| decode::<Vec<(u64, JobEvent)>>(value).ok());
+        let last = self.values.last().and_then(|(_, value)| from_slice::<Vec<(u64, JobEvent)>>(value).ok());
         last.and_then(|records| records.last().map(|(time, _)| *time)).unwrap_or_default()
     }
 
@@ -111,7 +111,7 @@ impl History {
             if *count <= skip {
                 skip -= count;
             } else {
-                let records: Vec<(u64, JobEvent)> = decode(value).unwrap_or_default();
+                let records: Vec<(u64, JobEvent)> = from_slice(value).unwrap_or_default();
                 page.extend(records.into_iter().skip(skip));
                 skip = 0;
             }
@@ -333,22 +333,23 @@ fn decode_job(parts: &[(String, Bytes)]) -> Option<StoredJob> {
     let (_, head) = parts.iter().find(|(name, _)| name == "head")?;
     let values = |prefix: &'static str| parts.iter().filter(move |(name, _)| name.starts_with(prefix));
     let pieces = values("plan/").count() as u64;
-    let (head, mut damage) = match decode::<JobHeader>(head) {
+    let (head, mut damage) = match from_slice::<JobHeader>(head) {
         Ok(head) => (head, None),
-        Err(error) => (JobHeader { pieces, ..JobHeader::default() }, Some(error)),
+        Err(error) => (JobHeader { pieces, ..JobHeader::default() }, Some(error.to_string())),
     };
     let mut history = History::default();
     let mut records = Vec::new();
     for (_, value) in values("log/") {
-        let decoded: Vec<(u64, JobEvent)> = decode(value).unwrap_or_else(|error| {
-            damage.get_or_insert(error);
+        let decoded: Vec<(u64, JobEvent)> = from_slice(value).unwrap_or_else(|error| {
+            damage.get_or_insert(error.to_string());
             Vec::new()
         });
         history.push(decoded.len(), value.clone());
         records.extend(decoded.into_iter().map(|(_, record)| record));
     }
     let plan: Vec<u8> = values("plan/").flat_map(|(_, piece)| piece.iter().copied()).collect();
-    let plan = decode::<Plan>(&plan).and_then(|plan| check_counts(&plan).map(|()| plan));
+    let plan = from_slice::<Plan>(&plan).map_err(|error| error.to_string());
+    let plan = plan.and_then(|plan| check_counts(&plan).map(|()| plan));
     let contents = match (plan, damage) {
         (Ok(plan), None) => Ok((plan, records)),
         (Err(why), _) | (_, Some(why)) => {
@@ -409,10 +410,6 @@ fn parse_key(key: &[u8]) -> Option<(JobId, String)> {
 
 fn encode(value: &impl Serialize) -> Bytes {
     rmp_serde::to_vec_named(value).expect("plain data can be written").into()
-}
-
-fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
-    messagepack::from_slice(bytes).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

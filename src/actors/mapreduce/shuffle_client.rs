@@ -137,9 +137,8 @@ impl ShuffleClient {
         let to = address.to_owned();
         let task = tokio::task::spawn_local(async move {
             let tell = |responses| client.do_send(LinkEvent { address: to.clone(), number, responses });
-            if let Err(reason) = run_link(&spec, &to, &queue, |responses| tell(Some(responses))).await {
-                tracing::debug!(address = to, reason, "cannot connect to a worker");
-            }
+            let reason = run_link(&spec, &to, &queue, |responses| tell(Some(responses))).await;
+            tracing::debug!(address = to, reason, "cannot connect to a worker");
             tell(None);
         });
         let open = BTreeMap::new();
@@ -149,15 +148,18 @@ impl ShuffleClient {
     }
 }
 
+/// Returns why the link has ended.
 async fn run_link(
     spec: &ShuffleClientSpec,
     address: &str,
     outbound: &Outbound,
     tell: impl Fn(Vec<Response>),
-) -> Result<(), String> {
+) -> String {
     let hello = Hello { token: spec.token.clone(), ..client_hello(&spec.cluster) };
-    let dialled = dial(&*spec.transport, address, &hello, None, &spec.net).await;
-    let (connection, _) = dialled.map_err(|error| error.to_string())?;
+    let connection = match dial(&*spec.transport, address, &hello, None, &spec.net).await {
+        Ok((connection, _)) => connection,
+        Err(error) => return error.to_string(),
+    };
     let sink = |packets: Vec<Packet>| {
         let response = |packet| match packet {
             Packet::Response(response) => Some(Ok(response)),
@@ -168,7 +170,7 @@ async fn run_link(
         tell(packets.into_iter().filter_map(response).collect::<Result<_, _>>()?);
         Ok(())
     };
-    Err(connection.run(outbound, &LinkFaults::new(0), sink).await.to_string())
+    connection.run(outbound, &LinkFaults::new(0), sink).await.to_string()
 }
 
 impl Actor for ShuffleClient {

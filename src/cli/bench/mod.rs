@@ -94,8 +94,9 @@ enum Workload {
     Transfer,
 }
 
-fn parse_value_size(text: &str) -> Result<u32, String> {
-    u32::try_from(parse_size(text)?).map_err(|_| "a value must be smaller than 4G".to_owned())
+fn parse_value_size(text: &str) -> Result<u32, Failure> {
+    let bytes = parse_size(text).map_err(Failure::usage)?;
+    u32::try_from(bytes).map_err(|_| Failure::usage("a value must be smaller than 4G"))
 }
 
 /// Parses a positive number. The upper bound prevents a typo from filling the memory.

@@ -25,6 +25,17 @@ pub(super) struct Url {
     socket: Option<String>,
 }
 
+/// Why a text is not a valid URL.
+#[derive(Debug, thiserror::Error)]
+enum UrlError {
+    #[error("{0:?} is a Unix socket, which only clients can use; use http://HOST:PORT")]
+    Socket(String),
+    #[error("{0:?} must begin with http:// or https://")]
+    Scheme(String),
+    #[error("{0:?} must have a host and a port from 1 to 65535, and no path, such as {CLIENT_URL}")]
+    Address(String),
+}
+
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.socket {
@@ -35,27 +46,21 @@ impl fmt::Display for Url {
 }
 
 impl Url {
-    fn parse(text: &str) -> Result<Url, String> {
+    fn parse(text: &str) -> Result<Url, UrlError> {
         let has_tls = match text.split_once(':').map(|(scheme, _)| scheme.to_lowercase()).as_deref() {
             Some("http") => false,
             Some("https") => true,
-            Some("unix" | "unixs") => {
-                return Err(format!(
-                    "{text:?} is a Unix socket, which only clients can use; use http://HOST:PORT"
-                ));
-            }
-            _ => return Err(format!("{text:?} must begin with http:// or https://")),
+            Some("unix" | "unixs") => return Err(UrlError::Socket(text.to_owned())),
+            _ => return Err(UrlError::Scheme(text.to_owned())),
         };
-        let invalid = || {
-            format!("{text:?} must have a host and a port from 1 to 65535, and no path, such as {CLIENT_URL}")
-        };
+        let invalid = || UrlError::Address(text.to_owned());
         let address = parse_endpoint(text).map_err(|_| invalid())?;
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
         Ok(Url { has_tls, host: host.to_owned(), port: port.to_owned(), socket: None })
     }
 
     /// Like [`parse`](Self::parse), but also takes a Unix socket.
-    fn parse_for_clients(text: &str) -> Result<Url, String> {
+    fn parse_for_clients(text: &str) -> Result<Url, UrlError> {
         let Some((scheme @ ("unix" | "unixs"), path)) = text.split_once("://") else {
             return Url::parse(text);
         };
@@ -247,7 +252,8 @@ fn members(given: &Given) -> Result<BTreeMap<String, Vec<Url>>, Failure> {
     for item in items {
         let invalid = |problem| given.invalid("initial-cluster", problem);
         let (name, url) = item.split_once('=').ok_or_else(|| invalid(format!("{item:?} is not NAME=URL")))?;
-        members.entry(name.to_owned()).or_default().push(Url::parse(url.trim()).map_err(invalid)?);
+        let url = Url::parse(url.trim()).map_err(|error| invalid(error.to_string()))?;
+        members.entry(name.to_owned()).or_default().push(url);
     }
     Ok(members)
 }

@@ -42,7 +42,7 @@ impl Args {
     }
 }
 
-fn parse_range(text: &str) -> Result<Range<u64>, String> {
+fn parse_range(text: &str) -> Result<Range<u64>, Failure> {
     let range = text.split_once('-').and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
-    range.ok_or_else(|| format!("{text:?} is not a range FROM-TO, such as 0-1000"))
+    range.ok_or_else(|| Failure::usage(format!("{text:?} is not a range FROM-TO, such as 0-1000")))
 }

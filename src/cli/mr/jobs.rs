@@ -77,11 +77,13 @@ pub(super) struct JobArgs {
 }
 
 /// Parses a job number: `7` or `job-7`.
-fn parse_job(text: &str) -> Result<JobId, String> {
+fn parse_job(text: &str) -> Result<JobId, Failure> {
     let number = text.strip_prefix("job-").unwrap_or(text).parse();
-    number
-        .map(JobId)
-        .map_err(|_| format!("{text:?} is not a job number; `quorate mr list` shows the numbers of all jobs"))
+    number.map(JobId).map_err(|_| {
+        Failure::usage(format!(
+            "{text:?} is not a job number; `quorate mr list` shows the numbers of all jobs"
+        ))
+    })
 }
 
 #[derive(Clone, Debug)]
@@ -90,7 +92,7 @@ pub(super) enum AnyJob {
     OfHadoop(String),
 }
 
-fn parse_any_job(text: &str) -> Result<AnyJob, String> {
+fn parse_any_job(text: &str) -> Result<AnyJob, Failure> {
     if hadoop::is_id(text) {
         Ok(AnyJob::OfHadoop(text.to_owned()))
     } else {

@@ -303,18 +303,18 @@ fn absolute(path: &str) -> Result<String, Failure> {
     text.map_err(|path| Failure::usage(format!("the path {} is not UTF-8", path.display())))
 }
 
-fn parse_variable(text: &str) -> Result<(String, String), String> {
+fn parse_variable(text: &str) -> Result<(String, String), Failure> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.into(), value.into())),
-        _ => Err(format!("{text:?} is not NAME=VALUE")),
+        _ => Err(Failure::usage(format!("{text:?} is not NAME=VALUE"))),
     }
 }
 
-fn parse_separator(text: &str) -> Result<u8, String> {
+fn parse_separator(text: &str) -> Result<u8, Failure> {
     match text.as_bytes() {
         [byte] if *byte != b'\n' => Ok(*byte),
         b"\\t" => Ok(b'\t'),
-        _ => Err(format!("{text:?} is not a single byte; write a tab as \\t")),
+        _ => Err(Failure::usage(format!("{text:?} is not a single byte; write a tab as \\t"))),
     }
 }
 

@@ -42,10 +42,12 @@ pub(super) struct Args {
     pub(super) cluster: ClusterArgs,
 }
 
-fn parse_memory(text: &str) -> Result<u64, String> {
-    let bytes = parse_size(text)?;
-    let is_valid = (16 << 20..1 << 40).contains(&bytes);
-    is_valid.then_some(bytes).ok_or_else(|| "the memory must be at least 16M and less than 1T".to_owned())
+fn parse_memory(text: &str) -> Result<u64, Failure> {
+    let bytes = parse_size(text).map_err(Failure::usage)?;
+    if !(16 << 20..1 << 40).contains(&bytes) {
+        return Err(Failure::usage("the memory must be at least 16M and less than 1T"));
+    }
+    Ok(bytes)
 }
 
 impl Args {

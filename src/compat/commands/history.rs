@@ -7,7 +7,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::compat::change::{Change, Sequence, bytes};
+use crate::compat::change::{Change, LineError, Sequence, bytes};
 use crate::logic::kv::op::{Command, Op, OpResult, Record, Reply, Txn, Version};
 use crate::logic::verify::{Answer, Operation};
 
@@ -53,26 +53,26 @@ struct LineResult {
 }
 
 /// Translates a line, or returns why it is invalid. `None` if it does not have the old form.
-pub(crate) fn translate(text: &str) -> Option<Result<Operation, String>> {
+pub(crate) fn translate(text: &str) -> Option<Result<Operation, LineError>> {
     let object: Map<String, Value> = serde_json::from_str(text).ok()?;
     let line = object.contains_key("op").then(|| serde_json::from_value::<Line>(object.into()))?;
-    Some(line.map_err(|error| error.to_string()).and_then(Line::operation))
+    Some(line.map_err(LineError::Json).and_then(Line::operation))
 }
 
 impl Line {
-    fn operation(self) -> Result<Operation, String> {
+    fn operation(self) -> Result<Operation, LineError> {
         let Line { client, call, returned, .. } = self;
         let (command, answer) = if self.op == "get" { self.get()? } else { self.write()? };
         let returned = match (returned, &answer) {
             (Some(returned), _) => returned,
             (None, Answer::Unknown | Answer::Failed) => u64::MAX,
-            (None, _) => return Err("missing field `return`".to_owned()),
+            (None, _) => return Err(LineError::Missing("return")),
         };
         Ok(Operation { client, call, returned, command, answer })
     }
 
-    fn get(self) -> Result<(Command, Answer), String> {
-        let key = bytes(self.key, self.key_hex)?.ok_or("missing field `key`")?;
+    fn get(self) -> Result<(Command, Answer), LineError> {
+        let key = bytes(self.key, self.key_hex)?.ok_or(LineError::Missing("key"))?;
         let answer = match (self.result.as_str(), bytes(self.value, self.value_hex)?) {
             ("ok", Some(value)) => {
                 let version = self.version.unwrap_or(0);
@@ -81,12 +81,16 @@ impl Line {
             ("no_key", None) => ok(OpResult::Record(None)),
             ("unknown", None) => Answer::Unknown,
             ("failed", None) => Answer::Failed,
-            _ => return Err("a get is ok with a value, or no_key, unknown or failed without one".to_owned()),
+            _ => {
+                return Err(LineError::Invalid(
+                    "a get is ok with a value, or no_key, unknown or failed without one",
+                ));
+            }
         };
         Ok((Command::Do(Op::Get { key }), answer))
     }
 
-    fn write(self) -> Result<(Command, Answer), String> {
+    fn write(self) -> Result<(Command, Answer), LineError> {
         let Line { op, key, key_hex, value, value_hex, expect, version, existed, .. } = self;
         let (changes, results) = match (op == "batch", self.changes) {
             (true, Some(changes)) => (changes, self.results),
@@ -94,7 +98,7 @@ impl Line {
                 let change = LineChange { op, key, key_hex, value, value_hex, expect };
                 (vec![change], Some(vec![LineResult { version, existed }]))
             }
-            _ => return Err("a batch, and only a batch, has the field `changes`".to_owned()),
+            _ => return Err(LineError::Invalid("a batch, and only a batch, has the field `changes`")),
         };
         let changes = changes.into_iter().map(LineChange::read).collect::<Result<Vec<_>, _>>()?;
         let answer = match self.result.as_str() {
@@ -104,19 +108,19 @@ impl Line {
             "maybe" => Answer::OkOrFailed,
             "unknown" => Answer::Unknown,
             "failed" => Answer::Failed,
-            other => return Err(format!("{other:?} is not ok, no_key, version, maybe, unknown or failed")),
+            other => return Err(LineError::UnknownResult(other.to_owned())),
         };
         Ok((Command::Txn(sequence(changes).txn), answer))
     }
 }
 
 impl LineChange {
-    fn read(self) -> Result<Change, String> {
-        let key = bytes(self.key, self.key_hex)?.ok_or("missing field `key`")?;
+    fn read(self) -> Result<Change, LineError> {
+        let key = bytes(self.key, self.key_hex)?.ok_or(LineError::Missing("key"))?;
         let change = Change::new(&self.op, key, bytes(self.value, self.value_hex)?, self.expect);
-        change.ok_or_else(|| {
-            "a change is put or append with a value, or delete or check without one".to_owned()
-        })
+        change.ok_or(LineError::Invalid(
+            "a change is put or append with a value, or delete or check without one",
+        ))
     }
 }
 
@@ -131,10 +135,10 @@ fn sequence(changes: Vec<Change>) -> Sequence {
 }
 
 /// Returns the results of the changes that have an operation.
-fn op_results(changes: &[Change], results: Option<Vec<LineResult>>) -> Result<Vec<OpResult>, String> {
+fn op_results(changes: &[Change], results: Option<Vec<LineResult>>) -> Result<Vec<OpResult>, LineError> {
     let Some(results) = results else { return Ok(Vec::new()) };
     if results.len() != changes.len() {
-        return Err("`results` must have an element for each change".to_owned());
+        return Err(LineError::Invalid("`results` must have an element for each change"));
     }
     let results = changes.iter().zip(results).filter(|(change, _)| change.op.is_some());
     let result = |(_, LineResult { version, existed })| {
@@ -148,14 +152,14 @@ fn refusal(
     mut changes: Vec<Change>,
     position: Option<usize>,
     actual: Option<Version>,
-) -> Result<(Command, Answer), String> {
+) -> Result<(Command, Answer), LineError> {
     let outcome = |succeeded| ok(OpResult::Txn { succeeded, results: Vec::new() });
     let Some(position) = position.or((changes.len() == 1).then_some(0)) else {
         return Ok((Command::Txn(sequence(changes).txn), outcome(false)));
     };
     let refused = changes.drain(position.min(changes.len())..).next();
     let Some(Change { key, expect: Some(expected), .. }) = refused else {
-        return Err("only a change with `expect` can be refused".to_owned());
+        return Err(LineError::Invalid("only a change with `expect` can be refused"));
     };
     let mut observed = sequence(changes);
     observed.require(&key, expected, false);

@@ -21,7 +21,7 @@ use self::response::Expected;
 use super::groups::Group;
 use crate::logic::ids::ShardId;
 use crate::logic::messagepack;
-use crate::messages::client::{Request, Response, ServerError};
+use crate::messages::client::{Request, Response};
 use crate::messages::wire::Packet;
 use crate::net::translator::Translator;
 
@@ -50,7 +50,7 @@ impl Translator for FirstProtocol {
         let shard = ShardId(if self.shards > 1 { group } else { 1 });
         let (expected, translated) = match request::translate(Group(group), body, self.shards) {
             Ok((body, expected)) => (expected, Ok(Request { id, shard, body })),
-            Err(text) => (Expected::Nothing, Err(Response { id, result: Err(ServerError::Invalid(text)) })),
+            Err(error) => (Expected::Nothing, Err(Response { id, result: Err(error) })),
         };
         self.pending.borrow_mut().insert(id, expected);
         Some(translated)

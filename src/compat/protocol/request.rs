@@ -11,18 +11,21 @@ use crate::compat::types::{Command, Stamp};
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::{self, Op, Range};
 use crate::messages::admin::{self, Chaos};
-use crate::messages::client::RequestBody;
+use crate::messages::client::{RequestBody, ServerError};
 
-/// Returns today's request, and how to translate its response. The error is the reason why the request cannot be
-/// served, with the remedy.
-pub(super) fn translate(group: Group, body: Body, shards: u32) -> Result<(RequestBody, Expected), String> {
+/// Returns today's request, and how to translate its response. The error says why it cannot be served.
+pub(super) fn translate(
+    group: Group,
+    body: Body,
+    shards: u32,
+) -> Result<(RequestBody, Expected), ServerError> {
     match body {
         // Such a client sends everything to one leader, and opens a single session.
         Body::Write { .. } | Body::Read { .. } if shards > 1 => {
             Err(unsupported(&format!("a cluster with {shards} shards")))
         }
         Body::Write { .. } | Body::Read { .. } if !(1..=MAX_GROUP).contains(&group.0) => {
-            Err(format!("there is no group {}; use one from 1 to {MAX_GROUP}", group.0))
+            Err(ServerError::Invalid(format!("there is no group {}; use one from 1 to {MAX_GROUP}", group.0)))
         }
         Body::Write { stamp, command } => {
             let (command, expected) = write(group, command, stamp)?;
@@ -42,17 +45,21 @@ pub(super) fn translate(group: Group, body: Body, shards: u32) -> Result<(Reques
     }
 }
 
-fn unsupported(what: &str) -> String {
-    format!(
+fn unsupported(what: &str) -> ServerError {
+    ServerError::Invalid(format!(
         "this client is too old to use {what}; upgrade it to the version of the cluster (see docs/upgrade.md)"
-    )
+    ))
 }
 
-fn write(group: Group, command: Command, stamp: Option<Stamp>) -> Result<(op::Command, Expected), String> {
+fn write(
+    group: Group,
+    command: Command,
+    stamp: Option<Stamp>,
+) -> Result<(op::Command, Expected), ServerError> {
     let changes = |changes| batch::translate(group, changes).ok_or_else(|| unsupported("locks"));
     let session = || match stamp {
         Some(stamp) => Ok(stamp.session.into()),
-        None => Err("a command about a session must have its stamp".to_owned()),
+        None => Err(ServerError::Invalid("a command about a session must have its stamp".to_owned())),
     };
     Ok(match command {
         Command::Change(change) => {
@@ -74,7 +81,7 @@ fn write(group: Group, command: Command, stamp: Option<Stamp>) -> Result<(op::Co
     })
 }
 
-fn read(group: Group, query: Query) -> Result<(Op, Expected), String> {
+fn read(group: Group, query: Query) -> Result<(Op, Expected), ServerError> {
     match query {
         Query::Get { key } => Ok((Op::Get { key: group.key(key) }, Expected::Value)),
         Query::Range { start, end, max_keys, max_bytes, keys_only } => {
