@@ -168,6 +168,10 @@ impl WatchServer {
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
+        // After a stall, actix makes up for all missed ticks at once, even if the first one has cancelled the timer.
+        if self.ticks.is_none() {
+            return;
+        }
         let now = self.spec.clock.now();
         self.last_tick = now;
         let mut ended = self.watchers.end_due(now, DUE_PER_TICK);

@@ -1,6 +1,7 @@
 //! Watchers get their events from the replica of their node, whatever is written or compacted.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::logic::ids::NodeId;
@@ -55,6 +56,26 @@ async fn compactions_do_not_overtake_the_watchers_of_a_node_that_stalls() {
     assert_counts_to(&mut busy, 20).await;
     writer.call("kv/put", put("idle", "")).await;
     idle.events(1).await;
+}
+
+#[tokio::test]
+async fn a_node_that_stalls_after_its_last_watcher_serves_the_next_one() {
+    let (cluster, etcd, port) = single_node("").await;
+    let native = cluster.client().await;
+    let node = NodeId(1);
+    let watchers = async || native.status(node).await.expect("it answers").shards[0].watchers;
+    let first = Etcd::connect(&port.of(1)).await.watch(range("k", "")).await;
+    wait_until("the watcher waits", async || watchers().await == 1).await;
+    drop(first);
+    wait_until("the watcher has left", async || watchers().await == 0).await;
+
+    // The watch server would have stopped its timer during the stall.
+    assert!(cluster.signal(node, libc::SIGSTOP));
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+    assert!(cluster.signal(node, libc::SIGCONT));
+    let mut second = etcd.watch(range("k", "")).await;
+    etcd.call("kv/put", put("k", "")).await;
+    second.events(1).await;
 }
 
 #[tokio::test]
