@@ -222,6 +222,10 @@ pub struct ShardStatus {
     pub term: Term,
     /// Last index in the log.
     pub last: Index,
+    /// Last index on the disk. Only the node itself sees it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub durable: Index,
     /// Highest index known to be committed.
     pub commit: Index,
     /// Highest index applied.

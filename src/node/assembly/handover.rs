@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::actors::cluster::admin::ShardPorts;
-use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::messages::shard::{Freeze, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::router::Router;
 
@@ -22,18 +22,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often they are polled after the start, which may wait long for other nodes.
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Returns when the cluster exists, and each replica that this node is meant to have has known a leader and caught up.
+/// Returns when the cluster exists, and each replica that this node is meant to have has known a leader, has caught up,
+/// and has that on its disk.
 pub(super) async fn wait_until_ready(shards: Vec<ShardPorts>, router: Arc<Router>) {
     let knows_cluster = || router.map().is_some() && !router.catalog().is_awaited;
     router.wait_until(|| knows_cluster().then_some(())).await;
     for shard in shards {
-        while !is_ready(&shard, &router).await {
+        let mut caught_up_at = None;
+        while !is_ready(&shard, &router, &mut caught_up_at).await {
             sleep(START_INTERVAL).await;
         }
     }
 }
 
-async fn is_ready(shard: &ShardPorts, router: &Router) -> bool {
+/// `caught_up_at` keeps the end of the log at the first call that found the replica caught up.
+async fn is_ready(shard: &ShardPorts, router: &Router, caught_up_at: &mut Option<Index>) -> bool {
     let me = router.me().node;
     let should_vote = router.should_vote(shard.shard, me);
     if !router.should_have_replica(shard.shard) {
@@ -44,9 +47,15 @@ async fn is_ready(shard: &ShardPorts, router: &Router) -> bool {
     };
     // A new replica finds itself among the members only when it has the log up to its own addition.
     let is_member = if should_vote { membership.voters.contains(&me) } else { status.members.contains(&me) };
-    status.leader.is_some()
+    let has_caught_up = status.leader.is_some()
         && is_member
-        && shard.freeze.ask(Freeze, TIMEOUT).await.is_ok_and(|store| store.revision() > 0)
+        && shard.freeze.ask(Freeze, TIMEOUT).await.is_ok_and(|store| store.revision() > 0);
+    if !has_caught_up {
+        return false;
+    }
+    // A follower applies entries before they are on its own disk. Under load, the disk is always behind the log.
+    let needed = *caught_up_at.get_or_insert(status.last);
+    status.durable >= needed.min(status.last)
 }
 
 /// Hands over all shards that this node leads, and returns when other nodes lead them. Skips shards that would lack a

@@ -22,6 +22,7 @@ impl RaftPeer {
                 leader: status.leader,
                 term: status.hard_state.term,
                 last: status.last.index,
+                durable: status.durable,
                 commit: status.commit,
                 snapshot: status.snapshot.map_or(0, |last| last.index),
                 compacted: status.base.index,
