@@ -516,12 +516,12 @@ type Idiom = (&'static str, fn(&str) -> bool, usize);
 /// Idioms that save a line and cost a second reading. Lower a number when you remove some.
 const IDIOMS: &[Idiom] = &[
     ("one `let` for each value", |line| line.trim_start().starts_with("let (") && line.contains(") = ("), 13),
-    ("`if` instead of a `match` on a `bool`", |line| line.trim_start().starts_with("true =>"), 9),
+    ("`if` instead of a `match` on a `bool`", |line| line.trim_start().starts_with("true =>"), 8),
     ("`if` instead of `.filter(|_| ...)`", |line| line.contains(".filter(|_|"), 128),
     (
         "an enum instead of a `String` as the error",
         |line| line.contains("Result<") && line.contains(", String>"),
-        369,
+        139,
     ),
 ];
 
