@@ -438,6 +438,10 @@ impl Task {
             let down = self.down(&newest.map);
             let next = match &change {
                 Change::Map(change) => newest.change_map(change, &down),
+                Change::Catalog(request, start @ CatalogChange::Member(MemberChange::Start { .. })) => {
+                    let known = newest.with_stores(|node| self.router.store_of(node));
+                    known.change_catalog(*request, start, &down)
+                }
                 Change::Catalog(request, change) => newest.change_catalog(*request, change, &down),
             };
             let next = match next {

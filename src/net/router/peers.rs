@@ -84,6 +84,14 @@ impl Router {
             && (store == self.me.store || self.peers.read().values().any(|entry| entry.store == Some(store)))
     }
 
+    /// Returns the ID of the data directory with which a node has connected, or which the map gives it.
+    pub(crate) fn store_of(&self, node: NodeId) -> Option<u64> {
+        if node == self.me.node {
+            return Some(self.me.store);
+        }
+        self.peers.read().get(&node)?.store
+    }
+
     /// Returns the address of a node; empty if unknown.
     pub fn address(&self, node: NodeId) -> String {
         self.peers.read().get(&node).map(|entry| entry.address.clone()).unwrap_or_default()

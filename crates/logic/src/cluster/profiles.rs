@@ -150,6 +150,19 @@ impl Catalog {
 }
 
 impl Configuration {
+    /// Returns this configuration with the data directories of the founders that have connected since the cluster was
+    /// created without them. Such a founder may vote before it describes itself, so no other directory may take its ID.
+    #[doc(hidden)]
+    pub fn with_stores(&self, store_of: impl Fn(NodeId) -> Option<u64>) -> Configuration {
+        let mut known = self.clone();
+        for (node, _) in self.map.members().filter(|(_, member)| member.store == 0) {
+            if let Some(store) = store_of(node).filter(|store| known.map.node_of(*store).is_none()) {
+                known.map.nodes.entry(node).and_modify(|member| member.store = store);
+            }
+        }
+        known
+    }
+
     pub(super) fn change_member(
         &mut self,
         change: &MemberChange,

@@ -55,6 +55,20 @@ fn only_an_expected_member_starts_and_only_with_one_data_directory() {
 }
 
 #[test]
+fn a_founder_that_has_connected_cannot_start_with_another_data_directory() {
+    let peer_urls = vec!["https://host-3:2380".to_owned()];
+    let mut founded = apply(&cluster(3), MemberChange::Update { id: 3, peer_urls }, &[]).expect("valid");
+    founded.map.nodes.entry(NodeId(3)).and_modify(|absent| absent.store = 0);
+    let late = apply(&founded.with_stores(|_| None), start(3, 301), &[]).expect("it has never run");
+    assert_eq!(late.map.node_of(301), Some(NodeId(3)));
+
+    let connected = founded.with_stores(|node| Some(node.0 * 100));
+    assert_eq!(connected.map.node_of(1), Some(NodeId(1)), "the map decides where it knows");
+    let again = apply(&connected, start(3, 301), &[]).expect_err("it may have voted").to_string();
+    assert!(again.contains("etcdctl member remove 3"), "{again}");
+}
+
+#[test]
 fn peer_urls_are_valid_and_unique() {
     let with = |urls: &[&str]| {
         let peer_urls = urls.iter().map(ToString::to_string).collect();
