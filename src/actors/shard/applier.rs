@@ -426,6 +426,8 @@ mod tests {
     use crate::logic::kv::op::{Command, LogCommand, Range, Txn};
     use crate::logic::kv::two_phase::{Attempt, Step, TxnId};
     use crate::logic::raft::membership::Membership;
+    use crate::net::handshake::Identity;
+    use crate::net::router::Router;
 
     /// Stands in for the KV server and the Raft peer, and records their messages.
     #[derive(Default)]
@@ -519,6 +521,8 @@ mod tests {
             let (mut applier, others) = rig();
             let (sender, reported) = std::sync::mpsc::channel();
             applier.replica.stop_node = Arc::new(move |reason| drop(sender.send(reason)));
+            let me = Identity { level: PROGRESS, ..applier.replica.router.me().clone() };
+            applier.replica.router = Router::new(me, []);
             let applier = applier.start();
             let id = TxnId { home: ShardId(2), number: 1 };
             let set_missing = Op::SetValue { key: "missing".into(), value: "".into() };
