@@ -11,6 +11,7 @@ use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, sleep};
 
+use super::authentication::Authentication;
 use super::budget::{Budget, Share};
 use super::codec::{Codec, CodecError, HEADER};
 use super::faults::LinkFaults;
@@ -18,7 +19,6 @@ use super::handshake::{Peer, printable};
 use super::opening::goodbye;
 use super::outbound::Outbound;
 use super::settings::NetSettings;
-use super::standing::Standing;
 use super::traffic::Traffic;
 use super::translator::Translator;
 use super::transport::Stream;
@@ -52,7 +52,7 @@ pub struct Connection {
     pub(super) address: String,
     /// The user to whom the client's token belongs; `None` for unrestricted access.
     pub(super) login: Option<Login>,
-    pub(super) standing: Standing,
+    pub(super) authentication: Authentication,
     /// The memory for the long frames of a client.
     pub(super) budget: Option<Arc<Budget>>,
     /// Translates the frames of a client that are not packets.
@@ -103,7 +103,7 @@ impl Connection {
             settings,
             address: String::new(),
             login: None,
-            standing: Standing::Known,
+            authentication: Authentication::Known,
             budget: None,
             translator: None,
             traffic: None,

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
+use super::authentication::Authentication;
 use super::handshake::{HandshakeError, Peer};
 use super::log_limiter::LogLimiter;
 use super::outbound::Outbound;
 use super::router::{Ask, Responder, Router};
-use super::standing::Standing;
 use crate::logic::access::{Denial, Login, Need, Principal, Rights};
 use crate::logic::admission::{Refusal, admit, need_of};
 use crate::logic::ids::NodeId;
@@ -26,7 +26,7 @@ pub struct Gate<'a> {
     peer: Peer,
     /// What the handshake has established.
     login: Option<Login>,
-    standing: Standing,
+    authentication: Authentication,
     /// What a client within a node has said: the map of its node, and for whom it asks.
     within: Option<(u64, Option<Visitor>)>,
     changes: watch::Receiver<Arc<Rights>>,
@@ -64,7 +64,7 @@ impl<'a> Gate<'a> {
             router,
             peer,
             login: None,
-            standing: Standing::Known,
+            authentication: Authentication::Known,
             within: None,
             changes,
             limited_to: None,
@@ -75,13 +75,13 @@ impl<'a> Gate<'a> {
             in_flight: Arc::default(),
             last_cancelled: None,
         };
-        gate.identified(login, Standing::Known)
+        gate.identified(login, Authentication::Known)
     }
 
     /// Sets what the handshake has established.
-    pub(super) fn identified(mut self, login: Option<Login>, standing: Standing) -> Self {
+    pub(super) fn identified(mut self, login: Option<Login>, authentication: Authentication) -> Self {
         self.login = login;
-        self.standing = standing;
+        self.authentication = authentication;
         let rights = self.changes.borrow_and_update().clone();
         self.refresh(&rights);
         self
@@ -113,9 +113,9 @@ impl<'a> Gate<'a> {
         if let Some(login) = &self.login {
             return Principal::User(login.clone());
         }
-        match (self.standing, self.within) {
-            (Standing::Joining, _) => Principal::Newcomer,
-            (Standing::Unproven(store), _) if !self.router.knows_store(store) => Principal::Anonymous,
+        match (self.authentication, self.within) {
+            (Authentication::Joining, _) => Principal::Newcomer,
+            (Authentication::Unproven(store), _) if !self.router.knows_store(store) => Principal::Anonymous,
             (_, Some((_, Some(Visitor::Anonymous)))) => Principal::Anonymous,
             (_, Some((_, Some(Visitor::Certified)))) => Principal::Certified,
             (_, Some((_, None)) | None) => Principal::Node,
@@ -252,7 +252,7 @@ impl<'a> Gate<'a> {
         };
         // A client within a node has no other credentials to connect with, and its other calls need their answers.
         let is_gateway = self.within.is_some()
-            && !self.standing.has_lapsed(&self.router)
+            && !self.authentication.has_lapsed(&self.router)
             && *principal != Principal::Newcomer;
         match denial {
             Denial::NoLogin if !is_gateway => {

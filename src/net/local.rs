@@ -4,13 +4,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::authentication::{Authentication, identify_within};
 use super::gate::Gate;
 use super::handshake::{HandshakeError, Peer};
 use super::log_limiter::LogLimiter;
 use super::outbound::Outbound;
 use super::router::Router;
 use super::settings::NetSettings;
-use super::standing::{Standing, identify_within};
 use super::transport::Security;
 use crate::logic::access::Login;
 use crate::messages::wire::{Hello, Packet, Welcome};
@@ -49,7 +49,7 @@ impl LocalConnection {
         let log = LogLimiter::default();
         let mut gate =
             Gate::new(router.clone(), Peer::Client, None, responses.clone(), self.max_in_flight, &log)
-                .identified(self.login.clone(), Standing::Known);
+                .identified(self.login.clone(), Authentication::Known);
         let mut announcements = router.announcements();
         announcements.mark_changed();
         loop {

@@ -9,7 +9,7 @@
 //!   `budget`: limits the memory that calls and watchers hold.
 //! * [`codec`]: encodes and decodes frames.
 //! * [`handshake`]: the rules for accepting a peer, as pure functions; [`opening`] performs the handshake on a stream.
-//!   `standing`: who may connect while logins are on. `passwords`: checks them on a thread of their own.
+//!   `authentication`: who may connect while logins are on. `passwords`: checks them on a thread of their own.
 //! * [`transport`]: the byte streams: TCP, or the in-memory network of [`memory`] for tests and simulations. [`tls`]
 //!   wraps either. `unix`: the sockets for local clients of etcd. `peer_urls`: dials a member as its URLs say.
 //! * `outbound`: [`Outbound`], the bounded send queue of a connection; `writer` drains it in batches.
@@ -34,6 +34,7 @@
 //!
 //! Out of scope: retries other than redialling, deduplication, request timeouts.
 
+mod authentication;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have budgets"))]
 pub(crate) mod budget;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
@@ -68,7 +69,6 @@ pub mod router;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod serve;
 mod settings;
-mod standing;
 pub mod tls;
 mod traffic;
 pub(crate) mod translator;

@@ -14,6 +14,7 @@ use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
+use super::authentication::{Authentication, identify};
 use super::codec::{Codec, CodecError};
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError, MAX_HELLO, MAX_WELCOME, Peer, printable};
@@ -21,7 +22,6 @@ use super::latecomer;
 use super::log_limiter::LogLimiter;
 use super::router::Router;
 use super::settings::NetSettings;
-use super::standing::{Standing, identify};
 use super::tls::{self, admission};
 use super::transport::{Incoming, Security, Stream, Transport};
 use crate::logic::access::{Login, Token};
@@ -238,7 +238,7 @@ pub async fn accept(
     let mut opened = None;
     let mut buffer = BytesMut::new();
     let has_password = AtomicBool::new(false);
-    let outcome: Result<(Peer, Option<Login>, Standing, String), OpenError> =
+    let outcome: Result<(Peer, Option<Login>, Authentication, String), OpenError> =
         with_timeout(settings, &has_password, async {
             let (stream, admission) = admission::open(opening).await.map_err(OpenError::Tls)?;
             let stream = opened.insert(stream);
@@ -250,7 +250,7 @@ pub async fn accept(
                 _ => return Err(HandshakeError::Unexpected { expected: "a hello" }.into()),
             };
             has_password.store(hello.token.password().is_some(), Ordering::Relaxed);
-            let (login, standing) = tokio::select! {
+            let (login, authentication) = tokio::select! {
                 biased;
                 identified = identify(router, stream.security, admission, &remote, &hello) => identified?,
                 error = hang_up(stream, &mut buffer) => return Err(error),
@@ -274,14 +274,14 @@ pub async fn accept(
                 return Err(HandshakeError::TooManyConnections { limit }.into());
             }
             send(stream, &Packet::Welcome(welcome)).await?;
-            Ok((peer, login, standing, hello.address))
+            Ok((peer, login, authentication, hello.address))
         })
         .await;
     match (outcome, opened) {
-        (Ok((peer, login, standing, address)), Some(stream)) => {
+        (Ok((peer, login, authentication, address)), Some(stream)) => {
             let mut connection = Connection::new(stream, peer, buffer, settings);
             connection.login = login;
-            connection.standing = standing;
+            connection.authentication = authentication;
             connection.address = address;
             Ok(connection)
         }

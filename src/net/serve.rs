@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::authentication::Authentication;
 use super::connection::{Connection, Disconnect};
 use super::faults::LinkFaults;
 use super::gate::Gate;
@@ -19,7 +20,6 @@ use super::opening::{OpenError, accept};
 use super::outbound::{Outbound, SendError};
 use super::router::{Announcement, Router};
 use super::settings::NetSettings;
-use super::standing::Standing;
 use super::translator::Translator;
 use crate::logic::cluster::Catalog;
 use crate::logic::features::REPLICAS;
@@ -77,7 +77,7 @@ pub(crate) async fn serve_with(
     }
     let _closing = Closing(&outbound);
     let mut gate = Gate::new(router.clone(), peer, None, outbound.clone(), settings.max_in_flight, log)
-        .identified(login, connection.standing);
+        .identified(login, connection.authentication);
     let end = run(connection, &mut gate, &outbound, &router, announcements).await;
     drop(permit);
     if let Peer::Node { node, .. } = peer {
@@ -121,12 +121,14 @@ async fn run(
     mut announcements: watch::Receiver<Announcement>,
 ) -> Disconnect {
     let peer = connection.peer();
-    let standing = connection.standing;
+    let authentication = connection.authentication;
     let has_asked_for_change = gate.has_asked_for_change.clone();
     let lapse = async {
-        match standing {
-            Standing::Unproven(_) => router.wait_until(|| standing.has_lapsed(router).then_some(())).await,
-            Standing::Known | Standing::Joining => pending().await,
+        match authentication {
+            Authentication::Unproven(_) => {
+                router.wait_until(|| authentication.has_lapsed(router).then_some(())).await
+            }
+            Authentication::Known | Authentication::Joining => pending().await,
         }
         if has_asked_for_change.load(Ordering::Relaxed) {
             sleep(LAST_ANSWER_TIME).await;

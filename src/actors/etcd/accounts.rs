@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Client;
+use super::CallContext;
 use crate::logic::access::{AccountChange, Need, PASSWORD_BYTES, PASSWORD_COSTS, PasswordHash, ROOT};
 use crate::logic::cluster::CatalogChange;
 use crate::logic::etcd::accounts::{decode_hash, permission, permission_at, root_permission};
@@ -21,7 +21,7 @@ const FIXED_LOGINS: Status = Status::fixed(
     "the settings of this node ask for a user: security.certificates or etcd.client_authority",
 );
 
-impl Client<'_> {
+impl CallContext<'_> {
     /// Checks a call that this node answers from its own copy of the users.
     async fn require_newest(self, need: Need<'_>) -> Result<(), Status> {
         self.gateway.catch_up().await;

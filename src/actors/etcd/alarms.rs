@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::{Client, Gateway};
+use super::{CallContext, Gateway};
 use crate::logic::etcd::proto::{AlarmMember, AlarmRequest, AlarmResponse};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
@@ -53,7 +53,7 @@ impl Gateway {
     }
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     /// Disarming succeeds and clears nothing: a store accepts writes again as soon as it has space.
     pub(super) async fn alarm(self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match request.action {

@@ -9,7 +9,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
 use super::kv::Pages;
-use super::{Client, REQUEST_TIMEOUT};
+use super::{CallContext, REQUEST_TIMEOUT};
 use crate::actors::shard::watching::FollowLeader;
 use crate::logic::capacity::{Bound, size_text};
 use crate::logic::clerk::Action;
@@ -31,7 +31,7 @@ const NO_COPY: Status = Status::fixed(
     "this member has no copy of the data to serve yet; if that lasts, check that the leader can reach its peer URL",
 );
 
-impl Client<'_> {
+impl CallContext<'_> {
     /// Returns whether this node answers, and its replica if it has one. That needs neither a leader nor data: a node
     /// that fails a probe of liveness is restarted, which would not help it to catch up.
     pub(super) async fn is_alive(self) -> bool {

@@ -7,7 +7,7 @@ mod waiting;
 use bytes::Bytes;
 
 use self::waiting::Waiting;
-use super::Client;
+use super::CallContext;
 use crate::logic::etcd::proto::{
     CampaignRequest, CampaignResponse, DeleteRangeRequest, Done, LeaderKey, LeaderRequest, LeaderResponse,
     LeaseGrantRequest, LockResponse, ProclaimRequest, UnlockRequest,
@@ -28,7 +28,7 @@ const NO_LEADER: Status = Status::fixed(Code::Unknown, "election: no leader");
 const NO_LEADER_KEY: Status = Status::fixed(Code::Unknown, "\"leader\" field must be provided");
 const EXPIRED: Status = Status::fixed(Code::Unknown, "mutex: session is expired");
 
-impl Client<'_> {
+impl CallContext<'_> {
     fn queue(self, name: &[u8]) -> Range {
         self.keys.range(&[name, b"/"].concat().into(), &[name, b"0"].concat().into())
     }

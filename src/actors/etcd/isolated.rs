@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Client, REQUEST_TIMEOUT};
+use super::{CallContext, REQUEST_TIMEOUT};
 use crate::logic::clerk::Action;
 use crate::logic::etcd::status::Status;
 use crate::logic::kv::op::{Op, Reply};
@@ -16,7 +16,7 @@ use crate::messages::shard::ObservePeer;
 /// How long such a read waits for a leader. An ordinary election takes less.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-impl Client<'_> {
+impl CallContext<'_> {
     /// Executes a read that is linearizable while there is a leader, and may be stale otherwise.
     pub(super) async fn read_newest(self, op: Op) -> Result<Reply, Status> {
         match self.read_while_led(op.clone()).await {
@@ -52,7 +52,7 @@ impl Client<'_> {
     /// Executes a linearizable read. Returns `None` if this node has a replica, and that knows no leader.
     pub(super) async fn read_while_led(self, op: Op) -> Option<Result<Reply, Status>> {
         let peer = &self.gateway.spec.peer;
-        if self.gateway.findings.is_leaderless() && peer.is_up() {
+        if self.gateway.monitored.is_leaderless() && peer.is_up() {
             return None;
         }
         let mut read = pin!(self.read(op));

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use prost::Message;
 
-use super::Client;
+use super::CallContext;
 use crate::logic::etcd::proto::{
     DeleteRangeRequest, DeleteRangeResponse, Done, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RangeStreamResponse, RequestOp, ResponseOp, RevisionRequest, TxnRequest, TxnResponse,
@@ -23,7 +23,7 @@ const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
 /// Reads a range page by page, at one revision.
 #[derive(Clone)]
 pub(super) struct Pages<'a> {
-    client: Client<'a>,
+    client: CallContext<'a>,
     next: Option<Op>,
     /// The revision that the replica of this node must have to answer; `None`: the leader answers.
     local_from: Option<Revision>,
@@ -37,13 +37,13 @@ pub(super) struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     /// While there is a leader, a local read sees at least the changes that the gateway has already shown to a client.
-    pub(super) fn new(client: Client<'a>, first: Op, is_local: bool) -> Self {
+    pub(super) fn new(client: CallContext<'a>, first: Op, is_local: bool) -> Self {
         let local_from = is_local.then(|| client.gateway.revision.load(Ordering::Relaxed));
         Pages { client, next: Some(first), local_from, is_remote: false, is_local, is_own: false }
     }
 
     /// Reads what the replica of this node has, however old that is.
-    pub(super) fn of_own_replica(client: Client<'a>, first: Op) -> Self {
+    pub(super) fn of_own_replica(client: CallContext<'a>, first: Op) -> Self {
         Pages { is_own: true, ..Pages::new(client, first, false) }
     }
 
@@ -72,7 +72,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     pub(super) async fn range(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let request: RangeRequest = requests.only().await?;
         let op = range::translate(self.keys, &request)?;

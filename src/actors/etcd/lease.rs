@@ -4,7 +4,7 @@ mod keep_alive;
 
 use bytes::Bytes;
 
-use super::Client;
+use super::CallContext;
 use crate::logic::etcd::keyspace::lease_id;
 use crate::logic::etcd::proto::{
     Done, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
@@ -21,7 +21,7 @@ fn seconds(ms: u64) -> i64 {
     (ms / 1000) as i64
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     pub(super) async fn grant(self, request: LeaseGrantRequest) -> Result<LeaseResponse, Status> {
         if request.ttl > MAX_TTL {
             return Err(Status::TTL_TOO_LARGE);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Client, Gateway};
+use super::{CallContext, Gateway};
 use crate::logic::access::{Need, Principal, Rights, Token};
 use crate::logic::clerk::Action;
 use crate::logic::cluster::CatalogChange;
@@ -37,7 +37,7 @@ impl Gateway {
     /// Waits until this node has all changes of users that were acknowledged before, if there is a leader. A
     /// linearizable read does that.
     pub(super) async fn catch_up(&self) {
-        if !self.findings.is_leaderless() {
+        if !self.monitored.is_leaderless() {
             // A store answers this even during a restore.
             let _ = timeout(CATCH_UP_TIMEOUT, self.own().read(Op::LoadStatus)).await;
         }
@@ -92,7 +92,7 @@ impl Gateway {
     }
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     /// Checks that the client may go on as what it was at the start of its call. Its token may have expired since.
     pub(super) fn verify(self) -> Result<(), Status> {
         self.verify_with(&self.gateway.spec.router.rights())

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::{Client, REQUEST_TIMEOUT};
+use super::{CallContext, REQUEST_TIMEOUT};
 use crate::logic::clerk::Action;
 use crate::logic::cluster::{CatalogChange, ClusterChange, MemberChange, MemberError, Profile};
 use crate::logic::etcd::proto::{
@@ -25,7 +25,7 @@ fn random_id() -> u64 {
     u64::from_le_bytes(*random_secret().first_chunk().expect("a secret is long")).max(1)
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     /// Makes a change, and returns when this node has the result.
     pub(super) async fn change_catalog(self, change: CatalogChange) -> Result<(), Status> {
         self.configure(AdminRequest::ChangeCatalog { request: random_id(), change }).await
@@ -90,7 +90,7 @@ impl Client<'_> {
 
     pub(super) async fn members(self, request: MemberListRequest) -> Result<MemberListResponse, Status> {
         // Without a leader, the list is what operators need most. Earlier releases have answered then, too.
-        if request.linearizable && !self.gateway.findings.is_leaderless() {
+        if request.linearizable && !self.gateway.monitored.is_leaderless() {
             self.gateway.own().configure(AdminRequest::ClusterAt { number: u64::MAX }).await?;
             self.verify()?;
         }

@@ -46,7 +46,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::feed::Feed;
 pub(crate) use self::monitor::Monitor;
-use self::monitor::{AskRevision, Detach, Findings};
+use self::monitor::{AskRevision, Detach, MonitorState};
 use self::restores::Restores;
 use super::clerk::Invoke;
 use super::clerk::renewer::Renew;
@@ -140,7 +140,7 @@ type UrlOf = dyn Fn(NodeId, &str) -> String + Send + Sync;
 /// What the calls of a port share.
 pub(crate) struct Gateway {
     spec: GatewaySpec,
-    findings: Findings,
+    monitored: MonitorState,
     /// The IDs of the cluster and of this member.
     ids: OnceLock<(u64, u64)>,
     restores: Restores,
@@ -150,9 +150,9 @@ pub(crate) struct Gateway {
     revision: AtomicU64,
 }
 
-/// The gateway, for one client.
+/// The gateway, with the keys and the identity for which it serves a call.
 #[derive(Clone, Copy)]
-struct Client<'a> {
+struct CallContext<'a> {
     gateway: &'a Gateway,
     keys: &'a Keyspace,
     principal: &'a Principal,
@@ -164,7 +164,7 @@ impl Gateway {
     pub(crate) fn new(spec: GatewaySpec) -> Arc<Gateway> {
         Arc::new(Gateway {
             spec,
-            findings: Findings::default(),
+            monitored: MonitorState::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
             snapshots: snapshot::Turns::default(),
@@ -174,8 +174,8 @@ impl Gateway {
     }
 
     /// Returns the client for the gateway's own requests.
-    fn own(&self) -> Client<'_> {
-        Client { gateway: self, keys: &self.spec.keys, principal: &Principal::Node, credentials: None }
+    fn own(&self) -> CallContext<'_> {
+        CallContext { gateway: self, keys: &self.spec.keys, principal: &Principal::Node, credentials: None }
     }
 
     /// Returns the IDs of the cluster and of this member. That of the cluster changes when it is recovered.
@@ -203,7 +203,7 @@ impl Gateway {
 
     fn header(&self, revision: Revision) -> ResponseHeader {
         let (cluster_id, member_id) = self.ids();
-        let raft_term = self.findings.term();
+        let raft_term = self.monitored.term();
         ResponseHeader {
             cluster_id: cluster_id ^ self.restores.last(),
             member_id,
@@ -254,9 +254,9 @@ impl Gateway {
             }
         }
         let principal = admitted?;
-        let client = Client { principal: &principal, credentials: Some(&credentials), ..self.own() };
+        let client = CallContext { principal: &principal, credentials: Some(&credentials), ..self.own() };
         let check_leader =
-            || if needs_leader && self.findings.is_leaderless() { Err(Status::NO_LEADER) } else { Ok(()) };
+            || if needs_leader && self.monitored.is_leaderless() { Err(Status::NO_LEADER) } else { Ok(()) };
         let check = || client.verify().and_then(|()| check_leader());
         check_leader()?;
         if !method.asks_store() {
@@ -267,10 +267,10 @@ impl Gateway {
         }
         // A call without a time limit is checked again before each of its steps.
         let mut work = pin!(client.serve(method, requests, responses));
-        let mut alarm = pin!(self.findings.changed.notified());
+        let mut alarm = pin!(self.monitored.changed.notified());
         poll_fn(|cx| {
             while alarm.as_mut().poll(cx).is_ready() {
-                alarm.set(self.findings.changed.notified());
+                alarm.set(self.monitored.changed.notified());
             }
             match check() {
                 Ok(()) => work.as_mut().poll(cx),
@@ -305,14 +305,14 @@ impl Service for Gateway {
             let has_leader = match &replica {
                 Some(replica) => replica.leader.is_some(),
                 // The monitor of a node without a replica asks the leader for signs of life.
-                None => !spec.peer.is_up() && self.has_cluster() && !self.findings.is_leaderless(),
+                None => !spec.peer.is_up() && self.has_cluster() && !self.monitored.is_leaderless(),
             };
             let member = Member {
                 version: &spec.version,
                 store: self.local_store().await,
                 has_leader,
                 is_learner: self.is_learner_itself().await,
-                leader_changes: self.findings.leader_changes(),
+                leader_changes: self.monitored.leader_changes(),
                 replica,
                 log_writes: &spec.log_writes,
                 memory_bytes: (spec.memory_used)(),
@@ -340,7 +340,7 @@ fn unary<'a, Q: Message + Default + 'a, A: Message + 'a>(
     })
 }
 
-impl<'a> Client<'a> {
+impl<'a> CallContext<'a> {
     /// Like [`unary`], but first waits for memory if the response may have many records. Once a change is executed, it
     /// is too late for that.
     fn unary_with_ranges<Q: Message + Default + 'a, A: Message + 'a>(
@@ -494,7 +494,7 @@ impl<'a> Client<'a> {
         if let (Err(ClerkError::PermissionDenied(_)), Some(action)) = (&outcome, spare)
             && let Some(principal) = self.identify_again()?
         {
-            outcome = Box::pin(Client { principal: &principal, ..self }.send(*action)).await?;
+            outcome = Box::pin(CallContext { principal: &principal, ..self }.send(*action)).await?;
             return Ok(outcome?);
         }
         outcome.map_err(|error| match error {

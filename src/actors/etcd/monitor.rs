@@ -31,7 +31,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the monitor has found. Only the monitor writes it, and every call reads it.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(super) struct MonitorState {
     term: AtomicU64,
     is_leaderless: AtomicBool,
     /// The last term in which the replica has known a leader, and the number of such terms.
@@ -41,7 +41,7 @@ pub(super) struct Findings {
     pub(super) changed: Notify,
 }
 
-impl Findings {
+impl MonitorState {
     /// Returns the term of the replica on this node; 0 if it has never had one.
     pub(super) fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
@@ -78,7 +78,7 @@ pub(super) struct Current {
 impl Gateway {
     /// Without a leader, a node still serves what it has.
     async fn current(self: Arc<Self>) -> Option<Current> {
-        if !self.findings.is_leaderless()
+        if !self.monitored.is_leaderless()
             && let Ok(Ok(revision)) = timeout(LEADER_TIMEOUT, self.own().revision()).await
         {
             return Some(Current { revision, is_confirmed: true });
@@ -154,14 +154,14 @@ impl Monitor {
 
     fn note_leader(&mut self, is_known: bool, ctx: &mut Context<Self>) {
         if is_known {
-            self.gateway.findings.is_leaderless.store(false, Ordering::Relaxed);
+            self.gateway.monitored.is_leaderless.store(false, Ordering::Relaxed);
             if let Some(grace) = self.grace.take() {
                 ctx.cancel_future(grace);
             }
         } else if self.grace.is_none() {
             self.grace = Some(ctx.run_later(ELECTION_GRACE, |monitor, _| {
-                monitor.gateway.findings.is_leaderless.store(true, Ordering::Relaxed);
-                monitor.gateway.findings.changed.notify_waiters();
+                monitor.gateway.monitored.is_leaderless.store(true, Ordering::Relaxed);
+                monitor.gateway.monitored.changed.notify_waiters();
             }));
         }
     }
@@ -193,11 +193,11 @@ impl Monitor {
             let Some(Leadership { leads, term, leader, .. }) = role else {
                 return monitor.follow_leader(ctx);
             };
-            let findings = &monitor.gateway.findings;
+            let monitored = &monitor.gateway.monitored;
             let is_known = leads || leader.is_some();
-            findings.term.fetch_max(term, Ordering::Relaxed);
-            if is_known && findings.led_term.fetch_max(term, Ordering::Relaxed) < term {
-                findings.leader_changes.fetch_add(1, Ordering::Relaxed);
+            monitored.term.fetch_max(term, Ordering::Relaxed);
+            if is_known && monitored.led_term.fetch_max(term, Ordering::Relaxed) < term {
+                monitored.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
             monitor.note_leader(is_known, ctx);
             monitor.receive_role(roles, ctx);
@@ -218,7 +218,7 @@ impl Monitor {
     fn follow_users(&mut self, ctx: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let seen = gateway.spec.router.rights();
-        gateway.findings.changed.notify_waiters();
+        gateway.monitored.changed.notify_waiters();
         self.retire_clerks(ctx);
         let change = async move {
             let router = &gateway.spec.router;

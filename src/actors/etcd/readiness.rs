@@ -77,7 +77,7 @@ impl Gateway {
     }
 
     async fn leader_revision(&self) -> Result<Revision, Unhealthy> {
-        if self.findings.is_leaderless() {
+        if self.monitored.is_leaderless() {
             return Err(Unhealthy::NoLeader);
         }
         self.own().revision().await.map_err(|_| Unhealthy::NoLeader)

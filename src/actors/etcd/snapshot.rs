@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
 pub(super) use self::database::Turns;
-use super::Client;
+use super::CallContext;
 use crate::logic::access::{Need, Roster};
 use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{Empty, SnapshotResponse};
@@ -66,7 +66,7 @@ impl Sender {
     }
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     pub(super) async fn snapshot(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let Empty {} = requests.only().await?;
         if self.gateway.spec.saves_etcd_format {

@@ -7,7 +7,7 @@ use actix_supervision::Port;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout;
 
-use super::{Client, Gateway};
+use super::{CallContext, Gateway};
 use crate::actors::shard::watching::{Delivery, Inbox, Origin, Subscribe, WatchMessage};
 use crate::logic::kv::op::{Changes, Range, Revision};
 
@@ -58,7 +58,7 @@ impl Drop for Subscriber {
     }
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     /// Waits until keys of the range may have changed after a revision.
     pub(super) async fn wait_for_change(self, range: &Range, after: Revision) {
         let mut subscriber = self.gateway.subscribe().await;

@@ -12,7 +12,7 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::Client;
+use super::CallContext;
 use super::monitor::{AskRevision, Current};
 use super::subscriber::Subscriber;
 use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
@@ -33,7 +33,7 @@ const REQUEST_BYTES_PER_TURN: usize = 32 << 10;
 const DELIVERIES_PER_TURN: usize = 32;
 
 struct Stream<'a> {
-    client: Client<'a>,
+    client: CallContext<'a>,
     subscriber: Subscriber,
     watchers: Watchers,
     memory: Share,
@@ -53,7 +53,7 @@ enum Turn {
     Rights,
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     /// Runs until the client cancels. Its watchers go on after its last request.
     pub(super) async fn watch(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
         let spec = &self.gateway.spec;

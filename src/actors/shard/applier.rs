@@ -1,11 +1,11 @@
 //! The applier of a shard: applies committed entries to the replicated store, and answers reads. `scans` has the
 //! reads of ranges, `slow` the entries that run on another thread, `feed` the work for watches, `ahead` the decoding of
-//! commands, `news` the reports on transactions over several shards, `configuration` the cluster map.
+//! commands, `reports` the reports on transactions over several shards, `configuration` the cluster map.
 
 mod ahead;
 mod configuration;
 mod feed;
-mod news;
+mod reports;
 mod scans;
 mod slow;
 
@@ -29,7 +29,7 @@ use crate::messages::shard::{
 use crate::storage::StorageError;
 use configuration::MapFollower;
 use feed::Feed;
-use news::Reporter;
+use reports::Reporter;
 use scans::ScanQueues;
 
 /// Entries to apply before the thread's other actors run. After a restart there may be hundreds of thousands.
@@ -140,7 +140,7 @@ impl Applier {
                         break;
                     }
                     let outcome = self.state.machine.apply(position.index, command);
-                    self.collect_news(position, &encoded);
+                    self.collect_txn_events(position, &encoded);
                     outcome
                 }
                 other => self.skip(position, other),
@@ -224,7 +224,7 @@ impl Applier {
     fn report(&mut self, Report { outcomes, deleted }: Report) {
         let stats = self.state.machine.stats();
         self.publish_rights(stats.rights);
-        self.send_news();
+        self.send_report();
         let machine = &self.state.machine;
         self.replica.size.set(stats.bytes);
         self.replica.size.set_history(stats.history_bytes);
@@ -269,7 +269,7 @@ impl Applier {
                 }
                 let outcome = match self.state.machine.blocker_of_read(&op).filter(|_| !is_stale) {
                     None => self.state.machine.read(&op),
-                    Some(blocker) => Err(news::error_of_read(op.clone(), blocker)),
+                    Some(blocker) => Err(reports::error_of_read(op.clone(), blocker)),
                 };
                 // These may have looked at far more than they return.
                 if matches!(op, Op::Select(_) | Op::Changes(_) | Op::Lease { keys: Some(_), .. }) {

@@ -534,7 +534,7 @@ impl KvServer {
             self.complete_vote(vote);
         }
         match &outcome {
-            // A closed store has no news of the parts that it refuses.
+            // A closed store reports no events for the parts that it refuses.
             Err(KvError::Loading) => self.forget_proposed_parts(),
             Err(error @ (KvError::NotOwner { .. } | KvError::NotWriter { .. })) => {
                 let text = error.to_string();

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::reads::Scan;
 use crate::logic::ids::LogPosition;
-use crate::logic::kv::two_phase::{News, Transactions};
+use crate::logic::kv::two_phase::{Transactions, TxnEvent};
 
 /// A message from the applier to the KV server.
 #[derive(Message)]
@@ -19,10 +19,10 @@ pub(crate) enum TxnMessage {
 
 /// What a slice of entries has done to the transactions.
 pub(crate) struct TxnReport {
-    /// Counts the reports. After a gap, the state has changes that no news has announced.
+    /// Counts the reports. After a gap, the state has changes that no event has announced.
     pub(crate) serial: u64,
-    /// The news, each with the position and the command of its entry.
-    pub(crate) news: Vec<(LogPosition, Bytes, News)>,
+    /// The events, each with the position and the command of its entry.
+    pub(crate) events: Vec<(LogPosition, Bytes, TxnEvent)>,
     /// The state after the slice.
     pub(crate) state: Transactions,
 }

@@ -18,7 +18,7 @@ use super::op::{
 use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
 use super::state_hash::StateHash;
-use super::two_phase::{News, Transactions};
+use super::two_phase::{Transactions, TxnEvent};
 use crate::features;
 use crate::ids::{Index, ShardId};
 
@@ -53,7 +53,7 @@ pub struct Machine {
     pub(super) is_read_only: bool,
     pub(super) transactions: Transactions,
     /// What the last entry has done to these transactions.
-    pub(super) news: Vec<News>,
+    pub(super) txn_events: Vec<TxnEvent>,
     /// The log time before which another `Advance` would find only what is reserved. It is advice for the leader.
     pub(super) expiry_paused_until: u64,
     /// The changes of the revision that is being made. They are also the undo log of a transaction.
@@ -143,7 +143,7 @@ impl Machine {
             last_load: LastLoad::default(),
             is_read_only: false,
             transactions: Transactions::default(),
-            news: Vec::new(),
+            txn_events: Vec::new(),
             expiry_paused_until: 0,
             changes: Vec::new(),
             max_value_bytes: caps::VALUE_BYTES,
@@ -195,7 +195,7 @@ impl Machine {
             self.revision += 1;
             self.forget_history();
         }
-        self.news.clear();
+        self.txn_events.clear();
         self.deleted.clear();
         self.deleted.shrink_to(QUICK_REMOVALS);
         self.effort = 0;

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::actors::clerk::Invoke;
-use crate::actors::etcd::{Client, REQUEST_TIMEOUT};
+use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT};
 use crate::logic::clerk::{Action, ClerkError, Outcome};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::ShardId;
@@ -32,7 +32,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A call in a queue. Dropping it leaves the queue.
 pub(super) struct Waiting<'a> {
-    client: Client<'a>,
+    client: CallContext<'a>,
     queue: Queue,
     claim: Option<Claim>,
 }
@@ -58,7 +58,7 @@ enum Attempt {
 }
 
 impl<'a> Waiting<'a> {
-    pub(super) async fn new(client: Client<'a>, keys: Range) -> Result<Self, Status> {
+    pub(super) async fn new(client: CallContext<'a>, keys: Range) -> Result<Self, Status> {
         let queue = Queue { clerk: client.running_clerk().await?, shard: client.keys.shard, keys };
         Ok(Waiting { client, queue, claim: None })
     }

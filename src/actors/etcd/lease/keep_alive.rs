@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 
 use super::seconds;
-use crate::actors::etcd::{Client, REQUEST_TIMEOUT, Renew};
+use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT, Renew};
 use crate::logic::clerk::renewals::Renewed;
 use crate::logic::etcd::proto::{Lease, LeaseResponse};
 use crate::logic::etcd::status::Status;
@@ -74,7 +74,7 @@ async fn read(mut requests: Requests, backlog: &Backlog, ids: UnboundedSender<i6
     Ok(())
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     pub(in crate::actors::etcd) async fn keep_alive(
         self,
         requests: Requests,

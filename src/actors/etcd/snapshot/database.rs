@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::Sender;
-use crate::actors::etcd::{Client, REQUEST_TIMEOUT};
+use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT};
 use crate::logic::access::Need;
 use crate::logic::etcd::accounts;
 use crate::logic::etcd::bolt::Stopped;
@@ -51,7 +51,7 @@ impl Default for Turns {
     }
 }
 
-impl Client<'_> {
+impl CallContext<'_> {
     pub(super) async fn send_database(self, responses: Responses) -> Result<(), Status> {
         let spec = &self.gateway.spec;
         // The database has the hashes of the passwords. Without them, a restored etcd would let everybody in.

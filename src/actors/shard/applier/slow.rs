@@ -29,7 +29,7 @@ impl Applier {
         ctx.wait(applied.into_actor(self).map(move |applied, applier, ctx| {
             let (machine, outcome, deleted) = applied.expect("applying an entry does not panic");
             applier.state.machine = machine;
-            applier.collect_news(position, &encoded);
+            applier.collect_txn_events(position, &encoded);
             if applier.lacks_part {
                 return;
             }

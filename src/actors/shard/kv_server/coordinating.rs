@@ -17,7 +17,7 @@ use crate::logic::ids::{Index, LogPosition, NodeId, ShardId};
 use crate::logic::kv::TxnStatus;
 use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp, Txn};
 use crate::logic::kv::two_phase::{
-    Attempt, Claim, Coordinator, Decision, Delivery, FIRST_LAPSE_MS, Network, News, Split, Step, Ticket,
+    Attempt, Claim, Coordinator, Decision, Delivery, FIRST_LAPSE_MS, Network, Split, Step, Ticket, TxnEvent,
     TxnId,
 };
 use crate::logic::requests::pending::Fate;
@@ -250,28 +250,28 @@ impl KvServer {
         self.coordinating.coordinator = self.leadership.leads.then(start);
     }
 
-    fn note_report(&mut self, TxnReport { serial, news, state }: TxnReport) {
+    fn note_report(&mut self, TxnReport { serial, events, state }: TxnReport) {
         self.transactions = state;
         if std::mem::replace(&mut self.coordinating.serial, serial) + 1 != serial {
             self.replace_coordinator();
         }
         let home = self.replica.shard;
         let now = self.replica.clock.now();
-        for (position, encoded, news) in news {
-            match news {
-                News::Blocked { by, claims } => {
+        for (position, encoded, event) in events {
+            match event {
+                TxnEvent::Blocked { by, claims } => {
                     if let Some(caller) = self.take_caller(position) {
                         self.park_write(caller, encoded, by, claims);
                     }
                 }
-                News::Joined { age } => {
+                TxnEvent::Joined { age } => {
                     if let Some(caller) = self.take_caller(position).filter(|_| self.leadership.leads) {
                         let callers = self.coordinating.callers.entry(age).or_default();
                         callers.insert(0, caller);
                         callers.truncate(MAX_CALLERS);
                     }
                 }
-                News::Changed(id) => {
+                TxnEvent::Changed(id) => {
                     self.parked.note_applied(id);
                     if let Some(coordinator) =
                         self.coordinating.coordinator.as_mut().filter(|_| id.home == home)
@@ -279,15 +279,15 @@ impl KvServer {
                         coordinator.follow(id.number, &self.transactions, now);
                     }
                 }
-                News::Voted { number, mut vote } if self.leadership.leads => {
+                TxnEvent::Voted { number, mut vote } if self.leadership.leads => {
                     self.complete_vote(&mut vote);
                     if let Some(coordinator) = &mut self.coordinating.coordinator {
                         coordinator.vote(number, home, vote, now);
                     }
                 }
                 // The applier stops the node.
-                News::Voted { .. } | News::Unappliable { .. } => {}
-                News::Ended { age, outcome } => self.answer_callers(age, outcome),
+                TxnEvent::Voted { .. } | TxnEvent::Unappliable { .. } => {}
+                TxnEvent::Ended { age, outcome } => self.answer_callers(age, outcome),
             }
         }
         if self.transactions.is_idle() {

@@ -15,7 +15,7 @@ use crate::kv::reply::Outcome;
 
 /// What the leader must learn about an entry, beside its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum TxnEvent {
     /// The entry has had no effect, because an attempt has some of these keys. Propose it again when they are free.
     Blocked { by: Attempt, claims: Vec<Claim> },
     /// The caller of the entry waits for the end of the transaction with this age.
@@ -30,7 +30,7 @@ pub enum News {
     Unappliable { id: TxnId, error: KvError },
 }
 
-/// The outcome of an entry whose caller has [joined](News::Joined) a transaction.
+/// The outcome of an entry whose caller has [joined](TxnEvent::Joined) a transaction.
 fn in_progress() -> KvError {
     KvError::Deferred("transactions in progress".to_owned())
 }
@@ -42,16 +42,16 @@ impl Machine {
         &self.transactions
     }
 
-    /// Removes and returns the news of the last entry.
+    /// Removes and returns the events of the last entry.
     #[doc(hidden)]
-    pub fn take_news(&mut self) -> impl Iterator<Item = News> {
-        self.news.drain(..)
+    pub fn take_txn_events(&mut self) -> impl Iterator<Item = TxnEvent> {
+        self.txn_events.drain(..)
     }
 
     /// Lets the retry of a transaction that is still undecided wait for it.
     pub(in crate::kv) fn check_not_begun(&mut self, stamp: Stamp) -> Result<(), KvError> {
         let Some(age) = self.transactions.age_of_stamp(stamp.session, stamp.seq) else { return Ok(()) };
-        self.news.push(News::Joined { age });
+        self.txn_events.push(TxnEvent::Joined { age });
         Err(in_progress())
     }
 
@@ -78,7 +78,7 @@ impl Machine {
             }
             Step::Recall { reason } => return Err(KvError::Deferred(reason)),
             Step::Prepare { attempt, part, lapse_ms, .. } => {
-                self.news.push(News::Changed(attempt.id));
+                self.txn_events.push(TxnEvent::Changed(attempt.id));
                 check_lapse(&part, lapse_ms)?;
                 let claims = Claim::of_txn(&part);
                 if self.needs_keys(attempt.id) {
@@ -109,7 +109,7 @@ impl Machine {
 
     fn set_open(&mut self, number: u64, open: Open) {
         self.transactions.add_open(number, open);
-        self.news.push(News::Changed(TxnId { home: self.shard, number }));
+        self.txn_events.push(TxnEvent::Changed(TxnId { home: self.shard, number }));
     }
 
     fn next_number(&mut self) -> u64 {
@@ -150,9 +150,9 @@ impl Machine {
             number,
             Open { age: number, since_ms: self.time_ms, others, request, branch: Resolution::Abort },
         );
-        self.news.push(News::Joined { age: number });
+        self.txn_events.push(TxnEvent::Joined { age: number });
         if let Some(vote) = vote {
-            self.news.push(News::Voted { number, vote });
+            self.txn_events.push(TxnEvent::Voted { number, vote });
         }
         Ok(())
     }
@@ -278,7 +278,7 @@ impl Machine {
         if is_wanted && let Some((session, seq)) = request.stamp {
             self.leases.remember_final(session, seq, &outcome);
         }
-        self.news.push(News::Ended { age: open.age, outcome });
+        self.txn_events.push(TxnEvent::Ended { age: open.age, outcome });
     }
 
     /// Opens the next attempt of a transaction. It has a new number, so that late steps of the last one cannot harm it.
@@ -299,7 +299,7 @@ impl Machine {
 
     /// Releases the part of an attempt, if it is prepared, and executes one of its branches or none.
     fn finish(&mut self, id: TxnId, resolution: Resolution) {
-        self.news.push(News::Changed(id));
+        self.txn_events.push(TxnEvent::Changed(id));
         let Some(held) = self.transactions.release(id) else { return };
         self.expiry_paused_until = 0;
         let ops = match resolution {
@@ -312,14 +312,14 @@ impl Machine {
         if let Err(error) = self.txn(&Txn { then: writes_of(ops), ..Txn::default() })
             && self.level >= features::PROGRESS
         {
-            self.news.push(News::Unappliable { id, error });
+            self.txn_events.push(TxnEvent::Unappliable { id, error });
         }
     }
 
     fn forget(&mut self, number: u64) {
         if self.transactions.open.get(&number).is_some_and(|open| open.request.is_none()) {
             self.transactions.remove_open(number);
-            self.news.push(News::Changed(TxnId { home: self.shard, number }));
+            self.txn_events.push(TxnEvent::Changed(TxnId { home: self.shard, number }));
         }
     }
 

@@ -42,7 +42,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 
-pub use apply::News;
+pub use apply::TxnEvent;
 pub use claims::{Blocker, Claim};
 pub use coordinator::Coordinator;
 pub use link::{Delivery, Network, Route, Ticket};

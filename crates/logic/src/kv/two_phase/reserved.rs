@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::apply::News;
+use super::apply::TxnEvent;
 use super::claims::{Blocker, Claim};
 use super::state::leases_of;
 use crate::kv::key::Key;
@@ -27,7 +27,7 @@ impl Machine {
         claims: impl FnOnce(&Machine) -> Vec<Claim>,
     ) -> Result<(), KvError> {
         let Some(blocker) = blocker else { return Ok(()) };
-        self.news.push(News::Blocked { by: blocker.attempt, claims: claims(self) });
+        self.txn_events.push(TxnEvent::Blocked { by: blocker.attempt, claims: claims(self) });
         Err(blocker.into())
     }
 

@@ -151,33 +151,33 @@ impl Cluster {
         assert_eq!(found, expected, "{txn:?}");
     }
 
-    /// Applies an entry, and does what the leader does with its news.
+    /// Applies an entry, and does what the leader does with its events.
     fn apply(&mut self, id: ShardId, command: Command) -> Outcome {
         let now = self.now;
         let begun = command.step().and_then(Step::txn).cloned();
         let outcome = apply(&mut self.shard(id).machine, now.as_millis() as u64, command);
-        for news in self.shard(id).machine.take_news().collect::<Vec<_>>() {
+        for event in self.shard(id).machine.take_txn_events().collect::<Vec<_>>() {
             let Shard { machine, coordinator, queue } = self.shard(id);
-            match news {
-                News::Changed(txn) => {
+            match event {
+                TxnEvent::Changed(txn) => {
                     queue.note_applied(txn);
                     if txn.home == id {
                         coordinator.follow(txn.number, machine.transactions(), now);
                     }
                 }
-                News::Voted { number, vote } => coordinator.vote(number, id, vote, now),
-                News::Joined { age } => {
+                TxnEvent::Voted { number, vote } => coordinator.vote(number, id, vote, now),
+                TxnEvent::Joined { age } => {
                     drop(self.running.insert((id, age), begun.clone().expect("it begins")))
                 }
-                News::Ended { age, outcome } => {
+                TxnEvent::Ended { age, outcome } => {
                     let txn = self.running.remove(&(id, age)).expect("a transaction ends once");
                     self.committed += u32::from(outcome.is_ok());
                     if !matches!(outcome, Err(KvError::Deferred(_))) {
                         self.check(txn, outcome);
                     }
                 }
-                News::Blocked { .. } => {}
-                News::Unappliable { error, .. } => panic!("a committed part fails: {error}"),
+                TxnEvent::Blocked { .. } => {}
+                TxnEvent::Unappliable { error, .. } => panic!("a committed part fails: {error}"),
             }
         }
         outcome

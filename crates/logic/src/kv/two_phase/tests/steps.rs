@@ -197,7 +197,7 @@ fn a_retry_joins_its_transaction_and_later_gets_its_reply() {
     let stamp = Some(Stamp { session: rig.grant(1000, 4), seq: 1, acked_below: 1 });
     for retry in [begin.clone(), begin.clone(), step(Step::Recall { reason: String::new() })] {
         rig.log(stamp, retry).expect_err("it is in progress");
-        assert!(rig.machine.take_news().any(|news| news == News::Joined { age: 1 }));
+        assert!(rig.machine.take_txn_events().any(|event| event == TxnEvent::Joined { age: 1 }));
         rig.restart_from_snapshot(64);
     }
     rig.run(decide(1, Decision::GiveUp("why".to_owned()))).expect("it is decided");
@@ -298,7 +298,9 @@ fn a_revocation_waits_for_all_keys_of_its_lease_however_many() {
         reserve(&mut rig, 2, guard(&format!("k{:03}", count - 1)));
         assert_eq!(rig.machine.blocker_of_read(&Op::Lease { lease, keys: Some(Box::default()) }), None);
         assert!(is_reserved(rig.run(Command::Revoke { lease })));
-        let Some(News::Blocked { claims, .. }) = rig.machine.take_news().next() else { panic!("no news") };
+        let Some(TxnEvent::Blocked { claims, .. }) = rig.machine.take_txn_events().next() else {
+            panic!("no event")
+        };
         assert!(claims.contains(&Claim::of_key(bytes("k000"), true)));
         rig.run(finish(2, None, 0)).expect("it is finished");
         assert_eq!(rig.run(Command::Revoke { lease }), Ok(OpResult::Done));
@@ -343,7 +345,10 @@ fn a_committed_part_that_fails_is_reported_from_its_level_on() {
         rig.run(Command::use_level(level)).expect("the level is known");
         reserve(&mut rig, 1, batch(vec![Op::SetValue { key: bytes("missing"), value: bytes("") }]));
         rig.run(finish(1, Some(true), 1)).expect("it is applied");
-        assert_eq!(rig.machine.take_news().any(|news| matches!(news, News::Unappliable { .. })), is_reported);
+        assert_eq!(
+            rig.machine.take_txn_events().any(|event| matches!(event, TxnEvent::Unappliable { .. })),
+            is_reported
+        );
     }
 }
 

@@ -14,7 +14,7 @@ use crate::messages::wire::Hello;
 
 /// What the other side of an accepted connection has proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum Authentication {
     /// That it is a node, a part of one, or a user.
     Known,
     /// Nothing, which was enough because logins were off. It has sent this ID of a data directory, or 0.
@@ -23,10 +23,11 @@ pub(super) enum Standing {
     Joining,
 }
 
-impl Standing {
+impl Authentication {
     /// Whether the connection must end, because logins were turned on.
     pub(super) fn has_lapsed(self, router: &Router) -> bool {
-        matches!(self, Standing::Unproven(store) if router.has_logins() != Some(false) && !router.knows_store(store))
+        let Authentication::Unproven(store) = self else { return false };
+        router.has_logins() != Some(false) && !router.knows_store(store)
     }
 }
 
@@ -55,28 +56,28 @@ pub(super) async fn identify(
     admission: Admission,
     remote: &str,
     hello: &Hello,
-) -> Result<(Option<Login>, Standing), OpenError> {
-    let mut standing = Standing::Known;
+) -> Result<(Option<Login>, Authentication), OpenError> {
+    let mut authentication = Authentication::Known;
     if router.trusts_until_logins(security) && hello.node.is_none() && !router.knows_store(hello.store) {
         let needs_user = admission.needs_user() || router.wait_until(|| router.needs_user(security)).await;
         if !needs_user {
-            standing = Standing::Unproven(hello.store);
+            authentication = Authentication::Unproven(hello.store);
         } else if hello.store != 0 {
-            return Ok((None, Standing::Joining));
+            return Ok((None, Authentication::Joining));
         } else {
             admission.allow_login().map_err(OpenError::Tls)?;
             security = Security::Client;
         }
     }
     if security != Security::Client || hello.node.is_some() || hello.token.is_empty() {
-        return Ok((identify_within(router, security, hello)?, standing));
+        return Ok((identify_within(router, security, hello)?, authentication));
     }
     router.replayed().await;
     let login = match hello.token.password() {
         Some((name, password)) => log_in(router, remote, &name, &password).await?,
         None => router.user_of(&hello.token),
     };
-    Ok((Some(login.ok_or(HandshakeError::UnknownToken)?), standing))
+    Ok((Some(login.ok_or(HandshakeError::UnknownToken)?), authentication))
 }
 
 /// Returns the user to which a node or a client within a node restricts itself, if any. Refuses all others.

@@ -10,16 +10,16 @@ use crate::actors::shard::transactions::{TxnMessage, TxnReport};
 use crate::logic::ids::LogPosition;
 use crate::logic::kv::Machine;
 use crate::logic::kv::op::{KvError, Op};
-use crate::logic::kv::two_phase::{Blocker, News};
+use crate::logic::kv::two_phase::{Blocker, TxnEvent};
 use crate::messages::client::ServerError;
 
 /// The connection to the KV server.
 #[derive(Default)]
 pub(super) struct Reporter {
     server: Option<Port<TxnMessage>>,
-    news: Vec<(LogPosition, Bytes, News)>,
+    events: Vec<(LogPosition, Bytes, TxnEvent)>,
     serial: u64,
-    /// Whether the KV server has a state that is idle, and can keep it until there is news.
+    /// Whether the KV server has a state that is idle, and can keep it until there is an event.
     is_settled: bool,
 }
 
@@ -59,10 +59,10 @@ impl Applier {
         self
     }
 
-    /// Keeps the news of the entry that was just applied.
-    pub(super) fn collect_news(&mut self, position: LogPosition, encoded: &Bytes) {
-        for news in self.state.machine.take_news() {
-            if let News::Unappliable { id, error } = &news {
+    /// Keeps the events of the entry that was just applied.
+    pub(super) fn collect_txn_events(&mut self, position: LogPosition, encoded: &Bytes) {
+        for event in self.state.machine.take_txn_events() {
+            if let TxnEvent::Unappliable { id, error } = &event {
                 self.is_stuck = true;
                 self.lacks_part = true;
                 (self.replica.stop_node)(format!(
@@ -71,19 +71,19 @@ impl Applier {
                     self.replica.shard, id.number, id.home
                 ));
             }
-            self.reporter.news.push((position, encoded.clone(), news));
+            self.reporter.events.push((position, encoded.clone(), event));
         }
     }
 
-    pub(super) fn send_news(&mut self) {
+    pub(super) fn send_report(&mut self) {
         let reporter = &mut self.reporter;
         let state = self.state.machine.transactions();
-        if reporter.is_settled && reporter.news.is_empty() {
+        if reporter.is_settled && reporter.events.is_empty() {
             return;
         }
         reporter.serial += 1;
-        let news = std::mem::take(&mut reporter.news);
-        let report = Box::new(TxnReport { serial: reporter.serial, news, state: state.clone() });
+        let events = std::mem::take(&mut reporter.events);
+        let report = Box::new(TxnReport { serial: reporter.serial, events, state: state.clone() });
         // The KV server starts after the applier, and misses the first reports.
         let is_sent =
             reporter.server.as_ref().is_none_or(|server| server.tell(TxnMessage::Applied(report)).is_ok());
