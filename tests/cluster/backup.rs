@@ -16,6 +16,7 @@ use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::op::{Command, Lifetime, LoadStep, Op, OpResult, Range, Record};
 
 use super::members::quorate;
+use crate::common::wait::wait_until;
 use crate::common::writers::Writers;
 use crate::common::{self, Cluster, project_file};
 
@@ -267,11 +268,9 @@ fn run_as(cluster: &Cluster, token: &str, args: &[&str]) -> (Option<i32>, String
 /// Starts a node with certificates, and returns it with the token of its first administrator.
 async fn start_with_admin() -> (Cluster, String) {
     let cluster = Cluster::start_secure(1, "");
-    let (client, began) = (cluster.client().await, Instant::now());
-    while client.cluster().await.expect("the node answers").users.is_empty() {
-        assert!(began.elapsed() < Duration::from_secs(60), "no administrator was created");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let client = cluster.client().await;
+    let has_users = async || !client.cluster().await.expect("the node answers").users.is_empty();
+    wait_until("the first administrator", has_users).await;
     let token = std::fs::read_to_string(cluster.data_dir(NodeId(1)).join("admin-token")).expect("a token");
     (cluster, token)
 }

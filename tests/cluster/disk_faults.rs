@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::common::wait::{wait_until, with_details};
 use crate::common::writers::Writers;
 use crate::common::{Cluster, tail};
 use quorate::Client;
@@ -59,15 +60,27 @@ impl DiskTest {
 
 #[tokio::test]
 async fn writes_continue_while_the_leaders_disk_hangs() {
-    let test = DiskTest::start("").await;
-    let since = Instant::now();
-    let term = test.admin.status(test.leader).await.expect("the leader answers").shards[0].term;
-    test.inject(test.leader, Chaos::DiskHang { ms: 3000 }).await;
-    // The other disks work, so new writes must be acknowledged before the hang ends.
+    // The writers time out long before the hang ends or the supervisor restarts anything.
+    let test = DiskTest::start("[supervision]\nhang_timeout_ms = 600000\n").await;
+    let pid = test.cluster.pid(test.leader);
+    test.inject(test.leader, Chaos::DiskHang { ms: 600_000 }).await;
+    // The hang begins with the next write to the disk.
     tokio::time::sleep(Duration::from_millis(500)).await;
     test.writers.wait_for_writes_since(Instant::now()).await;
-    assert!(since.elapsed() < Duration::from_secs(3), "no write was acknowledged during the hang");
-    tokio::time::sleep((since + Duration::from_millis(3500)).duration_since(Instant::now())).await;
+    assert_eq!(test.cluster.pid(test.leader), pid, "a restart ended the hang");
+    // A hang cannot be lifted, and the replicas can only become equal without it.
+    let since = Instant::now();
+    assert!(test.cluster.signal(test.leader, libc::SIGKILL));
+    test.cluster.wait_until_restarted(&test.admin, test.leader, since).await;
+    test.finish("the leader's disk hangs until the node is killed").await;
+}
+
+#[tokio::test]
+async fn a_leader_catches_up_after_its_disk_hangs() {
+    let test = DiskTest::start("").await;
+    let term = test.admin.status(test.leader).await.expect("the leader answers").shards[0].term;
+    test.inject(test.leader, Chaos::DiskHang { ms: 3000 }).await;
+    tokio::time::sleep(Duration::from_millis(3500)).await;
     let now = test.admin.status(None).await.expect("a node answers").shards[0].clone();
     println!("terms: {term} before, {} after; the leader was {}, is {:?}", now.term, test.leader, now.leader);
     test.finish("the leader's disk hangs for 3 s").await;
@@ -107,11 +120,8 @@ async fn a_node_restarts_after_its_disk_fails() {
 
 /// Waits until `words` occurs at least `count` times in the log of the cluster.
 async fn wait_for_log(test: &DiskTest, words: &str, count: usize) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while test.cluster.log().matches(words).count() < count {
-        assert!(Instant::now() < deadline, "{words:?} is not in the log\n{}", tail(&test.cluster.log(), 30));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let what = with_details(format!("{words:?} in the log"), || tail(&test.cluster.log(), 30));
+    wait_until(what, async || test.cluster.log().matches(words).count() >= count).await;
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@
 //! To measure how long clients wait while a shard with 256 MiB moves, twenty times:
 //! `QUORATE_MOVE_MIB=256 cargo test --release --test cluster shards_move -- --nocapture`
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,10 +20,9 @@ use quorate::logic::ids::{GroupId, NodeId, ShardId};
 use super::members::{quorate, retry_command};
 use super::random_faults::{self, Run};
 use crate::common::recorder::Recorder;
+use crate::common::wait::{wait_until, with_details};
 use crate::common::{Cluster, tail};
 
-/// The time limit for a change of the configuration to settle.
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Compacts the log often, so that new replicas start from snapshots.
 const CONFIG: &str = "[storage]\nsegment_bytes = 4194304\nsnapshot_after_log_bytes = 1048576\n";
 const SHARDS: u32 = 6;
@@ -53,8 +53,9 @@ fn random_change(map: &ClusterMap, rng: &mut fastrand::Rng) -> Vec<String> {
 /// Waits until every shard has equal replicas on exactly the nodes that the cluster map names.
 async fn wait_until_settled(cluster: &Cluster, client: &Client) {
     let client = client.with_deadline(Duration::from_secs(2));
-    let since = Instant::now();
-    loop {
+    let last = RefCell::new(String::new());
+    let details = || format!("{}\n{}", last.borrow(), tail(&cluster.log(), 60));
+    wait_until(with_details("the shards to settle", details), async || {
         let map = client.cluster().await.expect("the cluster answers");
         let mut states: BTreeMap<ShardId, Vec<(u64, String)>> = BTreeMap::new();
         let mut places: BTreeMap<ShardId, BTreeSet<NodeId>> = BTreeMap::new();
@@ -67,16 +68,10 @@ async fn wait_until_settled(cluster: &Cluster, client: &Client) {
         }
         let is_placed = |shard: ShardId| places.get(&shard) == Some(&map.replicas(shard).collect());
         let is_equal = |states: &Vec<(u64, String)>| states.windows(2).all(|pair| pair[0] == pair[1]);
-        if map.all_shards().all(is_placed) && states.values().all(is_equal) {
-            return;
-        }
-        assert!(
-            since.elapsed() < TIMEOUT,
-            "not settled: {places:?} {states:#?}\n{map:#?}\n{}",
-            tail(&cluster.log(), 60)
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        last.replace(format!("{places:?} {states:#?}\n{map:#?}"));
+        map.all_shards().all(is_placed) && states.values().all(is_equal)
+    })
+    .await;
 }
 
 #[tokio::test]

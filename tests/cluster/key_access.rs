@@ -1,6 +1,7 @@
 //! Users see and change only their own keys: in nested transactions, ranges and leases, and on the web page.
 
-use std::time::{Duration, Instant};
+use std::cell::RefCell;
+use std::time::Duration;
 
 use quorate::logic::cluster::ClusterChange;
 use quorate::logic::hex;
@@ -10,6 +11,7 @@ use quorate::{Client, ClientOptions, Error};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::common::wait::{wait_for, wait_until, with_details};
 use crate::common::{Cluster, Reserved, quorate, run};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -87,8 +89,8 @@ async fn permissions_cover_nested_transactions_ranges_and_the_keys_of_leases() {
 /// Asks for the keys with a prefix until the node is available. Returns the status code and the body.
 async fn get_keys(transport: &dyn Transport, address: &str, headers: &str, prefix: &str) -> (u16, String) {
     let path = format!("/keys?prefix={}", hex::write(prefix.as_bytes()));
-    let began = Instant::now();
-    loop {
+    let last = RefCell::new(String::new());
+    wait_for(with_details("the node to be available", || last.borrow().clone()), async || {
         let mut response = Vec::new();
         if let Ok(mut stream) = transport.dial(address).await {
             let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\n{headers}\r\n\r\n");
@@ -100,11 +102,12 @@ async fn get_keys(transport: &dyn Transport, address: &str, headers: &str, prefi
         let response = String::from_utf8(response).expect("the response is UTF-8");
         if let Some((head, body)) = response.split_once("\r\n\r\n").filter(|(head, _)| &head[9..12] != "503")
         {
-            return (head[9..12].parse().expect("a status code"), body.to_owned());
+            return Some((head[9..12].parse().expect("a status code"), body.to_owned()));
         }
-        assert!(began.elapsed() < DEADLINE, "{response}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        last.replace(response);
+        None
+    })
+    .await
 }
 
 /// Returns a field of each key in a response, and whether there are more keys.
@@ -150,10 +153,7 @@ async fn the_page_shows_keys_only_to_users_that_may_read_them() {
         .change_cluster(ClusterChange::RemoveUser { name: "app".to_owned() })
         .await
         .expect("the user exists");
-    let began = Instant::now();
-    while get(&app, "app/").await.0 != 401 {
-        assert!(began.elapsed() < DEADLINE, "the removed user can still read");
-    }
+    wait_until("the removed user to lose access", async || get(&app, "app/").await.0 == 401).await;
 }
 
 #[tokio::test]

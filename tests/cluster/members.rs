@@ -4,6 +4,7 @@
 //! For a longer run:
 //! `QUORATE_FAULT_SECONDS=600 cargo test --release --test cluster come_and_go -- --nocapture`
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -72,15 +73,10 @@ impl Machine {
 
     /// Waits until the node exits by itself, and returns its exit code.
     async fn wait_for_exit(&mut self) -> Option<i32> {
-        let since = Instant::now();
-        loop {
-            let node = self.node.as_mut().expect("the node was started");
-            if let Some(status) = node.try_wait().expect("the process can be polled") {
-                return status.code();
-            }
-            assert!(since.elapsed() < TIMEOUT, "the node did not exit\n{}", tail(&self.log(), 40));
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let node = self.node.as_mut().expect("the node was started");
+        let log = || tail(&std::fs::read_to_string(&self.log).unwrap_or_default(), 40);
+        let exited = async || node.try_wait().expect("the process can be polled");
+        wait_for(with_details("the node to exit", log), exited).await.code()
     }
 
     fn log(&self) -> String {
@@ -116,8 +112,10 @@ async fn wait_for_member(client: &Client, address: &str) -> NodeId {
 /// Waits until exactly these nodes have replicas of the shard, and all are equal.
 async fn wait_until_settled(client: &Client, nodes: &[NodeId]) {
     let client = client.with_deadline(Duration::from_secs(2));
-    let since = Instant::now();
-    loop {
+    let last = RefCell::new(Vec::new());
+    let what =
+        with_details(format!("the replicas of {nodes:?} to settle"), || format!("{:#?}", last.borrow()));
+    wait_until(what, async || {
         let mut found: Vec<NodeStatus> = Vec::new();
         for node in nodes {
             found.extend(client.status(*node).await);
@@ -133,12 +131,13 @@ async fn wait_until_settled(client: &Client, nodes: &[NodeId]) {
             let states: Vec<_> = found.iter().map(|s| (s.shards[0].applied, &s.shards[0].hash)).collect();
             if states.windows(2).all(|pair| pair[0].0 == pair[1].0) {
                 assert!(states.windows(2).all(|pair| pair[0] == pair[1]), "replicas differ: {found:#?}");
-                return;
+                return true;
             }
         }
-        assert!(since.elapsed() < TIMEOUT, "the replicas of {nodes:?} did not settle: {found:#?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        last.replace(found);
+        false
+    })
+    .await;
 }
 
 fn assert_has_no_data(dir: &Path) {
@@ -218,11 +217,8 @@ async fn a_command_stops_waiting_for_replicas_that_another_one_has_moved_on() {
     waiting.args(["group", "replace", "1", "--node", "1", "--with", &second.0.to_string(), "--wait"]);
     let waiting = waiting.env("QUORATE_ENDPOINTS", &endpoints).kill_on_drop(true).spawn();
     let mut waiting = waiting.expect("the binary runs");
-    let since = Instant::now();
-    while client.cluster().await.expect("the node answers").groups_of(second).count() == 0 {
-        assert!(since.elapsed() < TIMEOUT, "the command does not begin");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let has_begun = async || client.cluster().await.expect("the node answers").groups_of(second).count() > 0;
+    wait_until("the command to begin", has_begun).await;
     machines[1].start(&endpoints);
     let third = wait_for_member(&client, machines[1].address()).await;
     let (second, third) = (second.0.to_string(), third.0.to_string());
@@ -415,16 +411,16 @@ impl ChangingCluster {
 
 /// Repeats a `quorate` command until it succeeds.
 pub async fn retry_command(endpoints: &str, args: &[&str]) {
-    let since = Instant::now();
-    loop {
+    let last_error = RefCell::new(String::new());
+    wait_until(with_details(format!("{args:?} to succeed"), || last_error.borrow().clone()), async || {
         let (endpoints, args) =
             (endpoints.to_owned(), args.iter().map(|&arg| arg.to_owned()).collect::<Vec<_>>());
         let run = move || quorate(&endpoints, &args.iter().map(|arg| &**arg).collect::<Vec<_>>());
-        match tokio::task::spawn_blocking(run).await.expect("no panic") {
-            Ok(_) => return,
-            Err(error) => assert!(since.elapsed() < TIMEOUT, "{error}"),
-        }
-    }
+        let Err(error) = tokio::task::spawn_blocking(run).await.expect("no panic") else { return true };
+        last_error.replace(error);
+        false
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -545,16 +541,15 @@ async fn wait_until_listed(cluster: &Cluster, moved: &[Machine]) {
     let endpoint = &*cluster.addresses[0];
     let addresses = [endpoint].into_iter().chain(moved.iter().map(Machine::address));
     let expected: Vec<String> = (1..).zip(addresses).map(|(id, at)| format!("n{id} {at} up 1")).collect();
-    let since = Instant::now();
-    loop {
+    let last = RefCell::new(String::new());
+    wait_until(with_details(format!("the nodes {expected:#?}"), || last.borrow().clone()), async || {
         let list = quorate(endpoint, &["node", "list"]).unwrap_or_else(|error| error);
         let rows = list.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
-        if rows.collect::<Vec<_>>() == expected {
-            return;
-        }
-        assert!(since.elapsed() < TIMEOUT, "expected {expected:#?}, got\n{list}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        let is_listed = rows.collect::<Vec<_>>() == expected;
+        last.replace(list);
+        is_listed
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::raw_connection::{encode, raft_packet};
+use crate::common::wait::wait_for;
 use crate::common::{self, Certificates, Cluster, Reserved, binary, cluster_id, tail};
 
 /// The time limit of each exchange. It is longer than the handshake timeout of a node.
@@ -301,14 +302,7 @@ async fn a_user_can_do_only_what_the_role_allows() {
 
     // Removing a user also revokes access on open connections.
     admin.change_cluster(remove).await.expect("administrators may remove users");
-    let since = std::time::Instant::now();
-    let error = loop {
-        assert!(since.elapsed() < TIMEOUT, "the removed user can still read");
-        match user.get("app/x").await {
-            Ok(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            Err(error) => break error,
-        }
-    };
+    let error = wait_for("the removed user to lose access", async || user.get("app/x").await.err()).await;
     assert!(matches!(error, ClerkError::PermissionDenied(_)), "{error:?}");
 
     // Commands without valid credentials are refused before their timeout, and name the missing setting.

@@ -1,5 +1,6 @@
 //! Tests of rolling upgrades while clients write. The old release is the current binary with an earlier feature level.
 
+use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use quorate::logic::features::{FIRST, NEWEST};
@@ -8,24 +9,18 @@ use quorate::logic::ids::NodeId;
 use super::members::quorate;
 use super::random_faults::{self, Run};
 use crate::common::recorder::Recorder;
+use crate::common::wait::{wait_for, wait_until, with_details};
 use crate::common::writers::Writers;
 use crate::common::{Cluster, tail};
 
-/// The time limit for a node to restart.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Repeats a command until it succeeds, and returns its output.
 async fn run_with_retries(cluster: &Cluster, args: &[&str]) -> String {
-    let since = Instant::now();
-    loop {
-        match quorate(&cluster.addresses.join(","), args) {
-            Ok(text) => return text,
-            Err(text) => {
-                assert!(since.elapsed() < TIMEOUT, "{args:?}: {text}\n{}", tail(&cluster.log(), 40));
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let last_error = RefCell::new(String::new());
+    let details = || format!("{}\n{}", last_error.borrow(), tail(&cluster.log(), 40));
+    wait_for(with_details(format!("{args:?} to succeed"), details), async || {
+        quorate(&cluster.addresses.join(","), args).map_err(|error| last_error.replace(error)).ok()
+    })
+    .await
 }
 
 /// Follows the steps in docs/operations.md: restart each node with SIGTERM after `quorate status` has succeeded.
@@ -101,14 +96,16 @@ async fn new_features_wait_for_the_last_node_and_then_old_releases_are_refused()
     cluster.level.store(0, std::sync::atomic::Ordering::Relaxed);
     cluster.start_node(nodes[0]);
     run_with_retries(&cluster, &["status"]).await;
-    let mut states = Vec::new();
-    let since = Instant::now();
-    while states.len() < 3 || states.windows(2).any(|pair| pair[0] != pair[1]) {
-        assert!(since.elapsed() < TIMEOUT, "replicas differ: {states:?}");
-        states.clear();
+    let last = RefCell::new(Vec::new());
+    wait_until(with_details("the replicas to be equal", || format!("{:?}", last.borrow())), async || {
+        let mut states = Vec::new();
         for node in cluster.nodes() {
             let status = client.status(node).await.expect("the node answers");
             states.extend(status.shards.into_iter().map(|shard| (shard.applied, shard.hash)));
         }
-    }
+        let are_equal = states.len() >= 3 && states.windows(2).all(|pair| pair[0] == pair[1]);
+        last.replace(states);
+        are_equal
+    })
+    .await;
 }

@@ -10,6 +10,7 @@ pub mod skip;
 pub mod wait;
 pub mod writers;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -301,25 +302,23 @@ impl Cluster {
     /// If that takes longer than a minute, or if the replicas differ.
     pub async fn settled(&self, client: &Client) -> Vec<NodeStatus> {
         let client = client.with_deadline(Duration::from_secs(5));
-        let deadline = Instant::now() + Duration::from_secs(60);
-        let mut last = Vec::new();
-        while Instant::now() < deadline {
-            last.clear();
+        let last = RefCell::new(Vec::new());
+        let details = || format!("{:#?}\n{}", last.borrow(), tail(&self.log(), 60));
+        wait::wait_until(wait::with_details("the replicas to settle", details), async || {
+            let mut found: Vec<NodeStatus> = Vec::new();
             for node in self.nodes() {
-                if let Ok(status) = client.status(node).await {
-                    last.push(status);
-                }
+                found.extend(client.status(node).await);
             }
-            let applied: Vec<_> = last.iter().map(|s| (s.shards[0].applied, s.shards[0].last)).collect();
+            let applied: Vec<_> = found.iter().map(|s| (s.shards[0].applied, s.shards[0].last)).collect();
             let equal = applied.windows(2).all(|pair| pair[0] == pair[1]);
-            if last.len() == self.addresses.len() && equal && applied.iter().all(|(a, l)| a == l) {
-                let hashes: Vec<_> = last.iter().map(|status| &status.shards[0].hash).collect();
-                assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "replicas differ: {last:#?}");
-                return last;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        panic!("the replicas did not settle: {last:#?}\n{}", tail(&self.log(), 60));
+            last.replace(found);
+            applied.len() == self.addresses.len() && equal && applied.iter().all(|(a, l)| a == l)
+        })
+        .await;
+        let last = last.into_inner();
+        let hashes: Vec<_> = last.iter().map(|status| &status.shards[0].hash).collect();
+        assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "replicas differ: {last:#?}");
+        last
     }
 
     /// Waits until a node that was started after `since` answers. Its uptime tells it from the previous process.

@@ -1,12 +1,14 @@
 //! Injects faults into the processes of a cluster, their disks and the network between them.
 
-use std::time::{Duration, Instant};
+use std::cell::RefCell;
+use std::time::Duration;
 
 use fastrand::Rng;
 use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::Chaos;
 
+use super::wait::{wait_until, with_details};
 use super::{Cluster, tail};
 
 /// The time limit of a `chaos` request. It is short, because the node may be down.
@@ -210,13 +212,15 @@ impl<W: NetworkFaults> Nemesis<'_, W> {
     }
 
     async fn send_until_confirmed(&self, node: NodeId, fault: Chaos) {
-        let deadline = Instant::now() + Duration::from_secs(60);
         let admin = self.admin.with_deadline(CHAOS_TIMEOUT);
-        while let Err(error) = admin.chaos(node, fault.clone()).await {
+        let last_error = RefCell::new(String::new());
+        let details = || format!("{}\n{}", last_error.borrow(), tail(&self.cluster.log(), 60));
+        wait_until(with_details(format!("{node} to accept {fault:?}"), details), async || {
+            let Err(error) = admin.chaos(node, fault.clone()).await else { return true };
             self.cluster.restart_exited_nodes();
-            let log = || tail(&self.cluster.log(), 60);
-            assert!(Instant::now() < deadline, "{node} rejects {fault:?}: {error}\n{}", log());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            last_error.replace(error.to_string());
+            false
+        })
+        .await;
     }
 }

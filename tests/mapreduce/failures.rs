@@ -3,10 +3,9 @@
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use crate::common::skip::skip_without;
-use crate::common::wait::block_until;
+use crate::common::wait::{block_until, with_details};
 use crate::processes::{
     self, FileSystems, JobTest, Worker, block_on, submit, submit_command, success_report,
 };
@@ -35,11 +34,9 @@ fn check_next_job(test: &JobTest, files: &[String]) {
     assert_eq!(output, text::word_counts(&files[..1]));
     std::fs::remove_dir_all(test.path().join("next")).expect("the output is deleted");
     if test.file_systems == FileSystems::Shared {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while let Some(left) = find_leftover(&test.path().join("workers")) {
-            assert!(Instant::now() < deadline, "a worker has not deleted {left}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let leftover = || find_leftover(&test.path().join("workers"));
+        let what = with_details("the workers to delete the files of jobs", || leftover().unwrap_or_default());
+        block_until(what, || leftover().is_none());
     }
 }
 
@@ -347,13 +344,7 @@ fn a_command_ends_with_its_worker() {
         processes::command(&test.cluster, &args).arg("--output").arg(&out).output().expect("it runs");
     assert!(output.status.success(), "{output:?}");
     let sleeps = || processes::count_processes(&mapper["exec sleep ".len()..]);
-    let wait = |expected: usize| {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while sleeps() != expected {
-            assert!(Instant::now() < deadline, "not {expected} commands");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    };
+    let wait = |expected: usize| block_until(format!("{expected} commands"), || sleeps() == expected);
     wait(1);
     worker.kill();
     wait(0);

@@ -14,6 +14,7 @@ use quorate::messages::mapreduce::JobSummary;
 use crate::common::namespaces::Namespaces;
 use crate::common::nemesis::NetworkFaults;
 use crate::common::skip::skip_without;
+use crate::common::wait::{wait_until, with_details};
 use crate::common::{Cluster, tail};
 use crate::processes::{
     JOB_DEADLINE, describe_jobs, env_number, submit_command, success_report, wait_for_workers,
@@ -296,21 +297,14 @@ impl FaultTest<'_> {
 
     /// Waits until the workers have deleted all files of jobs.
     async fn wait_until_deleted(&self) {
-        let deadline = Instant::now() + Duration::from_secs(60);
         let remaining = || -> Vec<PathBuf> {
             let directories = self.cluster.nodes().map(|node| self.cluster.data_dir(node).join("mapreduce"));
             let entries = directories.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().flatten();
             entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
         };
-        while !remaining().is_empty() {
-            assert!(
-                Instant::now() < deadline,
-                "not deleted: {:?}\n{}",
-                remaining(),
-                tail(&self.cluster.log(), 60)
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let details = || format!("not deleted: {:?}\n{}", remaining(), tail(&self.cluster.log(), 60));
+        let what = with_details("the workers to delete the files of jobs", details);
+        wait_until(what, async || remaining().is_empty()).await;
     }
 }
 

@@ -10,14 +10,15 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use crate::common::skip::skip_without;
 use crate::embedded::{Embedded, run_system};
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use futures_util::future::join;
 use futures_util::stream::BoxStream;
 use object_store::aws::AmazonS3Builder;
 use object_store::memory::InMemory;
@@ -32,6 +33,7 @@ use quorate::mapreduce::builtin;
 use quorate::mapreduce::generate::Text;
 use quorate::mapreduce::input::{find, objects::register};
 use quorate::mapreduce::local::{JobFailure, JobReport, LocalOptions, run};
+use tokio::sync::oneshot;
 
 /// The time limit for every wait.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -139,14 +141,30 @@ struct FaultyStore {
     hook: Box<Hook>,
     /// Behaves like servers that do not support conditions.
     ignore_conditions: bool,
-    hang: bool,
+    /// If present, requests for content hang, and are sent here.
+    hung: Option<mpsc::Sender<HungRequest>>,
+}
+
+/// A request that hangs until the test resumes it.
+struct HungRequest {
+    resume: oneshot::Sender<()>,
+    /// Receives a message if the request continues, and is disconnected if the request was aborted.
+    continued: mpsc::Receiver<()>,
+}
+
+async fn hang(hung: &mpsc::Sender<HungRequest>) {
+    let (resume, resumed) = oneshot::channel();
+    let (report, continued) = mpsc::channel();
+    // `resumed` is polled first, so the request is already waiting when the test learns of it.
+    let _ = join(resumed, async { hung.send(HungRequest { resume, continued }) }).await;
+    let _ = report.send(());
 }
 
 impl FaultyStore {
     fn new(hook: impl Fn(usize, &InMemory) -> Result<(), Error> + Send + Sync + 'static) -> Self {
         let (requests, conditions) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let (inner, hook) = (InMemory::new(), Box::new(hook));
-        Self { inner, requests, conditions, hook, ignore_conditions: false, hang: false }
+        Self { inner, requests, conditions, hook, ignore_conditions: false, hung: None }
     }
 
     /// Fails the requests with these numbers, which start from 0.
@@ -198,8 +216,8 @@ impl ObjectStore for FaultyStore {
 
     async fn get_opts(&self, at: &Path, mut options: GetOptions) -> Result<GetResult, Error> {
         if !options.head {
-            if self.hang {
-                std::future::pending::<()>().await;
+            if let Some(hung) = &self.hung {
+                hang(hung).await;
             }
             (self.hook)(self.requests.fetch_add(1, Ordering::Relaxed), &self.inner)?;
         }
@@ -434,18 +452,23 @@ fn put_now(store: &InMemory, key: &str, content: Vec<u8>) {
 fn a_job_that_waits_for_a_store_can_be_cancelled() {
     let dir = TestDir::new();
     let mut store = FaultyStore::failing(|_| false);
-    store.hang = true;
+    let (sender, hung) = mpsc::channel();
+    store.hung = Some(sender);
     put(&*store.register_at("memory://hangs"), "a.txt", "words");
-    let started = Instant::now();
     let cancel = AtomicBool::new(false);
-    let failure = run(dir.job("memory://hangs/a.txt", None), &LocalOptions::default(), &cancel, |status| {
-        if status.map.running > 0 {
+    let mut request = None;
+    let failure = run(dir.job("memory://hangs/a.txt", None), &LocalOptions::default(), &cancel, |_| {
+        if let Ok(hanging) = hung.try_recv() {
+            request = Some(hanging);
             cancel.store(true, Ordering::Relaxed);
         }
     });
     assert_eq!(failure.expect_err("it was cancelled"), JobFailure::Cancelled);
-    // Cancelling waits at most five seconds for running tasks.
-    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+    // The job also ends if a cancelled task keeps waiting, but then the request has not been aborted.
+    let request = request.expect("the task has sent a request");
+    let _ = request.resume.send(());
+    let continued = request.continued.recv_timeout(TIMEOUT);
+    assert_eq!(continued, Err(mpsc::RecvTimeoutError::Disconnected), "the request outlived the job");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::logic::ids::NodeId;
 use quorate::logic::mapreduce::coordinator::JobState;
@@ -11,7 +11,7 @@ use quorate::mapreduce::shared_output::SharedOutput;
 
 use crate::common::Cluster;
 use crate::common::skip::skip_without;
-use crate::common::wait::block_until;
+use crate::common::wait::{block_until, wait_until, with_details};
 use crate::embedded::{Embedded, run_system};
 use crate::processes::{FileSystems, JobTest, block_on, command, send_signal, submit, success_report};
 use crate::text;
@@ -82,11 +82,8 @@ fn workers_remove_the_output_of_failed_and_cancelled_jobs() {
         let client = cluster.client().await;
         let out = cluster.path().join("shared");
         let gone = async || {
-            let deadline = Instant::now() + Duration::from_secs(30);
-            while out.exists() {
-                assert!(Instant::now() < deadline, "{:?} is left", names(&out));
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+            let what = with_details("the output to be removed", || format!("{:?} is left", names(&out)));
+            wait_until(what, async || !out.exists()).await;
         };
         let failed = with_shared_output(cluster.stream("cat", "exit 3", &input, 2), &out);
         let failed = cluster.submit(&client, failed).await;

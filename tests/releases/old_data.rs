@@ -1,11 +1,12 @@
 //! Migrates the data directories that c8b55f2 wrote. `c8b55f2/histories.py` says how they were made.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Lifetime;
@@ -13,6 +14,7 @@ use quorate::{Client, ClientOptions};
 use serde_json::Value;
 
 use crate::archive::unpack;
+use crate::common::wait::{wait_until, with_details};
 use crate::common::{Certificates, Reserved, project_file, quorate, run};
 use crate::first_protocol::{Conversation, recorded};
 
@@ -147,18 +149,21 @@ impl OldCluster {
         assert!(guard.token() > token);
         guard.release().await.expect("it was held");
 
-        let started = Instant::now();
-        loop {
+        let last = RefCell::new(Vec::new());
+        let what = with_details("the replicas to apply the same index", || format!("{:?}", last.borrow()));
+        wait_until(what, async || {
             let mut states = Vec::new();
             for node in nodes {
                 let status = client.status(NodeId(*node)).await.expect("the node runs");
                 states.push((status.shards[0].applied, status.shards[0].hash.clone()));
             }
-            if states.iter().all(|state| state.0 == states[0].0) {
-                return assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
-            }
-            assert!(started.elapsed() < DEADLINE, "{states:?}");
-        }
+            let is_same_index = states.iter().all(|state| state.0 == states[0].0);
+            last.replace(states);
+            is_same_index
+        })
+        .await;
+        let states = last.into_inner();
+        assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
     }
 }
 
@@ -261,11 +266,9 @@ async fn a_lost_machine_is_left_out_and_replaced() {
     let mut join = quorate(&[], &words);
     join.arg("--data").arg(cluster.dir.path().join("new")).stderr(Stdio::null());
     cluster.processes.push(join.spawn().expect("the binary starts"));
-    let (words, started) = (["get", "newest", "--consistency", "stale", "--node", "4"], Instant::now());
-    while run(&mut quorate(&cluster.reserved.addresses, &words)).0 != Some(0) {
-        assert!(started.elapsed() < DEADLINE, "the new node gets the data");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let words = ["get", "newest", "--consistency", "stale", "--node", "4"];
+    let has_data = async || run(&mut quorate(&cluster.reserved.addresses, &words)).0 == Some(0);
+    wait_until("the new node to get the data", has_data).await;
 }
 
 #[tokio::test]
