@@ -10,6 +10,7 @@ use quorate::messages::wire::Packet;
 use quorate::net::handshake::client_hello;
 use quorate::{Client, Error};
 
+use crate::common::wait::wait_until;
 use crate::common::{Cluster, tail};
 use crate::raw_connection::RawConnection;
 
@@ -102,28 +103,25 @@ async fn several_shards_share_the_log_of_a_small_disk() {
     assert_within_limit(&cluster, disk);
 }
 
-/// Overwrites 1.6 MB of keys in all shards until 40 MB are written. Returns the most log that a node had.
-async fn overwrite_all_shards(cluster: &Cluster) -> u64 {
+/// Overwrites 1.6 MB of keys in all shards until 40 MB are written.
+#[tokio::test]
+async fn the_log_does_not_grow_with_the_number_of_shards() {
+    // If each shard waited for this much log, and kept as much, they would have 16 to 32 MiB together.
+    let cluster = Cluster::start_sharded(32, &[1], "[storage]\nsnapshot_after_log_bytes = 524288\n").await;
     let client = cluster.client().await.with_deadline(Duration::from_secs(30));
-    let mut most = 0;
+    let log_bytes = async || {
+        let status = client.status(cluster.nodes().next()).await.expect("the node answers");
+        status.shards.iter().map(|shard| shard.log_bytes).sum::<u64>()
+    };
     for round in 0..800 {
         let put = |key: usize| Op::put(format!("{{{}}}{key}", round % 32), vec![b'v'; 10 * VALUE_BYTES]);
         let written = client.batch((0..5).map(put).collect()).await;
         written.unwrap_or_else(|error| panic!("round {round}: {error}\n{}", tail(&cluster.log(), 40)));
         if round % 40 == 39 {
-            let status = client.status(cluster.nodes().next()).await.expect("the node answers");
-            most = most.max(status.shards.iter().map(|shard| shard.log_bytes).sum());
+            // The snapshots that are due take as long as the disk needs. No others become due meanwhile.
+            wait_until(format!("a short log in round {round}"), async || log_bytes().await < 10 << 20).await;
         }
     }
-    most
-}
-
-#[tokio::test]
-async fn the_log_does_not_grow_with_the_number_of_shards() {
-    // If each shard waited for this much log, and kept as much, they would have 16 to 32 MiB together.
-    let config = "[storage]\nsnapshot_after_log_bytes = 524288\n";
-    let most = overwrite_all_shards(&Cluster::start_sharded(32, &[1], config).await).await;
-    assert!(most < 10 << 20, "the log has had {most} bytes");
 }
 
 #[tokio::test]

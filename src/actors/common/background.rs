@@ -3,6 +3,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -20,6 +21,7 @@ pub type Job = Box<dyn FnOnce() + Send>;
 #[derive(Clone)]
 pub struct Background {
     jobs: Arc<dyn Fn(Job) + Send + Sync>,
+    waiting: Arc<AtomicUsize>,
 }
 
 impl Background {
@@ -40,12 +42,22 @@ impl Background {
 
     /// Passes jobs to `take` instead of a thread. `take` must run them in order with [`perform`]. For simulations.
     pub fn queue(take: impl Fn(Job) + Send + Sync + 'static) -> Self {
-        Background { jobs: Arc::new(take) }
+        Background { jobs: Arc::new(take), waiting: Arc::default() }
     }
 
     /// Queues a job.
     pub fn run(&self, job: impl FnOnce() + Send + 'static) {
-        (self.jobs)(Box::new(job));
+        let waiting = self.waiting.clone();
+        waiting.fetch_add(1, Ordering::Relaxed);
+        (self.jobs)(Box::new(move || {
+            waiting.fetch_sub(1, Ordering::Relaxed);
+            job();
+        }));
+    }
+
+    /// Returns the number of jobs that have not begun.
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting.load(Ordering::Relaxed)
     }
 }
 
@@ -100,5 +112,24 @@ impl<T: Clone + Send + 'static> SharedJob<T> {
 pub fn perform(job: Job) {
     if catch_unwind(AssertUnwindSafe(job)).is_err() {
         tracing::error!(target: LOG, "a background job panicked; its result is lost");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_sees_how_many_wait_behind_it() {
+        let (jobs, queue) = channel();
+        let background = Background::queue(move |job| drop(jobs.send(job)));
+        let (report, seen) = channel();
+        for _ in 0..3 {
+            let thread = background.clone();
+            let report = report.clone();
+            background.run(move || report.send(thread.waiting()).expect("the test receives"));
+        }
+        queue.try_iter().for_each(perform);
+        assert_eq!(seen.try_iter().collect::<Vec<_>>(), [2, 1, 0]);
     }
 }

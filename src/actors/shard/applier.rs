@@ -311,14 +311,16 @@ impl Applier {
             last: self.state.last,
             membership: self.state.membership.clone(),
         };
-        let Replica { snapshots, peer, log_space, chunk_bytes, .. } = self.replica.clone();
+        let Replica { snapshots, snapshot_writer, peer, log_space, chunk_bytes, .. } = self.replica.clone();
         self.replica.snapshot_writer.run(move || {
             let write = || -> Result<TakenSnapshot, StorageError> {
                 let mut writer = snapshots.create(meta)?;
                 let mut bytes = 0;
                 for chunk in frozen.chunks(chunk_bytes) {
                     bytes += chunk.len() as u64;
-                    writer.set_urgency(log_space.urgency());
+                    // The logs of the shards that wait for this thread keep growing.
+                    let due_snapshots = 1 + snapshot_writer.waiting();
+                    writer.set_urgency(log_space.urgency().max(due_snapshots as f64));
                     writer.push(&chunk)?;
                 }
                 Ok(TakenSnapshot { mark: writer.finish()?, bytes })
