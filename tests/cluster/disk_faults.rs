@@ -87,6 +87,22 @@ async fn a_leader_catches_up_after_its_disk_hangs() {
 }
 
 #[tokio::test]
+async fn snapshots_do_not_pile_up_while_the_log_hangs() {
+    let cluster = Cluster::start(3, &format!("{CONFIG}[supervision]\nhang_timeout_ms = 600000\n"));
+    let client = cluster.client().await.with_deadline(Duration::from_secs(60));
+    let leader = cluster.leader(&client).await;
+    client.put("key", "").await.expect("written");
+    client.chaos(leader, Chaos::DiskHang { ms: 600_000 }).await.expect("the fault is injected");
+    // With so much history, a snapshot is due after 8 MiB.
+    for _ in 0..100 {
+        client.put("key", vec![b'v'; 400_000]).await.expect("the other disks work");
+    }
+    let files = std::fs::read_dir(cluster.data_dir(leader).join("snapshots")).expect("it exists");
+    let names: Vec<_> = files.flatten().map(|file| file.file_name()).filter(|name| name != "LOCK").collect();
+    assert!(names.len() <= 2, "{names:?}");
+}
+
+#[tokio::test]
 async fn slow_disks_lose_no_write() {
     let test = DiskTest::start("").await;
     for node in [test.follower(), test.leader] {
@@ -138,6 +154,12 @@ async fn a_node_survives_a_full_disk_without_a_restart() {
         test.writers.wait_for_writes_since(Instant::now()).await;
         test.inject(node, Chaos::DiskFull { after_bytes: None }).await;
         test.cluster.wait_until_caught_up(&test.admin, node).await;
+        // After a failed snapshot, the node counts as full until its next attempt.
+        wait_until("the node to notice the space", async || {
+            let status = test.admin.status(node).await.expect("the node answers");
+            status.shards[0].limit.is_some_and(|limit| limit.bytes > 0)
+        })
+        .await;
         let gap = test.writers.longest_gap(since, Instant::now());
         println!("the disk of {node} is full: longest gap {gap:?}");
         assert_eq!(test.cluster.pid(node), pid, "the process ended\n{}", tail(&test.cluster.log(), 30));

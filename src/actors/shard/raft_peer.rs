@@ -83,6 +83,8 @@ pub struct RaftPeer {
     /// The last entry that was proposed on this node. The KV server needs the outcomes up to this index.
     last_accepted: Index,
     schedule: Schedule,
+    /// A clone exists from the end of a snapshot until the log names it, and the one before it is deleted.
+    replacing: Arc<()>,
     /// Whether old log segments cannot be deleted until the log of this shard is compacted.
     pins_segments: bool,
     /// When to check that again.
@@ -150,6 +152,7 @@ impl RaftPeer {
             unsent_leadership: None,
             last_accepted: 0,
             schedule,
+            replacing: Arc::default(),
             pins_segments: false,
             check_segments_at: Duration::ZERO,
             trimmed: 0,

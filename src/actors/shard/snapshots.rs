@@ -161,6 +161,11 @@ impl SnapshotIo {
         self.sweep(move |open| open.newest = Some(newest));
     }
 
+    /// Drops a value when the deletions that were requested so far are done.
+    pub(crate) fn drop_afterwards(&self, value: impl Send + 'static) {
+        self.thread.run(move || drop(value));
+    }
+
     /// Keeps the older snapshot at this position; `None`: keep only the newest.
     pub(crate) fn set_in_use(&self, in_use: Option<LogPosition>) {
         self.sweep(move |open| open.in_use = in_use);

@@ -1,5 +1,6 @@
 //! Decides when to take snapshots, and handles chunks of snapshots that are sent or received.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -46,7 +47,10 @@ impl RaftPeer {
             && self.core.snapshot_meta(upto).is_some();
         let wanted = TakeSnapshot { generation: self.generation, upto };
         let log = self.core.bytes_since_snapshot() as u64;
+        // The disk has space for two snapshots, and entries are applied even while the log stalls.
+        let has_two = Arc::strong_count(&self.replacing) > 1;
         if has_new_state
+            && !has_two
             && self.schedule.is_due(self.last_tick, log, node, pinned)
             && self.replica.applier.tell(ApplierMessage::TakeSnapshot(wanted)).is_ok()
         {
@@ -140,11 +144,13 @@ impl RaftPeer {
         let mut batch = Batch::new(self.replica.shard);
         batch.snapshot = Some(mark.clone());
         let snapshots = self.spec.snapshots.clone();
+        let replacing = self.replacing.clone();
         self.replica.wal.submit(
             batch,
             Box::new(move |result| {
                 if result.is_ok() {
                     snapshots.retain(mark);
+                    snapshots.drop_afterwards(replacing);
                 }
             }),
         );
