@@ -88,7 +88,9 @@ async fn a_leader_catches_up_after_its_disk_hangs() {
 
 #[tokio::test]
 async fn snapshots_do_not_pile_up_while_the_log_hangs() {
-    let cluster = Cluster::start(3, &format!("{CONFIG}[supervision]\nhang_timeout_ms = 600000\n"));
+    // After an election, the node would also receive snapshots.
+    let patient = "[supervision]\nhang_timeout_ms = 600000\n[raft]\nelection_timeout_ms = 5000\n";
+    let cluster = Cluster::start(3, &format!("{CONFIG}{patient}"));
     let client = cluster.client().await.with_deadline(Duration::from_secs(60));
     let leader = cluster.leader(&client).await;
     client.put("key", "").await.expect("written");
