@@ -104,6 +104,11 @@ impl<C> Commands<C> {
         Some(Batch { id: self.last_id, commands, deadline })
     }
 
+    /// Returns whether this copy has written the entry, and still waits for it.
+    pub fn is_written(&self, id: EntryId) -> bool {
+        self.written.contains_key(&id)
+    }
+
     pub fn acknowledged(&mut self, id: EntryId, index: u64) {
         if let Some(written) = self.written.get_mut(&id) {
             written.index = Some(index);

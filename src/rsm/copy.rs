@@ -18,7 +18,7 @@ use self::snapshots::Snapshots;
 use super::StateMachine;
 use super::calls::{Batch, Caller, Commands, Look, Queries, Submission};
 use super::error::{Error, Reason};
-use super::format::{self, Entry, Marks};
+use super::format::{self, Entry, EntryId, Marks};
 use super::state::State;
 use super::store::{Failure, Store, is_too_large};
 use crate::logic::clerk::ClerkError;
@@ -89,6 +89,8 @@ pub(super) struct Copy<M: StateMachine> {
     /// The segment that the last write has found, which may be newer than that of the marks.
     segment: u64,
     commands: Commands<ReplyTo<M>>,
+    /// The replies to applied commands of this copy, until their position is published.
+    replies: Vec<(EntryId, Option<M::Reply>)>,
     queries: Queries<M>,
     snapshots: Snapshots,
     writes: usize,
@@ -108,6 +110,7 @@ impl<M: StateMachine> Copy<M> {
             marks: Marks::default(),
             arrived: BTreeMap::new(),
             segment: 0,
+            replies: Vec::new(),
             queries: Queries::new(),
             snapshots: Snapshots::default(),
             writes: 0,
@@ -133,6 +136,13 @@ impl<M: StateMachine> Copy<M> {
         if let Err(reason) = self.apply_arrived() {
             self.stop(reason, ctx);
         }
+        // A caller that has its reply must find the command in `changes`, so the position goes first.
+        if let (Phase::Following(_), Some(state)) = (&self.phase, &self.state) {
+            self.shared.publish(Ok(state.progress.position));
+        }
+        for (id, reply) in self.replies.drain(..) {
+            self.commands.applied(id, reply);
+        }
         match (&self.phase, &self.state) {
             (Phase::Stopped(reason), _) => {
                 let stopped = |maybe| self.shared.stopped(reason.clone(), maybe);
@@ -141,7 +151,6 @@ impl<M: StateMachine> Copy<M> {
                 return;
             }
             (Phase::Following(_), Some(state)) => {
-                self.shared.publish(Ok(state.progress.position));
                 self.commands.passed(state.progress.entries);
                 self.queries.run(&state.machine, state.progress.entries);
                 self.advance_snapshot(ctx);
@@ -161,16 +170,24 @@ impl<M: StateMachine> Copy<M> {
 
     fn apply_arrived(&mut self) -> Result<(), Reason> {
         let Phase::Following(_) = &self.phase else { return Ok(()) };
-        let Some(state) = &mut self.state else { return Ok(()) };
-        while let Some(next) = self.arrived.first_entry()
-            && *next.key() <= state.progress.entries + 1
-        {
-            let (index, entry) = next.remove_entry();
-            if index > state.progress.entries {
-                state.apply(&entry, |id, reply| self.commands.applied(id, reply))?;
-            }
+        while let Some(entry) = self.arrived.remove(&(self.entries() + 1)) {
+            self.apply(&entry)?;
+        }
+        // The watch brings again what the reply to a write has brought.
+        let applied = self.entries();
+        while self.arrived.first_key_value().is_some_and(|(&index, _)| index <= applied) {
+            self.arrived.pop_first();
         }
         Ok(())
+    }
+
+    fn apply(&mut self, entry: &[u8]) -> Result<(), Reason> {
+        let state = self.state.as_mut().expect("entries are applied after a load");
+        state.apply(entry, |id, reply| {
+            if self.commands.is_written(id) {
+                self.replies.push((id, reply));
+            }
+        })
     }
 
     fn write(&mut self, Batch { id, commands, deadline }: Batch, ctx: &mut Context<Self>) {

@@ -151,7 +151,8 @@ impl<M: StateMachine> Replicated<M> {
     }
 
     /// Returns a stream that yields the position of this copy: at once, and then whenever it has changed. A slow reader
-    /// skips positions. The stream keeps the copy running, and ends after the error that stops the copy.
+    /// skips positions. A position includes the commands that this copy has replied to. The stream keeps the copy
+    /// running, and ends after the error that stops the copy.
     pub fn changes(&self) -> Changes {
         let next = |(copy, last): (Replicated<M>, Option<Result<u64, Error>>)| async move {
             if matches!(last, Some(Err(_))) {

@@ -397,6 +397,32 @@ async fn the_log_stays_short_and_a_snapshot_has_many_chunks() {
 }
 
 #[tokio::test]
+async fn the_position_includes_each_command_that_has_its_reply() {
+    /// Takes its time, so that a caller can look while the next command of the same entry runs.
+    #[derive(Default, Serialize, Deserialize)]
+    struct Slow;
+
+    impl StateMachine for Slow {
+        type Command = ();
+        type Reply = u64;
+
+        fn apply(&mut self, (): (), meta: &Meta) -> u64 {
+            std::thread::sleep(Duration::from_millis(5));
+            meta.position
+        }
+    }
+
+    let cluster = TestCluster::start(1).await;
+    let slow = open::<Slow>(&cluster.client().await.with_deadline(None)).await;
+    let caller = async || {
+        let position = slow.submit(()).await.expect("the store serves");
+        let shown = slow.changes().next().await.expect("the stream goes on").expect("the copy runs");
+        assert!(shown >= position, "command {position} has its reply, but the position is {shown}");
+    };
+    join_all((0..50).map(|_| caller())).await;
+}
+
+#[tokio::test]
 async fn ten_thousand_machines_are_open_in_one_process() {
     let cluster = TestCluster::start(1).await;
     let client = &cluster.client().await.with_deadline(None);

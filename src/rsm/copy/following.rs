@@ -79,9 +79,8 @@ impl<M: StateMachine> Copy<M> {
             self.state = None;
             self.state = Some(State::restore(log.marks.manifest.progress, &snapshot)?);
         }
-        let state = self.state.as_mut().expect("a load without a snapshot continues a state");
-        for entry in log.after(state.progress.entries) {
-            state.apply(entry, |id, reply| self.commands.applied(id, reply))?;
+        for entry in log.after(self.entries()) {
+            self.apply(entry)?;
         }
         // These may be from before a restore of the store. Otherwise the watch brings them again.
         self.arrived.clear();
