@@ -84,7 +84,7 @@ run_project() {
 
 only_client() {
     run_project only-client "quorate = { git = 'file://$root', rev = '$commit', default-features = false }
-tokio = { version = '1', features = ['macros', 'rt'] }" '^(clap|axum|hyper|zstd|quorate-(etcd|hadoop|storage)) |test-util' <<'RUST'
+tokio = { version = '1', features = ['macros', 'rt'] }" '^(clap|axum|hyper|zstd|quorate-(etcd|hadoop|legacy|storage)) |test-util' <<'RUST'
 use quorate::client::{Client, ClientOptions, Error};
 
 #[tokio::main(flavor = "current_thread")]

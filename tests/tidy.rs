@@ -462,7 +462,9 @@ fn configuration_keys_in_messages_exist() {
     let reference: toml::Table = reference.parse().expect("TOML");
     let has_key = |section: &str, key: &str| reference[section].get(key).is_some();
     let mut problems = Vec::new();
-    for source in library_files().iter().filter(|s| !is_test_file(s) && !s.name.starts_with("src/compat/")) {
+    let is_of_earlier_release =
+        |s: &Source| s.name.starts_with("src/compat/") || s.name.starts_with("crates/legacy/");
+    for source in library_files().iter().filter(|s| !is_test_file(s) && !is_of_earlier_release(s)) {
         for (number, line) in source.code.iter().enumerate() {
             for literal in line.split('"').skip(1).step_by(2) {
                 let words = literal.split(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c));

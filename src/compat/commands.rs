@@ -12,8 +12,9 @@ pub(crate) mod history;
 
 use std::ffi::OsString;
 
-use super::groups::{Group, MAX_GROUP};
-use super::types::Id;
+use quorate_legacy::groups::{Group, MAX_GROUP};
+use quorate_legacy::types::Id;
+
 use crate::logic::kv::op::LeaseId;
 
 pub(crate) use fields::Fields;

@@ -2,9 +2,9 @@
 //!
 //! Each part translates at an edge of the program, so that no other module knows an old format:
 //!
-//! * `types`: the commands and replies of the first release, which its log and its protocol share.
-//!   `groups`: where the keys of its Raft groups are today. `change`: its batches as transactions.
-//! * `format1`: reads a data directory of format 1. [`migration`] converts the directories of a cluster.
+//! * The crate `quorate-legacy` decodes the commands and the data of the first release.
+//! * `change`: its batches as transactions.
+//! * [`migration`]: converts the data directories of a cluster.
 //! * [`protocol`]: translates the requests of its clients.
 //! * [`commands`]: translates its command lines and their input, and adds its fields to JSON output.
 //! * [`settings`]: translates its configuration files.
@@ -18,15 +18,9 @@ mod change;
 #[cfg(feature = "server")]
 pub(crate) mod commands;
 #[cfg(feature = "server")]
-mod format1;
-#[cfg(feature = "server")]
-pub(crate) mod groups;
-#[cfg(feature = "server")]
 pub(crate) mod migration;
 #[cfg(feature = "server")]
 pub(crate) mod protocol;
 #[cfg(feature = "server")]
 pub(crate) mod settings;
 pub mod supervision;
-#[cfg(feature = "server")]
-mod types;

@@ -5,9 +5,9 @@
 
 use std::ops::Range;
 
+use quorate_legacy::groups::Group;
 use toml::de::{DeTable, DeValue};
 
-use super::groups::Group;
 use crate::logic::kv::limits::caps;
 
 /// The keys that have another name: section, old key, new key.

@@ -4,11 +4,10 @@
 //! sessions a range of revisions.
 
 use bytes::Bytes;
-
-use crate::logic::kv::op::Revision;
+use quorate_logic::kv::op::Revision;
 
 /// The highest number of a group.
-pub(super) const MAX_GROUP: u32 = 1024;
+pub const MAX_GROUP: u32 = 1024;
 
 /// The start of the prefixes of all groups but the first.
 const PREFIX: &str = "_quorate-group-";
@@ -18,7 +17,7 @@ const PREFIX: &str = "_quorate-group-";
 const REVISIONS: u64 = 1 << 40;
 
 /// Splits a key of the store into the prefix of its group, which may be empty, and the key in that group.
-pub(crate) fn split_group_prefix(key: &[u8]) -> (&[u8], &[u8]) {
+pub fn split_group_prefix(key: &[u8]) -> (&[u8], &[u8]) {
     let Some(rest) = key.strip_prefix(PREFIX.as_bytes()) else { return (&[], key) };
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     if digits == 0 || rest.get(digits) != Some(&b'/') {
@@ -29,7 +28,7 @@ pub(crate) fn split_group_prefix(key: &[u8]) -> (&[u8], &[u8]) {
 
 /// A group, numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Group(pub u32);
+pub struct Group(pub u32);
 
 impl Group {
     /// Returns the prefix of the keys of this group.

@@ -2,16 +2,16 @@
 //! snapshots contain the replies.
 
 use bytes::Bytes;
+use quorate_logic::ids::ShardId;
+use quorate_logic::kv::op::{self, LeaseId, Version};
+use quorate_logic::messagepack;
 use serde::{Deserialize, Serialize};
 
 use super::groups::Group;
-use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{self, LeaseId, Version};
-use crate::logic::messagepack;
 
 /// A lease or a session: the Raft group, and the index of the entry that created it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Id {
+pub struct Id {
     pub group: u32,
     pub index: u64,
 }
@@ -29,7 +29,7 @@ impl From<LeaseId> for Id {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub(super) struct Stamp {
+pub struct Stamp {
     pub session: Id,
     pub seq: u64,
     pub acked_below: u64,
@@ -37,7 +37,7 @@ pub(super) struct Stamp {
 
 /// The condition of a change.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
-pub(super) enum Expect {
+pub enum Expect {
     #[default]
     Any,
     Absent,
@@ -65,7 +65,7 @@ impl Expect {
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
-pub(super) enum Lifetime {
+pub enum Lifetime {
     #[default]
     Forever,
     Ttl(u64),
@@ -73,7 +73,7 @@ pub(super) enum Lifetime {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub(super) enum Change {
+pub enum Change {
     Put {
         key: Bytes,
         value: Bytes,
@@ -105,7 +105,7 @@ pub(super) enum Change {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub(super) enum Command {
+pub enum Command {
     Change(Change),
     /// All changes or none. Each change, and its condition, sees the effects of those before it.
     Batch(Vec<Change>),
@@ -137,7 +137,7 @@ pub(super) enum Command {
 
 /// The result of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Changed {
+pub enum Changed {
     Version(Version),
     Deleted {
         existed: bool,
@@ -147,14 +147,14 @@ pub(super) enum Changed {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Pair {
+pub struct Pair {
     pub key: Bytes,
     pub value: Bytes,
     pub version: Version,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Reply {
+pub enum Reply {
     Changed(Changed),
     Batch(Vec<Changed>),
     Session { session: Id, ttl_ms: u64, window: u32 },
@@ -166,7 +166,7 @@ pub(super) enum Reply {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum KvError {
+pub enum KvError {
     NoKey,
     Version { actual: Version },
     Batch { position: u32, error: Box<KvError> },
@@ -186,19 +186,19 @@ impl KvError {
     }
 }
 
-pub(super) type Outcome = Result<Reply, KvError>;
+pub type Outcome = Result<Reply, KvError>;
 
 /// Returns the reply that a migrated session stores for a command that the first release has executed.
 ///
 /// Today's replies cannot express every outcome, such as the failed condition of a batch. So the outcome is the value
 /// of a record, which no translated write returns otherwise.
-pub(super) fn wrap_outcome(outcome: &Outcome) -> op::OpResult {
+pub fn wrap_outcome(outcome: &Outcome) -> op::OpResult {
     let value = rmp_serde::to_vec(outcome).expect("an outcome can be encoded").into();
     op::OpResult::Record(Some(op::Record { value, ..op::Record::default() }))
 }
 
 /// Returns the outcome in the reply to a write, if [`wrap_outcome`] made that reply.
-pub(super) fn unwrap_outcome(result: &op::OpResult) -> Option<Outcome> {
+pub fn unwrap_outcome(result: &op::OpResult) -> Option<Outcome> {
     let op::OpResult::Record(Some(record)) = result else { return None };
     messagepack::from_slice(&record.value).ok()
 }

@@ -15,9 +15,10 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_legacy::format1;
+
 use super::plan::Plan;
 use super::{Error, Establish};
-use crate::compat::format1;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Restorer;
 use crate::logic::raft::entry::HardState;

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use quorate_legacy::format1::{self, Piece};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use super::plan::{Plan, Summary};
-use crate::compat::format1::{self, Piece};
 use crate::logic::ids::{LogPosition, NodeId};
 use crate::net::exchange::{DATA_TIMEOUT, MAX_REPLY, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, within};
 use crate::net::transport::{Acceptor, Incoming, Security, Transport};

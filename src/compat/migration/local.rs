@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate_legacy::format1::Piece;
+
 use super::directory::{Directory, State};
 use super::plan::{Inputs, Plan};
 use super::{Error, Migrated, Migration, read_chunks, summary};
-use crate::compat::format1::Piece;
 use crate::logic::ids::NodeId;
 
 impl Migration<'_> {

@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorate_legacy::format1::{self, FileError, Piece, Replay};
 use thiserror::Error;
 
 use self::directory::{Directory, OLD, SWITCHING, State, format_of};
 use self::plan::{Inputs, Plan, Sources, Summary, new_store};
-use super::format1::{self, FileError, Piece, Replay};
 use crate::logic::cluster::{ClusterMap, Groups, Member};
 use crate::logic::features::NEWEST;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
@@ -227,7 +227,7 @@ impl Migration<'_> {
             let mut bytes = 0;
             let mut added = Ok(());
             read(node, group, last, &mut |piece| {
-                bytes += piece.len() as u64;
+                bytes += piece.bytes() as u64;
                 self.report.progress(bytes);
                 added = replay.add(piece);
                 added.is_ok()
@@ -240,7 +240,8 @@ impl Migration<'_> {
             stores.push(store);
         }
         let last = sources.position();
-        let machine = format1::convert(stores, last.index).map_err(Error::Damaged)?;
+        let machine =
+            format1::convert(stores, last.index).map_err(|error| Error::Damaged(error.to_string()))?;
         let membership = Membership::of_voters(self.nodes.keys().copied());
         let mut writer = staged.create(SnapshotMeta { shard: ShardId(1), last, membership })?;
         self.report.step("writing the new snapshot");

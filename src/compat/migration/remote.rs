@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use quorate_legacy::format1::Piece;
+
 use super::directory::{Directory, State};
 use super::exchange::{Exchange, Offer, Reply, Request, Served};
 use super::plan::{Inputs, Plan};
 use super::{Error, Migrated, Migration, names, summary};
-use crate::compat::format1::Piece;
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 

@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_legacy::groups::Group;
+use quorate_legacy::types::{Change, Changed, Expect, KvError, Lifetime};
 
 use crate::compat::change::{self, Effect, Sequence};
-use crate::compat::groups::Group;
-use crate::compat::types::{Change, Changed, Expect, KvError, Lifetime};
 use crate::logic::kv::op::{self, Command, Op, OpResult, Range, Version};
 
 /// What is needed to answer a batch.

@@ -1,10 +1,10 @@
 //! The requests and responses of the first protocol. Its handshake, pings and goodbye are today's.
 
 use bytes::Bytes;
+use quorate_legacy::types::{Command, KvError, Reply, Stamp};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::compat::types::{Command, KvError, Reply, Stamp};
 use crate::logic::ids::{Index, NodeId, ShardId, Term};
 use crate::messages::admin::{self, ActorStatus, Chaos, ShardStatus};
 use crate::messages::client::Consistency;

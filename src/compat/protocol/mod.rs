@@ -15,10 +15,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, BytesMut};
+use quorate_legacy::groups::Group;
 
 use self::messages::{Incoming, Outgoing};
 use self::response::Expected;
-use super::groups::Group;
 use crate::logic::ids::ShardId;
 use crate::logic::messagepack;
 use crate::messages::client::{Request, Response};

@@ -1,13 +1,13 @@
 //! Translates a request of the first protocol.
 
 use bytes::Bytes;
+use quorate_legacy::groups::{Group, MAX_GROUP};
+use quorate_legacy::types::{Command, Stamp};
 
 use super::batch;
 use super::messages::{AdminRequest, Body, Query};
 use super::response::Expected;
 use crate::compat::commands::actor_path;
-use crate::compat::groups::{Group, MAX_GROUP};
-use crate::compat::types::{Command, Stamp};
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::{self, Op, Range};
 use crate::messages::admin::{self, Chaos};

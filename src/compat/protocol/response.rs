@@ -1,11 +1,11 @@
 //! Translates a response for a client of the first protocol.
 
 use bytes::Bytes;
+use quorate_legacy::groups::Group;
+use quorate_legacy::types::{KvError, Outcome, Pair, Reply, unwrap_outcome};
 
 use super::batch::Batch;
 use super::messages::{AdminReply, Answer, ServerError};
-use crate::compat::groups::Group;
-use crate::compat::types::{KvError, Outcome, Pair, Reply, unwrap_outcome};
 use crate::logic::kv::op::{self, OpResult, Record};
 use crate::messages::{admin, client};
 

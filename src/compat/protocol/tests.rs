@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
+use quorate_legacy::format1::Store;
+use quorate_legacy::groups::Group;
+use quorate_legacy::types::{Change, Command, Expect, Id, KvError, Lifetime, Outcome, Reply};
 
 use super::messages::{Answer, Body, Query, ServerError};
 use super::request::translate;
-use crate::compat::format1::Store;
-use crate::compat::groups::Group;
-use crate::compat::types::{Change, Command, Expect, Id, KvError, Lifetime, Outcome, Reply};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::LogCommand;
 use crate::logic::kv::{Limits, Machine};

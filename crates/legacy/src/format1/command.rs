@@ -9,8 +9,8 @@
 
 use bytes::Bytes;
 
-use super::reader::{Decoded, Reader};
-use crate::compat::types::{Change, Command, Expect, Id, Lifetime, Stamp};
+use super::reader::{DecodeError, Decoded, Reader, invalid};
+use crate::types::{Change, Command, Expect, Id, Lifetime, Stamp};
 
 /// Returns the log time, the stamp and the command of an entry.
 pub(super) fn decode(data: Bytes) -> Decoded<(u64, Option<Stamp>, Command)> {
@@ -83,7 +83,7 @@ fn id(input: &mut Reader) -> Decoded<Id> {
 }
 
 fn small(input: &mut Reader) -> Decoded<u32> {
-    u32::try_from(input.varint()?).map_err(|_| "a number has more than 32 bits".to_owned())
+    u32::try_from(input.varint()?).map_err(|_| invalid("a number has more than 32 bits"))
 }
 
 fn bytes(input: &mut Reader) -> Decoded<Bytes> {
@@ -91,6 +91,6 @@ fn bytes(input: &mut Reader) -> Decoded<Bytes> {
     input.take(length)
 }
 
-fn unknown(what: &str) -> String {
-    format!("a command has an unknown {what}")
+fn unknown(what: &str) -> DecodeError {
+    invalid(format!("a command has an unknown {what}"))
 }

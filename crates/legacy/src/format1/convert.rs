@@ -1,18 +1,19 @@
 //! Converts the stores of all groups into today's store.
 
-use super::reader::Decoded;
+use quorate_logic::ids::ShardId;
+use quorate_logic::kv::op::{LeaseId, Lifetime, Record, Reply, Revision};
+use quorate_logic::kv::{Machine, Seed, SeedSession};
+
+use super::reader::{DecodeError, Decoded, invalid};
 use super::store::{Expiry, Row, Store};
-use crate::compat::groups::Group;
-use crate::compat::types::{Id, wrap_outcome};
-use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{LeaseId, Lifetime, Record, Reply, Revision};
-use crate::logic::kv::{Machine, Seed, SeedSession, quoted};
+use crate::groups::Group;
+use crate::types::{Id, wrap_outcome};
 
 /// Returns the store of shard 1 with everything that has not expired, as of the entry `applied`.
 ///
 /// The revision continues after the last index of every group, so lease IDs do not repeat and fencing tokens increase.
 /// The first release kept no revisions of keys, so all keys get this one.
-pub(in crate::compat) fn convert(stores: Vec<Store>, applied: u64) -> Decoded<Machine> {
+pub fn convert(stores: Vec<Store>, applied: u64) -> Decoded<Machine> {
     let revisions = stores.iter().map(|store| Group(store.group).revision(store.applied));
     let revision = revisions.fold(applied, u64::max);
     let time_ms = stores.iter().map(|store| store.time_ms).max().unwrap_or(0);
@@ -29,17 +30,10 @@ fn add(mut store: Store, revision: Revision, seed: &mut Seed) -> Decoded<()> {
     let is_own = |id: &Id| id.group == store.group && id.index <= store.applied;
     let is_twice = |id: &Id| store.sessions.contains_key(id);
     if !store.leases.keys().chain(store.sessions.keys()).all(is_own) || store.leases.keys().any(is_twice) {
-        return Err("a lease or session has an impossible ID".to_owned());
+        return Err(invalid("a lease or session has an impossible ID"));
     }
     let mut add_record = |record: Record| {
-        if seed.add_record(&record) {
-            Ok(())
-        } else {
-            Err(format!(
-                "the key {} would exist twice after the migration; rename it with the old version",
-                quoted(&record.key)
-            ))
-        }
+        if seed.add_record(&record) { Ok(()) } else { Err(DecodeError::DuplicateKey(record.key)) }
     };
     // Each record is freed as soon as it is converted.
     for (key, row) in std::mem::take(&mut store.rows) {

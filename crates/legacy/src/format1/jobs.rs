@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate_logic::messagepack;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::store::Store;
-use crate::logic::messagepack;
 
 /// The keys of a job are this, its number with ten digits, and `/head`, `/plan/N` or `/log/N`.
 const PREFIX: &[u8] = b"_quorate/mapreduce/job/";
@@ -27,7 +27,7 @@ enum Event {
 }
 
 /// Deletes the jobs that were collected or cancelled, of which only the history is left. Returns the other jobs.
-pub(in crate::compat) fn forget_closed_jobs(store: &mut Store) -> Vec<u64> {
+pub fn forget_closed_jobs(store: &mut Store) -> Vec<u64> {
     let mut is_closed = BTreeMap::new();
     for (key, row) in &store.rows {
         let Some((job, name)) = parse(key) else { continue };

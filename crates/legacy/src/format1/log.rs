@@ -13,9 +13,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use quorate_logic::ids::{LogPosition, NodeId};
 
-use super::reader::{Decoded, Reader};
-use crate::logic::ids::{LogPosition, NodeId};
+use super::reader::{Decoded, Reader, invalid};
 
 const HEADER_BYTES: usize = 48;
 const FRAME_HEADER: usize = 16;
@@ -50,9 +50,10 @@ impl GroupLog {
     /// Returns the entries after the snapshot.
     pub fn tail(&self) -> Decoded<impl Iterator<Item = Place>> {
         let covered = self.snapshot.as_ref().map_or(0, |(position, _)| position.index);
-        let needed = self.last.index.checked_sub(covered).ok_or("the log ends before its snapshot")?;
+        let needed =
+            self.last.index.checked_sub(covered).ok_or(invalid("the log ends before its snapshot"))?;
         let skipped = (self.entries.len() as u64).checked_sub(needed);
-        let skipped = skipped.ok_or_else(|| format!("the entries after {covered} are missing"))?;
+        let skipped = skipped.ok_or_else(|| invalid(format!("the entries after {covered} are missing")))?;
         Ok(self.entries.iter().skip(skipped as usize).copied())
     }
 
@@ -68,20 +69,20 @@ impl Log {
     pub fn add_segment(&mut self, number: u32, node: NodeId, bytes: &Bytes) -> Decoded<()> {
         let (block, first) = header(bytes, number, node)?;
         if self.seq.is_some_and(|seq| seq != first) {
-            return Err("frames are missing at the end of the segment before it".to_owned());
+            return Err(invalid("frames are missing at the end of the segment before it"));
         }
         let mut offset = block;
         let mut seq = first;
         while let Some(payload) = frame(bytes, number, offset, |found| found == seq) {
             let end = offset + FRAME_HEADER + payload.len();
-            self.records(Reader(payload), number, end).map_err(|why| format!("frame {seq}: {why}"))?;
+            self.records(Reader(payload), number, end).map_err(|why| why.within(format!("frame {seq}")))?;
             offset = end.next_multiple_of(block);
             seq = seq.saturating_add(1);
         }
         let is_later = |found: u64| (seq..=seq.saturating_add((bytes.len() / block) as u64)).contains(&found);
         let mut rest = (offset..bytes.len()).step_by(block);
         if seq == first || rest.any(|offset| frame(bytes, number, offset, is_later).is_some()) {
-            return Err(format!("frame {seq} at byte {offset} has a wrong checksum"));
+            return Err(invalid(format!("frame {seq} at byte {offset} has a wrong checksum")));
         }
         self.seq = Some(seq);
         Ok(())
@@ -103,7 +104,7 @@ impl Log {
                     let first = input.u64()?;
                     let count = input.u32()?;
                     if first == 0 || first - 1 > log.last.index {
-                        return Err(format!("entry {first} follows entry {}", log.last.index));
+                        return Err(invalid(format!("entry {first} follows entry {}", log.last.index)));
                     }
                     log.truncate(first);
                     for position in 0..u64::from(count) {
@@ -133,12 +134,15 @@ impl Log {
                     let _ = input.position()?;
                     let last = input.position()?;
                     if self.seq.is_some() && last != log.last {
-                        return Err(format!("the log of group {group} ends at {}, not at {last}", log.last));
+                        return Err(invalid(format!(
+                            "the log of group {group} ends at {}, not at {last}",
+                            log.last
+                        )));
                     }
                     log.last = last;
                     log.snapshot = if input.u8()? == 1 { Some(snapshot(&mut input)?) } else { None };
                 }
-                _ => return Err(format!("a record has the unknown kind {kind}")),
+                _ => return Err(invalid(format!("a record has the unknown kind {kind}"))),
             }
         }
         Ok(())
@@ -158,10 +162,10 @@ fn header(bytes: &Bytes, number: u32, node: NodeId) -> Decoded<(usize, u64)> {
     let is_valid = magic == b"QUORWAL\0\x01\0\0\0"[..] && (512..=65536).contains(&block);
     if !is_valid || crc != crc32fast::hash(&bytes[..HEADER_BYTES - 4]) || u32::try_from(bytes.len()).is_err()
     {
-        return Err("the header is invalid".to_owned());
+        return Err(invalid("the header is invalid"));
     }
     if (found, owner) != (number.into(), node) {
-        return Err(format!("it is segment {found} of {owner}"));
+        return Err(invalid(format!("it is segment {found} of {owner}")));
     }
     Ok((block as usize, first))
 }
@@ -188,5 +192,5 @@ fn snapshot(input: &mut Reader) -> Decoded<(LogPosition, String)> {
     let name = input.bytes()?;
     let _ = input.bytes()?;
     let name = String::from_utf8(name.to_vec()).ok().filter(|name| !name.contains('/'));
-    Ok((position, name.ok_or("a snapshot has an invalid name")?))
+    Ok((position, name.ok_or(invalid("a snapshot has an invalid name"))?))
 }

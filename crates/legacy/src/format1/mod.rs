@@ -27,19 +27,20 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorate_logic::ids::{LogPosition, NodeId};
 use serde::Deserialize;
 
-pub(super) use self::convert::convert;
-pub(super) use self::jobs::forget_closed_jobs;
+pub use self::convert::convert;
+pub use self::jobs::forget_closed_jobs;
 use self::log::Log;
-pub(super) use self::replay::{Piece, Replay};
-#[cfg(test)]
-pub(super) use self::store::Store;
+pub use self::reader::DecodeError;
+use self::reader::invalid;
+pub use self::replay::{Piece, Replay};
+pub use self::store::Store;
 use super::groups::MAX_GROUP;
-use crate::logic::ids::{LogPosition, NodeId};
 
 /// The files that today's format does not have.
-pub(super) const OBSOLETE_FILES: [&str; 2] = [MEMBERS_FILE, PEERS_FILE];
+pub const OBSOLETE_FILES: [&str; 2] = [MEMBERS_FILE, PEERS_FILE];
 const MEMBERS_FILE: &str = "members";
 const PEERS_FILE: &str = "peers.toml";
 
@@ -48,7 +49,7 @@ const MAX_CHUNK: u32 = 64 << 20;
 
 /// A file that cannot be read, or is damaged.
 #[derive(Debug)]
-pub(super) struct FileError {
+pub struct FileError {
     pub path: PathBuf,
     pub error: io::Error,
 }
@@ -65,12 +66,12 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> FileError {
     move |error| FileError { path: path.into(), error }
 }
 
-fn damage(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.into())
+fn damage(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 /// A data directory. Its node must stay stopped.
-pub(super) struct Directory {
+pub struct Directory {
     path: PathBuf,
     pub cluster: String,
     pub node: NodeId,
@@ -159,12 +160,9 @@ impl Directory {
             read().map_err(at(&path))?;
         }
         for (group, log) in &self.log.groups {
-            let problem = if (1..=MAX_GROUP).contains(group) {
-                log.tail().err()
-            } else {
-                Some("no such group".to_owned())
-            };
-            if let Some(problem) = problem {
+            let checked =
+                if (1..=MAX_GROUP).contains(group) { log.tail() } else { Err(invalid("no such group")) };
+            if let Err(problem) = checked {
                 return Err(at(&dir)(damage(format!("group {group}: {problem}"))));
             }
         }

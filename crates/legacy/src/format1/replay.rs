@@ -16,18 +16,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_logic::messagepack;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::command;
-use super::reader::{Decoded, Reader};
+use super::reader::{Decoded, Reader, invalid};
 use super::store::{Expiry, Lease, Row, Session, Store};
-use crate::compat::types::Id;
-use crate::logic::messagepack;
+use crate::types::Id;
 
 /// A part of the data of a group: first the chunks of its snapshot, then each later entry.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::compat) enum Piece {
+pub enum Piece {
     Chunk(Bytes),
     /// The command of an entry; `None` for an entry of Raft itself.
     Entry(Option<Bytes>),
@@ -35,7 +35,7 @@ pub(in crate::compat) enum Piece {
 
 impl Piece {
     /// Returns the size of its data in bytes.
-    pub fn len(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match self {
             Piece::Chunk(data) | Piece::Entry(Some(data)) => data.len(),
             Piece::Entry(None) => 0,
@@ -44,7 +44,7 @@ impl Piece {
 }
 
 /// Builds a store from its pieces.
-pub(in crate::compat) struct Replay {
+pub struct Replay {
     store: Store,
     chunks: u32,
     /// Whether the snapshot has begun and not ended.
@@ -61,13 +61,13 @@ impl Replay {
         match piece {
             Piece::Chunk(chunk) => {
                 let number = self.chunks;
-                self.chunk(chunk).map_err(|why| format!("chunk {number} of the snapshot: {why}"))
+                self.chunk(chunk).map_err(|why| why.within(format!("chunk {number} of the snapshot")))
             }
             Piece::Entry(data) => {
                 self.store.applied += 1;
                 let index = self.store.applied;
                 let decoded = data.map(command::decode).transpose();
-                let decoded = decoded.map_err(|why| format!("entry {index} of the log: {why}"))?;
+                let decoded = decoded.map_err(|why| why.within(format!("entry {index} of the log")))?;
                 if let Some((time_ms, stamp, command)) = decoded {
                     // A rejected command is no damage. Its session has stored the error.
                     let _ = self.store.apply(index, time_ms, stamp, command);
@@ -80,8 +80,10 @@ impl Replay {
     /// Returns the store, which must have reached the index `last`.
     pub fn finish(self, last: u64) -> Decoded<Store> {
         match self.store.applied {
-            _ if self.in_snapshot => Err("the snapshot is incomplete".to_owned()),
-            applied if applied != last => Err(format!("the data ends at entry {applied}, not at {last}")),
+            _ if self.in_snapshot => Err(invalid("the snapshot is incomplete")),
+            applied if applied != last => {
+                Err(invalid(format!("the data ends at entry {applied}, not at {last}")))
+            }
             _ => Ok(self.store),
         }
     }
@@ -89,7 +91,7 @@ impl Replay {
     fn chunk(&mut self, chunk: Bytes) -> Decoded<()> {
         let mut input = Reader(chunk);
         if input.u64()? != xxh3_64(&input.0) || input.u32()? != self.chunks {
-            return Err("checksum mismatch".to_owned());
+            return Err(invalid("checksum mismatch"));
         }
         self.chunks += 1;
         while !input.is_empty() {
@@ -107,7 +109,7 @@ impl Replay {
         match tag {
             1 => {
                 if body.take(8)? != b"QKVS\x01\0\0\0"[..] || body.u32()? != store.group {
-                    return Err("it belongs to another store".to_owned());
+                    return Err(invalid("it belongs to another store"));
                 }
                 (store.applied, store.time_ms, self.in_snapshot) = (body.u64()?, body.u64()?, true);
             }
@@ -128,9 +130,10 @@ impl Replay {
                 store.sessions.insert(id, session);
             }
             4 => {
-                let mut session = store.sessions.last_entry().ok_or("a reply has no session")?;
+                let mut session = store.sessions.last_entry().ok_or(invalid("a reply has no session"))?;
                 let seq = body.u64()?;
-                let outcome = messagepack::from_slice(&body.rest()).map_err(|error| error.to_string())?;
+                let outcome =
+                    messagepack::from_slice(&body.rest()).map_err(|error| invalid(error.to_string()))?;
                 session.get_mut().replies.insert(seq, outcome);
             }
             5 => {
@@ -142,12 +145,12 @@ impl Replay {
                     0 => Expiry::Never,
                     1 => Expiry::At(number),
                     2 => Expiry::Lease(Id { group, index: number }),
-                    _ => return Err("a record has an unknown lifetime".to_owned()),
+                    _ => return Err(invalid("a record has an unknown lifetime")),
                 };
                 store.rows.insert(copy(body.bytes()?), Row { value: copy(body.rest()), version, expiry });
             }
             6 => self.in_snapshot = false,
-            _ => return Err(format!("an item has the unknown tag {tag}")),
+            _ => return Err(invalid(format!("an item has the unknown tag {tag}"))),
         }
         Ok(())
     }

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_logic::kv::op::Version;
 
-use crate::compat::types::{Change, Changed, Command, Id, KvError, Lifetime, Outcome, Reply, Stamp};
-use crate::logic::kv::op::Version;
+use crate::types::{Change, Changed, Command, Id, KvError, Lifetime, Outcome, Reply, Stamp};
 
 /// The limits that could reject a committed command. The others were checked before it was proposed.
 const MAX_VALUE_BYTES: u64 = 8 << 20;
@@ -20,7 +20,7 @@ const MAX_WINDOW: u32 = 4096;
 
 /// The store of one group.
 #[derive(Default)]
-pub(in crate::compat) struct Store {
+pub struct Store {
     pub(super) group: u32,
     pub(super) applied: u64,
     pub(super) time_ms: u64,
@@ -63,18 +63,12 @@ pub(super) struct Session {
 
 impl Store {
     /// Creates the empty store of a group.
-    pub(in crate::compat) fn new(group: u32) -> Store {
+    pub fn new(group: u32) -> Store {
         Store { group, ..Store::default() }
     }
 
     /// Applies the command of the entry at `index`, and returns what its client was told.
-    pub(in crate::compat) fn apply(
-        &mut self,
-        index: u64,
-        time_ms: u64,
-        stamp: Option<Stamp>,
-        command: Command,
-    ) -> Outcome {
+    pub fn apply(&mut self, index: u64, time_ms: u64, stamp: Option<Stamp>, command: Command) -> Outcome {
         (self.applied, self.time_ms) = (index, self.time_ms.max(time_ms));
         let Some(Stamp { session: id, seq, acked_below }) = stamp else { return self.execute(command) };
         let now_ms = self.time_ms;

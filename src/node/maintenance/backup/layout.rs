@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_legacy::groups::split_group_prefix;
 
 use super::{BackupError, misplaced_part};
 use crate::client::{SEPARATOR, queue_of_lock};
-use crate::compat::groups::split_group_prefix;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, Record};
