@@ -8,6 +8,8 @@ use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
 use futures_util::{Stream, StreamExt};
 use hyper::body::{Frame, SizeHint};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Response, StatusCode};
 
 pub(super) enum Body {
     /// The bytes that have not been sent yet.
@@ -18,6 +20,14 @@ pub(super) enum Body {
 impl Body {
     pub(super) fn of(frames: impl Stream<Item = Frame<Bytes>> + 'static) -> Body {
         Body::Frames(frames.fuse().boxed_local())
+    }
+
+    /// Returns the response with this body.
+    pub(super) fn respond(self, status: u16, media_type: &'static str) -> Response<Body> {
+        let mut response = Response::new(self);
+        *response.status_mut() = StatusCode::from_u16(status).expect("a valid status");
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+        response
     }
 }
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, Stream};
-use hyper::body::Body;
 use prost::Message;
 use tokio::time::timeout;
 
@@ -143,8 +142,8 @@ impl Requests {
             }
             let bytes = (self.last_bytes + self.deframer.buffered()).saturating_sub(INCLUDED_BYTES);
             self.share.resize(bytes).map_err(|refusal| overloaded(self.method, refusal))?;
-            match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
-                Some(frame) => self.deframer.push(&frame.map_err(|_| GONE)?.into_data().unwrap_or_default()),
+            match self.body.next().await {
+                Some(part) => self.deframer.push(&part.map_err(|_| GONE)?),
                 None if self.deframer.buffered() == 0 => return Ok(None),
                 None => return Err(Status::invalid("the request ends within a message")),
             }
@@ -159,9 +158,9 @@ impl Requests {
         let read = async {
             while matches!(body, Incoming::Http1(_))
                 && left > 0
-                && let Some(Ok(frame)) = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
+                && let Some(Ok(part)) = body.next().await
             {
-                left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+                left = left.saturating_sub(part.len());
             }
         };
         let _ = timeout(SKIP_TIMEOUT, read).await;

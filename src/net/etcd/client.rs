@@ -57,10 +57,6 @@ fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::new(Code::Unavailable, error.to_string())
 }
 
-fn frame(request: &impl Message) -> Result<Bytes, Status> {
-    Ok([&framing::prefix(request.encoded_len())?[..], &request.encode_to_vec()].concat().into())
-}
-
 async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<SendRequest<Bytes>, Status> {
@@ -216,7 +212,7 @@ impl EtcdClient {
             head = head.header("token", token);
         }
         let head = head.body(()).map_err(unavailable)?;
-        let framed = frame(request)?;
+        let framed = framing::frame(&request.encode_to_vec())?;
         let start = async {
             let (response, mut requests) = self.sender.clone().ready().await?.send_request(head, false)?;
             requests.send_data(framed, !method.is_stream() || method == Method::Snapshot)?;
@@ -238,7 +234,7 @@ impl EtcdClient {
 impl Answers {
     /// Sends a further request of a stream.
     pub(crate) fn send(&mut self, request: &impl Message) -> Result<(), Status> {
-        self.requests.send_data(frame(request)?, false).map_err(unavailable)
+        self.requests.send_data(framing::frame(&request.encode_to_vec())?, false).map_err(unavailable)
     }
 
     /// Returns the next response; `None` after the last one. Cancel-safe.

@@ -1,13 +1,10 @@
 //! `Check` of gRPC's health service, which the probes of Kubernetes and load balancers call.
 
-use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Response;
-use hyper::body::Body as _;
 use prost::Message;
 use tokio::time::timeout;
 
@@ -64,8 +61,7 @@ async fn answer(service: Arc<dyn Service>, body: Incoming) -> Result<Bytes, Stat
             break;
         }
     }
-    let message = CheckResponse { status }.encode_to_vec();
-    Ok([&framing::prefix(message.len())?[..], &message].concat().into())
+    framing::frame(&CheckResponse { status }.encode_to_vec())
 }
 
 async fn read(mut body: Incoming) -> Result<CheckRequest, Status> {
@@ -74,9 +70,9 @@ async fn read(mut body: Incoming) -> Result<CheckRequest, Status> {
         if let Some(message) = deframer.pop()? {
             return Ok(CheckRequest::decode(message)?);
         }
-        let Some(Ok(frame)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await else {
+        let Some(Ok(part)) = body.next().await else {
             return Err(Status::invalid("this call takes exactly one request"));
         };
-        deframer.push(&frame.into_data().unwrap_or_default());
+        deframer.push(&part);
     }
 }

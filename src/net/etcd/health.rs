@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use hyper::Response;
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ACCEPT, HeaderValue};
 use hyper::http::request::Parts;
 use serde_json::json;
 
@@ -100,9 +100,7 @@ fn health(failure: Option<&str>) -> Response<Body> {
 }
 
 fn metrics_page(text: String) -> Response<Body> {
-    let mut response = Response::new(Body::Whole(text.into()));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(prometheus::TEXT_FORMAT));
-    response
+    Body::Whole(text.into()).respond(200, prometheus::TEXT_FORMAT)
 }
 
 async fn run(
@@ -134,12 +132,9 @@ async fn run(
         return health(failure.as_deref());
     }
     let (status, text) = match failure {
-        None if is_verbose => (hyper::StatusCode::OK, report + "ok\n"),
-        None => (hyper::StatusCode::OK, "ok\n".to_owned()),
-        Some(_) => (hyper::StatusCode::SERVICE_UNAVAILABLE, report),
+        None if is_verbose => (200, report + "ok\n"),
+        None => (200, "ok\n".to_owned()),
+        Some(_) => (503, report),
     };
-    let mut response = Response::new(Body::Whole(text.into()));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    response
+    Body::Whole(text.into()).respond(status, "text/plain; charset=utf-8")
 }

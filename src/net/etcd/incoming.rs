@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use h2::RecvStream;
-use hyper::body::{Body, Frame};
+use hyper::body::Body;
 use tokio::time::timeout;
 
 /// The most that a call takes at once. Only then may its client send as much again.
@@ -107,14 +107,15 @@ impl Inbox {
     }
 }
 
-impl Body for Incoming {
-    type Data = Bytes;
-    type Error = Broken;
-
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
-        match self.get_mut() {
-            Incoming::Http1(body) => Pin::new(body).poll_frame(cx).map_err(|_| Broken),
-            Incoming::Http2(inbox) => inbox.poll_take(cx).map_ok(Frame::data),
+impl Incoming {
+    /// Returns the next part, which may be empty; `None` after the last one. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<Result<Bytes, Broken>> {
+        match self {
+            Incoming::Http1(body) => {
+                let frame = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await?;
+                Some(frame.map(|frame| frame.into_data().unwrap_or_default()).map_err(|_| Broken))
+            }
+            Incoming::Http2(inbox) => poll_fn(|cx| inbox.poll_take(cx)).await,
         }
     }
 }

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use hyper::Response;
 use hyper::body::Frame;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 
 use super::body::Body;
@@ -14,6 +13,7 @@ use crate::logic::etcd::status::Status;
 use crate::logic::etcd::transcode::Transcoder;
 use crate::net::budget::Share;
 
+const MEDIA_TYPE: &str = "application/json";
 /// Converting more than this at once needs free memory. Less is no more than a record with its previous one.
 const LARGE_BYTES: usize = 4 << 20;
 
@@ -48,9 +48,9 @@ pub(super) async fn respond(method: Method, running: Running) -> Response<Body> 
     let mut messages = Messages { running, transcoder: Transcoder::new(method), share };
     let first = match messages.next().await {
         Ok(Some(first)) if method.is_stream() || messages.transcoder.is_within_message() => first,
-        Ok(only) => return response(200, Body::Whole(only.unwrap_or_default())),
+        Ok(only) => return Body::Whole(only.unwrap_or_default()).respond(200, MEDIA_TYPE),
         Err(status) if method.is_stream() => {
-            return response(status.code.http(), Body::Whole(last_line(&status)));
+            return Body::Whole(last_line(&status)).respond(status.code.http(), MEDIA_TYPE);
         }
         Err(status) => return refuse(&status),
     };
@@ -63,7 +63,7 @@ pub(super) async fn respond(method: Method, running: Running) -> Response<Body> 
             Err(status) => (last_line(&status), None),
         })
     });
-    response(200, Body::of(stream::iter([first]).chain(rest).map(Frame::data)))
+    Body::of(stream::iter([first]).chain(rest).map(Frame::data)).respond(200, MEDIA_TYPE)
 }
 
 /// Returns the error of a stream, with the fields of all versions of etcd.
@@ -83,12 +83,5 @@ pub(super) fn refuse(Status { code, message }: &Status) -> Response<Body> {
 /// Returns an object with the fields in this order. A [`Value`] would sort them by name.
 pub(super) fn object(status: u16, fields: &[(&str, Value)]) -> Response<Body> {
     let fields: Vec<String> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
-    response(status, Body::Whole(format!("{{{}}}", fields.join(",")).into()))
-}
-
-fn response(status: u16, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    *response.status_mut() = StatusCode::from_u16(status).expect("a valid status");
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    Body::Whole(format!("{{{}}}", fields.join(",")).into()).respond(status, MEDIA_TYPE)
 }

@@ -21,6 +21,11 @@ pub fn prefix(length: usize) -> Result<[u8; PREFIX], Status> {
     Ok([0, a, b, c, d])
 }
 
+/// Returns an encoded message with its prefix.
+pub fn frame(message: &[u8]) -> Result<Bytes, Status> {
+    Ok([&prefix(message.len())?[..], message].concat().into())
+}
+
 /// Collects the bytes of a stream, and splits them into messages.
 #[derive(Debug)]
 pub struct Deframer {
