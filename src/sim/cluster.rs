@@ -327,6 +327,11 @@ impl Cluster {
         self.server(node).machine.process_ended();
     }
 
+    /// Kills the processes of all nodes.
+    pub(super) fn crash_all(&self) {
+        self.nodes().into_iter().for_each(|node| self.crash(node));
+    }
+
     /// Cuts the power of a machine. Data that was not synced is lost entirely, partly or not at all.
     pub fn lose_power(&self, node: NodeId) {
         self.end_process(node);

@@ -70,8 +70,6 @@ struct Shared {
     keys: Keyspace,
     faults: Vec<Fault>,
     is_stopped: Cell<bool>,
-    calls: Cell<u64>,
-    acknowledged: Cell<u64>,
     /// The highest revision that a linearizable read has returned.
     read: Cell<Revision>,
     /// The client that was last told that it holds the lock, until it begins to release it.
@@ -89,8 +87,6 @@ impl EtcdClients {
             keys,
             faults: faults.to_vec(),
             is_stopped: Cell::new(false),
-            calls: Cell::new(0),
-            acknowledged: Cell::new(0),
             read: Cell::new(0),
             holder: RefCell::default(),
             leases: RefCell::default(),
@@ -130,11 +126,6 @@ impl EtcdClients {
         if let Some(at) = settle(behind).await {
             shared.violation(watches::RULE, format!("a watcher stays at {at:?} of {}", shared.revision()));
         }
-    }
-
-    /// Returns the number of calls, and of those that have succeeded.
-    pub(super) fn calls(&self) -> (u64, u64) {
-        (self.0.calls.get(), self.0.acknowledged.get())
     }
 }
 

@@ -23,7 +23,8 @@ pub(super) const RULE: &str = "transactions over several shards";
 /// The transactions that have committed.
 #[derive(Default)]
 pub(super) struct Ledger {
-    committed: u64,
+    /// Their number.
+    pub(super) committed: u64,
     /// The branch of each committed part that is not applied yet.
     owed: BTreeMap<(TxnId, ShardId), bool>,
     /// The attempts that only read and have released a part, and those of them that have reserved another afterwards.
@@ -57,11 +58,6 @@ fn has_effect(txn: &Txn, result: &OpResult) -> bool {
 }
 
 impl Ledger {
-    /// Returns the number of transactions that have committed.
-    pub(super) fn committed(&self) -> u64 {
-        self.committed
-    }
-
     /// Checks what the newest committed entry of a shard has done.
     pub(super) fn note<'a>(
         &mut self,

@@ -20,8 +20,6 @@ use super::cluster::{Cluster, ClusterOptions};
 use super::faults::{Fault, Faults};
 use super::panics::PanicCollector;
 use super::run::{Broken, LIVENESS, Outcome, RunPlan};
-use super::scenario::Scenario;
-use super::simulate;
 use super::trace::{Kind, Who};
 use crate::logic::ids::NodeId;
 
@@ -40,42 +38,21 @@ struct Operator {
     /// Until then, a node may believe that its disk is still full.
     noticed_at: Instant,
     writes: Writes,
-    faults: u64,
 }
 
-pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
-    let panics = PanicCollector::start();
-    simulate(async || {
-        let mut random = fastrand::Rng::with_seed(plan.seed);
-        let mut kinds = plan.faults.draw(&mut random);
-        kinds.retain(|kind| FAULTS.contains(kind));
-        if plan.faults == Faults::All {
-            kinds = FAULTS.to_vec();
-        }
-        let cluster = Cluster::start(options(plan, &mut random));
-        let writes = Writes::start(&cluster, plan.clients, random.fork()).await;
-        let rooms = vec![Room::AMPLE; cluster.nodes().len()];
-        let mut operator = Operator {
-            cluster: cluster.clone(),
-            random,
-            kinds,
-            rooms,
-            noticed_at: Instant::now(),
-            writes,
-            faults: 0,
-        };
-        let watch = cluster.watch();
-        watch.check(operator.run(plan.duration).await);
-        let outcome = Outcome {
-            calls: operator.writes.calls,
-            acknowledged: operator.writes.acknowledged,
-            faults: operator.faults,
-            kinds: operator.kinds,
-            ..Outcome::collect(Scenario::Limits, plan, watch, &panics)
-        };
-        cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
-        outcome
-    })
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+    let mut kinds = plan.faults.draw(&mut random);
+    kinds.retain(|kind| FAULTS.contains(kind));
+    if plan.faults == Faults::All {
+        kinds = FAULTS.to_vec();
+    }
+    let cluster = Cluster::start(options(plan, &mut random));
+    let writes = Writes::start(&cluster, plan.clients, random.fork()).await;
+    let rooms = vec![Room::AMPLE; cluster.nodes().len()];
+    let mut operator = Operator { cluster, random, kinds, rooms, noticed_at: Instant::now(), writes };
+    let result = operator.run(plan.duration).await;
+    operator.cluster.watch().check(result);
+    Outcome::finish(&operator.cluster, operator.kinds, panics)
 }
 
 /// All sizes are small, so that a run can fill them.
@@ -140,7 +117,7 @@ impl Operator {
         let change = Room::draw_change(restarts, self.kinds.contains(&Fault::FullDisk), &mut self.random);
         for node in nodes {
             let room = self.room(node).with(change);
-            self.faults += 1;
+            self.cluster.watch().counts().faults += 1;
             let when = if restarts { "restarts with" } else { "now has" };
             self.cluster.watch().note(Who::World, Kind::Fault, format!("{node} {when} {room}"));
             self.set_room(node, room);

@@ -20,8 +20,6 @@ use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
 use super::process::ProcessTasks;
 use super::run::{Broken, LIVENESS, Outcome, RunPlan};
-use super::scenario::Scenario;
-use super::simulate;
 use super::trace::{Kind, Who};
 use crate::client::{Client, ClientOptions};
 use crate::logic::ids::NodeId;
@@ -47,7 +45,6 @@ struct World {
     calls: RefCell<Vec<Call>>,
     processes: [RefCell<Option<Process>>; PROCESSES],
     is_stopped: Cell<bool>,
-    faults: Cell<u64>,
 }
 
 struct Process {
@@ -56,37 +53,23 @@ struct Process {
     copy: Option<Replicated<Chain>>,
 }
 
-pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
-    let panics = PanicCollector::start();
-    simulate(async || {
-        let mut random = fastrand::Rng::with_seed(plan.seed);
-        let kinds = plan.faults.draw(&mut random);
-        let cluster = Cluster::start(options(plan, &mut random));
-        let world = Rc::new(World {
-            cluster: cluster.clone(),
-            callers: plan.clients.div_ceil(2),
-            think: Duration::from_millis([50, 300, 1000][random.usize(..3)]),
-            random: RefCell::new(random),
-            calls: RefCell::default(),
-            processes: Default::default(),
-            is_stopped: Cell::new(false),
-            faults: Cell::new(0),
-        });
-        let nemesis = Nemesis::new(&cluster, kinds.clone());
-        let watch = cluster.watch();
-        watch.check(world.run(&nemesis, plan.duration).await);
-        let calls = world.calls.take();
-        let outcome = Outcome {
-            calls: calls.len() as u64,
-            acknowledged: calls.iter().filter(|call| matches!(call.answer, Answer::Seen(_))).count() as u64,
-            faults: nemesis.injected() + world.faults.get(),
-            kinds,
-            ..Outcome::collect(Scenario::Machines, plan, watch, &panics)
-        };
-        (0..PROCESSES).for_each(|number| world.kill(number));
-        cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
-        outcome
-    })
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+    let kinds = plan.faults.draw(&mut random);
+    let cluster = Cluster::start(options(plan, &mut random));
+    let world = Rc::new(World {
+        cluster: cluster.clone(),
+        callers: plan.clients.div_ceil(2),
+        think: Duration::from_millis([50, 300, 1000][random.usize(..3)]),
+        random: RefCell::new(random),
+        calls: RefCell::default(),
+        processes: Default::default(),
+        is_stopped: Cell::new(false),
+    });
+    let nemesis = Nemesis::new(&cluster, kinds.clone());
+    cluster.watch().check(world.run(&nemesis, plan.duration).await);
+    let outcome = Outcome::finish(&cluster, kinds, panics);
+    (0..PROCESSES).for_each(|number| world.kill(number));
+    outcome
 }
 
 /// A short history lets snapshots overtake copies, short sessions leave outcomes unknown, and a low limit for values
@@ -193,11 +176,13 @@ impl World {
             let request = Request::draw(index as u64, &mut self.random.borrow_mut());
             let call = Call { request, begun: watch.event().1, ended: u64::MAX, answer: Answer::Unknown };
             self.calls.borrow_mut().push(call);
+            watch.counts().calls += 1;
             let gives_up = self.random.borrow_mut().u8(..20) == 0;
             let patience = if gives_up { self.random_time(Duration::from_millis(10)) } else { Duration::MAX };
             match timeout(patience, request.send(&copy)).await {
                 Ok(Ok(answer)) => {
                     self.calls.borrow_mut()[index] = Call { ended: watch.event().1, answer, ..call };
+                    watch.counts().acknowledged += u64::from(matches!(answer, Answer::Seen(_)));
                     watch.note(
                         Who::Client(number as u32 + 1),
                         Kind::Call,
@@ -220,7 +205,7 @@ impl World {
             if self.is_stopped.get() {
                 return;
             }
-            self.faults.set(self.faults.get() + 1);
+            self.cluster.watch().counts().faults += 1;
             let who = Who::Client(number as u32 + 1);
             self.cluster.watch().note(
                 who,

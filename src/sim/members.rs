@@ -14,7 +14,7 @@ mod site;
 mod survey;
 mod writes;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,8 +28,6 @@ use super::cluster::ClusterOptions;
 use super::faults::{Fault, Faults};
 use super::panics::PanicCollector;
 use super::run::{Broken, LIVENESS, Outcome, RunPlan};
-use super::scenario::Scenario;
-use super::simulate;
 use super::trace::{Kind, Who};
 use super::watch::Watch;
 use crate::logic::etcd::method::Method;
@@ -60,7 +58,6 @@ struct Shared {
     election_timeout: Duration,
     random: RefCell<fastrand::Rng>,
     ledger: RefCell<Ledger>,
-    faults: Cell<u64>,
 }
 
 impl Shared {
@@ -83,7 +80,7 @@ impl Shared {
 
     /// Records a fault.
     fn inject(&self, text: String) {
-        self.faults.update(|faults| faults + 1);
+        self.watch.counts().faults += 1;
         self.watch.note(Who::World, Kind::Fault, text);
     }
 
@@ -115,31 +112,21 @@ async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) 
     Err((LIVENESS, format!("{what} after {RECOVERY:?}")))
 }
 
-pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
-    let panics = PanicCollector::start();
+pub(super) async fn run(plan: &RunPlan, random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
     fastrand::seed(plan.seed);
-    simulate(async || {
-        let shared = Rc::new(prepare(plan));
-        let watch = &shared.watch;
-        if let Err((rule, what)) = execute(plan, &shared).await
-            && !watch.is_violated()
-        {
-            watch.violation(rule, what);
-        }
-        let outcome = Outcome {
-            calls: shared.ledger.borrow().calls,
-            acknowledged: shared.ledger.borrow().acknowledged,
-            faults: shared.faults.get(),
-            kinds: shared.kinds.clone(),
-            ..Outcome::collect(Scenario::Members, plan, watch, &panics)
-        };
-        shared.sites.iter().for_each(Site::crash);
-        outcome
-    })
+    let shared = Rc::new(prepare(plan, random));
+    let watch = &shared.watch;
+    if let Err((rule, what)) = execute(plan, &shared).await
+        && !watch.is_violated()
+    {
+        watch.violation(rule, what);
+    }
+    let outcome = Outcome::collect(watch, shared.kinds.clone(), panics);
+    shared.sites.iter().for_each(Site::crash);
+    outcome
 }
 
-fn prepare(plan: &RunPlan) -> Shared {
-    let mut random = fastrand::Rng::with_seed(plan.seed);
+fn prepare(plan: &RunPlan, mut random: fastrand::Rng) -> Shared {
     let mut kinds = plan.faults.draw(&mut random);
     kinds.retain(|kind| FAULTS.contains(kind));
     if plan.faults == Faults::All {
@@ -161,7 +148,6 @@ fn prepare(plan: &RunPlan) -> Shared {
         election_timeout: Duration::from_millis(config.raft.election_timeout_ms),
         random: RefCell::new(random),
         ledger: RefCell::default(),
-        faults: Cell::new(0),
     }
 }
 

@@ -94,6 +94,7 @@ impl Nemesis {
             if !kinds.is_empty() {
                 let kind = kinds[self.draw(kinds.len())];
                 self.0.injected.set(self.0.injected.get() + 1);
+                self.cluster().watch().counts().faults += 1;
                 spawn_local(self.clone().inject(kind));
             }
         }

@@ -18,8 +18,6 @@ use super::faults::Fault;
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
 use super::run::{Broken, Outcome, PROGRESS, RunPlan};
-use super::scenario::Scenario;
-use super::simulate;
 use super::trace::{Kind, Who};
 use crate::client::{Client, LockGuard};
 use crate::logic::clerk::ClerkError;
@@ -59,7 +57,6 @@ struct Run {
     random: RefCell<fastrand::Rng>,
     /// Whether the command has succeeded.
     is_copied: Cell<bool>,
-    calls: Cell<u64>,
     /// The keys whose writes the old cluster has acknowledged.
     acknowledged: RefCell<Vec<String>>,
     /// The holder of the lock in the old cluster, and the highest token there.
@@ -72,31 +69,20 @@ struct Run {
     tried_increments: Cell<i64>,
 }
 
-pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
-    let panics = PanicCollector::start();
-    simulate(async || {
-        let mut random = fastrand::Rng::with_seed(plan.seed);
-        let mut kinds = plan.faults.draw(&mut random);
-        kinds.retain(|kind| FAULTS.contains(kind));
-        let run = Run::start(plan, random);
-        let nemeses = [&run.old, &run.new].map(|cluster| Nemesis::new(cluster, kinds.clone()));
-        let watch = run.new.watch();
-        watch.check(run.execute(plan, &nemeses).await);
-        for violation in run.old.watch().violations() {
-            watch.violation(&violation.rule, format!("in the old cluster: {}", violation.what));
-        }
-        let outcome = Outcome {
-            calls: run.calls.get(),
-            acknowledged: run.acknowledged.borrow().len() as u64,
-            faults: nemeses.iter().map(Nemesis::injected).sum(),
-            kinds,
-            ..Outcome::collect(Scenario::Reshard, plan, watch, &panics)
-        };
-        for cluster in [&run.old, &run.new] {
-            cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
-        }
-        outcome
-    })
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+    let mut kinds = plan.faults.draw(&mut random);
+    kinds.retain(|kind| FAULTS.contains(kind));
+    let run = Run::start(plan, random);
+    let nemeses = [&run.old, &run.new].map(|cluster| Nemesis::new(cluster, kinds.clone()));
+    let watch = run.new.watch();
+    watch.check(run.execute(plan, &nemeses).await);
+    for violation in run.old.watch().violations() {
+        watch.violation(&violation.rule, format!("in the old cluster: {}", violation.what));
+    }
+    let faults = nemeses.iter().map(Nemesis::injected).sum();
+    let outcome = Outcome { faults, ..Outcome::finish(&run.new, kinds, panics) };
+    run.old.crash_all();
+    outcome
 }
 
 async fn client(cluster: &Cluster, host: &str, deadline: Duration) -> Client {
@@ -125,7 +111,6 @@ impl Run {
             new: Cluster::start(new),
             random: RefCell::new(random),
             is_copied: Cell::new(false),
-            calls: Cell::new(0),
             acknowledged: RefCell::default(),
             old_holder: RefCell::default(),
             old_token: Cell::new(0),
@@ -217,8 +202,9 @@ impl Run {
             } else {
                 Command::Do(put)
             };
-            self.calls.set(self.calls.get() + 1);
+            self.new.watch().counts().calls += 1;
             if client.write(command).await.is_ok() {
+                self.new.watch().counts().acknowledged += 1;
                 self.acknowledged.borrow_mut().push(key);
             }
             sleep(self.time_below(Duration::from_millis(200))).await;

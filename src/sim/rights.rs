@@ -35,12 +35,11 @@ use self::history::History;
 use self::model::{Credential, Directory, SPREAD};
 use self::outages::Outages;
 use super::cluster::{Cluster, ClusterOptions};
+use super::etcd;
 use super::faults::{Fault, Faults};
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
 use super::run::{Broken, LIVENESS, Outcome, RunPlan};
-use super::scenario::Scenario;
-use super::{etcd, simulate};
 use crate::logic::access::{PASSWORD_COSTS, Token};
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::ids::GroupId;
@@ -77,8 +76,6 @@ struct Shared {
     tokens: RefCell<BTreeMap<Credential, Token>>,
     /// The writes that are not known to have taken effect, by the numbers of their calls.
     unconfirmed: RefCell<BTreeMap<u64, Claim>>,
-    calls: Cell<u64>,
-    acknowledged: Cell<u64>,
     /// The number of transactions over several shards that have committed.
     transactions: Cell<u64>,
 }
@@ -122,8 +119,6 @@ impl Shared {
             credentials: RefCell::default(),
             tokens: RefCell::default(),
             unconfirmed: RefCell::default(),
-            calls: Cell::new(0),
-            acknowledged: Cell::new(0),
             transactions: Cell::new(0),
             cluster,
         })
@@ -148,42 +143,24 @@ impl Shared {
         let limit = self.choose(limits_ms);
         Duration::from_millis(self.random.borrow_mut().u64(..=limit))
     }
-
-    fn stop(&self) {
-        self.cluster.nodes().into_iter().for_each(|node| self.cluster.crash(node));
-    }
 }
 
-pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
-    let panics = PanicCollector::start();
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
     // Backups, restores and the HTTP port draw their IDs from the generator of the thread.
     fastrand::seed(plan.seed);
-    simulate(async || {
-        let mut random = fastrand::Rng::with_seed(plan.seed);
-        let mut options = options(plan, &mut random);
-        let kinds = kinds(&plan.faults, options.nodes, &mut random);
-        options.config.raft.lease_reads = !kinds.contains(&Fault::ClockLeap) && random.bool();
-        let (aimed, others): (Vec<_>, Vec<_>) = kinds.iter().partition(|kind| AIMED.contains(kind));
-        let mut backup = None;
-        if random.u8(..4) == 0 {
-            backup = Some(restore::Backup::take(&options).await);
-            options.config.restore.start_closed = true;
-        }
-        let shared = Shared::start(options, aimed, !others.is_empty());
-        let nemesis = Nemesis::new(&shared.cluster, others);
-        let watch = shared.cluster.watch();
-        watch.check(execute(plan, &shared, &nemesis, backup).await);
-        let outcome = Outcome {
-            calls: shared.calls.get(),
-            acknowledged: shared.acknowledged.get(),
-            transactions: shared.transactions.get(),
-            faults: nemesis.injected() + shared.outages.injected(),
-            kinds,
-            ..Outcome::collect(Scenario::Rights, plan, watch, &panics)
-        };
-        shared.stop();
-        outcome
-    })
+    let mut options = options(plan, &mut random);
+    let kinds = kinds(&plan.faults, options.nodes, &mut random);
+    options.config.raft.lease_reads = !kinds.contains(&Fault::ClockLeap) && random.bool();
+    let (aimed, others): (Vec<_>, Vec<_>) = kinds.iter().partition(|kind| AIMED.contains(kind));
+    let mut backup = None;
+    if random.u8(..4) == 0 {
+        backup = Some(restore::Backup::take(&options).await);
+        options.config.restore.start_closed = true;
+    }
+    let shared = Shared::start(options, aimed, !others.is_empty());
+    let nemesis = Nemesis::new(&shared.cluster, others);
+    shared.cluster.watch().check(execute(plan, &shared, &nemesis, backup).await);
+    Outcome { transactions: shared.transactions.get(), ..Outcome::finish(&shared.cluster, kinds, panics) }
 }
 
 fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {

@@ -17,10 +17,9 @@ use super::panics::PanicCollector;
 use super::past::PastClient;
 use super::scenario::Scenario;
 use super::shard_view::Replica;
-use super::simulate;
 use super::trace::Line;
 use super::transactors::{Transactor, check_fence};
-use super::watch::{Violation, Watch};
+use super::watch::{Counts, Violation, Watch};
 use super::watchers::Watcher;
 use super::workload::{WorkloadClient, WorkloadOptions, check_history_of, read_all};
 use crate::client::Client;
@@ -121,26 +120,31 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Returns what every scenario reports at its end; the counts of calls and faults are 0. Panics are violations.
-    pub(super) fn collect(
-        scenario: Scenario,
-        plan: &RunPlan,
-        watch: &Watch,
-        panics: &PanicCollector,
-    ) -> Outcome {
+    /// Returns what the monitor knows at the end of a run. Panics are violations.
+    pub(super) fn collect(watch: &Watch, kinds: Vec<Fault>, panics: &PanicCollector) -> Outcome {
         for text in panics.take() {
             watch.violation("no unexpected panics", text);
         }
+        let Counts { calls, acknowledged, faults } = *watch.counts();
         Outcome {
-            seed: plan.seed,
             violations: watch.violations(),
             hash: watch.hash(),
             time: watch.now(),
             steps: watch.steps(),
+            calls,
+            acknowledged,
+            faults,
+            kinds,
             timeline: watch.take_timeline(),
-            scenario,
             ..Outcome::default()
         }
+    }
+
+    /// Collects the outcome of a run, and then ends the nodes of its cluster.
+    pub(super) fn finish(cluster: &Cluster, kinds: Vec<Fault>, panics: &PanicCollector) -> Outcome {
+        let outcome = Outcome::collect(cluster.watch(), kinds, panics);
+        cluster.crash_all();
+        outcome
     }
 }
 
@@ -158,35 +162,18 @@ pub fn run(plan: &RunPlan) -> Outcome {
     Scenario::Store.run(plan)
 }
 
-pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
-    let panics = PanicCollector::start();
-    simulate(async || {
-        let mut random = fastrand::Rng::with_seed(plan.seed);
-        let kinds = plan.faults.draw(&mut random);
-        let workload = workload(&kinds, &mut random);
-        let options = options(plan, &workload, &mut random);
-        let port = etcd::keyspace(&options.config);
-        let cluster = Cluster::start(options);
-        cluster.watch().start_oracle();
-        let nemesis = Nemesis::new(&cluster, kinds.clone());
-        let etcd = EtcdClients::new(&cluster, port, &kinds);
-        execute(plan, &cluster, &nemesis, workload, &etcd).await;
-        let watch = cluster.watch();
-        let calls = watch.calls();
-        let (etcd_calls, etcd_acknowledged) = etcd.calls();
-        let outcome = Outcome {
-            calls: calls.len() as u64 + etcd_calls,
-            acknowledged: calls.iter().filter(|call| call.reply.is_ok()).count() as u64 + etcd_acknowledged,
-            transactions: watch.oracle(|oracle| oracle.ledger.committed()),
-            faults: nemesis.injected(),
-            kinds,
-            ..Outcome::collect(Scenario::Store, plan, watch, &panics)
-        };
-        for node in cluster.nodes() {
-            cluster.crash(node);
-        }
-        outcome
-    })
+pub(super) async fn run_store(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+    let kinds = plan.faults.draw(&mut random);
+    let workload = workload(&kinds, &mut random);
+    let options = options(plan, &workload, &mut random);
+    let port = etcd::keyspace(&options.config);
+    let cluster = Cluster::start(options);
+    cluster.watch().start_oracle();
+    let nemesis = Nemesis::new(&cluster, kinds.clone());
+    let etcd = EtcdClients::new(&cluster, port, &kinds);
+    execute(plan, &cluster, &nemesis, workload, &etcd).await;
+    let transactions = cluster.watch().oracle(|oracle| oracle.ledger.committed);
+    Outcome { transactions, ..Outcome::finish(&cluster, kinds, panics) }
 }
 
 /// Leases rely on the monotonic clocks of the nodes, so clients use none if these jump.

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use actix_supervision::panic_text;
 use clap::ValueEnum;
+use futures_util::FutureExt;
 
-use super::run::{Outcome, RunPlan, simulate_run};
+use super::panics::PanicCollector;
+use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
-use super::{limits, machines, members, reshard, rights, shards};
+use super::{limits, machines, members, reshard, rights, shards, simulate};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -34,19 +36,25 @@ pub enum Scenario {
 impl Scenario {
     /// Executes a run; see [`run`](super::run()).
     pub fn run(self, plan: &RunPlan) -> Outcome {
-        let simulate = || match self {
-            Scenario::Store => simulate_run(plan),
-            Scenario::Shards => shards::simulate_run(plan),
-            Scenario::Rights => rights::simulate_run(plan),
-            Scenario::Members => members::simulate_run(plan),
-            Scenario::Limits => limits::simulate_run(plan),
-            Scenario::Machines => machines::simulate_run(plan),
-            Scenario::Reshard => reshard::simulate_run(plan),
-        };
-        catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.simulate(plan))).unwrap_or_else(|panic| {
             let rule = "the simulation completes".to_owned();
             let violations = vec![Violation { at: Duration::ZERO, rule, what: panic_text(&*panic) }];
-            Outcome { seed: plan.seed, violations, scenario: self, ..Outcome::default() }
+            Outcome { violations, ..Outcome::default() }
+        });
+        Outcome { seed: plan.seed, scenario: self, ..outcome }
+    }
+
+    fn simulate(self, plan: &RunPlan) -> Outcome {
+        let panics = &PanicCollector::start();
+        let random = fastrand::Rng::with_seed(plan.seed);
+        simulate(|| match self {
+            Scenario::Store => run_store(plan, random, panics).boxed_local(),
+            Scenario::Shards => shards::run(plan, random, panics).boxed_local(),
+            Scenario::Rights => rights::run(plan, random, panics).boxed_local(),
+            Scenario::Members => members::run(plan, random, panics).boxed_local(),
+            Scenario::Limits => limits::run(plan, random, panics).boxed_local(),
+            Scenario::Machines => machines::run(plan, random, panics).boxed_local(),
+            Scenario::Reshard => reshard::run(plan, random, panics).boxed_local(),
         })
     }
 

@@ -19,8 +19,6 @@ use super::faults::Fault;
 use super::nemesis::Nemesis;
 use super::panics::PanicCollector;
 use super::run::{Broken, Outcome, PROGRESS, RunPlan, check_calls, recover};
-use super::scenario::Scenario;
-use super::simulate;
 use super::transactors::{ACCOUNTS, Transactor};
 use super::workload::{WorkloadOptions, call};
 use crate::client::{Client, Settlement};
@@ -55,34 +53,21 @@ struct Run {
     random: fastrand::Rng,
 }
 
-pub(super) fn simulate_run(plan: &RunPlan) -> Outcome {
-    let panics = PanicCollector::start();
-    simulate(async || {
-        let mut random = fastrand::Rng::with_seed(plan.seed);
-        let mut kinds = plan.faults.draw(&mut random);
-        kinds.retain(|kind| FAULTS.contains(kind));
-        let options = options(plan, &mut random);
-        let sharding = Sharding::new(options.config.cluster.shards);
-        let cluster = Cluster::start(options);
-        let watch = cluster.watch();
-        watch.start_oracle();
-        let nemesis = Nemesis::new(&cluster, kinds.clone());
-        let client = cluster.client("checker", |options| options.deadline = Some(TRANSACTION_TIME)).await;
-        let client = client.expect("the client has endpoints");
-        let mut run = Run { cluster: cluster.clone(), sharding, client, random };
-        watch.check(run.execute(&nemesis, plan.duration / 5).await);
-        let calls = watch.calls();
-        let outcome = Outcome {
-            calls: calls.len() as u64,
-            acknowledged: calls.iter().filter(|call| call.reply.is_ok()).count() as u64,
-            transactions: watch.oracle(|oracle| oracle.ledger.committed()),
-            faults: nemesis.injected(),
-            kinds,
-            ..Outcome::collect(Scenario::Shards, plan, watch, &panics)
-        };
-        cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
-        outcome
-    })
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+    let mut kinds = plan.faults.draw(&mut random);
+    kinds.retain(|kind| FAULTS.contains(kind));
+    let options = options(plan, &mut random);
+    let sharding = Sharding::new(options.config.cluster.shards);
+    let cluster = Cluster::start(options);
+    let watch = cluster.watch();
+    watch.start_oracle();
+    let nemesis = Nemesis::new(&cluster, kinds.clone());
+    let client = cluster.client("checker", |options| options.deadline = Some(TRANSACTION_TIME)).await;
+    let client = client.expect("the client has endpoints");
+    let mut run = Run { cluster: cluster.clone(), sharding, client, random };
+    watch.check(run.execute(&nemesis, plan.duration / 5).await);
+    let transactions = watch.oracle(|oracle| oracle.ledger.committed);
+    Outcome { transactions, ..Outcome::finish(&cluster, kinds, panics) }
 }
 
 /// Chooses one group of three nodes, two such groups, or three groups of one node.

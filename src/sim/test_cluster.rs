@@ -206,5 +206,5 @@ async fn serve(cluster: Cluster, mut requests: mpsc::UnboundedReceiver<Request>)
     while let Some(request) = requests.recv().await {
         request(cluster.clone()).await;
     }
-    cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
+    cluster.crash_all();
 }

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::invariants::{self, Invariant, Rule, Step};
@@ -34,6 +34,14 @@ impl std::fmt::Display for Violation {
     }
 }
 
+/// What the clients and the faults of a run have done; see [`Outcome`](super::Outcome).
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    pub(super) calls: u64,
+    pub(super) acknowledged: u64,
+    pub(super) faults: u64,
+}
+
 /// The monitor of a simulation; clones refer to the same one.
 #[derive(Clone)]
 pub struct Watch(Arc<Mutex<State>>);
@@ -42,6 +50,7 @@ struct State {
     start: Instant,
     hash: DefaultHasher,
     steps: u64,
+    counts: Counts,
     /// The observed state of each shard, with its invariants.
     shards: BTreeMap<ShardId, (ShardView, Vec<Rule>)>,
     /// The number of begins and ends of calls.
@@ -63,6 +72,7 @@ impl Watch {
             start: Instant::now(),
             hash: DefaultHasher::new(),
             steps: 0,
+            counts: Counts::default(),
             shards: BTreeMap::new(),
             events: 0,
             calls: Vec::new(),
@@ -87,6 +97,11 @@ impl Watch {
     /// Reads the models.
     pub(super) fn oracle<T>(&self, look: impl FnOnce(&Oracle) -> T) -> T {
         look(self.state().oracle.as_ref().expect("the oracle was started"))
+    }
+
+    /// Returns the counts, to read or raise them. The monitor is locked until they are dropped.
+    pub(super) fn counts(&self) -> MappedMutexGuard<'_, Counts> {
+        MutexGuard::map(self.state(), |state| &mut state.counts)
     }
 
     /// Adds an event to the timeline and the hash.
@@ -119,6 +134,8 @@ impl Watch {
         });
         let broken = check_all(&mut state.invariants, |rule| rule.call(&call));
         state.report(broken);
+        state.counts.calls += 1;
+        state.counts.acknowledged += u64::from(call.reply.is_ok());
         state.calls.push(call);
     }
 

@@ -110,10 +110,10 @@ impl Caller {
         let outcome = timeout(patience, call).await.unwrap_or(Err(GIVEN_UP));
         let took = (self.shared.cluster.watch().now() - began).as_millis();
         let text = format!("{} at {}, {took} ms: {request:?}", method.name(), self.node);
-        self.shared.calls.update(|calls| calls + 1);
+        self.shared.cluster.watch().counts().calls += 1;
         match &outcome {
             Ok(_) => {
-                self.shared.acknowledged.update(|calls| calls + 1);
+                self.shared.cluster.watch().counts().acknowledged += 1;
                 self.note(Kind::Call, text);
             }
             Err(status) => self.fail(text, status).await,

@@ -44,8 +44,6 @@ pub(super) struct Writes {
     /// Whether other programs have filled the disks of a majority. Then the log can run out of files during a write.
     pub(super) are_disks_full: bool,
     revision: Revision,
-    pub(super) calls: u64,
-    pub(super) acknowledged: u64,
 }
 
 impl Writes {
@@ -60,16 +58,14 @@ impl Writes {
             uncertain: BTreeSet::new(),
             are_disks_full: false,
             revision: 0,
-            calls: 0,
-            acknowledged: 0,
         }
     }
 
     /// Records an answer, and returns whether the call has succeeded.
-    fn judge<T>(&mut self, call: &str, answer: &Result<T, ClerkError>) -> Result<bool, Broken> {
-        self.calls += 1;
+    fn judge<T>(&self, call: &str, answer: &Result<T, ClerkError>) -> Result<bool, Broken> {
+        self.watch.counts().calls += 1;
         let Err(error) = answer else {
-            self.acknowledged += 1;
+            self.watch.counts().acknowledged += 1;
             self.watch.note(Who::Client(1), Kind::Call, call.to_owned());
             return Ok(true);
         };
@@ -101,12 +97,12 @@ impl Writes {
             let values: BTreeMap<String, usize> = (0..self.parallel).map(draw).collect();
             let puts = values.iter().map(|(key, length)| self.client.put(key.clone(), vec![b'v'; *length]));
             let answers = join_all(puts).await;
-            let before = self.acknowledged;
+            let mut has_written = false;
             for ((key, length), answer) in values.into_iter().zip(answers) {
-                self.judge(&format!("put {key} with {length} bytes"), &answer)?;
+                has_written |= self.judge(&format!("put {key} with {length} bytes"), &answer)?;
                 self.note(key, Some(length), &answer);
             }
-            if self.acknowledged == before {
+            if !has_written {
                 break;
             }
         }
@@ -132,8 +128,9 @@ impl Writes {
         if has_full_disk {
             return Ok(());
         }
-        let change = CatalogChange::Account(AccountChange::AddRole { role: format!("r{}", self.calls) });
-        let changed = self.client.change_catalog(self.calls, change).await;
+        let id = self.watch.counts().calls;
+        let change = CatalogChange::Account(AccountChange::AddRole { role: format!("r{id}") });
+        let changed = self.client.change_catalog(id, change).await;
         succeeds &= self.judge("change the cluster", &changed)?;
         if succeeds { Ok(()) } else { Err((FREEING, "a call that adds no data was refused".to_owned())) }
     }

@@ -22,8 +22,6 @@ const LEAST_LONG_REVISION: i64 = 100_000_000_000_000;
 /// What the clients were told.
 #[derive(Default)]
 pub(super) struct Ledger {
-    pub(super) calls: u64,
-    pub(super) acknowledged: u64,
     /// The keys that the cluster must have. Each write has a key of its own.
     pub(super) keys: BTreeSet<Bytes>,
     revision: i64,
@@ -48,8 +46,9 @@ pub(super) async fn write_forever(shared: Rc<Shared>, client: u32) {
 /// Writes a new key at a random member. Returns whether that was acknowledged.
 async fn write(shared: &Shared, client: u32) -> bool {
     let Some(site) = shared.choose(shared.running()) else { return false };
-    shared.ledger.borrow_mut().calls += 1;
-    let Ledger { calls, revision: earlier, recoveries, .. } = *shared.ledger.borrow();
+    shared.watch.counts().calls += 1;
+    let calls = shared.watch.counts().calls;
+    let Ledger { revision: earlier, recoveries, .. } = *shared.ledger.borrow();
     let key = Bytes::from(format!("w/{calls}"));
     let request = PutRequest { key: key.clone(), ..PutRequest::default() };
     let text = format!("put w/{calls} at {}", site.name);
@@ -66,8 +65,8 @@ async fn write(shared: &Shared, client: u32) -> bool {
             .watch
             .violation(RULE, format!("{text} has revision {revision}, and an earlier put had {earlier}"));
     }
+    shared.watch.counts().acknowledged += 1;
     let mut ledger = shared.ledger.borrow_mut();
-    ledger.acknowledged += 1;
     ledger.revision = ledger.revision.max(revision);
     if ledger.recoveries == recoveries {
         ledger.keys.insert(key);

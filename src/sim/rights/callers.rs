@@ -166,14 +166,14 @@ impl Caller {
 
     async fn send(&mut self, request: Request, patience: Duration) -> Result<(), CallError> {
         let shared = self.shared.clone();
-        let id = shared.calls.get();
-        shared.calls.set(id + 1);
+        let watch = shared.cluster.watch();
+        let id = watch.counts().calls;
+        watch.counts().calls += 1;
         let claim = self.claim(request);
         if matches!(request, Request::Put(_) | Request::Txn { write: Some(_), .. } | Request::AddUser) {
             shared.unconfirmed.borrow_mut().insert(id, claim);
         }
         let began = Instant::now();
-        let watch = shared.cluster.watch();
         let who = Who::Client(self.number);
         let note = |kind, outcome: &str| {
             let Claim { credential, port, node, .. } = claim;
@@ -196,7 +196,7 @@ impl Caller {
             note(Kind::Failed, &error.to_string());
         }
         if is_served {
-            shared.acknowledged.update(|calls| calls + 1);
+            watch.counts().acknowledged += 1;
             shared.unconfirmed.borrow_mut().remove(&id);
         }
         outcome

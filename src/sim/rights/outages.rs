@@ -1,6 +1,6 @@
 //! Restarts nodes or cuts them off around a change, and knows which nodes cannot have missed the change.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,7 +25,6 @@ pub(super) struct Outages {
     /// Whether the nemesis injects faults, too. Any node may then miss any change.
     has_other_faults: bool,
     victims: RefCell<BTreeMap<NodeId, Victim>>,
-    injected: Cell<u64>,
 }
 
 #[derive(Default)]
@@ -42,11 +41,7 @@ pub(super) fn controller(cluster: &Cluster) -> Option<NodeId> {
 
 impl Outages {
     pub(super) fn new(kinds: Vec<Fault>, has_other_faults: bool) -> Outages {
-        Outages { kinds, has_other_faults, victims: RefCell::default(), injected: Cell::new(0) }
-    }
-
-    pub(super) fn injected(&self) -> u64 {
-        self.injected.get()
+        Outages { kinds, has_other_faults, victims: RefCell::default() }
     }
 
     /// Returns the nodes that were running and connected to the controller during a whole change. `first` was the
@@ -68,7 +63,6 @@ impl Outages {
     }
 
     fn begin(&self, nodes: &[NodeId]) {
-        self.injected.update(|injected| injected + 1);
         for node in nodes {
             self.victims.borrow_mut().entry(*node).or_default().outages += 1;
         }
@@ -99,6 +93,7 @@ pub(super) async fn inject(shared: Rc<Shared>, victim: NodeId, changed: Signal) 
     if shared.chance(if is_partition { 0.15 } else { 0.7 }) {
         changed.wait().await;
     }
+    shared.cluster.watch().counts().faults += 1;
     outages.begin(&nodes);
     if is_partition {
         cut_off(&shared, &nodes, &changed).await;

@@ -54,7 +54,7 @@ impl Backup {
         operator::publish_as(&source, &client, RESTORED).await;
         let file = File::default();
         let saved = backup::save(&client, &mut Target::Stream(Box::new(file.clone())), &|_, _| {}).await;
-        source.stop();
+        source.cluster.crash_all();
         saved.map_err(|error| (LIVENESS, format!("a backup fails without faults: {error}")))?;
         let history = source.history.borrow().restored();
         Ok(Backup { bytes: file.0.take(), history, credentials: source.credentials.take() })
