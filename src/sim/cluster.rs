@@ -274,11 +274,11 @@ impl Cluster {
 impl Cluster {
     /// Starts the process of a node, unless it is running.
     pub fn start_node(&self, node: NodeId) {
-        self.start_node_with(node, |_| {});
+        self.start_node_with(node, &|_| {});
     }
 
     /// Like [`start_node`](Self::start_node), with changed settings.
-    pub(super) fn start_node_with(&self, node: NodeId, adjust: impl FnOnce(&mut Config)) {
+    pub(super) fn start_node_with(&self, node: NodeId, adjust: &dyn Fn(&mut Config)) {
         let server = self.server(node);
         if server.process.borrow().is_some() || !server.is_node.get() {
             return;

@@ -57,9 +57,9 @@ fn revision_of(header: &Option<ResponseHeader>) -> Revision {
     header.as_ref().map_or(0, |header| header.revision as Revision)
 }
 
-/// Returns the end of the range of the keys that begin with a name and a slash.
-fn end_of(directory: &str) -> Bytes {
-    format!("{}0", directory.trim_end_matches('/')).into()
+/// Returns the end of the range of the keys with a prefix.
+pub(super) fn end_of(prefix: impl Into<Vec<u8>>) -> Bytes {
+    Range::prefix(prefix).end
 }
 
 /// The clients of a run.

@@ -127,7 +127,7 @@ impl Operator {
                 } else {
                     self.cluster.crash(node)
                 }
-                self.cluster.start_node_with(node, |config| config.node.max_disk_bytes = room.quota);
+                self.cluster.start_node_with(node, &|config| config.node.max_disk_bytes = room.quota);
             }
         }
         if restarts {

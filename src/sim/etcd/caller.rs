@@ -111,13 +111,8 @@ impl Caller {
         let took = (self.shared.cluster.watch().now() - began).as_millis();
         let text = format!("{} at {}, {took} ms: {request:?}", method.name(), self.node);
         self.shared.cluster.watch().counts().calls += 1;
-        match &outcome {
-            Ok(_) => {
-                self.shared.cluster.watch().counts().acknowledged += 1;
-                self.note(Kind::Call, text);
-            }
-            Err(status) => self.fail(text, status).await,
-        }
+        self.shared.cluster.watch().counts().acknowledged += u64::from(outcome.is_ok());
+        self.record(text, outcome.as_ref().err()).await;
         outcome
     }
 
@@ -130,14 +125,13 @@ impl Caller {
         };
         let outcome = timeout(STREAM_PATIENCE, start).await.unwrap_or(Err(GIVEN_UP));
         let text = format!("{} at {}", method.name(), self.node);
-        match &outcome {
-            Ok(_) => self.note(Kind::Call, text),
-            Err(status) => self.fail(text, status).await,
-        }
+        self.record(text, outcome.as_ref().err()).await;
         outcome.ok()
     }
 
-    async fn fail(&mut self, call: String, status: &Status) {
+    /// Notes the end of a call, and checks its error.
+    async fn record(&mut self, call: String, error: Option<&Status>) {
+        let Some(status) = error else { return self.note(Kind::Call, call) };
         let text = format!("{call}: {}", status.message);
         // Locks and elections refuse with `Unknown`.
         if !matches!(

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::history::Epoch;
-use super::model::{Access, Change, Credential, DIRECTORIES, Directory, Name, ROOT, SPREAD, Secret};
-use super::ports::{self, CallError, end_of, password_of, token_of};
+use super::model::{Access, Change, Credential, DIRECTORIES, Name, ROOT, SPREAD, Secret};
+use super::ports::{self, CallError, password_of, token_of};
 use super::{Shared, callers};
 use crate::client::Client;
 use crate::logic::access::{self, AccountChange, PASSWORD_COSTS, Permission, Token, User};
@@ -21,6 +21,7 @@ use crate::logic::etcd::proto::{
 };
 use crate::logic::etcd::status::Status;
 use crate::net::etcd::EtcdClient;
+use crate::sim::etcd::end_of;
 use crate::sim::run::{Broken, LIVENESS};
 use crate::sim::trace::{Kind, Who};
 
@@ -213,7 +214,7 @@ fn account_change(shared: &Shared, change: Change) -> AccountChange {
     };
     let range = |directory| {
         let key = shared.key(directory, "");
-        (key.clone(), end_of(&key))
+        (key.clone(), end_of(key))
     };
     match change {
         Change::Logins(true) => AccountChange::Enable,
@@ -241,7 +242,6 @@ fn account_change(shared: &Shared, change: Change) -> AccountChange {
 }
 
 async fn call_etcd(etcd: &EtcdClient, change: Change) -> Result<(), Status> {
-    let end = |directory: Directory| end_of(directory.as_bytes());
     let _: Done = match change {
         Change::Logins(true) => etcd.call(Method::AuthEnable, &Empty {}).await?,
         Change::Logins(false) => etcd.call(Method::AuthDisable, &Empty {}).await?,
@@ -268,8 +268,11 @@ async fn call_etcd(etcd: &EtcdClient, change: Change) -> Result<(), Status> {
         Change::RemoveRole(role) => etcd.call(Method::RoleDelete, &RoleRequest { role: role.into() }).await?,
         Change::Grant { role, directory, access } => {
             // The variants have the order of etcd's numbers.
-            let perm =
-                proto::Permission { kind: access as i32, key: directory.into(), range_end: end(directory) };
+            let perm = proto::Permission {
+                kind: access as i32,
+                key: directory.into(),
+                range_end: end_of(directory),
+            };
             let request = GrantPermissionRequest { name: role.into(), perm: Some(perm) };
             etcd.call(Method::RoleGrantPermission, &request).await?
         }
@@ -277,7 +280,7 @@ async fn call_etcd(etcd: &EtcdClient, change: Change) -> Result<(), Status> {
             let request = RevokePermissionRequest {
                 role: role.into(),
                 key: directory.into(),
-                range_end: end(directory),
+                range_end: end_of(directory),
             };
             etcd.call(Method::RoleRevokePermission, &request).await?
         }

@@ -30,7 +30,8 @@ use crate::logic::etcd::status::Status;
 use crate::logic::hex;
 use crate::logic::ids::NodeId;
 use crate::net::etcd::EtcdClient;
-use crate::sim::{cluster, etcd};
+use crate::sim::cluster;
+use crate::sim::etcd::{self, end_of};
 
 pub(super) const HTTP_PORT: u16 = 80;
 
@@ -81,11 +82,6 @@ pub(super) fn token_of(credential: Credential) -> Token {
         Secret::Password(_) => Token::of_password(credential.user, secret.as_bytes()),
         Secret::Token(_) => Token::from(&*secret),
     }
-}
-
-/// Returns the end of the range of the keys with a prefix.
-pub(super) fn end_of(prefix: &[u8]) -> Bytes {
-    Range::prefix(prefix).end
 }
 
 /// Returns the keys in the store that the reads of a directory return.
@@ -307,7 +303,7 @@ async fn call_etcd(
 ) -> Result<(), Status> {
     let range = |directory| {
         let key = Bytes::from(format!("{directory}{NEWS}"));
-        RangeRequest { range_end: end_of(&key), key, ..Default::default() }
+        RangeRequest { range_end: end_of(key.clone()), key, ..Default::default() }
     };
     let put = |directory| PutRequest { key: format!("{directory}{name}").into(), ..Default::default() };
     let newest_of = |kvs: Vec<KeyValue>| newest(kvs.into_iter().map(|kv| kv.value));
