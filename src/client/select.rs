@@ -122,7 +122,7 @@ pub(super) struct Selected {
     pub(super) records: Vec<Record>,
     pub(super) more: bool,
     count: Option<u64>,
-    revision: Revision,
+    pub(super) revision: Revision,
 }
 
 /// The pages of a selection. They show each shard at one revision: the given one, or that of the first page. For an

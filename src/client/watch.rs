@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 
@@ -21,7 +20,7 @@ use self::lanes::Seat;
 pub use self::listing::{ListAndWatch, Update};
 use super::errors::detailed_reply;
 use super::{Client, RequestError, unexpected_response};
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, Op, OpResult, Range, Reply, Revision};
 
@@ -131,7 +130,7 @@ impl Client {
     /// See [`RequestError`]. [`Invalid`](ClerkError::Invalid) if the cursor lacks a shard of the range.
     pub async fn watch(&self, options: impl Into<WatchOptions>) -> Result<Watch, RequestError> {
         let options: WatchOptions = options.into();
-        let shards = self.shards_of(&options.range).await?;
+        let shards = self.shards_of_range(&Op::Range(options.range.clone())).await?;
         let now = self.current_cursor(&options.range, &shards).await?;
         let cursor = match &options.after {
             Some(cursor) => resume(cursor, &now, options.allows_future)?,
@@ -139,27 +138,6 @@ impl Client {
         };
         let seats = self.take_seats(&shards).await?;
         Ok(Watch::new(options, seats, cursor))
-    }
-
-    /// Returns the shards that may have keys of the range.
-    async fn shards_of(&self, range: &Range) -> Result<Vec<ShardId>, ClerkError> {
-        if let Some(shard) = self.shard {
-            return Ok(vec![shard]);
-        }
-        let sharding = self.sharding().await?;
-        let range = Range { start: range.start.clone(), end: range.end.clone(), ..Range::default() };
-        let mut read =
-            Action::Read { op: Op::Range(range), consistency: self.consistency, wait_ms: 0, node: None };
-        if let Some(prefix) = &self.key_prefix {
-            prefix.add_to(&mut read);
-        }
-        let Action::Read { op, .. } = read else { unreachable!("a prefix changes only keys") };
-        Ok(match op {
-            Op::Range(Range { start, end, .. }) if is_one_key(&start, &end) => {
-                vec![sharding.shard_of(&start)]
-            }
-            op => sharding.shard_of_read(&op).map_or_else(|| sharding.all().collect(), |shard| vec![shard]),
-        })
     }
 
     /// Returns the current revision of each shard. This also checks that the range can be watched.
@@ -171,10 +149,6 @@ impl Client {
         });
         Ok(try_join_all(asked).await?.into_iter().collect())
     }
-}
-
-fn is_one_key(start: &Bytes, end: &Bytes) -> bool {
-    end.strip_suffix(b"\0") == Some(&start[..])
 }
 
 /// Returns the positions of `cursor` in the shards of `now`.

@@ -5,7 +5,8 @@
 //! thread, which end with their last watch, except for the newest.
 //! Each shard of a watch has a *seat* in a lane.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -44,15 +45,14 @@ struct Lane {
 struct Seats {
     /// Negative while abandoned polls use more than the free seats.
     free: isize,
-    /// When each abandoned poll ends at the server, with a number that makes the entry unique.
-    abandoned: BTreeSet<(Instant, u64)>,
-    numbered: u64,
+    /// When each abandoned poll ends at the server.
+    abandoned: BinaryHeap<Reverse<Instant>>,
 }
 
 impl Seats {
     fn forget_ended(&mut self) {
-        while self.abandoned.first().is_some_and(|(end, _)| *end <= Instant::now()) {
-            self.abandoned.pop_first();
+        while self.abandoned.peek().is_some_and(|Reverse(end)| *end <= Instant::now()) {
+            self.abandoned.pop();
             self.free += 1;
         }
     }
@@ -60,7 +60,7 @@ impl Seats {
 
 impl Lane {
     fn new(seats: usize) -> Arc<Lane> {
-        let seats = Seats { free: seats.cast_signed(), abandoned: BTreeSet::new(), numbered: 0 };
+        let seats = Seats { free: seats.cast_signed(), abandoned: BinaryHeap::new() };
         Arc::new(Lane { runtime: OnceCell::new(), seats: Mutex::new(seats) })
     }
 
@@ -157,9 +157,7 @@ impl Drop for Waiting<'_> {
         let Some(end) = self.end else { return };
         let mut seats = self.lane.seats.lock();
         seats.forget_ended();
-        seats.numbered += 1;
-        let entry = (end, seats.numbered);
-        seats.abandoned.insert(entry);
+        seats.abandoned.push(Reverse(end));
         seats.free -= 1;
     }
 }

@@ -10,9 +10,11 @@ use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt};
 
 use super::{Batch, Cursor, RETRY_DELAY, Running, Seat, Watch, WatchOptions, may_pass};
-use crate::client::{Client, RequestError, unexpected_response};
+use crate::client::pages::key_after;
+use crate::client::select::Selected;
+use crate::client::{Client, RequestError};
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Op, OpResult, Range, Record, Revision, Select};
+use crate::logic::kv::op::{Range, Record, Revision, Select};
 
 /// An item of [`ListAndWatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,8 +177,8 @@ impl ListAndWatch {
 /// Repeats the read of a page until it has an answer from a replica that has reached the revision `oldest`, or an error
 /// that will not pass.
 async fn read(seat: Arc<Seat>, mut select: Select, oldest: Revision) -> Result<Page, RequestError> {
-    let reply = loop {
-        match seat.client.try_read(Op::Select(Box::new(select.clone()))).await {
+    let Selected { records, more, revision, .. } = loop {
+        match seat.client.select_once(select.clone()).await {
             // With stale reads, the next page may be read from a replica that has not reached the first one.
             Err(error) if may_pass(&error) || matches!(error, RequestError::FutureRevision { .. }) => {
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -188,15 +190,12 @@ async fn read(seat: Arc<Seat>, mut select: Select, oldest: Revision) -> Result<P
             outcome => break outcome?,
         }
     };
-    let OpResult::Selected { records, more, .. } = reply.result else {
-        return Err(unexpected_response().into());
-    };
     if select.at == 0 {
-        select.at = reply.revision;
+        select.at = revision;
     }
     let at = (seat.shard, select.at);
     let next = records.last().filter(|_| more).map(|last| {
-        select.range.start = [&last.key[..], b"\0"].concat().into();
+        select.range.start = key_after(&last.key);
         select
     });
     Ok(Page { records, at, next })
