@@ -141,7 +141,7 @@ pub use self::lock::{
 pub(crate) use self::lock::{SEPARATOR, queue_of_lock};
 pub use self::pages::{Page, Pages};
 pub use self::receipt::{Receipt, ReceiptError, Settlement};
-use self::runtime::ClerkRuntime;
+use self::runtime::{ClerkRuntime, close_sessions};
 pub use self::select::Selection;
 pub(crate) use self::select::key_at;
 pub use self::transaction::Transaction;
@@ -295,22 +295,18 @@ impl Client {
     }
 
     fn new(runtime: ClerkRuntime, options: &ClientOptions) -> Client {
-        let deadline = options.deadline;
-        let consistency = Consistency::Linearizable;
-        let transport = options.transport.clone();
-        let token = options.token.clone();
         Client {
             runtime: Arc::new(runtime),
             shard: None,
-            deadline,
+            deadline: options.deadline,
             fail_fast: false,
-            consistency,
+            consistency: Consistency::Linearizable,
             fence: None,
             is_atomic: false,
             key_prefix: None,
             node: None,
-            transport,
-            token,
+            transport: options.transport.clone(),
+            token: options.token.clone(),
         }
     }
 
@@ -384,7 +380,7 @@ impl Client {
     /// # Errors
     /// If no node can be reached in time. The session then expires by itself.
     pub async fn close(self) -> Result<(), ClerkError> {
-        self.runtime.sessions.close(self.deadline).await
+        close_sessions(&self.runtime.clerk, self.deadline).await
     }
 
     /// Makes a call.
@@ -406,7 +402,7 @@ impl Client {
         let invoke = Invoke { shard, action, deadline, fail_fast, reply };
         let is_sent = match stamp {
             None => self.runtime.calls.tell(invoke).is_ok(),
-            Some(stamp) => self.runtime.stamped_calls.tell(InvokeStamped(invoke, stamp)).is_ok(),
+            Some(stamp) => self.runtime.clerk.port().tell(InvokeStamped(invoke, stamp)).is_ok(),
         };
         if !is_sent {
             return Err(ClerkError::Unavailable("the client is restarting; try again".to_owned()));

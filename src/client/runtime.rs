@@ -12,9 +12,7 @@ use super::host::{Host, Simulated};
 use super::watch::Lanes;
 use super::{ClientOptions, Token};
 use crate::actors::clerk::renewer::{Renew, Renewer};
-use crate::actors::clerk::{
-    ClerkActor, Invoke, InvokeStamped, KnownAddresses, KnownSharding, OpenSessions, TakeUnsettled,
-};
+use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions, TakeUnsettled};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Command, LeaseId};
@@ -31,12 +29,10 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// A running clerk. Dropping it stops the clerk.
 #[derive(Debug)]
 pub(super) struct ClerkRuntime {
+    pub(super) clerk: ActorSlot<ClerkActor>,
+    /// The port of the clerk that every call needs.
     pub(super) calls: Port<Invoke>,
-    pub(super) stamped_calls: Port<InvokeStamped>,
-    unsettled: Port<TakeUnsettled>,
     pub(super) renewals: Port<Renew>,
-    pub(super) sessions: Sessions,
-    sharding: Port<KnownSharding>,
     /// Has a receiver for each lock that is held, waited for, or being released.
     pub(super) locks: watch::Sender<()>,
     /// Limits the reads that wait at the server, because each occupies a request slot of its connection for a long
@@ -44,7 +40,6 @@ pub(super) struct ClerkRuntime {
     pub(super) waits: Semaphore,
     /// The connections on which watches wait.
     pub(super) lanes: Lanes,
-    addresses: Port<KnownAddresses>,
     options: ClientOptions,
     /// Runs the copies of replicated machines.
     pub(super) host: OnceCell<Host>,
@@ -87,12 +82,12 @@ impl ClerkRuntime {
 
     /// Returns how keys are distributed over shards, if already known.
     pub(super) async fn sharding(&self) -> Option<Sharding> {
-        self.sharding.ask(KnownSharding, QUERY_TIMEOUT).await.ok().flatten()
+        self.clerk.port().ask(KnownSharding, QUERY_TIMEOUT).await.ok().flatten()
     }
 
     /// See [`TakeUnsettled`]. A restarting clerk has none.
     pub(super) async fn take_unsettled(&self) -> Vec<(LeaseId, u64)> {
-        self.unsettled.ask(TakeUnsettled, QUERY_TIMEOUT).await.unwrap_or_default()
+        self.clerk.port().ask(TakeUnsettled, QUERY_TIMEOUT).await.unwrap_or_default()
     }
 
     /// Starts a clerk, on a thread of its own or on the current one.
@@ -122,12 +117,11 @@ impl ClerkRuntime {
         let renewer = ActorSlot::<Renewer>::new("renewer");
         let clerk =
             root.child(child.slot(&slot)).child(Child::new("renewer", |_| Renewer::new()).slot(&renewer));
-        let sessions = Sessions { calls: slot.port(), open: slot.port() };
         let (tasks, inbox) = mpsc::unbounded_channel();
         let (started, ready) = oneshot::channel();
         let run = {
-            let sessions = sessions.clone();
-            move || run(clerk, seed, sessions, inbox, started)
+            let slot = slot.clone();
+            move || run(clerk, seed, slot, inbox, started)
         };
         if own_thread {
             let thread = std::thread::Builder::new().name("quorate-client".to_owned());
@@ -144,15 +138,11 @@ impl ClerkRuntime {
         }
         Ok(ClerkRuntime {
             calls: slot.port(),
-            stamped_calls: slot.port(),
-            unsettled: slot.port(),
+            clerk: slot,
             renewals: renewer.port(),
-            sessions,
-            sharding: slot.port(),
             locks: watch::Sender::new(()),
             waits: Semaphore::new((max_in_flight / 2).max(1)),
             lanes: Lanes::new(max_in_flight),
-            addresses: slot.port(),
             options: options.clone(),
             host: OnceCell::new(),
             simulated: OnceLock::new(),
@@ -165,7 +155,8 @@ impl ClerkRuntime {
     pub(super) async fn start_another(&self, token: Token) -> Result<ClerkRuntime, ClerkError> {
         let mut options = ClientOptions { token, ..self.options.clone() };
         // The nodes that the user has named may be gone by now.
-        options.endpoints.extend(self.addresses.ask(KnownAddresses, QUERY_TIMEOUT).await.unwrap_or_default());
+        let known = self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT).await;
+        options.endpoints.extend(known.unwrap_or_default());
         let (reply, started) = oneshot::channel();
         let start = async move { drop(reply.send(ClerkRuntime::start(&options, false, None).await)) };
         // If the thread has ended, the reply is dropped.
@@ -178,7 +169,7 @@ impl ClerkRuntime {
 async fn run(
     clerk: Tree,
     seed: u64,
-    sessions: Sessions,
+    slot: ActorSlot<ClerkActor>,
     mut tasks: mpsc::UnboundedReceiver<Task>,
     started: oneshot::Sender<Result<(), Exit>>,
 ) {
@@ -189,7 +180,7 @@ async fn run(
         tokio::task::spawn_local(task);
     }
     // If this fails, the sessions expire.
-    let _ = sessions.close(Some(CLOSE_TIMEOUT)).await;
+    let _ = close_sessions(&slot, Some(CLOSE_TIMEOUT)).await;
     clerk.shutdown().await;
 }
 
@@ -197,31 +188,20 @@ pub(super) fn unavailable(text: impl Into<String>) -> ClerkError {
     ClerkError::Unavailable(text.into())
 }
 
-/// The sessions of a clerk.
-#[derive(Clone, Debug)]
-pub(super) struct Sessions {
-    calls: Port<Invoke>,
-    open: Port<OpenSessions>,
-}
-
-impl Sessions {
-    /// Closes all sessions, so that the servers do not keep them until they expire.
-    pub(super) async fn close(&self, deadline: Option<Duration>) -> Result<(), ClerkError> {
-        // A restarting clerk has no sessions.
-        let open = self.open.ask(OpenSessions, deadline.unwrap_or(QUERY_TIMEOUT)).await.unwrap_or_default();
-        let closed = open.into_iter().map(|lease| {
-            let (reply, closed) = oneshot::channel();
-            let action = Action::Write(Command::Revoke { lease });
-            let _ = self.calls.tell(Invoke {
-                shard: Some(lease.shard),
-                action,
-                deadline,
-                fail_fast: false,
-                reply,
-            });
-            closed
-        });
-        let closed = join_all(closed).await;
-        closed.into_iter().flatten().try_for_each(|outcome| outcome.map(drop))
-    }
+/// Closes all sessions of a clerk, so that the servers do not keep them until they expire.
+pub(super) async fn close_sessions(
+    clerk: &ActorSlot<ClerkActor>,
+    deadline: Option<Duration>,
+) -> Result<(), ClerkError> {
+    // A restarting clerk has no sessions.
+    let open = clerk.port().ask(OpenSessions, deadline.unwrap_or(QUERY_TIMEOUT)).await.unwrap_or_default();
+    let closed = open.into_iter().map(|lease| {
+        let (reply, closed) = oneshot::channel();
+        let action = Action::Write(Command::Revoke { lease });
+        let invoke = Invoke { shard: Some(lease.shard), action, deadline, fail_fast: false, reply };
+        let _ = clerk.port().tell(invoke);
+        closed
+    });
+    let closed = join_all(closed).await;
+    closed.into_iter().flatten().try_for_each(|outcome| outcome.map(drop))
 }
