@@ -7,8 +7,7 @@
 use thiserror::Error;
 
 use super::{Client, kv, unexpected_response};
-use crate::logic::clerk::{Action, ClerkError};
-use crate::logic::kv::limits::{Exceeded, Limit};
+use crate::logic::clerk::{Action, ClerkError, is_session_full};
 use crate::logic::kv::op::{Command, KvError, LeaseId, OpResult, Reply, Stamp, Txn};
 use crate::messages::client::Answer;
 
@@ -147,8 +146,4 @@ impl Client {
 
 fn empty_result() -> OpResult {
     OpResult::Txn { succeeded: true, results: Vec::new() }
-}
-
-fn is_session_full(error: &KvError) -> bool {
-    matches!(error, KvError::Limit { limit, .. } if Exceeded::of(limit) == Exceeded::Limit(Limit::SessionWindow))
 }

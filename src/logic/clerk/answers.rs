@@ -1,7 +1,6 @@
 //! From a response to the result of the call, or to a retry.
 
 use super::ClerkError;
-use super::backoff;
 use super::call::{Action, Destination, Outcome};
 use super::core::{Clerk, Output};
 use super::endpoints::EndpointId;
@@ -120,9 +119,7 @@ impl Clerk {
             self.end_session(pending.shard, expired, out);
             return self.enqueue(serial, out);
         }
-        let is_session_full = matches!(&error, KvError::Limit { limit, .. }
-            if Exceeded::of(limit) == Exceeded::Limit(Limit::SessionWindow));
-        if is_session_full && !pending.unknown && pending.own_stamp.is_none() {
+        if is_session_full(&error) && !pending.unknown && pending.own_stamp.is_none() {
             return self.renumber(serial);
         }
         // A session covers every attempt, but a limit may have been enforced before the session was checked, which
@@ -147,16 +144,10 @@ impl Clerk {
         let Some(pending) = self.pending.get_mut(&serial) else { return };
         pending.last_error = "the session has too many large replies".to_owned();
         let stamp = pending.stamp.take();
-        let pause = backoff::pause(pending.pauses, &mut self.rng);
         if let Some(shard) = self.shards.get_mut(&pending.shard) {
-            shard.route.ended(serial);
-            if let (Some((id, seq)), Some(session)) = (stamp, &mut shard.session)
-                && id == session.id()
-            {
-                session.complete_seq(seq);
-            }
+            shard.release(serial, stamp);
         }
-        self.pause(serial, pause);
+        self.pause(serial);
     }
 
     /// Handles the end of a session. Its commands in flight will still be answered; those that wait to be sent are
@@ -206,11 +197,10 @@ impl Clerk {
             ServerError::Busy { limit } => {
                 pending.last_error = format!("the server is at its limit of {limit}");
                 shard.route.ended(serial);
-                let pause = backoff::pause(pending.pauses, &mut self.rng);
-                self.pause(serial, pause);
+                self.pause(serial);
             }
             ServerError::Unknown => {
-                shard.route.lost(from, Some(serial), self.now, &mut self.rng);
+                shard.route.lost(from, serial, self.now, &mut self.rng);
                 let error = format!("{} lost its leadership", self.endpoints.name(from));
                 self.attempt_lost(serial, error, out);
             }
@@ -251,8 +241,7 @@ impl Clerk {
             // The route limits the rate of attempts for calls to the leader.
             self.enqueue(serial, out);
         } else {
-            let pause = backoff::pause(pending.pauses, &mut self.rng);
-            self.pause(serial, pause);
+            self.pause(serial);
         }
     }
 
@@ -276,9 +265,10 @@ impl Clerk {
 }
 
 fn is_limit(error: &KvError) -> bool {
-    match error {
-        KvError::Limit { .. } => true,
-        KvError::Operation { error, .. } => is_limit(error),
-        _ => false,
-    }
+    matches!(error.cause(), KvError::Limit { .. })
+}
+
+/// Whether a command was refused because its session has no space for another reply.
+pub(crate) fn is_session_full(error: &KvError) -> bool {
+    matches!(error, KvError::Limit { limit, .. } if Exceeded::of(limit) == Exceeded::Limit(Limit::SessionWindow))
 }

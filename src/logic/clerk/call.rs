@@ -108,15 +108,13 @@ impl Action {
     /// # Errors
     /// If the call concerns several shards, or does not determine a shard.
     pub(super) fn shard(&self, sharding: Option<Sharding>) -> Result<Option<ShardId>, ClerkError> {
-        let concerns_shard = matches!(
-            self,
-            Action::Admin { request: AdminRequest::TransferLeader { .. } | AdminRequest::Backup { .. }, .. }
-        ) || matches!(
-            self,
-            Action::Admin { request: AdminRequest::BackupLeases { .. }, .. }
-        );
-        if matches!(self, Action::Admin { .. } | Action::MapReduce(_)) && !concerns_shard {
-            return Ok(Some(ShardId::SYSTEM));
+        use AdminRequest::{Backup, BackupLeases, TransferLeader};
+        match self {
+            Action::Admin {
+                request: TransferLeader { .. } | Backup { .. } | BackupLeases { .. }, ..
+            } => {}
+            Action::Admin { .. } | Action::MapReduce(_) => return Ok(Some(ShardId::SYSTEM)),
+            Action::Write(_) | Action::Read { .. } => {}
         }
         let Some(sharding) = sharding else { return Ok(None) };
         let named = match self {

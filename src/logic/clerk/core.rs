@@ -124,6 +124,18 @@ pub(super) struct Shard {
     pub(super) avoided: BTreeMap<EndpointId, Duration>,
 }
 
+impl Shard {
+    /// Records that a call is no longer in flight, and will not be sent with this stamp again.
+    pub(super) fn release(&mut self, serial: u64, stamp: Option<(LeaseId, u64)>) {
+        self.route.ended(serial);
+        if let (Some((id, seq)), Some(session)) = (stamp, &mut self.session)
+            && id == session.id()
+        {
+            session.complete_seq(seq);
+        }
+    }
+}
+
 /// The state machine of the client. The module documentation lists its guarantees.
 #[derive(Debug)]
 pub struct Clerk {
@@ -309,7 +321,7 @@ impl Clerk {
         }
         for serial in self.serials(|p| matches!(p.state, State::Sent { to, .. } if to == endpoint)) {
             if let Some(shard) = self.pending.get(&serial).and_then(|p| self.shards.get_mut(&p.shard)) {
-                shard.route.lost(endpoint, Some(serial), self.now, &mut self.rng);
+                shard.route.lost(endpoint, serial, self.now, &mut self.rng);
             }
             let error = format!("the connection to {} was lost", self.endpoints.name(endpoint));
             self.attempt_lost(serial, error, out);
@@ -369,7 +381,7 @@ impl Clerk {
                     _ => shard.route.heard_since(to, at),
                 };
                 if !is_responsive {
-                    if shard.route.lost(to, Some(serial), self.now, &mut self.rng) {
+                    if shard.route.lost(to, serial, self.now, &mut self.rng) {
                         shard.route.ignore(to, self.now + timeout);
                     }
                     self.stop_waiting_for(to, out);

@@ -225,6 +225,7 @@ impl Clerk {
     fn send_direct(&mut self, serial: u64, out: &mut Output) {
         let Some(pending) = self.pending.get(&serial) else { return };
         let fail_fast = pending.fail_fast;
+        let is_prompt_read = pending.action.is_prompt_read();
         let destination = pending.action.destination();
         let target = match destination {
             Destination::Node(node) => {
@@ -253,11 +254,8 @@ impl Clerk {
         };
         if let Some(target) = target {
             // The node would refuse it, and meanwhile it would keep queued writes from being sent.
-            if let Some(pending) = self.pending.get(&serial).filter(|pending| pending.action.is_prompt_read())
-                && !self.endpoints.has_capacity(target)
-            {
-                let pause = backoff::pause(pending.pauses, &mut self.rng);
-                return self.pause(serial, pause);
+            if is_prompt_read && !self.endpoints.has_capacity(target) {
+                return self.pause(serial);
             }
             self.transmit(serial, target, out);
         } else if fail_fast {
@@ -312,13 +310,12 @@ impl Clerk {
     }
 
     /// Delays the next attempt of a call.
-    pub(super) fn pause(&mut self, serial: u64, pause: Duration) {
-        let until = self.now + pause;
+    pub(super) fn pause(&mut self, serial: u64) {
+        let Some(pending) = self.pending.get_mut(&serial) else { return };
+        let until = self.now + backoff::pause(pending.pauses, &mut self.rng);
+        pending.pauses = pending.pauses.saturating_add(1);
         self.set_idle_state(serial, State::Pausing { until });
-        if let Some(pending) = self.pending.get_mut(&serial) {
-            pending.pauses = pending.pauses.saturating_add(1);
-            self.wake_by(until);
-        }
+        self.wake_by(until);
     }
 
     /// Sets a state without a request in flight.
@@ -357,7 +354,7 @@ impl Clerk {
         }
         self.reads -= usize::from(pending.action.is_prompt_read());
         if let Some(shard) = self.shards.get_mut(&pending.shard) {
-            shard.route.ended(serial);
+            shard.release(serial, pending.stamp);
             shard.turns -= usize::from(pending.has_turn);
             match pending.owner {
                 Owner::Caller(_) => {}
@@ -369,11 +366,6 @@ impl Clerk {
                 State::Unstamped => drop(shard.unstamped.remove(&serial)),
                 State::Queued { .. } => self.queued -= usize::from(shard.queued.remove(&serial)),
                 State::Unrouted | State::Sent { .. } | State::Pausing { .. } => {}
-            }
-            if let (Some((session, seq)), Some(current)) = (pending.stamp, &mut shard.session)
-                && session == current.id()
-            {
-                current.complete_seq(seq);
             }
         }
         Some(pending)

@@ -54,6 +54,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::answers::is_session_full;
 pub use self::call::{Action, Call, CallId, Outcome};
 pub use self::core::{Clerk, ClerkOptions, Input, Output};
 pub use self::endpoints::EndpointId;

@@ -114,7 +114,7 @@ impl Route {
         (endpoints, now): (&Endpoints, Duration),
         rng: &mut fastrand::Rng,
     ) {
-        if !self.is_relevant(from, Some(serial)) {
+        if !self.is_relevant(from, serial) {
             return;
         }
         self.forget(from);
@@ -140,7 +140,7 @@ impl Route {
     pub(super) fn lost(
         &mut self,
         from: EndpointId,
-        serial: Option<u64>,
+        serial: u64,
         now: Duration,
         rng: &mut fastrand::Rng,
     ) -> bool {
@@ -171,8 +171,8 @@ impl Route {
 
     /// Whether a response still matters. After a leader change, every request in flight gets the same response, and
     /// only the first one is news.
-    fn is_relevant(&self, from: EndpointId, serial: Option<u64>) -> bool {
-        self.leader == Some(from) || (serial.is_some() && self.probe == serial)
+    fn is_relevant(&self, from: EndpointId, serial: u64) -> bool {
+        self.leader == Some(from) || self.is_probe(serial)
     }
 
     fn forget(&mut self, from: EndpointId) {
