@@ -46,17 +46,10 @@ impl History {
     /// An explanation, if the operation is invalid or not supported.
     pub fn add(&mut self, number: u64, mut operation: Operation) -> Result<(), String> {
         let reads_past = operation.move_to_its_revision();
-        let keys: Vec<Bytes> = operation.keys()?.into_iter().cloned().collect();
-        let mut first = None;
-        for key in keys {
-            let key = self.key(key);
-            match first {
-                None => first = Some(key),
-                Some(first) => self.join(first, key),
-            }
-        }
+        let keys: Vec<usize> = operation.keys()?.into_iter().map(|key| self.key(key.clone())).collect();
         // An empty transaction has no effect on the result.
-        let Some(key) = first else { return Ok(()) };
+        let Some(&key) = keys.first() else { return Ok(()) };
+        keys.iter().for_each(|other| self.join(key, *other));
         self.operations.push(Numbered { number, operation, key, reads_past });
         Ok(())
     }

@@ -219,13 +219,9 @@ impl Model {
     }
 
     pub(super) fn range(&self, range: &Range) -> OpResult {
-        let in_range = |key: &Bytes| *key >= range.start && (range.end.is_empty() || *key < range.end);
-        let mut all: Vec<Record> = self
-            .records
-            .values()
-            .filter(|record| in_range(&record.key))
-            .map(|record| self.for_reply(record))
-            .collect();
+        let in_range =
+            self.records.values().filter(|record| is_between(&record.key, &range.start, &range.end));
+        let mut all: Vec<Record> = in_range.map(|record| self.for_reply(record)).collect();
         let mut next = Bytes::new();
         if range.max_keys > 0 && all.len() > range.max_keys as usize {
             next = all[range.max_keys as usize].key.clone();

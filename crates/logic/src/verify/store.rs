@@ -22,8 +22,8 @@ use crate::verify::Model;
 
 /// A model of a whole store.
 #[doc(hidden)]
+#[derive(Default)]
 pub struct StoreModel {
-    shard: ShardId,
     pub model: Model,
     /// The feature level whose rules apply.
     pub level: Level,
@@ -60,24 +60,7 @@ struct Lease {
 impl StoreModel {
     /// Creates an empty store.
     pub fn new(shard: ShardId) -> StoreModel {
-        let model = Model { shard, ..Model::default() };
-        let leases = BTreeMap::new();
-        StoreModel {
-            shard,
-            model,
-            level: 0,
-            rights: 0,
-            early_entries: 0,
-            leases,
-            user: None,
-            restrictions: Restrictions::default(),
-            last_lease: None,
-            events: Vec::new(),
-            attempt: 0,
-            loaded: None,
-            is_read_only: false,
-            transactions: steps::Transactions::default(),
-        }
+        StoreModel { model: Model { shard, ..Model::default() }, ..StoreModel::default() }
     }
 
     /// Applies an entry without a command.
@@ -176,7 +159,7 @@ impl StoreModel {
     }
 
     fn next_lease(&mut self) -> LeaseId {
-        let id = |revision| LeaseId { shard: self.shard, revision };
+        let id = |revision| LeaseId { shard: self.model.shard, revision };
         let Some(last) = self.last_lease else { return id(self.model.revision) };
         let lease = (last + 1..).map(id).find(|lease| !self.leases.contains_key(lease)).expect("one is free");
         self.last_lease = Some(lease.revision);

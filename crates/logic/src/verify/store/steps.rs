@@ -194,7 +194,7 @@ impl StoreModel {
     }
 
     pub(super) fn step(&mut self, step: &Step, stamp: Option<&Stamp>) -> Result<OpResult, KvError> {
-        let home = self.shard;
+        let home = self.model.shard;
         let known = &mut self.transactions;
         match step {
             Step::Begin { txn, shards, reserve, lapse_ms } => {
@@ -255,7 +255,7 @@ impl StoreModel {
     fn open(&mut self, request: Request) -> TxnId {
         self.transactions.clock += 1;
         self.transactions.open.insert(self.transactions.clock, Some(request));
-        TxnId { home: self.shard, number: self.transactions.clock }
+        TxnId { home: self.model.shard, number: self.transactions.clock }
     }
 
     /// Reserves a part, unless that is not allowed now.
@@ -281,14 +281,12 @@ impl StoreModel {
     }
 
     fn decide(&mut self, id: TxnId, request: Request, decision: &Decision) {
-        let is_wanted = request.stamp.is_none_or(|Stamp { session, seq, .. }| {
-            self.leases.get(&session).is_some_and(|lease| lease.window > 0 && seq >= lease.acked_below)
-        });
         // The client may have settled the transaction, which stores another reply under its number.
-        let is_wanted = is_wanted
-            && request
-                .stamp
-                .is_none_or(|stamp| !self.leases[&stamp.session].replies.contains_key(&stamp.seq));
+        let is_wanted = request.stamp.is_none_or(|Stamp { session, seq, .. }| {
+            self.leases.get(&session).is_some_and(|lease| {
+                lease.window > 0 && seq >= lease.acked_below && !lease.replies.contains_key(&seq)
+            })
+        });
         let outcome = match decision {
             Decision::Commit(_) if self.is_read_only && !request.txn.only_reads() => {
                 return self.finish(id, None);
