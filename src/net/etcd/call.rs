@@ -1,4 +1,6 @@
 //! A call, with its requests and responses.
+//!
+//! A function that is generic over the message is compiled for every method, so it only decodes or encodes.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -11,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, Stream};
-use prost::Message;
+use prost::{DecodeError, Message};
 use tokio::time::timeout;
 
 use super::backlog::{Backlog, Ticket};
@@ -129,16 +131,15 @@ impl Requests {
 
     /// Returns the next request; `None` after the last one. Cancel-safe.
     pub(crate) async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
+        Ok(self.next_encoded().await?.map(M::decode).transpose()?)
+    }
+
+    async fn next_encoded(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.deframer.pop()? {
                 self.last_bytes = message.len();
                 self.metrics.count_received(message.len());
-                return Ok(Some(M::decode(framing::checked(
-                    self.method,
-                    self.is_json,
-                    self.max_bytes,
-                    message,
-                )?)?));
+                return framing::checked(self.method, self.is_json, self.max_bytes, message).map(Some);
             }
             let bytes = (self.last_bytes + self.deframer.buffered()).saturating_sub(INCLUDED_BYTES);
             self.share.resize(bytes).map_err(|refusal| overloaded(self.method, refusal))?;
@@ -168,16 +169,27 @@ impl Requests {
 
     /// Returns the request of a call that has only one. In JSON, an empty body is an empty request.
     pub(crate) async fn only<M: Message + Default>(&mut self) -> Result<M, Status> {
+        let mut request = M::default();
+        self.read_single(&mut |encoded| request.merge(encoded)).await?;
+        Ok(request)
+    }
+
+    async fn read_single(
+        &mut self,
+        decode: &mut dyn FnMut(Bytes) -> Result<(), DecodeError>,
+    ) -> Result<(), Status> {
         let mut read = pin!(async {
-            match (self.next::<M>().await?, self.next::<M>().await?) {
-                (Some(request), None) => Ok(request),
-                (None, _) if self.is_json => Ok(M::default()),
+            let first = self.next_encoded().await?.map(&mut *decode).transpose()?;
+            let second = self.next_encoded().await?.map(&mut *decode).transpose()?;
+            match (first, second) {
+                (Some(()), None) => Ok(()),
+                (None, _) if self.is_json => Ok(()),
                 _ => Err(Status::invalid("this call takes exactly one request")),
             }
         });
         // Most requests arrive with their headers, and need no timer.
-        if let Some(request) = read.as_mut().now_or_never() {
-            return request;
+        if let Some(result) = read.as_mut().now_or_never() {
+            return result;
         }
         let late = Status::fixed(Code::DeadlineExceeded, "the request did not arrive in time");
         Box::pin(timeout(REQUEST_TIMEOUT, read)).await.unwrap_or(Err(late))
@@ -260,8 +272,11 @@ impl Outbox {
 
 impl Responses {
     pub(crate) async fn send(&self, response: &impl Message) -> Result<(), Status> {
-        let length = response.encoded_len();
         let encode = |out: &mut Vec<u8>| response.encode(out).expect("the buffer grows");
+        self.send_with(response.encoded_len(), &encode).await
+    }
+
+    async fn send_with(&self, length: usize, encode: &dyn Fn(&mut Vec<u8>)) -> Result<(), Status> {
         if length <= SMALL_BYTES {
             return self.send_small(length, encode).await;
         }

@@ -1,4 +1,6 @@
 //! A client of etcd's API, for imports and for the simulation: gRPC on one connection.
+//!
+//! A function that is generic over the message is compiled for every method, so it only encodes and decodes.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -153,8 +155,8 @@ impl EtcdClient {
 
     async fn authenticate(&self) -> Result<(), Status> {
         let Some(login) = &self.login else { return Ok(()) };
-        match self.call_once::<AuthenticateResponse>(Method::Authenticate, login).await {
-            Ok(response) => *self.token.borrow_mut() = response.token,
+        match self.call_once(Method::Authenticate, &login.encode_to_vec()).await {
+            Ok(response) => *self.token.borrow_mut() = AuthenticateResponse::decode(response)?.token,
             Err(status) if status == Status::AUTH_NOT_ENABLED => {}
             Err(status) => return Err(status),
         }
@@ -167,8 +169,8 @@ impl EtcdClient {
         if self.login.is_some() {
             return !self.token.borrow().is_empty();
         }
-        let nobody = AuthenticateRequest::default();
-        let answer = self.call_once::<AuthenticateResponse>(Method::Authenticate, &nobody).await;
+        let nobody = AuthenticateRequest::default().encode_to_vec();
+        let answer = self.call_once(Method::Authenticate, &nobody).await;
         answer.is_err_and(|status| status == Status::AUTH_FAILED)
     }
 
@@ -178,6 +180,10 @@ impl EtcdClient {
         method: Method,
         request: &impl Message,
     ) -> Result<A, Status> {
+        Ok(A::decode(self.call_encoded(method, &request.encode_to_vec()).await?)?)
+    }
+
+    async fn call_encoded(&self, method: Method, request: &[u8]) -> Result<Bytes, Status> {
         match self.call_once(method, request).await {
             // Tokens expire.
             Err(status) if status.code == Code::Unauthenticated && self.login.is_some() => {
@@ -188,16 +194,12 @@ impl EtcdClient {
         }
     }
 
-    async fn call_once<A: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<A, Status> {
-        let mut answers = self.stream(method, request).await?;
+    async fn call_once(&self, method: Method, request: &[u8]) -> Result<Bytes, Status> {
+        let mut answers = self.start(method, request).await?;
         let read = async {
-            let response = answers.next().await?;
+            let response = answers.next_encoded().await?;
             // Reads to the end, because a server limits the calls that a client may cancel.
-            answers.next::<A>().await?;
+            answers.next_encoded().await?;
             response.ok_or_else(|| unavailable("it has ended a call without a response"))
         };
         timeout(self.timeout, read).await.map_err(|_| unavailable("no answer in time"))?
@@ -205,6 +207,10 @@ impl EtcdClient {
 
     /// Starts a call with one request.
     pub(crate) async fn stream(&self, method: Method, request: &impl Message) -> Result<Answers, Status> {
+        self.start(method, &request.encode_to_vec()).await
+    }
+
+    async fn start(&self, method: Method, request: &[u8]) -> Result<Answers, Status> {
         let mut head = Request::post(format!("{}{}", self.origin, method.path()));
         head = head.header(CONTENT_TYPE, MEDIA_TYPE).header(TE, "trailers");
         let token = self.token.borrow().clone();
@@ -212,7 +218,7 @@ impl EtcdClient {
             head = head.header("token", token);
         }
         let head = head.body(()).map_err(unavailable)?;
-        let framed = framing::frame(&request.encode_to_vec())?;
+        let framed = framing::frame(request)?;
         let start = async {
             let (response, mut requests) = self.sender.clone().ready().await?.send_request(head, false)?;
             requests.send_data(framed, !method.is_stream() || method == Method::Snapshot)?;
@@ -239,9 +245,13 @@ impl Answers {
 
     /// Returns the next response; `None` after the last one. Cancel-safe.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Status> {
+        Ok(self.next_encoded().await?.map(A::decode).transpose()?)
+    }
+
+    async fn next_encoded(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.deframer.pop()? {
-                return Ok(Some(A::decode(message)?));
+                return Ok(Some(message));
             }
             let Some(data) = self.body.data().await.transpose().map_err(unavailable)? else {
                 check(&self.body.trailers().await.map_err(unavailable)?.unwrap_or_default())?;
