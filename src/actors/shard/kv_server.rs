@@ -98,31 +98,9 @@ pub struct KvServer {
     /// Whether a new store waits for a restore or an import.
     starts_closed: bool,
     pending: Pending<Caller>,
-    /// Commands that wait to be proposed.
-    proposals: Vec<Proposal>,
-    /// Their total size in bytes.
-    waiting_bytes: usize,
-    /// Renewals, which are proposed before those commands and without pacing, because a late one loses its lease. The
-    /// steps that end transactions join them, because other commands wait for these.
-    renewals: Vec<Proposal>,
-    pacer: Pacer,
-    /// `None` if commands do not wait for more of them.
-    gathering: Option<Gathering>,
-    /// Whether a timer ends that wait.
-    has_batch_timer: bool,
-    linearizable: ReadBatch,
-    leased: ReadBatch,
-    stale: ReadBatch,
-    next_batch: u64,
-    at_barrier: BTreeMap<u64, ReadBatch>,
-    /// The unanswered callers of each batch.
-    at_applier: BTreeMap<u64, std::vec::IntoIter<Caller>>,
-    reading: usize,
-    /// The number of reads that wait for a barrier.
-    confirming: usize,
+    writes: Writes,
+    reads: Reads,
     following: Following,
-    /// The applier, which answers scans itself.
-    scans: Option<Port<Scans>>,
     /// Callers that wait for the deletion of a key.
     waits: Waits<Caller>,
     /// The watch server, which gets the polls that wait for changes.
@@ -139,6 +117,41 @@ pub struct KvServer {
     flushing: bool,
     /// The time of the next check for requests that have waited too long; `None`: no request waits.
     next_check: Option<Duration>,
+}
+
+/// The commands on their way to the Raft peer. Their callers are in [`KvServer::pending`].
+#[derive(Default)]
+struct Writes {
+    /// Commands that wait to be proposed.
+    proposals: Vec<Proposal>,
+    /// Their total size in bytes.
+    waiting_bytes: usize,
+    /// Renewals, which are proposed before those commands and without pacing, because a late one loses its lease. The
+    /// steps that end transactions join them, because other commands wait for these.
+    renewals: Vec<Proposal>,
+    pacer: Pacer,
+    /// `None` if commands do not wait for more of them.
+    gathering: Option<Gathering>,
+    /// Whether a timer ends that wait.
+    has_batch_timer: bool,
+}
+
+/// The reads on their way through a barrier and the applier.
+#[derive(Default)]
+struct Reads {
+    linearizable: ReadBatch,
+    leased: ReadBatch,
+    stale: ReadBatch,
+    next_batch: u64,
+    at_barrier: BTreeMap<u64, ReadBatch>,
+    /// The unanswered callers of each batch.
+    at_applier: BTreeMap<u64, std::vec::IntoIter<Caller>>,
+    /// The number of reads without an answer, apart from scans, polls and those that wait for a key.
+    unanswered: usize,
+    /// The number of reads that wait for a barrier.
+    confirming: usize,
+    /// The applier, which answers scans itself.
+    scans: Option<Port<Scans>>,
 }
 
 impl KvServer {
@@ -159,22 +172,9 @@ impl KvServer {
             retention: Retention::default(),
             starts_closed: false,
             pending,
-            proposals: Vec::new(),
-            waiting_bytes: 0,
-            renewals: Vec::new(),
-            pacer: Pacer::default(),
-            gathering: None,
-            has_batch_timer: false,
-            linearizable: ReadBatch::default(),
-            leased: ReadBatch::default(),
-            stale: ReadBatch::default(),
-            next_batch: 0,
-            at_barrier: BTreeMap::new(),
-            at_applier: BTreeMap::new(),
-            reading: 0,
-            confirming: 0,
+            writes: Writes::default(),
+            reads: Reads::default(),
             following: Following::default(),
-            scans: None,
             waits: Waits::default(),
             watches: None,
             followers: Vec::new(),
@@ -190,7 +190,7 @@ impl KvServer {
     /// Lets the commands of a busy shard gather to larger batches. That suits the shard of an etcd port. Native clients
     /// spread their commands over the shards, each of which might then wait for those that the others hold back.
     pub(crate) fn gathering(mut self, gathers: bool) -> Self {
-        self.gathering = gathers.then(Gathering::default);
+        self.writes.gathering = gathers.then(Gathering::default);
         self
     }
 
@@ -358,14 +358,14 @@ impl KvServer {
             }
         };
         if is_urgent {
-            self.renewals.push(Proposal { id, command: encoded });
+            self.writes.renewals.push(Proposal { id, command: encoded });
             return Some(id);
         }
-        if let Some(gathering) = &mut self.gathering {
+        if let Some(gathering) = &mut self.writes.gathering {
             gathering.arrive(self.replica.clock.now(), self.pending.len());
         }
-        self.waiting_bytes += encoded.len();
-        self.proposals.push(Proposal { id, command: encoded });
+        self.writes.waiting_bytes += encoded.len();
+        self.writes.proposals.push(Proposal { id, command: encoded });
         Some(id)
     }
 
@@ -400,7 +400,7 @@ impl KvServer {
             self.flushing = true;
             // Let the other connections deliver requests that have already arrived, so that they join this batch.
             // That costs a system call, which a request on an idle server is spared.
-            let is_alone = self.pending.len() + self.reading <= 1;
+            let is_alone = self.pending.len() + self.reads.unanswered <= 1;
             let turn = async move {
                 if !is_alone {
                     tokio::task::yield_now().await;
@@ -415,26 +415,29 @@ impl KvServer {
         self.flushing = false;
         self.flush_writes(ctx);
         self.flush_reads();
-        let leased = std::mem::take(&mut self.leased);
+        let leased = std::mem::take(&mut self.reads.leased);
         self.request_barrier(leased, true);
-        let stale = std::mem::take(&mut self.stale);
+        let stale = std::mem::take(&mut self.reads.stale);
         self.send_to_applier(stale, 0);
     }
 
     fn flush_writes(&mut self, ctx: &mut Context<Self>) {
         self.propose_renewals();
-        let waiting = self.proposals.len();
-        if waiting == 0 || !should_send_batch(waiting, self.waiting_bytes, self.pending.len() - waiting) {
+        let waiting = self.writes.proposals.len();
+        if waiting == 0
+            || !should_send_batch(waiting, self.writes.waiting_bytes, self.pending.len() - waiting)
+        {
             return;
         }
         let clock = &self.replica.clock;
-        let bytes = self.waiting_bytes;
-        let Some(delay) = self.gathering.as_mut().and_then(|it| it.delay(clock.now(), waiting, bytes)) else {
+        let Writes { gathering, waiting_bytes, .. } = &mut self.writes;
+        let Some(delay) = gathering.as_mut().and_then(|it| it.delay(clock.now(), waiting, *waiting_bytes))
+        else {
             return self.propose_some();
         };
-        if !std::mem::replace(&mut self.has_batch_timer, true) {
+        if !std::mem::replace(&mut self.writes.has_batch_timer, true) {
             ctx.run_later(delay, |server, ctx| {
-                server.has_batch_timer = false;
+                server.writes.has_batch_timer = false;
                 server.flush_writes(ctx);
             });
         }
@@ -442,13 +445,13 @@ impl KvServer {
 
     /// Proposes as many commands as the log and the followers can accept now. The rest waits.
     fn propose_some(&mut self) {
-        if self.proposals.is_empty() {
+        if self.writes.proposals.is_empty() {
             return;
         }
-        let in_flight = self.pending.bytes() - self.waiting_bytes;
+        let in_flight = self.pending.bytes() - self.writes.waiting_bytes;
         if self.has_log_run_out(in_flight) {
-            self.waiting_bytes = 0;
-            let hopeless = std::mem::take(&mut self.proposals);
+            self.writes.waiting_bytes = 0;
+            let hopeless = std::mem::take(&mut self.writes.proposals);
             return self
                 .refuse(hopeless.iter().map(|proposal| (proposal.id, ProposalError::Busy(LOG_LIMIT))));
         }
@@ -456,31 +459,31 @@ impl KvServer {
         let log_space = &self.replica.log_space;
         let uncommitted_bytes = self.spec.max_uncommitted_bytes.saturating_sub(in_flight);
         let room = Room { log_bytes: log_space.free(), snapshot: log_space.snapshot(), uncommitted_bytes };
-        let sizes = self.proposals.iter().map(|proposal| proposal.command.len());
-        let Pace { count, is_slowed, refusal } = self.pacer.pace(now, room, sizes);
-        let rest = self.proposals.split_off(count);
+        let sizes = self.writes.proposals.iter().map(|proposal| proposal.command.len());
+        let Pace { count, is_slowed, refusal } = self.writes.pacer.pace(now, room, sizes);
+        let rest = self.writes.proposals.split_off(count);
         if is_slowed && self.replica.log_space.slow_writers(now) {
             tracing::info!(target: LOG, shard = %self.replica.shard, free_bytes = self.replica.log_space.free(),
                 "slowing down writes: the log approaches raft.max_log_bytes");
         }
         if let Some(limit) = refusal {
-            self.waiting_bytes = 0;
+            self.writes.waiting_bytes = 0;
             return self.refuse(rest.iter().map(|proposal| (proposal.id, ProposalError::Busy(limit))));
         }
         self.propose_all();
-        self.waiting_bytes = rest.iter().map(|proposal| proposal.command.len()).sum();
-        self.proposals = rest;
+        self.writes.waiting_bytes = rest.iter().map(|proposal| proposal.command.len()).sum();
+        self.writes.proposals = rest;
     }
 
     fn propose_all(&mut self) {
         self.propose_renewals();
-        self.waiting_bytes = 0;
-        let proposals = std::mem::take(&mut self.proposals);
+        self.writes.waiting_bytes = 0;
+        let proposals = std::mem::take(&mut self.writes.proposals);
         self.send_to_peer(proposals);
     }
 
     fn propose_renewals(&mut self) {
-        let renewals = std::mem::take(&mut self.renewals);
+        let renewals = std::mem::take(&mut self.writes.renewals);
         self.send_to_peer(renewals);
     }
 
@@ -493,8 +496,8 @@ impl KvServer {
 
     fn refuse(&mut self, refused: impl Iterator<Item = (u64, ProposalError)>) {
         for (id, refusal) in refused {
-            if let Some(batch) = self.at_barrier.remove(&id) {
-                self.confirming -= batch.len();
+            if let Some(batch) = self.reads.at_barrier.remove(&id) {
+                self.reads.confirming -= batch.len();
                 self.refuse_reads(batch, refusal);
             } else if let Some(caller) = self.pending.refuse(id) {
                 self.refuse_caller(caller, refusal);
@@ -512,7 +515,7 @@ impl KvServer {
         }
         self.refuse(replies.refused.into_iter());
         for (id, index) in replies.reads {
-            if let Some(batch) = self.at_barrier.remove(&id) {
+            if let Some(batch) = self.reads.at_barrier.remove(&id) {
                 self.pass_barrier(batch, LogPosition { index, term: replies.term });
             }
         }
@@ -641,7 +644,7 @@ impl KvServer {
     }
 
     fn answer_reads(&mut self, id: u64, outcomes: Vec<Outcome>) {
-        let Some(mut callers) = self.at_applier.remove(&id) else {
+        let Some(mut callers) = self.reads.at_applier.remove(&id) else {
             return;
         };
         let idle_ms = self.time_of_reads().saturating_sub(self.store_time_ms);
@@ -651,10 +654,10 @@ impl KvServer {
             }
             let caller = callers.next().expect("every read has one answer");
             self.answer_read(caller, outcome);
-            self.reading -= 1;
+            self.reads.unanswered -= 1;
         }
         if callers.len() > 0 {
-            self.at_applier.insert(id, callers);
+            self.reads.at_applier.insert(id, callers);
         }
     }
 }
@@ -679,7 +682,7 @@ impl KvServer {
     fn schedule_check(&mut self, ctx: &mut Context<Self>) {
         let now = self.replica.clock.now();
         let waits = !(self.pending.is_empty() && self.waits.is_empty() && self.redirects.is_empty());
-        let pause = if waits || self.reading > 0 || self.has_transactions() {
+        let pause = if waits || self.reads.unanswered > 0 || self.has_transactions() {
             EXPIRY_TICK
         } else if self.leadership.leads
             && let Some(left) = self.expiry.time_left(self.log_clock.read(now))

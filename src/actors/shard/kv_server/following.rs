@@ -74,14 +74,14 @@ impl KvServer {
             router.ask(leader, self.replica.shard, RequestBody::ReadIndex, answers)
         });
         let Some(id) = asked else { return self.refuse_reads(batch, ProposalError::NotLeader) };
-        self.confirming += batch.len();
+        self.reads.confirming += batch.len();
         self.following.asking.insert(id, (self.replica.clock.now() + ANSWER_TIMEOUT, batch));
     }
 
     fn stop_asking(&mut self, id: u64) -> Option<ReadBatch> {
         let (_, batch) = self.following.asking.remove(&id)?;
         self.replica.router.forget(id);
-        self.confirming -= batch.len();
+        self.reads.confirming -= batch.len();
         Some(batch)
     }
 
@@ -122,7 +122,7 @@ impl KvServer {
         self.following.current_until = Duration::ZERO;
         while let Some((&id, _)) = self.following.asking.first_key_value() {
             let batch = self.stop_asking(id).expect("the request has a batch");
-            self.linearizable.append(batch);
+            self.reads.linearizable.append(batch);
         }
     }
 

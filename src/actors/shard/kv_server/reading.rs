@@ -46,7 +46,7 @@ impl KvServer {
     /// Sets further ports to the applier and the Raft peer. Without them, scans are executed like other reads, and
     /// reads at a follower may wait for a heartbeat.
     pub(crate) fn with_reads(mut self, scans: Port<Scans>, commits: Port<LeaderCommitted>) -> Self {
-        self.scans = Some(scans);
+        self.reads.scans = Some(scans);
         self.following.commits = Some(commits);
         self
     }
@@ -75,11 +75,11 @@ impl KvServer {
         let Some((caller, op)) = read else { return };
         let Some(caller) = self.count_read(caller) else { return };
         let batch = match consistency {
-            Consistency::Linearizable if mutant!(ServesStaleReads) => &mut self.stale,
-            Consistency::Lease if mutant!(ServesLeaseReadsStale) => &mut self.stale,
-            Consistency::Linearizable | Consistency::Replica => &mut self.linearizable,
-            Consistency::Lease => &mut self.leased,
-            Consistency::Stale => &mut self.stale,
+            Consistency::Linearizable if mutant!(ServesStaleReads) => &mut self.reads.stale,
+            Consistency::Lease if mutant!(ServesLeaseReadsStale) => &mut self.reads.stale,
+            Consistency::Linearizable | Consistency::Replica => &mut self.reads.linearizable,
+            Consistency::Lease => &mut self.reads.leased,
+            Consistency::Stale => &mut self.reads.stale,
         };
         batch.push(caller, op);
     }
@@ -90,27 +90,27 @@ impl KvServer {
             return self.redirect(follower);
         }
         let follower = self.count_read(follower);
-        self.linearizable.followers.extend(follower);
+        self.reads.linearizable.followers.extend(follower);
     }
 
     /// Counts a new read, or refuses it if there are too many.
     pub(super) fn count_read(&mut self, caller: Caller) -> Option<Caller> {
-        if self.reading >= self.spec.max_pending_requests {
+        if self.reads.unanswered >= self.spec.max_pending_requests {
             caller.answer(Err(ServerError::Busy { limit: "pending requests".into() }));
             return None;
         }
-        self.reading += 1;
+        self.reads.unanswered += 1;
         Some(caller)
     }
 
     pub(super) fn flush_reads(&mut self) {
-        if should_send_batch(self.linearizable.len(), 0, self.confirming) {
+        if should_send_batch(self.reads.linearizable.len(), 0, self.reads.confirming) {
             self.request_barrier_for_all();
         }
     }
 
     pub(super) fn request_barrier_for_all(&mut self) {
-        let linearizable = std::mem::take(&mut self.linearizable);
+        let linearizable = std::mem::take(&mut self.reads.linearizable);
         self.request_barrier(linearizable, false);
     }
 
@@ -123,8 +123,8 @@ impl KvServer {
         }
         let id = self.next_batch();
         if self.replica.peer.tell(PeerMessage::ReadBarrier { id, lease }).is_ok() {
-            self.confirming += batch.len();
-            self.at_barrier.insert(id, batch);
+            self.reads.confirming += batch.len();
+            self.reads.at_barrier.insert(id, batch);
         } else {
             self.refuse_reads(batch, ProposalError::NotLeader);
         }
@@ -132,8 +132,8 @@ impl KvServer {
 
     /// Continues a batch whose barrier has confirmed that this is the last committed entry.
     pub(super) fn pass_barrier(&mut self, mut batch: ReadBatch, commit: LogPosition) {
-        self.confirming -= batch.len();
-        self.reading -= batch.followers.len();
+        self.reads.confirming -= batch.len();
+        self.reads.unanswered -= batch.followers.len();
         for follower in batch.followers.drain(..) {
             follower.answer(Ok(Answer::ReadIndex { commit, time_ms: self.time_of_reads() }));
         }
@@ -163,7 +163,7 @@ impl KvServer {
         let id = self.next_batch();
         let reads = std::mem::take(&mut batch.ops);
         if self.replica.applier.tell(ApplierMessage::Queries(Queries { id, index, reads })).is_ok() {
-            self.at_applier.insert(id, batch.callers.into_iter());
+            self.reads.at_applier.insert(id, batch.callers.into_iter());
         } else {
             self.refuse_reads(batch, ProposalError::NotLeader);
         }
@@ -174,11 +174,11 @@ impl KvServer {
         let time_ms = self.time_of_reads();
         let mut scans = Vec::new();
         let mut rest = ReadBatch::default();
-        self.reading -= batch.len();
+        self.reads.unanswered -= batch.len();
         for (caller, op) in batch.callers.into_iter().zip(batch.ops) {
             if caller.has_gone() {
                 caller.answer(Err(ServerError::Cancelled));
-            } else if is_scan(&op) && self.scans.is_some() {
+            } else if is_scan(&op) && self.reads.scans.is_some() {
                 scans.push(Scan { op, caller, time_ms, is_stale: index == 0 });
             } else if caller.kind() == Kind::Read {
                 rest.push(caller, op);
@@ -186,8 +186,8 @@ impl KvServer {
                 rest.push(caller, op);
             }
         }
-        self.reading += rest.len();
-        if let Some(applier) = self.scans.as_ref().filter(|_| !scans.is_empty()) {
+        self.reads.unanswered += rest.len();
+        if let Some(applier) = self.reads.scans.as_ref().filter(|_| !scans.is_empty()) {
             // If this fails, the callers are answered when they are dropped.
             let _ = applier.tell(Scans { index, scans });
         }
@@ -195,12 +195,12 @@ impl KvServer {
     }
 
     fn next_batch(&mut self) -> u64 {
-        self.next_batch += 1;
-        READ_BATCH | self.next_batch
+        self.reads.next_batch += 1;
+        READ_BATCH | self.reads.next_batch
     }
 
     pub(super) fn refuse_reads(&mut self, batch: ReadBatch, refusal: ProposalError) {
-        self.reading -= batch.len();
+        self.reads.unanswered -= batch.len();
         for caller in batch.callers.into_iter().chain(batch.followers) {
             self.refuse_caller(caller, refusal);
         }
