@@ -141,9 +141,14 @@ pub enum ServerError {
 }
 
 impl ServerError {
+    /// Returns the answer to a request that has reached the limit with this name.
+    pub(crate) fn busy(limit: &str) -> ServerError {
+        ServerError::Busy { limit: limit.to_owned() }
+    }
+
     /// Returns the answer that makes a client send a request again, to be judged by newer rights.
     pub(crate) fn rights_have_changed() -> ServerError {
-        ServerError::Busy { limit: RIGHTS_HAVE_CHANGED.to_owned() }
+        ServerError::busy(RIGHTS_HAVE_CHANGED)
     }
 
     /// Returns the answer for an error of the store. Clients wait for the end of a load.
@@ -151,7 +156,7 @@ impl ServerError {
         const LOADING: &str = "requests while a restore or import is unfinished (run or repeat it, or open the \
                                empty store with `quorate import --cancel`)";
         match error {
-            KvError::Loading => ServerError::Busy { limit: LOADING.to_owned() },
+            KvError::Loading => ServerError::busy(LOADING),
             KvError::Reserved { .. } | KvError::Deferred(_) => ServerError::Busy { limit: error.to_string() },
             error => ServerError::Refused(error),
         }

@@ -229,8 +229,7 @@ impl<'a> Gate<'a> {
             _ => 0,
         };
         if Arc::strong_count(&self.in_flight) > self.max_in_flight.saturating_add(reserve) {
-            let limit = "unanswered requests per connection".to_owned();
-            return Err(Rejection::Answer(ServerError::Busy { limit }));
+            return Err(Rejection::Answer(ServerError::busy("unanswered requests per connection")));
         }
         if self.peer == Peer::Client && step.is_some() {
             return Err(Rejection::Answer(Refusal::Step.into()));

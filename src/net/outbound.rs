@@ -380,8 +380,7 @@ fn charge(waiting_bytes: usize) -> usize {
 fn busy_response(packet: &Packet, limit: &str) -> Option<Packet> {
     match packet {
         Packet::Response(Response { id, result: Ok(Answer::Kv(reply)) }) if reply.result.is_of_reads() => {
-            let result = Err(ServerError::Busy { limit: limit.to_owned() });
-            Some(Packet::Response(Response { id: *id, result }))
+            Some(Packet::Response(Response { id: *id, result: Err(ServerError::busy(limit)) }))
         }
         _ => None,
     }

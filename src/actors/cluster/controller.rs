@@ -484,7 +484,7 @@ impl Task {
             }
             return Ok(Ok(next.map));
         }
-        Err(ServerError::Busy { limit: "concurrent cluster changes".to_owned() })
+        Err(ServerError::busy("concurrent cluster changes"))
     }
 }
 

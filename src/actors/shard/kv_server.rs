@@ -237,10 +237,8 @@ impl KvServer {
         if let Err(error) = self.check_shard(|sharding| sharding.only_shard_of(&command)) {
             return self.handle_spanning(caller, stamp, command, error);
         }
-        if let Err(error) = self.check_started(|| command.passes_load()) {
-            return caller.answer(Err(error));
-        }
-        let used = match self.check_level(command.level()) {
+        let started = self.check_started(|| command.passes_load());
+        let used = match started.and_then(|()| self.check_level(command.level())) {
             Ok(used) => used,
             Err(error) => return caller.answer(Err(error)),
         };
@@ -383,7 +381,7 @@ impl KvServer {
                 let error = self.error_of_growth(1);
                 self.reject(caller, error);
             }
-            ProposalError::Busy(limit) => caller.answer(Err(ServerError::Busy { limit: limit.into() })),
+            ProposalError::Busy(limit) => caller.answer(Err(ServerError::busy(limit))),
         }
     }
 
@@ -524,12 +522,20 @@ impl KvServer {
 
     fn complete(&mut self, outcomes: Vec<(LogPosition, Outcome)>) {
         for (position, outcome) in outcomes {
-            match self.pending.apply(position) {
-                Some(Fate::Applied(caller)) => self.answer_write(caller, outcome),
-                Some(Fate::Overwritten(caller)) => self.redirect(caller),
-                None => {}
+            if let Some(caller) = self.take_caller(position) {
+                self.answer_write(caller, outcome);
             }
         }
+    }
+
+    /// Returns the caller of an applied entry, so that nothing else answers it. A caller whose entry was overwritten is
+    /// redirected instead.
+    fn take_caller(&mut self, position: LogPosition) -> Option<Caller> {
+        match self.pending.apply(position)? {
+            Fate::Applied(caller) => return Some(caller),
+            Fate::Overwritten(caller) => self.redirect(caller),
+        }
+        None
     }
 
     fn answer_write(&mut self, caller: Caller, mut outcome: Outcome) {

@@ -133,7 +133,7 @@ impl WatchServer {
 
     fn add(&mut self, changes: Changes, wait: Duration, watcher: Watcher, ctx: &mut Context<Self>) {
         if self.open >= self.spec.max_polls {
-            return watcher.caller.answer(Err(ServerError::Busy { limit: "waiting watchers".to_owned() }));
+            return watcher.caller.answer(Err(ServerError::busy("waiting watchers")));
         }
         self.follow(ctx);
         self.open += 1;

@@ -119,10 +119,12 @@ impl Copies {
     ) -> Result<(u64, Arc<Store>), ServerError> {
         let number = fastrand::u64(1..);
         self.make_room(number)?;
-        let frozen =
-            freeze.ask(Freeze, TIMEOUT).await.map_err(|_| busy("backups while the replica restarts"))?;
+        let frozen = freeze
+            .ask(Freeze, TIMEOUT)
+            .await
+            .map_err(|_| ServerError::busy("backups while the replica restarts"))?;
         if frozen.revision() < revision {
-            return Err(busy("backups while the replica lags behind"));
+            return Err(ServerError::busy("backups while the replica lags behind"));
         }
         Ok((number, self.insert(number, shard, Store { frozen, at: None })))
     }
@@ -133,7 +135,7 @@ impl Copies {
         self.drop_unused();
         let others: BTreeSet<u64> =
             self.0.lock().keys().map(|(of, _)| *of).filter(|of| *of != number).collect();
-        if others.len() >= MAX_COPIES { Err(busy("concurrent backups")) } else { Ok(()) }
+        if others.len() >= MAX_COPIES { Err(ServerError::busy("concurrent backups")) } else { Ok(()) }
     }
 
     fn insert(&self, number: u64, shard: ShardId, store: Store) -> Arc<Store> {
@@ -162,8 +164,4 @@ impl Copies {
             drop(spawn_blocking(move || drop(old)));
         }
     }
-}
-
-fn busy(limit: &str) -> ServerError {
-    ServerError::Busy { limit: limit.to_owned() }
 }

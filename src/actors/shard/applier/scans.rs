@@ -47,9 +47,7 @@ struct Queue {
 impl Queue {
     fn push(&mut self, scan: Scan) {
         if self.len >= MAX_QUEUED {
-            return scan
-                .caller
-                .answer(Err(ServerError::Busy { limit: "waiting reads of ranges".to_owned() }));
+            return scan.caller.answer(Err(ServerError::busy("waiting reads of ranges")));
         }
         let connection = scan.caller.connection();
         let scans = self.scans.entry(connection).or_default();

@@ -13,14 +13,13 @@ use super::{Caller, KvServer, quota};
 use crate::actors::shard::transactions::{TxnMessage, TxnReport};
 use crate::logic::admission::Refusal;
 use crate::logic::features::{PROGRESS, TRANSACTIONS};
-use crate::logic::ids::{Index, LogPosition, NodeId, ShardId};
+use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::TxnStatus;
 use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp, Txn};
 use crate::logic::kv::two_phase::{
     Attempt, Claim, Coordinator, Decision, Delivery, FIRST_LAPSE_MS, Network, Split, Step, Ticket, TxnEvent,
     TxnId,
 };
-use crate::logic::requests::pending::Fate;
 use crate::messages::client::{Answer, RequestBody, Response, ServerError};
 use crate::net::router::Router;
 
@@ -294,15 +293,6 @@ impl KvServer {
             self.publish_status();
         }
         self.send_steps();
-    }
-
-    /// Returns the caller of an applied entry, so that its outcome does not answer it.
-    fn take_caller(&mut self, position: LogPosition) -> Option<Caller> {
-        match self.pending.apply(position)? {
-            Fate::Applied(caller) => return Some(caller),
-            Fate::Overwritten(caller) => self.redirect(caller),
-        }
-        None
     }
 
     fn answer_callers(&mut self, age: u64, outcome: Outcome) {

@@ -64,6 +64,6 @@ impl KvServer {
         if self.replica.shard == ShardId::SYSTEM {
             return Err(Refusal::NoHistory.into());
         }
-        Err(ServerError::Busy { limit: "requests before the history of the shard has started".to_owned() })
+        Err(ServerError::busy("requests before the history of the shard has started"))
     }
 }

@@ -182,8 +182,9 @@ impl KvServer {
                     request.into_caller().answer(Err(ServerError::Busy { limit: self.describe(blocker) }));
                 }
                 (request, Departure::Full) => {
-                    let limit = "requests that wait for reserved keys".to_owned();
-                    request.into_caller().answer(Err(ServerError::Busy { limit }));
+                    request
+                        .into_caller()
+                        .answer(Err(ServerError::busy("requests that wait for reserved keys")));
                 }
             }
         }

@@ -56,15 +56,9 @@ impl KvServer {
         if needs_index && !(consistency == Consistency::Replica && self.can_follow(&caller, &op)) {
             return self.redirect(caller);
         }
-        if let Err(error) = self.check_shard(|sharding| Ok(sharding.shard_of_read(&op))) {
-            return caller.answer(Err(error));
-        }
-        if let Err(error) = self.check_history(&op) {
-            return caller.answer(Err(error));
-        }
-        let op = match self.spec.limits.admit_read(op) {
+        let op = match self.admit_read(op) {
             Ok(op) => op,
-            Err(error) => return caller.answer(Err(ServerError::Refused(error))),
+            Err(error) => return caller.answer(Err(error)),
         };
         // A poll needs no read index, but must not wait at a follower that lags.
         let read = if needs_index && !self.was_current_lately() {
@@ -84,6 +78,13 @@ impl KvServer {
         batch.push(caller, op);
     }
 
+    /// Checks a read, and returns it with the limits of this server.
+    fn admit_read(&self, op: Op) -> Result<Op, ServerError> {
+        self.check_shard(|sharding| Ok(sharding.shard_of_read(&op)))?;
+        self.check_history(&op)?;
+        self.spec.limits.admit_read(op).map_err(ServerError::Refused)
+    }
+
     /// Handles the request of a follower for a read index.
     pub(super) fn handle_read_index(&mut self, follower: Caller) {
         if !self.leadership.leads {
@@ -96,7 +97,7 @@ impl KvServer {
     /// Counts a new read, or refuses it if there are too many.
     pub(super) fn count_read(&mut self, caller: Caller) -> Option<Caller> {
         if self.reads.unanswered >= self.spec.max_pending_requests {
-            caller.answer(Err(ServerError::Busy { limit: "pending requests".into() }));
+            caller.answer(Err(ServerError::busy("pending requests")));
             return None;
         }
         self.reads.unanswered += 1;

@@ -48,9 +48,7 @@ impl RaftPeer {
             membership: status.membership,
         }
     }
-}
 
-impl RaftPeer {
     /// Returns how many bytes of a snapshot the follower has stored, if it is receiving one.
     fn received_by(&self, peer: &raft::PeerStatus) -> Option<(NodeId, u64)> {
         match peer.mode {
