@@ -91,6 +91,7 @@ impl Part {
 }
 
 /// Turns a copy of a shard into parts. All its requests must go to the same node, unless it reads a held copy.
+#[derive(Default)]
 pub(crate) struct ShardSaver {
     /// The number of shards; `None` for formats 1 and 2.
     shards: Option<u32>,
@@ -111,18 +112,7 @@ impl ShardSaver {
     /// Saves these keys as of this revision or a later one.
     pub(crate) fn new(shards: Option<u32>, range: Range, revision: Revision) -> ShardSaver {
         let range = Some(Range { max_bytes: PART_BYTES, ..range });
-        let has_all_leases = shards.is_none();
-        ShardSaver {
-            shards,
-            copy: 0,
-            is_of_past: false,
-            has_begun: false,
-            revision,
-            range,
-            has_all_leases,
-            leases: BTreeSet::new(),
-            keys: 0,
-        }
+        ShardSaver { shards, revision, range, has_all_leases: shards.is_none(), ..ShardSaver::default() }
     }
 
     /// Saves all keys of a copy that [`AdminRequest::HoldCopies`] has taken.

@@ -73,6 +73,7 @@ struct Shared {
     reachable: Notify,
 }
 
+#[derive(Default)]
 struct State {
     packets: VecDeque<(Packet, usize)>,
     /// Whether the writer waits for `wake`.
@@ -97,24 +98,11 @@ impl Outbound {
     /// Creates an empty queue with the limits of `settings`. `connected` says whether the peer is connected already.
     /// While it is not, Raft packets are refused with [`SendError::Down`], and other packets wait.
     pub fn new(settings: &NetSettings, connected: bool) -> Self {
-        let state = State {
-            packets: VecDeque::new(),
-            sleeping: false,
-            connected,
-            closed: false,
-            ping: None,
-            pong: None,
-            overrun: false,
-            cancelled: BTreeSet::new(),
-            stats: OutboundStats::default(),
-            share: None,
-            held: BTreeMap::new(),
-        };
         let shared = Shared {
             max_packets: settings.queue_packets,
             max_bytes: settings.queue_bytes,
             max_frame: settings.max_frame,
-            state: Mutex::new(state),
+            state: Mutex::new(State { connected, ..State::default() }),
             wake: Notify::new(),
             ended: Notify::new(),
             reachable: Notify::new(),

@@ -35,6 +35,7 @@ pub(crate) struct NodeLog {
 
 /// Decides when to take the next snapshot of the shard's own state. It does not track the length of the log, but gets
 /// it from the caller, so that the two cannot disagree after a restart, an installation or a failure.
+#[derive(Default)]
 pub(crate) struct Schedule {
     least: u64,
     most: u64,
@@ -67,25 +68,16 @@ impl Schedule {
     pub(crate) fn new(shard: ShardId, least: u64, most: u64, state: u64, written: u64) -> Self {
         // Multiples of the golden ratio spread any range of shards evenly.
         let head_start = (f64::from(shard.0.wrapping_sub(1)) * 0.618_034).fract();
-        let took = Duration::ZERO;
-        let not_before = Duration::ZERO;
-        let started_at = None;
-        let demanded = false;
         Schedule {
             least,
             most,
             state,
-            history: 0,
             store: state,
             store_of_snapshot: state,
-            started_at,
-            took,
-            demanded,
-            has_failed: false,
-            not_before,
             written,
             head_start,
             share: 1.0,
+            ..Schedule::default()
         }
     }
 

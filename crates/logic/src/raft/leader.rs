@@ -21,7 +21,7 @@ use super::transfer::LeadershipTransfer;
 use crate::ids::{Index, LogPosition, NodeId};
 
 /// The volatile state of a leader.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LeaderState {
     /// The progress of the other members.
     pub progress: BTreeMap<NodeId, Progress>,
@@ -54,20 +54,14 @@ pub(super) struct LeaderState {
 impl LeaderState {
     fn new(config: &Config, members: &BTreeSet<NodeId>, first: Index, now: Duration) -> Self {
         let mut leading = LeaderState {
-            progress: BTreeMap::new(),
             first,
             reads: if config.lease_reads { Reads::with_leases(&config.timeouts) } else { Reads::default() },
             heartbeat_due: true,
             heartbeat_at: now.saturating_add(config.timeouts.heartbeat),
-            announce_at: None,
             proposed_at: now,
-            proposal_gap: Duration::ZERO,
-            idle_heartbeats: 0,
             active_since: now,
-            transfer: None,
-            lease_revoked: false,
-            joint_at: None,
             members_changed_at: now,
+            ..LeaderState::default()
         };
         leading.track(config.id, members, first, now);
         leading

@@ -34,6 +34,7 @@ const MAX_VOTE_BYTES: u64 = 64 << 20;
 const FORGET_AT_ONCE: usize = 8192;
 
 /// Coordinates the attempts of a home, and reminds other homes of theirs.
+#[derive(Default)]
 pub struct Coordinator {
     home: ShardId,
     max_reply_bytes: u64,
@@ -116,22 +117,7 @@ impl Coordinator {
     /// Creates a coordinator that continues all open attempts. A decision is a log entry, so the results in it are
     /// limited to what the node can replicate, `max_reply_bytes`.
     pub fn new(home: ShardId, max_reply_bytes: u64, state: &Transactions, now: Duration) -> Coordinator {
-        let mut coordinator = Coordinator {
-            home,
-            max_reply_bytes,
-            voting: BTreeMap::new(),
-            deciding: BTreeMap::new(),
-            finishing: BTreeMap::new(),
-            finished: BTreeSet::new(),
-            unfinished: BTreeSet::new(),
-            stuck: BTreeMap::new(),
-            next_reminder: Duration::ZERO,
-            lapses: BTreeMap::new(),
-            vote_bytes: 0,
-            links: BTreeMap::new(),
-            ready: BTreeSet::new(),
-            is_idle: true,
-        };
+        let mut coordinator = Coordinator { home, max_reply_bytes, is_idle: true, ..Coordinator::default() };
         state.open.keys().for_each(|number| coordinator.follow(*number, state, now));
         coordinator
     }
