@@ -324,20 +324,8 @@ impl Certificates {
     /// Returns the certificates for a new connection. First reloads them if a check is due and the files have changed.
     /// If that takes long, for example because a network file system does not respond, the old ones stay in use.
     async fn newest(self: &Arc<Self>) -> Arc<Loaded> {
-        let check = async {
-            let mut checked = self.checked.clone().lock_owned().await;
-            if checked.elapsed() >= RELOAD {
-                let certificates = self.clone();
-                // Reading files blocks. The lock is held until the end, so that at most one thread is blocked.
-                let reload = move || {
-                    certificates.reload();
-                    *checked = Instant::now();
-                };
-                // If it panics, the old certificates stay in use.
-                let _ = tokio::task::spawn_blocking(reload).await;
-            }
-        };
-        let _ = timeout(MAX_RELOAD_TIME, check).await;
+        let certificates = self.clone();
+        reload_if_due(&self.checked, move || certificates.reload()).await;
         self.current()
     }
 
@@ -394,6 +382,24 @@ impl Certificates {
     }
 }
 
+/// Calls `reload` on a thread that may block, unless that was done a moment ago, and waits a limited time for it.
+/// `checked` is the time at which the last call ended.
+async fn reload_if_due(checked: &Arc<Mutex<Instant>>, reload: impl FnOnce() + Send + 'static) {
+    let check = async {
+        let mut checked = checked.clone().lock_owned().await;
+        if checked.elapsed() >= RELOAD {
+            // The lock is held until the end, so that at most one thread is blocked.
+            let reload = move || {
+                reload();
+                *checked = Instant::now();
+            };
+            // If it panics, the old certificates stay in use.
+            let _ = tokio::task::spawn_blocking(reload).await;
+        }
+    };
+    let _ = timeout(MAX_RELOAD_TIME, check).await;
+}
+
 fn load(source: &Source) -> Result<Loaded, TlsError> {
     let (authority, own) = match source {
         Source::Node(directory) => {
@@ -404,11 +410,7 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
         Source::Peer(files) => return peer::load(files),
     };
     let mut files = vec![read(&authority)?];
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(&authority, &files[0])? {
-        roots.add(certificate).map_err(|error| unusable(&authority, &error))?;
-    }
-    let roots = Arc::new(roots);
+    let roots = roots(&authority, &files[0])?;
     let versions = "TLS 1.3 is supported by this provider";
     let client = ClientConfig::builder_with_provider(crypto())
         .with_protocol_versions(&[&TLS13])
@@ -420,14 +422,7 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
     };
     files.extend([read(&certificate_path)?, read(&key_path)?]);
     let chain = certificates(&certificate_path, &files[1])?;
-    if is_encrypted(&files[2]) {
-        return Err(unusable(
-            &key_path,
-            &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`",
-        ));
-    }
-    let key =
-        PrivateKeyDer::from_pem_slice(files[2].as_bytes()).map_err(|error| unusable(&key_path, &error))?;
+    let key = private_key(&key_path, &files[2])?;
     let verifiers = Verifiers::new(roots).map_err(|error| unusable(&authority, &error))?;
     let expires_s = verifiers.expiry(&chain).map_err(|problem| unusable(&certificate_path, &problem))?;
     let client = client
@@ -439,15 +434,13 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
         .with_client_cert_verifier(verifiers.of_clients.clone())
         .with_single_cert(chain.clone(), key)
         .map_err(|error| unusable(&key_path, &error))?;
-    // Resumption would skip the check of the certificate, which may have expired in the meantime.
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.send_tls13_tickets = 0;
+
     // For the HTTP port. Quorate's own protocol does not use ALPN.
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Loaded {
         files,
         client: without_resumption(client),
-        server: Some(Arc::new(server)),
+        server: Some(server_without_resumption(server)),
         expires_s: Some(expires_s),
         own: Some(Own { path: certificate_path, chain, verifiers }),
         nodes: Nodes::Named,
@@ -468,6 +461,13 @@ fn without_resumption(mut client: ClientConfig) -> Arc<ClientConfig> {
     Arc::new(client)
 }
 
+/// Resumption would skip the check of the certificate, which may have expired in the meantime.
+fn server_without_resumption(mut server: ServerConfig) -> Arc<ServerConfig> {
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    server.send_tls13_tickets = 0;
+    Arc::new(server)
+}
+
 fn read(path: &Path) -> Result<String, TlsError> {
     read_pem(path).map_err(|error| unusable(path, &error))
 }
@@ -476,6 +476,21 @@ fn certificates(path: &Path, pem: &str) -> Result<Vec<CertificateDer<'static>>, 
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let found = found.map_err(|error| unusable(path, &error))?;
     if found.is_empty() { Err(unusable(path, &"it contains no PEM certificate")) } else { Ok(found) }
+}
+
+fn roots(path: &Path, pem: &str) -> Result<Arc<RootCertStore>, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(path, pem)? {
+        roots.add(certificate).map_err(|error| unusable(path, &error))?;
+    }
+    Ok(Arc::new(roots))
+}
+
+fn private_key(path: &Path, pem: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
+    if is_encrypted(pem) {
+        return Err(unusable(path, &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`"));
+    }
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable(path, &error))
 }
 
 fn unusable(path: &Path, error: &dyn std::fmt::Display) -> TlsError {

@@ -8,13 +8,16 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
 
 use super::chain::Verifiers;
-use super::port::{identity, roots};
+use super::port::identity;
 use super::rules::{TlsRules, VERSIONS};
-use super::{Loaded, Nodes, Own, TlsError, certificates, read, unusable, without_resumption};
+use super::{
+    Loaded, Nodes, Own, TlsError, certificates, read, roots, server_without_resumption, unusable,
+    without_resumption,
+};
 
 /// What errors call the file with the trusted authorities.
 pub(super) const AUTHORITY: &str = "--peer-trusted-ca-file";
@@ -50,7 +53,7 @@ pub(super) fn load(peer: &PeerFiles) -> Result<Loaded, TlsError> {
             (client, WebPkiClientVerifier::no_client_auth(), Nodes::Unverified, None)
         }
         Some(path) => {
-            let roots = Arc::new(roots(path)?);
+            let roots = roots(path, &read(path)?)?;
             let filter = rules.filter()?;
             let verifiers = Verifiers::new(roots.clone()).map_err(|error| unusable(path, &error))?;
             let client_chain = peer.client.as_ref().map(|(path, _)| certificates(path, &files[2]));
@@ -62,20 +65,18 @@ pub(super) fn load(peer: &PeerFiles) -> Result<Loaded, TlsError> {
             (client, of_clients, Nodes::Filtered(filter), Some(own))
         }
     };
-    let mut server = ServerConfig::builder_with_provider(provider)
+    let server = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(VERSIONS)
         .expect(versions)
         .with_client_cert_verifier(of_clients)
         .with_cert_resolver(identity(certificate, key)?);
-    // Resumption would skip the check of the certificate, which may have expired in the meantime.
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.send_tls13_tickets = 0;
+
     Ok(Loaded {
         files,
         client: without_resumption(
             client.with_client_cert_resolver(identity(client_certificate, client_key)?),
         ),
-        server: Some(Arc::new(server)),
+        server: Some(server_without_resumption(server)),
         // A certificate that others would reject is only logged: the single member of a cluster works with it.
         expires_s: own.as_ref().and_then(|own| own.verifiers.expiry(&own.chain).ok()),
         own,

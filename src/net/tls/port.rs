@@ -5,20 +5,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 use tokio::io::join;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::admission::Admission;
 use super::problems::KEYS;
 use super::rules::{Filter, TlsRules, VERSIONS, common_name};
-use super::{MAX_RELOAD_TIME, RELOAD, TlsError, certificates, crypto, is_encrypted, read, stream, unusable};
+use super::{
+    TlsError, certificates, crypto, private_key, read, reload_if_due, roots, server_without_resumption,
+    stream, unusable,
+};
 use crate::net::LogLimiter;
 use crate::net::transport::{Security, Stream};
 
@@ -88,40 +90,27 @@ impl PortTls {
     }
 
     async fn newest(self: &Arc<Self>) -> Arc<Loaded> {
-        let _ = timeout(MAX_RELOAD_TIME, self.clone().reload()).await;
+        let port = self.clone();
+        reload_if_due(&self.loaded, move || port.reload()).await;
         self.current.lock().clone()
     }
 
-    async fn reload(self: Arc<Self>) {
-        let mut loaded = self.loaded.clone().lock_owned().await;
-        if loaded.elapsed() < RELOAD {
-            return;
-        }
-        let reload = move || {
-            match load(&self.files) {
-                Ok(config) => *self.current.lock() = config,
-                Err(error) => {
-                    if let Some(repeats) = self.log.admit(&error.to_string()) {
-                        tracing::warn!(%error, repeats, "cannot reload certificates; keeping the old ones");
-                    }
+    fn reload(&self) {
+        match load(&self.files) {
+            Ok(config) => *self.current.lock() = config,
+            Err(error) => {
+                if let Some(repeats) = self.log.admit(&error.to_string()) {
+                    tracing::warn!(%error, repeats, "cannot reload certificates; keeping the old ones");
                 }
             }
-            *loaded = Instant::now();
-        };
-        // If it panics, the old certificates stay in use.
-        let _ = tokio::task::spawn_blocking(reload).await;
+        }
     }
 }
 
 /// Loads a certificate that this side presents. Only the other side checks it, so it may also have X.509 version 1.
 pub(super) fn identity(certificate: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, TlsError> {
     let chain = certificates(certificate, &read(certificate)?)?;
-    let pem = read(key)?;
-    if is_encrypted(&pem) {
-        return Err(unusable(key, &"it needs a password; decrypt it with `openssl pkey -in OLD -out NEW`"));
-    }
-    let secret = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable(key, &error))?;
-    let secret = crypto().key_provider.load_private_key(secret);
+    let secret = crypto().key_provider.load_private_key(private_key(key, &read(key)?)?);
     let secret =
         secret.map_err(|_| unusable(key, &format_args!("the key must be {KEYS}; create a new one")))?;
     let (_, parsed) =
@@ -132,14 +121,6 @@ pub(super) fn identity(certificate: &Path, key: &Path) -> Result<Arc<SingleCertA
     Ok(Arc::new(CertifiedKey::new(chain, secret).into()))
 }
 
-pub(super) fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path, &read(path)?)? {
-        roots.add(certificate).map_err(|error| unusable(path, &error))?;
-    }
-    Ok(roots)
-}
-
 /// Returns the settings for gRPC to such a port of another program. `client` has a certificate and its key.
 pub(crate) fn port_client(
     authority: &Path,
@@ -148,7 +129,7 @@ pub(crate) fn port_client(
     let builder = ClientConfig::builder_with_provider(crypto())
         .with_protocol_versions(VERSIONS)
         .expect("this provider supports both versions")
-        .with_root_certificates(roots(authority)?);
+        .with_root_certificates(roots(authority, &read(authority)?)?);
     let mut config = match client {
         None => builder.with_no_client_auth(),
         Some((certificate, key)) => builder.with_client_cert_resolver(identity(certificate, key)?),
@@ -164,7 +145,7 @@ fn load(
     let verifier = match client_authority {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(path) => {
-            let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(path)?), crypto());
+            let builder = WebPkiClientVerifier::builder_with_provider(roots(path, &read(path)?)?, crypto());
             builder.build().map_err(|error| unusable(path, &error))?
         }
     };
@@ -173,9 +154,7 @@ fn load(
         .expect("the rules must leave a cipher suite")
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(identity);
-    // Resumption would skip the check of the certificate, which may have expired in the meantime.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
+
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(Loaded { config: Arc::new(config), verifier, filter: rules.filter()? }))
+    Ok(Arc::new(Loaded { config: server_without_resumption(config), verifier, filter: rules.filter()? }))
 }
