@@ -164,7 +164,7 @@ impl Connection {
         };
         let tell_peer = matches!(end, Disconnect::Codec(_) | Disconnect::NotAllowed(_) | Disconnect::Stopped);
         if tell_peer && let Some(writer) = writer.between_frames() {
-            goodbye(writer, end.to_string()).await;
+            goodbye(writer, end.to_string(), false).await;
         }
         end
     }

@@ -387,23 +387,19 @@ async fn send_refusal(stream: &mut Stream, error: &OpenError) {
     if let OpenError::Broken(busy) = error
         && busy.kind() == io::ErrorKind::ResourceBusy
     {
-        return goodbye(&mut stream.writer, busy.to_string()).await;
+        return goodbye(&mut stream.writer, busy.to_string(), false).await;
     }
     let is_denied = matches!(error, OpenError::Tls(error) if error.kind() == io::ErrorKind::PermissionDenied);
     if is_denied || matches!(error, Refused(_) | MustStop { .. } | Codec(_) | TimedOut { .. }) {
         let fatal = is_denied || matches!(error, Refused(reason) if reason.is_fatal());
-        send_goodbye(&mut stream.writer, Packet::Goodbye { reason: error.to_string(), fatal }).await;
+        goodbye(&mut stream.writer, error.to_string(), fatal).await;
     }
 }
 
-/// Sends a goodbye with the reason, and closes the stream. Errors are ignored.
-pub(super) async fn goodbye(writer: &mut (impl AsyncWriteExt + Unpin + ?Sized), reason: String) {
-    send_goodbye(writer, Packet::Goodbye { reason, fatal: false }).await;
-}
-
-async fn send_goodbye(writer: &mut (impl AsyncWriteExt + Unpin + ?Sized), packet: Packet) {
+/// Sends a [goodbye](Packet::Goodbye), and closes the stream. Errors are ignored.
+pub(super) async fn goodbye(writer: &mut (impl AsyncWriteExt + Unpin + ?Sized), reason: String, fatal: bool) {
     let mut frame = BytesMut::new();
-    if Codec::new(MAX_WELCOME).encode(&packet, &mut frame).is_ok() {
+    if Codec::new(MAX_WELCOME).encode(&Packet::Goodbye { reason, fatal }, &mut frame).is_ok() {
         let _ = timeout(GOODBYE_TIMEOUT, async {
             writer.write_all(&frame).await?;
             writer.shutdown().await

@@ -156,20 +156,15 @@ impl<'a> Writer<'a> {
         if let Some(traffic) = self.traffic {
             traffic.sent_bytes.fetch_add(self.buffer.len() as u64, Ordering::Relaxed);
         }
+        let stalled = |_| Disconnect::WriteTimeout(self.write_timeout);
         while !self.buffer.is_empty() {
-            match timeout(self.write_timeout, self.sink.write(&self.buffer)).await {
-                Err(_) => return Err(Disconnect::WriteTimeout(self.write_timeout)),
-                Ok(Ok(0)) => return Err(Disconnect::Io(std::io::ErrorKind::WriteZero.into())),
-                Ok(Ok(written)) => self.buffer.advance(written),
-                Ok(Err(error)) => return Err(Disconnect::Io(error)),
+            match timeout(self.write_timeout, self.sink.write(&self.buffer)).await.map_err(stalled)?? {
+                0 => return Err(Disconnect::Io(std::io::ErrorKind::WriteZero.into())),
+                written => self.buffer.advance(written),
             }
         }
         // TLS buffers data that the socket did not accept immediately.
-        match timeout(self.write_timeout, self.sink.flush()).await {
-            Err(_) => return Err(Disconnect::WriteTimeout(self.write_timeout)),
-            Ok(Err(error)) => return Err(Disconnect::Io(error)),
-            Ok(Ok(())) => {}
-        }
+        timeout(self.write_timeout, self.sink.flush()).await.map_err(stalled)??;
         let (packets, bytes) = std::mem::take(&mut self.encoded);
         if bytes > 2 * self.write_batch && self.outbound.is_charged() {
             // Each of many clients would keep the memory of its longest frame.

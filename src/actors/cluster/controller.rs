@@ -19,6 +19,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use actix_supervision::Port;
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use crate::actors::common::caller::{Caller, Incoming, Kind};
@@ -349,7 +350,7 @@ impl Task {
     /// Returns the newest map and the version of its key. Even the leader may not have received that map yet.
     async fn newest(&self) -> Result<(ClusterMap, Version), ServerError> {
         let known = self.known()?;
-        let stored = self.store.get(newest_key()).await;
+        let stored = self.store.get(MAP_KEY.into()).await;
         let stored = stored.map_err(|_| ServerError::Unknown)?;
         let version = stored.as_ref().map_or(0, |record| record.version);
         // Only a node could have written a valid map, so ignore one that cannot be decoded.
@@ -360,9 +361,7 @@ impl Task {
     /// Returns the newest catalog. It changes only together with the map.
     async fn catalog(&self) -> Result<Catalog, ServerError> {
         let known = self.router.catalog();
-        let stored = self.store.get(CATALOG_KEY.into()).await.map_err(|_| ServerError::Unknown)?;
-        let stored = stored.and_then(|record| messagepack::from_slice::<Catalog>(&record.value).ok());
-        match stored.filter(|stored| stored.supersedes(&known)) {
+        match self.stored::<Catalog>(CATALOG_KEY.into()).await?.filter(|stored| stored.supersedes(&known)) {
             Some(stored) => Ok(stored),
             None if known.is_awaited => Err(ServerError::Unknown),
             None => Ok(Catalog::clone(&known)),
@@ -371,8 +370,13 @@ impl Task {
 
     /// Returns the nodes that were replaced and are not removed yet. They change only together with the map.
     async fn replaced(&self) -> Result<Replaced, ServerError> {
-        let stored = self.store.get(replaced_key()).await.map_err(|_| ServerError::Unknown)?;
-        Ok(stored.and_then(|record| messagepack::from_slice(&record.value).ok()).unwrap_or_default())
+        Ok(self.stored(REPLACED_KEY.into()).await?.unwrap_or_default())
+    }
+
+    /// Returns the value of a key of the system shard; `None` if it is absent or cannot be decoded.
+    async fn stored<T: DeserializeOwned>(&self, key: Bytes) -> Result<Option<T>, ServerError> {
+        let record = self.store.get(key).await.map_err(|_| ServerError::Unknown)?;
+        Ok(record.and_then(|record| messagepack::from_slice(&record.value).ok()))
     }
 
     /// Asks the nodes for their status, and returns a shard that may still need `node`.
@@ -403,9 +407,7 @@ impl Task {
         if number >= newest.number {
             return Ok(newest);
         }
-        let found = self.store.get(key_of(number)).await.map_err(|_| ServerError::Unknown)?;
-        let map = found.and_then(|record| messagepack::from_slice(&record.value).ok());
-        map.ok_or_else(|| {
+        self.stored(key_of(number)).await?.ok_or_else(|| {
             let text = format!("cluster map {number} was deleted; the newest is {}", newest.number);
             ServerError::Invalid(text)
         })
@@ -459,7 +461,7 @@ impl Task {
                 }
                 let version =
                     if mutant!(OverwritesConfigurations) { self.newest().await?.1 } else { version };
-                match self.store.change((newest_key(), version), record(&newest, &next)).await {
+                match self.store.change((MAP_KEY.into(), version), record(&newest, &next)).await {
                     Ok(()) => {
                         let number = next.map.number;
                         tracing::info!(target: LOG, number, by = %self.by, ?change, "cluster map changed");
@@ -497,9 +499,15 @@ fn record(before: &Configuration, next: &Configuration) -> Vec<Op> {
         users: before.catalog.accounts.users_with_tokens(&before.map.users),
         ..before.map.clone()
     };
-    let mut ops = vec![Op::put(newest_key(), encode(&next.map)), Op::put(key_of(number), encode(&kept))];
+    let mut ops = vec![Op::put(MAP_KEY, encode(&next.map)), Op::put(key_of(number), encode(&kept))];
     ops.extend(number.checked_sub(KEPT_MAPS).map(|old| Op::Delete { key: key_of(old) }));
-    ops.extend((next.replaced != before.replaced).then(|| record_replaced(&next.replaced)));
+    if next.replaced != before.replaced {
+        ops.push(if next.replaced.is_empty() {
+            Op::Delete { key: REPLACED_KEY.into() }
+        } else {
+            Op::put(REPLACED_KEY, rmp_serde::to_vec(&next.replaced).expect("node IDs are plain data"))
+        });
+    }
     if next.catalog != before.catalog {
         ops.push(Op::put(
             CATALOG_KEY,
@@ -507,22 +515,6 @@ fn record(before: &Configuration, next: &Configuration) -> Vec<Op> {
         ));
     }
     ops
-}
-
-fn record_replaced(replaced: &Replaced) -> Op {
-    if replaced.is_empty() {
-        Op::Delete { key: replaced_key() }
-    } else {
-        Op::put(replaced_key(), rmp_serde::to_vec(replaced).expect("node IDs are plain data"))
-    }
-}
-
-fn replaced_key() -> Bytes {
-    Bytes::from_static(REPLACED_KEY.as_bytes())
-}
-
-fn newest_key() -> Bytes {
-    Bytes::from_static(MAP_KEY.as_bytes())
 }
 
 fn key_of(number: u64) -> Bytes {

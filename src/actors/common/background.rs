@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The log target, which users filter by.
@@ -83,7 +83,7 @@ impl<T: Clone + Send + 'static> SharedJob<T> {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (report, result) = oneshot::channel();
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         if let Some(waiting) = &mut *waiting {
             waiting.retain(|report| !report.is_closed());
             waiting.push(report);
@@ -94,17 +94,13 @@ impl<T: Clone + Send + 'static> SharedJob<T> {
         let job = self.clone();
         thread.run(move || {
             let result = catch_unwind(AssertUnwindSafe(work));
-            let waiting = job.waiting().take().unwrap_or_default();
+            let waiting = job.waiting.lock().take().unwrap_or_default();
             match result {
                 Ok(result) => waiting.into_iter().for_each(|report| drop(report.send(result.clone()))),
                 Err(panic) => resume_unwind(panic),
             }
         });
         result
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, Option<Vec<oneshot::Sender<T>>>> {
-        self.waiting.lock()
     }
 }
 

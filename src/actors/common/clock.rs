@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Returns the Unix time in milliseconds. For display only; no decision depends on it.
@@ -60,15 +60,11 @@ impl Skew {
 
     /// Jumps forward.
     pub fn leap(&self, by: Duration) {
-        self.course().shown += by;
+        self.0.lock().shown += by;
     }
 
     fn read(&self) -> Duration {
-        let course = self.course();
+        let course = self.0.lock();
         course.shown + course.since.elapsed().mul_f64(course.rate)
-    }
-
-    fn course(&self) -> MutexGuard<'_, Course> {
-        self.0.lock()
     }
 }

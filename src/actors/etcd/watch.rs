@@ -192,6 +192,13 @@ impl Stream<'_> {
             .await
     }
 
+    async fn send_canceled(&self, watch_id: i64, cancel_reason: String) -> Result<(), Status> {
+        let header = self.client.gateway.last_header();
+        let response =
+            WatchResponse { header, watch_id, canceled: true, cancel_reason, ..Default::default() };
+        self.responses.send(&response).await
+    }
+
     async fn handle(&mut self, request: WatchRequest, current: Current) -> Result<(), Status> {
         if let Some(create) = request.create_request {
             let (id, response) = match self.create(&create, current.revision) {
@@ -203,11 +210,7 @@ impl Stream<'_> {
             self.send(id, current.revision, WatchResponse { created: true, ..response }).await?;
         } else if let Some(cancel) = request.cancel_request {
             if self.cancel(cancel.watch_id) {
-                let header = self.client.gateway.last_header();
-                let watch_id = cancel.watch_id;
-                self.responses
-                    .send(&WatchResponse { header, watch_id, canceled: true, ..Default::default() })
-                    .await?;
+                self.send_canceled(cancel.watch_id, String::new()).await?;
             }
         } else if request.progress_request.is_some() && current.is_confirmed {
             // Kubernetes takes the answer for at least as new as its last read, and asks again if none comes.
@@ -254,10 +257,7 @@ impl Stream<'_> {
         for (number, cancel_reason) in self.watchers.cursors().filter_map(denied).collect::<Vec<_>>() {
             let Some(watch_id) = self.watchers.get(number).map(|watcher| watcher.id) else { continue };
             self.cancel(watch_id);
-            let header = self.client.gateway.last_header();
-            let response =
-                WatchResponse { header, watch_id, canceled: true, cancel_reason, ..Default::default() };
-            self.responses.send(&response).await?;
+            self.send_canceled(watch_id, cancel_reason).await?;
         }
         Ok(())
     }
