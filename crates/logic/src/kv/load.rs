@@ -16,9 +16,9 @@ use super::key::{Key, RESERVED_END, is_reserved, quoted};
 use super::lease::Lease;
 use super::limits::{Limit, at_most, caps};
 use super::machine::Machine;
-use super::op::{Command, KvError, LeaseId, Lifetime, Op, OpResult, Range, Record, Revision};
+use super::op::{Command, KvError, LeaseId, Op, OpResult, Range, Record, Revision};
 use super::read::read_range;
-use super::row::{Expiry, Meta, RECORD_OVERHEAD, Row};
+use super::row::{RECORD_OVERHEAD, Row};
 
 /// The attempt of a store that has started closed. The first restore or import replaces it.
 pub(crate) const CLOSED_AT_START: u64 = u64::MAX;
@@ -279,17 +279,12 @@ impl Machine {
             self.leases.add(id, lease);
             self.unlimited_effort += RECORD_OVERHEAD;
         }
-        for Record { key, value, version, created, modified, lifetime } in records {
-            let expiry = match *lifetime {
-                Lifetime::Forever => Expiry::Never,
-                Lifetime::Ttl(left_ms) => Expiry::At(self.time_ms.saturating_add(left_ms)),
-                Lifetime::Lease(lease) => Expiry::Lease(lease),
-            };
-            let meta = Meta { version: *version, created: *created, modified: *modified, expiry };
-            self.rows.replace(Key::new(key), (*version > 0).then(|| Row::new(key, meta, value)));
+        for record in records {
+            let row = (record.version > 0).then(|| Row::of_record(record, self.time_ms));
+            self.rows.replace(Key::new(&record.key), row);
             // Reads of the past rely on no record being newer than the store.
-            self.revision = self.revision.max(*modified);
-            self.unlimited_effort += (key.len() + value.len()) as u64 + RECORD_OVERHEAD;
+            self.revision = self.revision.max(record.modified);
+            self.unlimited_effort += record.payload() as u64 + RECORD_OVERHEAD;
         }
         self.forget_history();
     }

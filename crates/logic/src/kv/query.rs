@@ -36,7 +36,13 @@ impl Select {
     /// Compares two records in the order of the selection.
     #[doc(hidden)]
     pub fn compare(&self, one: &Record, other: &Record) -> std::cmp::Ordering {
-        let order = self.order.compare(one, other);
+        let order = match self.order {
+            Order::Key => one.key.cmp(&other.key),
+            Order::Version => one.version.cmp(&other.version),
+            Order::Created => one.created.cmp(&other.created),
+            Order::Modified => one.modified.cmp(&other.modified),
+            Order::Value => one.value.cmp(&other.value),
+        };
         let order = if self.reverse { order.reverse() } else { order };
         order.then_with(|| one.key.cmp(&other.key))
     }
@@ -64,20 +70,6 @@ pub enum Order {
     Modified,
     /// The bytes of the value.
     Value,
-}
-
-impl Order {
-    /// Compares two records by this field alone.
-    #[doc(hidden)]
-    pub fn compare(self, one: &Record, other: &Record) -> std::cmp::Ordering {
-        match self {
-            Order::Key => one.key.cmp(&other.key),
-            Order::Version => one.version.cmp(&other.version),
-            Order::Created => one.created.cmp(&other.created),
-            Order::Modified => one.modified.cmp(&other.modified),
-            Order::Value => one.value.cmp(&other.value),
-        }
-    }
 }
 
 /// Bounds on a revision. Both are inclusive, and 0 means no bound.

@@ -86,6 +86,17 @@ impl Row {
         Row::build(key, meta, value, None)
     }
 
+    /// Creates a record that comes from outside the log. Its time to live is what remains at `now_ms`.
+    pub(super) fn of_record(record: &Record, now_ms: u64) -> Row {
+        let Record { ref key, ref value, version, created, modified, lifetime } = *record;
+        let expiry = match lifetime {
+            Lifetime::Forever => Expiry::Never,
+            Lifetime::Ttl(left_ms) => Expiry::At(now_ms.saturating_add(left_ms)),
+            Lifetime::Lease(lease) => Expiry::Lease(lease),
+        };
+        Row::new(key, Meta { version, created, modified, expiry }, value)
+    }
+
     /// Creates a record, and computes its digest unless that is known.
     fn build(key: &[u8], meta: Meta, value: &[u8], digest: Option<u128>) -> Row {
         let (mut short, mut long);

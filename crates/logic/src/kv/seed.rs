@@ -3,8 +3,8 @@
 use super::key::Key;
 use super::lease::Lease;
 use super::machine::Machine;
-use super::op::{LeaseId, Lifetime, Outcome, Record, Revision};
-use super::row::{Expiry, Meta, Row};
+use super::op::{LeaseId, Outcome, Record, Revision};
+use super::row::Row;
 use crate::ids::{Index, ShardId};
 
 /// The first state of a shard. Versions, revisions and lease IDs are kept as given, and no limit applies.
@@ -63,17 +63,10 @@ impl Seed {
     /// Adds a record, whose time to live is the remaining one. Returns `false`, and changes nothing, if the key exists.
     #[doc(hidden)]
     pub fn add_record(&mut self, record: &Record) -> bool {
-        let Record { key, value, version, created, modified, lifetime } = record;
-        if self.0.rows.get(key).is_some() {
+        if self.0.rows.get(&record.key).is_some() {
             return false;
         }
-        let expiry = match *lifetime {
-            Lifetime::Forever => Expiry::Never,
-            Lifetime::Ttl(left_ms) => Expiry::At(self.0.time_ms.saturating_add(left_ms)),
-            Lifetime::Lease(lease) => Expiry::Lease(lease),
-        };
-        let meta = Meta { version: *version, created: *created, modified: *modified, expiry };
-        self.0.rows.replace(Key::new(key), Some(Row::new(key, meta, value)));
+        self.0.rows.replace(Key::new(&record.key), Some(Row::of_record(record, self.0.time_ms)));
         true
     }
 

@@ -174,14 +174,19 @@ impl Frozen {
             let replies = replies(lease).map(|(seq, outcome)| Item::Reply(*seq, outcome));
             iter::once(Item::Lease(*id, lease)).chain(replies)
         });
-        iter::once(Item::Header(self))
-            .chain(self.has_history.then_some(Item::History(self)))
-            .chain((self.level > 0).then_some(Item::Level(self)))
-            .chain(self.transactions.items().map(Item::Txn))
+        let encoded = |tag, put: fn(&mut Vec<u8>, &Frozen)| {
+            let mut body = Vec::new();
+            put(&mut body, self);
+            Item::Encoded(tag, body)
+        };
+        iter::once(encoded(HEADER, put_header))
+            .chain(self.has_history.then(|| encoded(HISTORY, put_history)))
+            .chain((self.level > 0).then(|| encoded(LEVEL, put_level)))
+            .chain(self.transactions.items().map(|body| Item::Encoded(TXN, body)))
             .chain(leases)
             .chain(self.rows.values().map(Item::Record))
             .chain(self.history.journal().changes.iter().map(Item::Change))
-            .chain(iter::once(Item::End(self)))
+            .chain(iter::once_with(|| Item::Encoded(END, self.hash().to_bytes().into())))
     }
 
     /// Returns the state as chunks of at most `max_chunk_bytes`, or of one larger item. Each chunk is encoded when it
@@ -214,16 +219,13 @@ impl Frozen {
 
 /// An item of a snapshot.
 enum Item<'a> {
-    Header(&'a Frozen),
-    History(&'a Frozen),
-    Level(&'a Frozen),
-    Txn(Vec<u8>),
+    /// The tag and the body of an item that is encoded already.
+    Encoded(u8, Vec<u8>),
     Lease(LeaseId, &'a Lease),
     /// A stored reply of the preceding lease, and its sequence number.
     Reply(u64, &'a Outcome),
     Record(&'a Row),
     Change(&'a Change),
-    End(&'a Frozen),
 }
 
 impl Item<'_> {
@@ -231,9 +233,9 @@ impl Item<'_> {
         let start = out.len();
         out.extend_from_slice(&[0; ITEM_PREFIX]);
         out[start] = match self {
-            Item::Header(frozen) => {
-                put_header(out, frozen);
-                HEADER
+            Item::Encoded(tag, body) => {
+                out.extend_from_slice(body);
+                *tag
             }
             Item::Lease(id, lease) => {
                 put_lease(out, *id, lease);
@@ -247,25 +249,10 @@ impl Item<'_> {
                 row.write_body(out);
                 RECORD
             }
-            Item::History(frozen) => {
-                put_history(out, frozen);
-                HISTORY
-            }
-            Item::Level(frozen) => {
-                put_level(out, frozen);
-                LEVEL
-            }
-            Item::Txn(item) => {
-                out.extend_from_slice(item);
-                TXN
-            }
+
             Item::Change(change) => {
                 put_change(out, change);
                 CHANGE
-            }
-            Item::End(frozen) => {
-                out.extend_from_slice(&frozen.hash().to_bytes());
-                END
             }
         };
         let length = (out.len() - start - ITEM_PREFIX) as u32;
