@@ -194,7 +194,7 @@ fn step(rng: &mut Rng) -> Step {
         3 => Step::Finish { id, branch: some(rng, Rng::bool).into(), over_below: number(rng) },
         4 => Step::Forget { numbers: list(rng, number) },
         5 => Step::Release { id },
-        _ => Step::Remind { number: id.number, participant: id.home },
+        _ => Step::Inquire { number: id.number, participant: id.home },
     }
 }
 

@@ -23,6 +23,8 @@ pub const OWNERS: Level = 5;
 pub const HISTORY: Level = 6;
 /// Adds the options of jobs that earlier nodes would ignore.
 pub const JOB_OPTIONS: Level = HISTORY;
+/// Level 7. It is named after its first feature, reads at any replica, but guards all of the following.
+///
 /// Adds linearizable reads at followers, and the renewal of many leases with one command.
 /// With [`Command::UseLevel`](super::kv::op::Command::UseLevel), a store can start closed, a compaction erases the
 /// values that its revision has replaced, and a transaction can count any number of keys.

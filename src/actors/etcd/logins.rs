@@ -84,7 +84,7 @@ impl Gateway {
         if !router.rights().is_own_token(&login, &token) {
             // The members that take over from etcd must agree on their first catalog, so it has no secret.
             if router.token_for(&login).is_none() {
-                self.own().change_catalog(CatalogChange::Nothing).await?;
+                self.own().change_catalog(CatalogChange::Barrier).await?;
             }
             token = router.token_for(&login).ok_or(REPEAT)?;
         }

@@ -137,7 +137,7 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn promote_member(self, request: MemberRequest) -> Result<MemberListResponse, Status> {
-        self.change_catalog(CatalogChange::Nothing).await?;
+        self.change_catalog(CatalogChange::Barrier).await?;
         let learners = self.gateway.spec.router.catalog().learners();
         let learner = self.node_of(request.id).filter(|node| learners.contains(node));
         if let Some(node) = learner

@@ -180,7 +180,7 @@ fn native_requests() -> Vec<RequestBody> {
         Command::use_level(7),
         Command::Advance,
         Command::Txn(txn()).restricted(Restrictions { no_growth: true, ..Restrictions::default() }),
-        Command::Step(Box::new(Step::Recall { reason: String::new() })),
+        Command::Step(Box::new(Step::Defer { reason: String::new() })),
         Command::RequireRights { map: u64::MAX },
         Command::SetReadOnly { on: false },
     ];

@@ -52,8 +52,9 @@ impl Catalog {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum CatalogChange {
-    /// Changes nothing. The answer has the newest map.
-    Nothing,
+    /// A read barrier: it changes nothing, and the answer has the newest map.
+    #[serde(rename = "Nothing")]
+    Barrier,
     /// Changes a member.
     Member(MemberChange),
     /// Changes a user or a role.
@@ -131,7 +132,7 @@ impl Configuration {
         let mut next = self.clone();
         match change {
             _ if self.catalog.requests.contains(&request) => {}
-            CatalogChange::Nothing => {}
+            CatalogChange::Barrier => {}
             _ if self.map.level < REPLICAS => {
                 let text = "some node has an older version, or cannot be reached; `quorate status` names it";
                 return Err(invalid(text));

@@ -102,7 +102,7 @@ impl Machine {
             return Ok(());
         }
         match command.step() {
-            None | Some(Step::Begin { .. } | Step::Recall { .. }) => {
+            None | Some(Step::Begin { .. } | Step::Defer { .. }) => {
                 Err(KvError::Deferred(RIGHTS_HAVE_CHANGED.to_owned()))
             }
             Some(_) => Ok(()),

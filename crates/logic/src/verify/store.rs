@@ -187,7 +187,7 @@ impl StoreModel {
         self.check_open(command)?;
         let (command, restrictions) = command.clone().without_restrictions();
         let begins =
-            command.step().is_none_or(|step| matches!(step, Step::Begin { .. } | Step::Recall { .. }));
+            command.step().is_none_or(|step| matches!(step, Step::Begin { .. } | Step::Defer { .. }));
         if user.is_some() && begins && restrictions.judged_by < self.rights {
             return Err(KvError::Deferred(RIGHTS_HAVE_CHANGED.to_owned()));
         }

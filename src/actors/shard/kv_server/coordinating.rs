@@ -214,7 +214,7 @@ impl KvServer {
         let coordinator = self.coordinating.coordinator.as_ref();
         if let Some(reason) = coordinator.and_then(|it| it.obstacle(&participants, self.replica.clock.now()))
         {
-            let step = Step::Recall { reason };
+            let step = Step::Defer { reason };
             return Ok(FirstStep { step, restrictions: Restrictions::default(), reserved: None });
         }
         let mut part = Command::Txn(Split { txn: &txn, sharding, home: here }.part(here));

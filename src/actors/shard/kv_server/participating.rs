@@ -41,7 +41,7 @@ impl KvServer {
             Step::Prepare { attempt, part, user, is_first, lapse_ms } => {
                 (attempt, Command::Txn(part), user, is_first, lapse_ms)
             }
-            Step::Begin { .. } | Step::Recall { .. } => return caller.answer(Err(Refusal::Step.into())),
+            Step::Begin { .. } | Step::Defer { .. } => return caller.answer(Err(Refusal::Step.into())),
             step => return self.propose(caller, None, None, Command::Step(Box::new(step))),
         };
         let restrictions = match self.check_limits(&mut part, Some(&*user).filter(|it| !it.is_empty()), true)

@@ -76,7 +76,7 @@ impl Machine {
                 // The caller gets its outcome from the entry that decides.
                 return Err(in_progress());
             }
-            Step::Recall { reason } => return Err(KvError::Deferred(reason)),
+            Step::Defer { reason } => return Err(KvError::Deferred(reason)),
             Step::Prepare { attempt, part, lapse_ms, .. } => {
                 self.txn_events.push(TxnEvent::Changed(attempt.id));
                 check_lapse(&part, lapse_ms)?;
@@ -102,7 +102,7 @@ impl Machine {
             }
             Step::Finish { .. } => return Err(KvError::Malformed("a home finishes by deciding".to_owned())),
             Step::Forget { numbers } => numbers.into_iter().for_each(|number| self.forget(number)),
-            Step::Remind { number, participant } => self.remind(number, participant),
+            Step::Inquire { number, participant } => self.answer_inquiry(number, participant),
         }
         Ok(OpResult::Done)
     }
@@ -324,7 +324,7 @@ impl Machine {
     }
 
     /// An attempt that is not open was either finished everywhere, so that another `Finish` does nothing, or lost.
-    fn remind(&mut self, number: u64, participant: ShardId) {
+    fn answer_inquiry(&mut self, number: u64, participant: ShardId) {
         if participant != self.shard && !self.transactions.open.contains_key(&number) {
             self.transactions.observe(number);
             let others = vec![participant];

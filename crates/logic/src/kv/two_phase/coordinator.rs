@@ -24,8 +24,8 @@ const LIMIT_PATIENCE: Duration = Duration::from_millis(200);
 /// A transaction that only reads is given up if its parts lapse although they have this many milliseconds.
 const LAST_LAPSE_MS: u64 = 4000;
 
-/// The time between two reminders of a home whose attempts are stuck here.
-const REMIND_EVERY: Duration = Duration::from_millis(500);
+/// The time between two inquiries at a home whose attempts are stuck here.
+const INQUIRE_EVERY: Duration = Duration::from_millis(500);
 
 /// The size of the votes and results that are kept for all undecided attempts.
 const MAX_VOTE_BYTES: u64 = 64 << 20;
@@ -33,7 +33,7 @@ const MAX_VOTE_BYTES: u64 = 64 << 20;
 /// The number of attempts that one step forgets.
 const FORGET_AT_ONCE: usize = 8192;
 
-/// Coordinates the attempts of a home, and reminds other homes of theirs.
+/// Coordinates the attempts of a home, and asks other homes about theirs.
 #[derive(Default)]
 pub struct Coordinator {
     home: ShardId,
@@ -49,7 +49,7 @@ pub struct Coordinator {
     unfinished: BTreeSet<(ShardId, u64)>,
     /// The stuck attempt of each other home.
     stuck: BTreeMap<ShardId, u64>,
-    next_reminder: Duration,
+    next_inquiry: Duration,
     /// The parts in this shard that can lapse, each with the time at which it does.
     lapses: BTreeMap<TxnId, Duration>,
     vote_bytes: u64,
@@ -363,7 +363,7 @@ impl Coordinator {
                     self.note_if_finished(number);
                 }
             }
-            (Topic::Decide(_) | Topic::Forget | Topic::Remind, Delivery::Done) => self.cancel(shard, topic),
+            (Topic::Decide(_) | Topic::Forget | Topic::Inquire, Delivery::Done) => self.cancel(shard, topic),
             _ => {}
         }
     }
@@ -391,9 +391,9 @@ impl Coordinator {
             self.push(self.home, Topic::Forget);
         }
         self.end_lapsed(state, now);
-        if now >= self.next_reminder {
-            self.next_reminder = now + REMIND_EVERY;
-            self.remind(state, time_ms);
+        if now >= self.next_inquiry {
+            self.next_inquiry = now + INQUIRE_EVERY;
+            self.inquire(state, time_ms);
         }
     }
 
@@ -431,14 +431,14 @@ impl Coordinator {
         }
     }
 
-    /// Reminds each home of its last stuck attempt. If the home has lost it, its `Finish` ends the earlier ones, too.
-    fn remind(&mut self, state: &Transactions, time_ms: u64) {
+    /// Asks each home about its last stuck attempt. If the home has lost it, its `Finish` ends the earlier ones, too.
+    fn inquire(&mut self, state: &Transactions, time_ms: u64) {
         let held = state.held.iter().filter(|(id, held)| id.home != self.home && held.is_stuck(time_ms));
         let stuck: BTreeMap<ShardId, u64> = held.map(|(id, _)| (id.home, id.number)).collect();
         for home in std::mem::take(&mut self.stuck).into_keys().filter(|home| !stuck.contains_key(home)) {
-            self.cancel(home, Topic::Remind);
+            self.cancel(home, Topic::Inquire);
         }
-        stuck.keys().for_each(|home| self.push(*home, Topic::Remind));
+        stuck.keys().for_each(|home| self.push(*home, Topic::Inquire));
         self.stuck = stuck;
     }
 
@@ -506,7 +506,7 @@ impl Coordinator {
             Topic::Forget => {
                 Step::Forget { numbers: self.finished.iter().copied().take(FORGET_AT_ONCE).collect() }
             }
-            Topic::Remind => Step::Remind { number: self.stuck[&shard], participant: home },
+            Topic::Inquire => Step::Inquire { number: self.stuck[&shard], participant: home },
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) enum Topic {
     /// Ends a part of any home in this shard, because its time is over.
     Lapse(TxnId),
     Forget,
-    Remind,
+    Inquire,
     Prepare(u64),
 }
 

@@ -81,7 +81,8 @@ pub enum Step {
         lapse_ms: u64,
     },
     /// Instead of `Begin`, if the transaction cannot succeed now: only a retry gets a result, all else this reason.
-    Recall { reason: String },
+    #[serde(rename = "recall")]
+    Defer { reason: String },
     /// At a participant: reserves the keys of its part, and votes.
     Prepare {
         attempt: Attempt,
@@ -112,7 +113,8 @@ pub enum Step {
     Forget { numbers: Vec<u64> },
     /// At the home, from a participant that has long been prepared. Aborts the attempt if the home does not know it,
     /// which happens after the recovery of a cluster.
-    Remind { number: u64, participant: ShardId },
+    #[serde(rename = "remind")]
+    Inquire { number: u64, participant: ShardId },
     /// At any participant: ends a part that can lapse, and answers whether it was still reserved. The coordinator sends
     /// this when it has all votes, and the participant's own leader when the time is over.
     Release { id: TxnId },
@@ -140,7 +142,7 @@ impl Step {
 
     /// Whether the step ends work instead of adding some. Limits and loads do not delay it.
     pub fn is_ending(&self) -> bool {
-        !matches!(self, Step::Begin { .. } | Step::Recall { .. } | Step::Prepare { .. })
+        !matches!(self, Step::Begin { .. } | Step::Defer { .. } | Step::Prepare { .. })
     }
 
     /// Returns the size of the keys and values in bytes.

@@ -206,7 +206,7 @@ impl StoreModel {
                 }
                 return Err(deferred());
             }
-            Step::Recall { .. } => return Err(deferred()),
+            Step::Defer { .. } => return Err(deferred()),
             Step::Prepare { attempt, part, lapse_ms, .. } => {
                 let id = attempt.id;
                 let is_over = known.finished.contains(&id)
@@ -244,7 +244,7 @@ impl StoreModel {
             Step::Forget { numbers } => {
                 known.open.retain(|number, request| request.is_some() || !numbers.contains(number));
             }
-            Step::Remind { number, .. } => {
+            Step::Inquire { number, .. } => {
                 known.clock = known.clock.max(*number);
                 known.open.entry(*number).or_default();
             }

@@ -195,7 +195,7 @@ fn a_retry_joins_its_transaction_and_later_gets_its_reply() {
     let mut rig = rig();
     let (begin, key) = begin();
     let stamp = Some(Stamp { session: rig.grant(1000, 4), seq: 1, acked_below: 1 });
-    for retry in [begin.clone(), begin.clone(), step(Step::Recall { reason: String::new() })] {
+    for retry in [begin.clone(), begin.clone(), step(Step::Defer { reason: String::new() })] {
         rig.log(stamp, retry).expect_err("it is in progress");
         assert!(rig.machine.take_txn_events().any(|event| event == TxnEvent::Joined { age: 1 }));
         rig.restart_from_snapshot(64);
@@ -237,7 +237,7 @@ fn a_home_that_is_recovered_aborts_the_attempts_that_it_has_lost() {
     home.run(Command::RaiseRevision { to: 1000 }).expect("it is raised");
     home.run(begin().0).expect_err("it is in progress");
     for number in [9, 1001] {
-        home.run(step(Step::Remind { number, participant: ShardId(2) })).expect("it is applied");
+        home.run(step(Step::Inquire { number, participant: ShardId(2) })).expect("it is applied");
     }
     let open = home.machine.transactions().open.iter();
     let open: Vec<_> = open.map(|(number, open)| (*number, open.request.is_some(), open.branch)).collect();
