@@ -6,20 +6,21 @@
 //! In reading order:
 //!
 //! * `common`: what all actors use, such as requests, clocks and threads for blocking work.
-//! * `shard`: the actors of one replica of a shard.
+//! * `shard`: the actors of one replica of a shard: the KV server, the Raft peer, the applier and the watch server.
 //! * `cluster`: the actors that manage the replicas of a node, the cluster map and the node's status.
-//! * [`clerk`]: the client. `etcd`: the gateway for clients of etcd.
-//! * [`mapreduce`]: the coordinator and the workers of MapReduce.
+//! * [`clerk`]: the client, and the renewer of its leases.
+//! * `etcd`: the gateway for clients of etcd. It is itself a client, and so sends the messages that the clerk defines.
+//! * [`mapreduce`]: the coordinator and the workers of MapReduce, and the shuffle between workers.
 //!
 //! Invariants:
-//! 1. A message handler never blocks, and never waits for another actor. Responses arrive as messages.
-//! 2. Messages carry batches. An actor first drains its mailbox and then acts once (`Flush`).
+//! 1. A message handler never blocks, and never waits for another actor. Responses arrive as messages, or in a future
+//!    that the actor has spawned. Only the applier stops taking messages, while a thread applies a slow entry.
+//! 2. Messages on the path of a request carry batches. An actor there first takes what has arrived, and then acts once.
 //! 3. Results that a thread sends to an actor carry the generation of the actor that requested them. After a restart
 //!    they are dropped.
 //! 4. A `caller::Caller` always gets an answer, even if it is dropped.
 //!
-//! Actors do not open files or parse bytes (`storage` and `net` do), and do not choose limits or timeouts (`node`
-//! does).
+//! Actors leave the formats of files and frames to `storage` and `net`, and get the configured limits from `node`.
 
 pub mod clerk;
 #[cfg(feature = "server")]
