@@ -97,7 +97,7 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
     {
-        Relay::new(self.mailbox.clone()).start().recipient()
+        Relay(self.mailbox.clone()).start().recipient()
     }
 
     /// Returns the starts, exits and planned restarts of this child from now on. The stream ends when the child has

@@ -19,13 +19,11 @@ use super::signals::Signals;
 const MESSAGES_PER_TURN: u32 = 128;
 const TIME_PER_TURN: Duration = Duration::from_millis(1);
 
-/// The incarnation's side of the delivery.
-pub(crate) struct Delivery<A: Actor>(Rc<Shared<A>>);
-
 /// A future in the actor's context that calls its handlers. It never ends before the actor does.
-pub(crate) struct Pump<A: Actor>(Rc<Shared<A>>);
+pub(crate) struct Pump<A: Actor>(pub Rc<Delivery<A>>);
 
-struct Shared<A: Actor> {
+/// The state of the delivery, which the incarnation shares with its [`Pump`].
+pub(crate) struct Delivery<A: Actor> {
     mailbox: Arc<Mailbox<A>>,
     signals: Arc<Signals>,
     owed: Rc<Owed>,
@@ -41,8 +39,8 @@ struct Shared<A: Actor> {
 }
 
 impl<A: Actor> Delivery<A> {
-    pub fn new(mailbox: Arc<Mailbox<A>>, drain_for: Option<Duration>, signals: Arc<Signals>) -> Self {
-        Self(Rc::new(Shared {
+    pub fn new(mailbox: Arc<Mailbox<A>>, drain_for: Option<Duration>, signals: Arc<Signals>) -> Rc<Self> {
+        Rc::new(Self {
             owed: Owed::new(mailbox.clone()),
             mailbox,
             signals,
@@ -51,35 +49,29 @@ impl<A: Actor> Delivery<A> {
             is_up: Cell::new(false),
             handled: Cell::new(0),
             busy_since: Cell::new(None),
-        }))
-    }
-
-    pub fn pump(&self) -> Pump<A> {
-        Pump(self.0.clone())
+        })
     }
 
     /// Called for each poll of the task. actix may poll the pump several times in it.
     pub fn begin_turn(&self) {
-        self.0.handled.set(0);
-        self.0.busy_since.set(None);
+        self.handled.set(0);
+        self.busy_since.set(None);
     }
 
     pub fn set_up(&self, up: bool) {
-        if self.0.is_up.replace(up) != up {
-            self.0.mailbox.count_up(up);
+        if self.is_up.replace(up) != up {
+            self.mailbox.count_up(up);
         }
     }
 
     /// Refuses further messages. Returns whether the pump will stop the actor, after the waiting ones.
     pub fn drain(&self) -> bool {
-        self.0.mailbox.seal();
-        let Some(time) = self.0.drain_for else { return false };
-        self.0.drain_ends.replace(Some(Box::pin(sleep(time))));
+        self.mailbox.seal();
+        let Some(time) = self.drain_for else { return false };
+        self.drain_ends.replace(Some(Box::pin(sleep(time))));
         true
     }
-}
 
-impl<A: Actor> Shared<A> {
     /// Whether a drain has ended, given that the mailbox is empty.
     fn is_drained(&self, cx: &mut TaskContext<'_>) -> bool {
         let mut ends = self.drain_ends.borrow_mut();
@@ -117,31 +109,31 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
         context: &mut Context<A>,
         cx: &mut TaskContext<'_>,
     ) -> Poll<()> {
-        let shared = &*self.0;
+        let delivery = &*self.0;
         // The first turn has no messages, so that a bad message is not taken for a failed start.
-        if !shared.is_up.get() {
+        if !delivery.is_up.get() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         // actix polls this again when the wait is over.
         while !context.waiting() {
-            if shared.handled.get() >= MESSAGES_PER_TURN {
+            if delivery.handled.get() >= MESSAGES_PER_TURN {
                 // This wakes the task after the runtime has fired its timers. A task that wakes itself runs first.
                 let _ = pin!(tokio::task::yield_now()).poll(cx);
                 break;
             }
-            let Some((letter, more)) = shared.mailbox.pop(cx.waker()) else {
-                if shared.is_drained(cx) {
+            let Some((letter, more)) = delivery.mailbox.pop(cx.waker()) else {
+                if delivery.is_drained(cx) {
                     context.stop();
                 }
                 break;
             };
-            shared.count_message(more);
-            letter.deliver(actor, context, &shared.owed);
-            if !more && shared.drain_ends.borrow().is_none() {
+            delivery.count_message(more);
+            letter.deliver(actor, context, &delivery.owed);
+            if !more && delivery.drain_ends.borrow().is_none() {
                 break;
             }
-            shared.check_time();
+            delivery.check_time();
         }
         Poll::Pending
     }

@@ -7,6 +7,7 @@
 use std::future::{self, Future};
 use std::mem;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker, ready};
 
@@ -19,7 +20,7 @@ use tokio::time::Sleep;
 use super::child::Building;
 use super::core::ChildId;
 use super::current::{self, ActorId};
-use super::delivery::Delivery;
+use super::delivery::{Delivery, Pump};
 use super::exit::Exit;
 use super::hang::{HangTimer, Timeouts};
 use super::port::ActorSlot;
@@ -124,7 +125,7 @@ pub(crate) struct Incarnation<A: Actor<Context = Context<A>>> {
     state: ActorState<A>,
     slot: Option<ActorSlot<A>>,
     /// `None`: the actor has no address.
-    delivery: Option<Delivery<A>>,
+    delivery: Option<Rc<Delivery<A>>>,
     link: SupervisorLink,
     /// The actor, for [`current::catch_panic`].
     identity: Option<Arc<ActorId>>,
@@ -142,7 +143,7 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
     pub fn new(
         building: Building<A>,
         slot: Option<ActorSlot<A>>,
-        delivery: Option<Delivery<A>>,
+        delivery: Option<Rc<Delivery<A>>>,
         link: SupervisorLink,
     ) -> Self {
         Self {
@@ -177,7 +178,7 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
                     ActorState::Running { future, .. } => {
                         self.stop_requested = true;
                         let drains =
-                            signal == Signal::Drain && self.delivery.as_ref().is_some_and(Delivery::drain);
+                            signal == Signal::Drain && self.delivery.as_deref().is_some_and(Delivery::drain);
                         if !drains {
                             future.ctx().stop();
                         }
@@ -225,7 +226,7 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
         context.set_mailbox_capacity(0);
         let address = context.address();
         if let Some(delivery) = &self.delivery {
-            context.spawn(delivery.pump());
+            context.spawn(Pump(delivery.clone()));
         }
         self.timer = HangTimer::for_waits(self.link.timeouts.hang);
         let future = Box::new(context.into_future(actor));

@@ -9,8 +9,7 @@ use std::time::Duration;
 use dashmap::DashMap;
 
 use super::core::ChildId;
-use super::current::ActorId;
-use super::event::{self, EventKind, Events, Subscribers};
+use super::event::{self, Events, Subscribers};
 use super::exit::Exit;
 use super::mailbox::AnyMailbox;
 use super::signals::{Signal, Signals};
@@ -26,7 +25,7 @@ pub struct Registry {
     records: DashMap<Arc<str>, Arc<Record>>,
     restarts: AtomicU64,
     seed: u64,
-    subscribers: Subscribers,
+    pub(crate) subscribers: Subscribers,
     /// Every [`Place`](super::Place) means the current thread, because a paused clock would run ahead of others.
     pub(crate) single_thread: bool,
 }
@@ -45,15 +44,7 @@ impl Registry {
 
     /// Returns the events of its trees from now on. The stream ends when the registry is dropped.
     pub fn events(&self) -> Events {
-        self.subscribe(event::BUFFER)
-    }
-
-    pub(crate) fn subscribe(&self, buffer: usize) -> Events {
-        self.subscribers.add(buffer)
-    }
-
-    pub(crate) fn publish(&self, actor: &ActorId, kind: EventKind) {
-        self.subscribers.publish(actor, &kind);
+        self.subscribers.add(event::BUFFER)
     }
 
     /// The number of restarts of all actors.
@@ -103,13 +94,8 @@ impl Registry {
 
     fn signal(&self, path: &str, signal: Signal) -> Result<(), NoSuchActor> {
         let signals = self.record(path).and_then(|record| record.inner().signals.clone());
-        match signals {
-            Some(signals) => {
-                signals.send(signal);
-                Ok(())
-            }
-            None => Err(NoSuchActor(path.to_owned())),
-        }
+        signals.ok_or_else(|| NoSuchActor(path.to_owned()))?.send(signal);
+        Ok(())
     }
 
     /// Returns a clone, so that no lock of the map is held while the record is used.

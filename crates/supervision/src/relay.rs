@@ -3,7 +3,6 @@
 //! Only an actix actor can have a recipient. So this one, which runs no code of the user and is never restarted, moves
 //! each message into the mailbox of the child.
 
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use actix::dev::MessageResponse;
@@ -13,25 +12,16 @@ use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler,
 use super::letter::ReplyTo;
 use super::mailbox::Mailbox;
 
-pub(crate) struct Relay<A: Actor, M> {
-    mailbox: Arc<Mailbox<A>>,
-    message: PhantomData<fn(M)>,
-}
+pub(crate) struct Relay<A: Actor>(pub Arc<Mailbox<A>>);
 
-impl<A: Actor, M> Relay<A, M> {
-    pub fn new(mailbox: Arc<Mailbox<A>>) -> Self {
-        Self { mailbox, message: PhantomData }
-    }
-}
-
-impl<A: Actor, M: 'static> Actor for Relay<A, M> {
+impl<A: Actor> Actor for Relay<A> {
     type Context = Context<Self>;
 }
 
 /// A message on its way. As the response of a handler, it gets hold of the channel for the answer.
 pub(crate) struct Relayed<A: Actor, M>(Arc<Mailbox<A>>, M);
 
-impl<A, M> Handler<M> for Relay<A, M>
+impl<A, M> Handler<M> for Relay<A>
 where
     A: Actor<Context = Context<A>> + Handler<M>,
     M: Message<Result: Send> + Send + 'static,
@@ -39,19 +29,19 @@ where
     type Result = Relayed<A, M>;
 
     fn handle(&mut self, message: M, _: &mut Context<Self>) -> Relayed<A, M> {
-        Relayed(self.mailbox.clone(), message)
+        Relayed(self.0.clone(), message)
     }
 }
 
-impl<A, M> MessageResponse<Relay<A, M>, M> for Relayed<A, M>
+impl<A, M> MessageResponse<Relay<A>, M> for Relayed<A, M>
 where
     A: Actor<Context = Context<A>> + Handler<M>,
     M: Message<Result: Send> + Send + 'static,
 {
-    fn handle(self, context: &mut Context<Relay<A, M>>, reply: ReplyTo<M>) {
+    fn handle(self, context: &mut Context<Relay<A>>, reply: ReplyTo<M>) {
         let Relayed(mailbox, message) = self;
         let push = wrap_future(async move { mailbox.push(message, reply).await });
-        context.wait(push.map(|pushed, _, context: &mut Context<Relay<A, M>>| {
+        context.wait(push.map(|pushed, _, context: &mut Context<Relay<A>>| {
             if pushed.is_err() {
                 context.stop();
             }

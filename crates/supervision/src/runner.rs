@@ -335,7 +335,7 @@ impl Runner {
             self.spec.handle.up();
             self.link.report.up();
             if !self.link.report.has_supervisor() {
-                self.link.registry.publish(&self.link.actor, EventKind::Started);
+                self.link.registry.subscribers.publish(&self.link.actor, &EventKind::Started);
             }
         }
     }
@@ -352,7 +352,7 @@ impl Runner {
         }
         self.close_mailboxes(is_root);
         if is_root {
-            self.link.registry.publish(&self.link.actor, EventKind::Exited(exit.clone()));
+            self.link.registry.subscribers.publish(&self.link.actor, &EventKind::Exited(exit.clone()));
         }
         if exit.is_failure() {
             if is_root {

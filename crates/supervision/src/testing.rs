@@ -53,7 +53,7 @@ impl TestKit {
         });
         system.block_on(async {
             let registry = Registry::with_threads(seed, true);
-            let events = RefCell::new(registry.subscribe(Semaphore::MAX_PERMITS));
+            let events = RefCell::new(registry.subscribers.add(Semaphore::MAX_PERMITS));
             let rng = RefCell::new(fastrand::Rng::with_seed(seed));
             let kit = TestKit { registry, events, rng, epoch: Instant::now(), limit: Cell::new(WAIT_LIMIT) };
             tokio::select! {
@@ -126,7 +126,7 @@ impl TestKit {
         let before = self.status(path);
         // An incarnation that is still starting is the recovery from an earlier fault.
         let first = before.generation + u64::from(before.state != State::Starting);
-        let mut events = self.registry.subscribe(Semaphore::MAX_PERMITS);
+        let mut events = self.registry.subscribers.add(Semaphore::MAX_PERMITS);
         let recovery = async {
             loop {
                 match self.registry.status(path) {

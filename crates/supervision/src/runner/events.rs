@@ -101,7 +101,7 @@ impl ChildEntry {
         if let Some(mailbox) = &self.child.mailbox {
             mailbox.publish(&self.actor, &kind);
         }
-        registry.publish(&self.actor, kind);
+        registry.subscribers.publish(&self.actor, &kind);
     }
 
     /// Answers the request to start the child with an error, if it is still open.
