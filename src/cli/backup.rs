@@ -5,6 +5,7 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use quorate_etcd::files::snapshot::Snapshot;
 use serde_json::json;
 
 use super::cluster::ClusterArgs;
@@ -18,7 +19,7 @@ use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, PortMove, Summary, Target};
 use crate::node::maintenance::check::{self, Checked};
-use crate::node::maintenance::import::{self, Snapshot, Stage};
+use crate::node::maintenance::import::{self, Stage};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -177,7 +178,7 @@ impl Drop for Unfinished {
 }
 
 /// Opens a file if it is a snapshot in etcd's format, and checks all of it.
-fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<File>>, Failure> {
+fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<'static>>, Failure> {
     // Opening a pipe twice would lose its bytes.
     if path == Path::new("-") || !path.is_file() {
         return Ok(None);
@@ -188,7 +189,7 @@ fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<File>>, Failure> {
         return Ok(None);
     }
     let _waiting = Progress::waiting(format!("checking {}", path.display()));
-    Snapshot::open(file).map(Some)
+    import::open_snapshot(file).map(Some)
 }
 
 fn restore(file: &Path, port: &PortArgs, cluster: &ClusterArgs) -> Result<u8, Failure> {
@@ -207,7 +208,7 @@ fn restore(file: &Path, port: &PortArgs, cluster: &ClusterArgs) -> Result<u8, Fa
 }
 
 fn restore_etcd_snapshot(
-    snapshot: Snapshot<File>,
+    snapshot: Snapshot<'static>,
     port: &str,
     cluster: &ClusterArgs,
 ) -> Result<Summary, Failure> {
@@ -258,11 +259,11 @@ impl From<BackupError> for Failure {
 
 fn check_file(path: &Path, json: bool) -> Result<u8, Failure> {
     let name = path.display();
-    if let Some(snapshot) = open_etcd_snapshot(path)? {
-        let (revision, notes) = snapshot.summary();
-        let lines = [notes, &[format!("{name}: good; a snapshot in etcd's format, of revision {revision}")]];
+    if let Some(Snapshot { revision, warnings: notes, .. }) = open_etcd_snapshot(path)? {
+        let mut lines = notes.clone();
+        lines.push(format!("{name}: good; a snapshot in etcd's format, of revision {revision}"));
         let value = json!({"good": true, "format": "etcd", "revision": revision, "notes": notes});
-        return output::print(json, lines.concat().join("\n"), &value);
+        return output::print(json, lines.join("\n"), &value);
     }
     let waiting = Progress::waiting(format!("checking {name}"));
     let keys = backup::verify(BufReader::new(input::open(Some(path))?.1))?;

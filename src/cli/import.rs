@@ -17,7 +17,7 @@ use crate::logic::etcd::proto::AuthenticateRequest;
 use crate::net::etcd::EtcdClient;
 use crate::net::tls::port_client;
 use crate::node::exit::Failure;
-use crate::node::maintenance::import::{self, Imported, Snapshot, Stage};
+use crate::node::maintenance::import::{self, Imported, Stage};
 
 /// The password of `--etcd-user`. There is no flag for it, because other users of the machine can read command lines.
 const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";
@@ -117,7 +117,8 @@ impl Args {
             )));
         }
         let waiting = Progress::waiting(format!("checking {name}"));
-        let snapshot = Snapshot::open(File::open(path).map_err(|error| input::unreadable(&name, &error))?)?;
+        let snapshot =
+            import::open_snapshot(File::open(path).map_err(|error| input::unreadable(&name, &error))?)?;
         drop(waiting);
         self.cluster.run(async |client| {
             let keys = import::prepare(client, self.port.as_deref().unwrap_or_default()).await?;

@@ -25,7 +25,6 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::layout::PortMove;
-pub(crate) use self::loading::REVISION_GAP;
 use crate::client::Client;
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk::ClerkError;

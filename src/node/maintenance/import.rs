@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::accounts::Added;
 pub use self::file::verify_snapshot;
-pub(crate) use self::file::{Snapshot, from_file};
+pub(crate) use self::file::{from_file, open_snapshot};
 pub(crate) use self::live::from_running;
 use crate::client::{Client, Loader};
 use crate::logic::cluster::RESERVED_KEYS;

@@ -33,15 +33,20 @@ struct Extent {
     length: u64,
 }
 
-pub struct Bolt<R> {
-    file: R,
+/// A file, or bytes in memory.
+pub trait Source: Read + Seek {}
+
+impl<T: Read + Seek> Source for T {}
+
+pub(super) struct Bolt<'a> {
+    file: Box<dyn Source + 'a>,
     page_size: u64,
     pages: u64,
     root: u64,
 }
 
 /// An entry of a bucket.
-pub struct Entry {
+pub(super) struct Entry {
     pub key: Vec<u8>,
     value: Extent,
     is_bucket: bool,
@@ -78,9 +83,9 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(field(bytes, at))
 }
 
-impl<R: Read + Seek> Bolt<R> {
+impl<'a> Bolt<'a> {
     /// Finds the last transaction in a file of this length.
-    pub fn open(file: R, length: u64) -> Result<Bolt<R>, Error> {
+    pub fn open(file: Box<dyn Source + 'a>, length: u64) -> Result<Bolt<'a>, Error> {
         let mut bolt = Bolt { file, page_size: 0, pages: 0, root: 0 };
         let mut newest = None;
         // The first meta page may be incomplete after a crash, so the place of the second is not known.

@@ -2,9 +2,10 @@
 //!
 //! In reading order:
 //!
-//! * [`bolt`]: the buckets of a database or snapshot.
+//! * [`bolt`]: the buckets of a database. [`snapshot`]: the keys, leases and users in them.
 //! * [`wal`]: the log. [`entries`]: the requests in the log.
 //! * [`members`]: finds the members. [`replay`]: applies the entries that the database lacks.
+//! * [`state`]: passes the contents of the files to these two.
 //! * [`data`]: converts the result. [`agreement`]: decides which member's result the cluster gets.
 
 pub mod agreement;
@@ -13,6 +14,8 @@ pub mod data;
 pub mod entries;
 pub mod members;
 pub mod replay;
+pub mod snapshot;
+pub mod state;
 pub mod wal;
 
 use std::io;

@@ -74,6 +74,9 @@ pub mod caps {
     pub const RAISED_REVISION: u64 = 1 << 53;
     /// Maximum revision and version in a load. It leaves enough for all later entries, also as signed numbers.
     pub const LOADED_REVISION: u64 = 1 << 62;
+    /// More revisions than a cluster can be expected to have made since its last backup.
+    #[doc(hidden)]
+    pub const REVISION_GAP: u64 = 1_000_000_000;
 
     /// Returns the cap for the configured limit with this name.
     pub fn of(limit: &str) -> u64 {

@@ -15,13 +15,11 @@ use crate::client::{Client, Loader};
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{Lifetime, Range, Record, Revision};
+use crate::logic::kv::limits::caps;
+use crate::logic::kv::op::{Lifetime, Range, Record};
 use crate::messages::admin::ShardStatus;
 use crate::messages::backup::Part;
 use crate::node::monitoring::cluster_status::{ask_all, shards};
-
-/// More revisions than a cluster can be expected to have made since its last backup.
-pub(crate) const REVISION_GAP: Revision = 1_000_000_000;
 
 /// How to restore a backup.
 #[derive(Default)]
@@ -97,7 +95,7 @@ pub(super) async fn restore(
     }
     let mut after = unused_revision().max(layout.last_lease);
     if after <= newest {
-        after = newest.saturating_add(REVISION_GAP);
+        after = newest.saturating_add(caps::REVISION_GAP);
         let text = "the clock of this machine is behind the revisions of the backup; the cluster \
                     continues 10^9 above them";
         summary.warnings.push(text.to_owned());

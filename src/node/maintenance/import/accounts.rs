@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Imported, Snapshot};
+use super::{Imported, open_snapshot};
 use crate::client::Client;
 use crate::logic::etcd::accounts::{Stored, roster};
 use crate::logic::etcd::keyspace::Keyspace;
@@ -85,8 +85,8 @@ async fn download(etcd: &EtcdClient) -> Result<Stored, DownloadError> {
         file.write_all(&blob)?;
     }
     io::Seek::rewind(&mut file)?;
-    let snapshot = Snapshot::open(file).map_err(|_| DownloadError::Damaged)?;
-    Ok(snapshot.accounts())
+    let snapshot = open_snapshot(file).map_err(|_| DownloadError::Damaged)?;
+    Ok(snapshot.accounts)
 }
 
 /// Creates a file that no other process can open, and that ends with this one.

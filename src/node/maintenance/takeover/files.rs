@@ -13,19 +13,18 @@ use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use prost::Message;
 use quorate_etcd::files::data::Data;
-use quorate_etcd::files::entries::{CHANGE_OF_MEMBERS, Entry, EntryError, NORMAL, Request, field};
+use quorate_etcd::files::entries::{Entry, NORMAL, Request};
 use quorate_etcd::files::members::{self, Member, Members};
-use quorate_etcd::files::replay::Store;
+use quorate_etcd::files::snapshot::Snapshot;
+use quorate_etcd::files::state::{Indexes, apply, load, read_members, stays_important};
 use quorate_etcd::files::wal::{Wal, sequence_of};
 use quorate_etcd::files::{Error, damaged};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::logic::ids::LogPosition;
 use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
-use crate::node::maintenance::import::Snapshot;
+use crate::node::maintenance::import::open_snapshot;
 
 const DATABASE: &str = "snap/db";
 const OUTDATED_DATABASE: &str = "snap/db.outdated";
@@ -43,20 +42,6 @@ const DO_WITHOUT: &str = "If the other members are a majority, you can instead s
 pub(super) struct Files {
     pub(super) member: PathBuf,
     wal: PathBuf,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SnapshotFile {
-    #[prost(uint32, tag = 1)]
-    checksum: u32,
-    #[prost(bytes = "bytes", tag = 2)]
-    snapshot: Bytes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct V2Snapshot {
-    #[prost(bytes = "bytes", tag = 1)]
-    json: Bytes,
 }
 
 /// Opens a regular file, and returns its length. Anything else could block, or have no end.
@@ -91,60 +76,15 @@ fn refusal(path: &Path) -> impl Fn(Error) -> Failure + use<> {
 }
 
 /// Opens and checks a database, and returns its consistent index.
-fn open_database(path: &Path) -> Result<(Snapshot<File>, u64), Error> {
+fn open_database(path: &Path) -> Result<(Snapshot<'static>, u64), Error> {
     let (file, length) = open(path)?;
     // Unlike a saved snapshot, it has no hash, for which the whole of an endless file would be read.
     if length % 512 != 0 {
         return damaged("it is truncated, or has further bytes at its end");
     }
-    let mut database = Snapshot::check(file)?;
+    let mut database = Snapshot::check(Box::new(file))?;
     let applied = database.number("meta", "consistent_index")?.unwrap_or(0);
     Ok((database, applied))
-}
-
-/// Whether a request matters even if the database has it.
-fn stays_important(request: &Request) -> bool {
-    match request {
-        Request::Nothing => false,
-        Request::V2(request) => members::described_by(request).is_some(),
-        Request::V3 { field, .. } => {
-            matches!(*field, field::ATTRIBUTES | field::ALARM | field::GRANT | field::REVOKE)
-        }
-    }
-}
-
-/// The last entries that the members and the store have, and the last one that is known to be committed.
-#[derive(Clone, Copy)]
-pub(super) struct Indexes {
-    pub(super) snapshot: u64,
-    pub(super) applied: u64,
-    pub(super) committed: u64,
-}
-
-/// Applies an entry to what lacks it.
-pub(super) fn apply(
-    entry: &Entry,
-    indexes: Indexes,
-    members: &mut Members,
-    store: &mut Store,
-) -> Result<(), EntryError> {
-    let request = match entry.kind {
-        NORMAL => Request::parse(&entry.data)?,
-        _ if entry.index <= indexes.snapshot => return Ok(()),
-        CHANGE_OF_MEMBERS => return members.change(&entry.data, entry.index <= indexes.committed),
-        _ => return Err(EntryError::Unreadable),
-    };
-    match request {
-        // The alarms in a database of etcd 3.4 may be ahead of its consistent index.
-        Request::V3 { field: field::ALARM, body, .. } => store.change_alarm(&body),
-        _ if entry.index <= indexes.snapshot => Ok(()),
-        Request::V2(request) => members.describe_v2(&request),
-        Request::V3 { field: field::ATTRIBUTES, body, .. } => members.describe(&body),
-        Request::V3 { header, field, body } if entry.index > indexes.applied => {
-            store.apply(&header, field, &body)
-        }
-        Request::V3 { .. } | Request::Nothing => Ok(()),
-    }
 }
 
 impl Files {
@@ -267,13 +207,7 @@ impl Files {
             }
             let mut bytes = Vec::new();
             file.take(length).read_to_end(&mut bytes)?;
-            let file = SnapshotFile::decode(Bytes::from(bytes)).ok();
-            let Some(file) = file.filter(|file| file.checksum == crc32c::crc32c(&file.snapshot)) else {
-                return damaged("its checksum does not match");
-            };
-            let members =
-                V2Snapshot::decode(file.snapshot).ok().and_then(|it| Members::of_snapshot(&it.json));
-            members.map_or_else(|| damaged("it does not list 1 to 31 members"), Ok)
+            read_members(bytes)
         };
         Ok((position, read().map_err(refusal(&path))?))
     }
@@ -346,32 +280,10 @@ pub(super) fn read_saved(path: &Path) -> Result<Data, Failure> {
 
 pub(super) fn convert_saved(file: impl Read + Seek) -> Result<Data, Failure> {
     let mut members = Members::default();
-    let store = load(&mut Snapshot::open(file)?, &mut members)?;
+    let store = load(&mut open_snapshot(file)?, &mut members)?;
     members
         .by_id
         .insert(1, Member { peer_urls: vec!["http://localhost:2380".to_owned()], ..Member::default() });
     Data::convert(&Wal::default(), LogPosition::default(), 0, &members, store)
         .map_err(|problem| Failure::new(DAMAGED, format!("cannot take over from etcd: {problem}")))
-}
-
-/// Returns the state that a database has.
-fn load(database: &mut Snapshot<impl Read + Seek>, members: &mut Members) -> Result<Store, Error> {
-    let mut store = Store::default();
-    store.revision = database.revision as i64;
-    store.compacted = database.number("meta", "scheduledCompactRev")?.map_or(-1, |revision| revision as i64);
-    store.leases = std::mem::take(&mut database.leases);
-    store.accounts = database.accounts();
-    let mut changes = database.changes()?;
-    while let Some(change) = database.next_change(&mut changes)? {
-        store.set(change);
-    }
-    for (alarm, _) in database.entries("alarm")? {
-        store.restore_alarm(&alarm).or_else(|_| damaged("it has an invalid alarm"))?;
-    }
-    for bucket in ["members", "members_removed"] {
-        members
-            .in_database
-            .extend(database.entries(bucket)?.iter().filter_map(|(id, _)| members::parse_id(id)));
-    }
-    Ok(store)
 }

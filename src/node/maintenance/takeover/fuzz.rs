@@ -6,9 +6,10 @@ use std::io::Cursor;
 use quorate_etcd::files::data::Data;
 use quorate_etcd::files::members::Members;
 use quorate_etcd::files::replay::Store;
+use quorate_etcd::files::state::{Indexes, apply};
 use quorate_etcd::files::wal::Wal;
 
-use super::files::{Indexes, apply, convert_saved};
+use super::files::convert_saved;
 use crate::logic::ids::LogPosition;
 
 /// Reads a database. Returns whether it can be taken over.
