@@ -13,7 +13,7 @@
 //! * `log`: appending. `shard` is the in-memory index of a shard, `segment` starts segments and keeps spare files,
 //!   `collect` reads entries back and frees old segments for reuse, `recover` opens the log.
 //! * `writer`: the threads around the log, and a single-threaded variant.
-//! * `snapshot`: snapshot files.
+//! * `snapshot`: snapshot files. `first`: the first snapshot and log after a migration or a takeover.
 //!
 //! Invariants:
 //!
@@ -35,6 +35,7 @@ mod directory;
 mod disk;
 mod error;
 mod faults;
+mod first;
 mod frame;
 mod lock;
 mod log;
@@ -57,6 +58,8 @@ pub use error::StorageError;
 #[doc(hidden)]
 pub use error::is_full;
 pub use faults::DiskFaults;
+#[doc(hidden)]
+pub use first::{write_first_log, write_first_snapshot};
 #[doc(hidden)]
 pub use lock::lock;
 #[doc(hidden)]

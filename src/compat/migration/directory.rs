@@ -21,9 +21,8 @@ use super::plan::Plan;
 use super::{Error, Establish};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Restorer;
-use crate::logic::raft::entry::HardState;
 use crate::storage::{
-    Batch, Log, LogOptions, RealDisk, SnapshotStore, create_durably, lock, private_file, replace_file,
+    RealDisk, SnapshotStore, create_durably, lock, private_file, replace_file, write_first_log,
 };
 
 /// The format of a directory between steps 2 and 4.
@@ -35,9 +34,6 @@ const IDENTITY_FILE: &str = "identity.toml";
 const LOCK_FILE: &str = "lock";
 const PLAN_FILE: &str = "migration";
 const STAGING: &str = "snapshots/migration";
-
-/// The size of the first segment of the new log, which only names the snapshot. The node adds its own.
-const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// How far a directory has come.
 pub(super) enum State {
@@ -140,14 +136,7 @@ impl Directory {
         self.remove_files("log", &["wal", "free"], "")?;
         format1::OBSOLETE_FILES.iter().try_for_each(|name| self.remove(name))?;
 
-        let disk = Arc::new(RealDisk::open(self.path.join("log"))?);
-        let (mut log, _) =
-            Log::open(disk, LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(self.node) })?;
-        let shard = mark.meta.shard;
-        let last = mark.meta.last;
-        let hard_state = Some(HardState { term: last.term, vote: None });
-        log.append(&[Batch { hard_state, snapshot: Some(mark), reset: Some(last), ..Batch::new(shard) }])?;
-        drop(log);
+        write_first_log(&self.path.join("log"), self.node, Some(mark))?;
         self.restore_owner().map_err(self.failed())?;
         establish(&self.path, &plan.map, self.node).map_err(Error::Unavailable)?;
         self.restore_owner().map_err(self.failed())?;

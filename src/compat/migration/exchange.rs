@@ -6,20 +6,19 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_legacy::format1::{self, Piece};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::plan::{Plan, Summary};
 use crate::logic::ids::{LogPosition, NodeId};
-use crate::net::exchange::{DATA_TIMEOUT, MAX_REPLY, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, within};
-use crate::net::transport::{Acceptor, Incoming, Security, Transport};
+use crate::net::exchange::{
+    self, DATA_TIMEOUT, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, unexpected, within,
+};
+use crate::net::transport::{Incoming, Security, Transport};
 use crate::storage::SnapshotStore;
 
 /// What a node tells the others.
@@ -44,14 +43,7 @@ pub(super) enum Request {
     Snapshot,
 }
 
-#[derive(Serialize, Deserialize)]
-pub(super) enum Reply {
-    Offer(Box<Offer>),
-    Piece(Piece),
-    Chunk(Bytes),
-    End,
-    Failed(String),
-}
+pub(super) type Reply = exchange::Reply<Box<Offer>, Piece>;
 
 /// What this node serves.
 pub(super) struct Served {
@@ -86,7 +78,11 @@ impl Exchange {
         let server = runtime()?;
         let served = Arc::new(Mutex::new(served));
         let (stop, stopped) = oneshot::channel();
-        let accepting = accept(server.block_on(transport.bind(address))?, served.clone());
+        let acceptor = server.block_on(transport.bind(address))?;
+        let shared = served.clone();
+        let accepting = exchange::serve(acceptor, Semaphore::MAX_PERMITS, move |incoming| {
+            answer(incoming, shared.clone())
+        });
         std::thread::Builder::new().name("migration".to_owned()).spawn(move || {
             server.spawn(accepting);
             let _ = server.block_on(stopped);
@@ -106,7 +102,7 @@ impl Exchange {
             send(&mut stream, &Request::Offer(Box::new(own.clone()))).await?;
             receive(&mut stream, MAX_REQUEST).await
         }))?;
-        let Reply::Offer(other) = other else { return Err(io::ErrorKind::InvalidData.into()) };
+        let Reply::Offer(other) = other else { return unexpected() };
         self.served().exchanged(&own, &other);
         Ok(*other)
     }
@@ -122,28 +118,13 @@ impl Exchange {
             let mut stream = within(REQUEST_TIMEOUT, self.transport.dial(address)).await?;
             within(REQUEST_TIMEOUT, send(&mut stream, request)).await?;
             stream.reader = Box::new(tokio::io::BufReader::new(stream.reader));
-            loop {
-                match within(DATA_TIMEOUT, receive(&mut stream, MAX_REPLY)).await? {
-                    Reply::End => return Ok(()),
-                    Reply::Failed(why) => return Err(io::Error::other(why)),
-                    reply => {
-                        if !each(reply) {
-                            return Ok(());
-                        }
-                    }
+            while let Some(reply) = Reply::next(&mut stream).await? {
+                if !each(reply) {
+                    break;
                 }
             }
+            Ok(())
         })
-    }
-}
-
-async fn accept(mut acceptor: Box<dyn Acceptor>, served: Arc<Mutex<Served>>) {
-    loop {
-        match acceptor.accept().await {
-            // Clients and old nodes connect, too. They, and migrations whose request fails, try again.
-            Ok(incoming) => drop(tokio::spawn(answer(incoming, served.clone()))),
-            Err(_) => sleep(Duration::from_millis(50)).await,
-        }
     }
 }
 

@@ -22,10 +22,9 @@ use self::plan::{Inputs, Plan, Sources, Summary, new_store};
 use crate::logic::cluster::{ClusterMap, Groups, Member};
 use crate::logic::features::NEWEST;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
-use crate::logic::kv::snapshot::DEFAULT_CHUNK_BYTES;
 use crate::logic::raft::entry::SnapshotMeta;
 use crate::logic::raft::membership::Membership;
-use crate::storage::{SnapshotStore, StorageError};
+use crate::storage::{SnapshotStore, StorageError, write_first_snapshot};
 
 /// Returns what to do with a data directory of this format, as the rest of a sentence about the directory; `None` if
 /// it cannot be migrated.
@@ -243,15 +242,9 @@ impl Migration<'_> {
         let machine =
             format1::convert(stores, last.index).map_err(|error| Error::Damaged(error.to_string()))?;
         let membership = Membership::of_voters(self.nodes.keys().copied());
-        let mut writer = staged.create(SnapshotMeta { shard: ShardId(1), last, membership })?;
+        let writer = staged.create(SnapshotMeta { shard: ShardId(1), last, membership })?;
         self.report.step("writing the new snapshot");
-        let mut bytes = 0;
-        for chunk in machine.freeze().chunks(DEFAULT_CHUNK_BYTES) {
-            writer.push(&chunk)?;
-            bytes += chunk.len() as u64;
-            self.report.progress(bytes);
-        }
-        let mark = writer.finish()?;
+        let mark = write_first_snapshot(writer, &machine, &|bytes| self.report.progress(bytes))?;
         let member = |(node, (address, _)): (&NodeId, &(String, PathBuf))| {
             (*node, Member { address: address.clone(), store: new_store(&inputs, *node), removed: false })
         };

@@ -17,19 +17,15 @@ use serde::{Deserialize, Serialize};
 use super::files::Files;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
-use crate::logic::raft::entry::HardState;
 use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
 use crate::node::machine::disk::storage_failure;
 use crate::node::machine::identity::{DataDir, check_unused, lock};
 use crate::storage::{
-    Batch, Log, LogOptions, RealDisk, SnapshotStore, create_durably, replace_file, temporary_name,
+    RealDisk, SnapshotStore, create_durably, replace_file, temporary_name, write_first_log,
 };
 
 const STATE_FILE: &str = "takeover";
 const HEADER: &str = "# The takeover of the data of etcd. Written by this node; do not edit or delete.\n";
-
-/// The size of the first segment of the new log, which only names the snapshot. The node adds its own.
-const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The contents of [`STATE_FILE`].
 #[derive(Default, Serialize, Deserialize)]
@@ -186,18 +182,9 @@ impl Directory {
         if log_dir.exists() {
             fs::remove_dir_all(&log_dir).map_err(unwritable(&log_dir))?;
         }
-        let disk = Arc::new(RealDisk::open(log_dir).map_err(storage_failure)?);
-        let options = LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(node) };
-        let (mut log, _) = Log::open(disk, options).map_err(storage_failure)?;
-        if let Some(mark) =
-            self.plan_of(map).map(Plan::mark).filter(|_| map.first_voters(SHARD).contains(&node))
-        {
-            let last = mark.meta.last;
-            let hard_state = Some(HardState { term: last.term, vote: None });
-            let batch = Batch { hard_state, snapshot: Some(mark), reset: Some(last), ..Batch::new(SHARD) };
-            log.append(&[batch]).map_err(storage_failure)?;
-        }
-        drop(log);
+        let is_founder = map.first_voters(SHARD).contains(&node);
+        let snapshot = if is_founder { self.plan_of(map).map(Plan::mark) } else { None };
+        write_first_log(&log_dir, node, snapshot).map_err(storage_failure)?;
         DataDir::establish_with_catalog(&self.path, map, catalog, node)?;
         self.state.finish(&self.path)
     }

@@ -7,19 +7,17 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_etcd::files::agreement::{Ballot, Offer};
 use quorate_etcd::files::data::Plan;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
-use tokio::time::sleep;
 
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::messages::wire::Packet;
-use crate::net::exchange::{DATA_TIMEOUT, MAX_REPLY, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, within};
+use crate::net::exchange::{
+    self, DATA_TIMEOUT, MAX_REPLY, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, unexpected, within,
+};
 use crate::net::handshake::{MAX_HELLO, printable};
 use crate::net::transport::{Acceptor, Incoming, Security, Stream, Transport};
 use crate::storage::SnapshotStore;
@@ -40,13 +38,7 @@ enum Request {
     Copy,
 }
 
-#[derive(Serialize, Deserialize)]
-enum Reply {
-    Offer(Offer),
-    Plan(Ballot, Box<Plan>),
-    Chunk(Bytes),
-    End,
-}
+pub(super) type Reply = exchange::Reply<Offer, (Ballot, Box<Plan>)>;
 
 /// What answers at an address.
 #[derive(Clone)]
@@ -86,23 +78,6 @@ pub(super) struct Exchange {
     pub(super) served: Mutex<Served>,
 }
 
-/// The rest of the answer to [`Request::Copy`].
-pub(super) struct Chunks(Stream);
-
-fn unexpected<T>() -> io::Result<T> {
-    Err(io::ErrorKind::InvalidData.into())
-}
-
-impl Chunks {
-    pub(super) async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        match within(DATA_TIMEOUT, receive(&mut self.0, MAX_REPLY)).await? {
-            Reply::Chunk(chunk) => Ok(Some(chunk)),
-            Reply::End => Ok(None),
-            _ => unexpected(),
-        }
-    }
-}
-
 impl Exchange {
     /// Returns a connection, and the first packet of the other side.
     async fn dial(&self, address: &str) -> io::Result<(Stream, Packet)> {
@@ -139,37 +114,25 @@ impl Exchange {
         .await
     }
 
-    /// Asks a member for what it has accepted.
-    pub(super) async fn copy(&self, address: &str) -> io::Result<(Ballot, Plan, Chunks)> {
+    /// Asks a member for what it has accepted. The chunks follow on the connection.
+    pub(super) async fn copy(&self, address: &str) -> io::Result<(Ballot, Plan, Stream)> {
         within(DATA_TIMEOUT, async {
             let (mut stream, Packet::Founding(_)) = self.dial(address).await? else { return unexpected() };
             send(&mut stream, &Request::Copy).await?;
-            let Reply::Plan(ballot, plan) = receive(&mut stream, MAX_REPLY).await? else {
+            let Reply::Plan((ballot, plan)) = receive(&mut stream, MAX_REPLY).await? else {
                 return unexpected();
             };
-            Ok((ballot, *plan, Chunks(stream)))
+            Ok((ballot, *plan, stream))
         })
         .await
     }
 
     /// Answers the other members forever.
-    pub(super) async fn serve(self: Arc<Self>, mut acceptor: Box<dyn Acceptor>) {
-        let places = Arc::new(Semaphore::new(MAX_PEERS));
-        while let Ok(place) = places.clone().acquire_owned().await {
-            let Ok(incoming) = acceptor.accept().await else {
-                sleep(Duration::from_millis(50)).await;
-                continue;
-            };
-            let exchange = self.clone();
-            tokio::spawn(async move {
-                // Running nodes and etcd connect, too. They, and members whose request fails, try again.
-                let _ = exchange.answer(incoming).await;
-                drop(place);
-            });
-        }
+    pub(super) async fn serve(self: Arc<Self>, acceptor: Box<dyn Acceptor>) {
+        exchange::serve(acceptor, MAX_PEERS, move |incoming| self.clone().answer(incoming)).await;
     }
 
-    async fn answer(&self, incoming: Incoming) -> io::Result<()> {
+    async fn answer(self: Arc<Self>, incoming: Incoming) -> io::Result<()> {
         let (mut stream, request) = within(REQUEST_TIMEOUT, self.open(incoming)).await?;
         if let Request::Offer(peers) = request {
             self.served.lock().add_peers(peers);
@@ -179,7 +142,7 @@ impl Exchange {
         let accepted = self.served.lock().accepted.clone();
         let Some((ballot, plan)) = accepted else { return unexpected() };
         let reader = self.snapshots.read(&plan.mark()).map_err(io::Error::other)?;
-        within(DATA_TIMEOUT, send(&mut stream, &Reply::Plan(ballot, Box::new(plan)))).await?;
+        within(DATA_TIMEOUT, send(&mut stream, &Reply::Plan((ballot, Box::new(plan))))).await?;
         for number in 0..reader.chunk_count() {
             let chunk = reader.stored_chunk(number).map_err(io::Error::other)?;
             within(DATA_TIMEOUT, send(&mut stream, &Reply::Chunk(chunk))).await?;

@@ -13,17 +13,18 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::blocking;
 use super::directory::Directory;
-use super::exchange::{Exchange, Heard, Peers, Served};
+use super::exchange::{Exchange, Heard, Peers, Reply, Served};
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::LogPosition;
 use crate::logic::kv::Machine;
-use crate::logic::kv::snapshot::DEFAULT_CHUNK_BYTES;
 use crate::logic::raft::entry::SnapshotMeta;
+use crate::net::exchange::unexpected;
 use crate::net::handshake::printable;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::{DAMAGED, Failure, REMOVED, UNAVAILABLE};
 use crate::node::machine::disk::storage_failure;
+use crate::storage::write_first_snapshot;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::takeover::participant";
@@ -197,14 +198,9 @@ impl Participant {
             (None, store) => {
                 let (machine, meta) = store.expect("a member keeps its store until it accepts one");
                 tracing::info!(target: LOG, "this member has the newest data of a majority, and proposes it");
-                let mut writer = self.directory.snapshots.create(meta).map_err(storage_failure)?;
-                let mark = blocking(move || {
-                    let frozen = machine.freeze();
-                    let mut chunks = frozen.chunks(DEFAULT_CHUNK_BYTES);
-                    let written = chunks.try_for_each(|chunk| writer.push(&chunk));
-                    written.and_then(|()| writer.finish()).map_err(storage_failure)
-                });
-                let mark = mark.await?;
+                let writer = self.directory.snapshots.create(meta).map_err(storage_failure)?;
+                let write = move || write_first_snapshot(writer, &machine, &|_| {}).map_err(storage_failure);
+                let mark = blocking(write).await?;
                 Plan { cluster: self.own.clone(), snapshot: (mark.meta, mark.name, mark.digest) }
             }
         };
@@ -225,7 +221,7 @@ impl Participant {
 
     /// The inner error is one of the other member or of the connection.
     async fn try_to_copy(&mut self, address: &str) -> Result<io::Result<()>, Failure> {
-        let (ballot, plan, mut chunks) = match self.exchange.copy(address).await {
+        let (ballot, plan, mut stream) = match self.exchange.copy(address).await {
             Ok(answer) if self.offer.may_accept(answer.0) => answer,
             Ok(_) => return Ok(Err(io::Error::other("it has changed"))),
             Err(error) => return Ok(Err(error)),
@@ -235,8 +231,9 @@ impl Participant {
             tracing::info!(target: LOG, "copying the newest data from {address}");
             let mut writer = self.directory.snapshots.receive(plan.mark().meta).map_err(storage_failure)?;
             loop {
-                match chunks.next().await {
-                    Ok(Some(chunk)) => writer.push_stored(&chunk).map_err(storage_failure)?,
+                match Reply::next(&mut stream).await {
+                    Ok(Some(Reply::Chunk(chunk))) => writer.push_stored(&chunk).map_err(storage_failure)?,
+                    Ok(Some(_)) => return Ok(unexpected()),
                     Ok(None) => break,
                     Err(error) => return Ok(Err(error)),
                 }
