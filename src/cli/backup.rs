@@ -1,7 +1,7 @@
 //! backup, restore, check: save and restore all keys and users, and check a data directory for damage.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, BufWriter, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -177,6 +177,10 @@ impl Drop for Unfinished {
     }
 }
 
+fn open_backup(path: &Path) -> Result<Box<dyn Read>, Failure> {
+    Ok(Box::new(BufReader::new(input::open(Some(path))?.1)))
+}
+
 /// Opens a file if it is a snapshot in etcd's format, and checks all of it.
 fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<'static>>, Failure> {
     // Opening a pipe twice would lose its bytes.
@@ -235,9 +239,9 @@ fn restore_backup(
     if file != Path::new("-") {
         // Check the whole file first, so that a damaged one is not restored in part.
         let _waiting = Progress::waiting(format!("checking {}", file.display()));
-        surveyed = backup::survey(BufReader::new(input::open(Some(file))?.1))?;
+        surveyed = backup::survey(open_backup(file)?)?;
     }
-    let from = BufReader::new(input::open(Some(file))?.1);
+    let from = open_backup(file)?;
     let progress = Progress::bar("restoring", surveyed.keys);
     let report = |keys: u64| progress.set(keys, format!("{keys} keys"));
     cluster.run(async |client| {
@@ -266,7 +270,7 @@ fn check_file(path: &Path, json: bool) -> Result<u8, Failure> {
         return output::print(json, lines.join("\n"), &value);
     }
     let waiting = Progress::waiting(format!("checking {name}"));
-    let keys = backup::verify(BufReader::new(input::open(Some(path))?.1))?;
+    let keys = backup::verify(open_backup(path)?)?;
     drop(waiting);
     let value = json!({"good": true, "format": "quorate", "keys": keys, "notes": []});
     output::print(json, format_args!("{name}: good; a backup with {}", counted(keys, "key")), &value)

@@ -321,19 +321,21 @@ async fn save_copy(
 }
 
 /// Reads a backup part by part.
-struct Reader<R> {
-    from: R,
+struct Reader<'a> {
+    from: Box<dyn Read + 'a>,
     /// The id of the backup.
     id: u64,
     users: Users,
     roster: Roster,
     /// Whether it has format 3 or 4.
     has_revisions: bool,
+    /// The number of keys so far.
+    keys: u64,
 }
 
-impl<R: Read> Reader<R> {
+impl<'a> Reader<'a> {
     /// Reads everything before the keys.
-    fn new(mut from: R) -> Result<Self, BackupError> {
+    fn new(mut from: Box<dyn Read + 'a>) -> Result<Self, BackupError> {
         let mut format = [0; FORMAT_1.len()];
         from.read_exact(&mut format).map_err(unreadable)?;
         if ![FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4].contains(&&format[..]) {
@@ -348,7 +350,7 @@ impl<R: Read> Reader<R> {
         }
         let has_revisions = format == FORMAT_3 || format == FORMAT_4;
         let mut reader =
-            Reader { from, id: 0, users: Users::new(), roster: Roster::default(), has_revisions };
+            Reader { from, id: 0, users: Users::new(), roster: Roster::default(), has_revisions, keys: 0 };
         let Part::Begin { id, .. } = reader.part()? else { return Err(misplaced_part()) };
         reader.id = id;
         if format != FORMAT_1 {
@@ -360,6 +362,21 @@ impl<R: Read> Reader<R> {
             reader.roster = roster;
         }
         Ok(reader)
+    }
+
+    /// Returns the next part; `None` at the end, which must agree with the number of keys that were read.
+    fn next(&mut self) -> Result<Option<Part>, BackupError> {
+        let part = self.part()?;
+        match &part {
+            Part::Records(records) => self.keys += records.len() as u64,
+            Part::Keys(records) => self.keys += records.len() as u64,
+            Part::End { keys } if *keys == self.keys => return Ok(None),
+            Part::End { keys } => {
+                return Err(BackupError::Damaged(format!("it has {} keys, expected {keys}", self.keys)));
+            }
+            _ => {}
+        }
+        Ok(Some(part))
     }
 
     fn part(&mut self) -> Result<Part, BackupError> {
@@ -397,7 +414,7 @@ fn unreadable(error: io::Error) -> BackupError {
 /// # Errors
 /// See [`BackupError`].
 pub fn verify(from: impl Read) -> Result<u64, BackupError> {
-    Ok(survey(from)?.keys)
+    Ok(survey(Box::new(from))?.keys)
 }
 
 /// What a backup has. The default stands for one that cannot be read in advance, and may have keys of all shards.
@@ -422,15 +439,14 @@ impl Contents {
 }
 
 /// Like [`verify`], but returns what a restore needs to know.
-pub(crate) fn survey(from: impl Read) -> Result<Contents, BackupError> {
+pub(crate) fn survey(from: Box<dyn Read + '_>) -> Result<Contents, BackupError> {
     let mut reader = Reader::new(from)?;
     let mut contents = Contents::default();
     let mut saved_shards = 0;
-    loop {
-        match reader.part()? {
-            Part::Records(records) if !reader.has_revisions => contents.keys += records.len() as u64,
+    while let Some(part) = reader.next()? {
+        match part {
+            Part::Records(_) if !reader.has_revisions => {}
             Part::Keys(records) if reader.has_revisions => {
-                contents.keys += records.len() as u64;
                 contents.first_key = contents.first_key.or(records.first().map(|record| record.key.clone()));
             }
             Part::Shard { shards, .. } if reader.has_revisions => {
@@ -441,22 +457,14 @@ pub(crate) fn survey(from: impl Read) -> Result<Contents, BackupError> {
             Part::Leases(leases) if reader.has_revisions => {
                 contents.leases_of = contents.leases_of.or(leases.first().map(|first| first.lease.shard));
             }
-            Part::End { keys } => return check_count(contents.keys, keys).map(|_| contents),
             _ => return Err(misplaced_part()),
         }
     }
+    Ok(Contents { keys: reader.keys, ..contents })
 }
 
 fn misplaced_part() -> BackupError {
     BackupError::Damaged("its parts are incomplete or in the wrong order".to_owned())
-}
-
-fn check_count(found: u64, keys: u64) -> Result<u64, BackupError> {
-    if found == keys {
-        Ok(keys)
-    } else {
-        Err(BackupError::Damaged(format!("it has {found} keys, expected {keys}")))
-    }
 }
 
 /// Writes all keys and users of a backup to a cluster without keys, and returns the number of keys. The cluster may
@@ -466,13 +474,13 @@ fn check_count(found: u64, keys: u64) -> Result<u64, BackupError> {
 /// # Errors
 /// See [`BackupError`].
 pub async fn restore(client: &Client, from: impl Read, progress: &dyn Fn(u64)) -> Result<u64, BackupError> {
-    restore_with_summary(client, from, &Contents::default(), None, progress).await.map(Summary::logged)
+    Ok(restore_with_summary(client, Box::new(from), &Contents::default(), None, progress).await?.logged())
 }
 
 /// Like [`restore`], but returns the warnings, and leaves alone the shards for which the backup has no `contents`.
 pub(crate) async fn restore_with_summary(
     client: &Client,
-    from: impl Read,
+    from: Box<dyn Read + '_>,
     contents: &Contents,
     port_move: Option<PortMove>,
     progress: &dyn Fn(u64),
@@ -510,7 +518,7 @@ pub(crate) async fn restore_with_summary(
 /// Restores the keys with ordinary puts, and then the users if `adds_users`.
 async fn put_keys(
     client: &Client,
-    reader: &mut Reader<impl Read>,
+    reader: &mut Reader<'_>,
     summary: &mut Summary,
     progress: &dyn Fn(u64),
     adds_users: bool,
@@ -518,28 +526,24 @@ async fn put_keys(
     let put = |SavedKey(key, value, ttl_ms)| {
         client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
     };
-    let mut read = 0;
-    let mut leased = 0;
     let mut saved_marker = None;
-    let keys = loop {
-        let (count, mut records): (_, Vec<_>) = match reader.part()? {
-            Part::Begin { .. } | Part::Users(_) | Part::Roster(_) => return Err(misplaced_part()),
+    while let Some(part) = reader.next()? {
+        let mut records = match part {
             Part::Shard { .. } | Part::Leases(_) => continue,
-            Part::Records(records) => (records.len(), records),
-            Part::Keys(records) => (records.len(), records.into_iter().filter_map(SavedKey::of).collect()),
-            Part::End { keys } => break check_count(read, keys)? - leased,
+            Part::Records(records) => records,
+            // Those with leases are left out.
+            Part::Keys(records) => records.into_iter().filter_map(SavedKey::of).collect(),
+            _ => return Err(misplaced_part()),
         };
-        read += count as u64;
-        leased += (count - records.len()) as u64;
+        summary.keys += records.len() as u64;
         // If it replaced the marker of this restore, the restore could not be repeated.
         if let Some(position) = records.iter().position(|saved| saved.0 == MARKER) {
             saved_marker = Some(records.remove(position));
         }
         let puts = iter(records.into_iter().map(put)).buffer_unordered(MAX_PUTS_IN_FLIGHT);
         puts.try_for_each(async |_| Ok(())).await?;
-        progress(read);
-    };
-    summary.keys = keys;
+        progress(reader.keys);
+    }
     // Without logins the users come last, so that their clients cannot connect while some keys are missing.
     if adds_users {
         users::restore(client, &reader.users, &reader.roster, summary).await?;

@@ -1,15 +1,14 @@
 //! Restores a backup of format 3, with its versions, revisions and leases.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 
 use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::layout::{Layout, Placed, PortMove};
 use super::{
-    BackupError, Contents, MARKER, Reader, Summary, check_count, closed_shards, has_data, is_backup_id,
-    misplaced_part, unused_revision, users,
+    BackupError, Contents, MARKER, Reader, Summary, closed_shards, has_data, is_backup_id, misplaced_part,
+    unused_revision, users,
 };
 use crate::client::{Client, Loader};
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
@@ -39,7 +38,7 @@ struct Filling {
 
 pub(super) async fn restore(
     client: &Client,
-    mut reader: Reader<impl Read>,
+    mut reader: Reader<'_>,
     contents: &Contents,
     options: &Options,
     progress: &dyn Fn(u64),
@@ -51,20 +50,15 @@ pub(super) async fn restore(
     let filled = sharding.all().filter(|shard| contents.fills(sharding, *shard)).collect();
     let mut fillings = begin(client, &map.cluster, filled, reader.id, options.is_copy).await?;
     let mut summary = Summary::default();
-    let mut read = 0;
     let mut newest = 0;
-    loop {
-        match reader.part()? {
-            Part::Begin { .. } | Part::Users(_) | Part::Roster(_) | Part::Records(_) => {
-                return Err(misplaced_part());
-            }
+    while let Some(part) = reader.next()? {
+        match part {
             Part::Shard { shards, revision } => {
                 newest = revision.max(newest);
                 add(&mut fillings, sharding, layout.begin_shard(shards)?).await?;
             }
             Part::Leases(leases) => add(&mut fillings, sharding, layout.place_leases(leases)).await?,
             Part::Keys(mut records) => {
-                read += records.len() as u64;
                 if let Some(marker) =
                     records.iter().position(|it| it.key == MARKER && is_backup_id(&it.value))
                 {
@@ -74,15 +68,12 @@ pub(super) async fn restore(
                 summary.keys += records.len() as u64;
                 add(&mut fillings, sharding, layout.place_records(records)?).await?;
                 try_join_all(fillings.values_mut().map(|it| it.loader.flush())).await?;
-                progress(read);
+                progress(reader.keys);
             }
-            Part::End { keys } => {
-                check_count(read, keys)?;
-                add(&mut fillings, sharding, layout.end_shard()).await?;
-                break;
-            }
+            _ => return Err(misplaced_part()),
         }
     }
+    add(&mut fillings, sharding, layout.end_shard()).await?;
     summary.warnings.extend(warnings(&layout));
     if !options.is_copy && summary.keys > 0 && layout.saved_sharding.is_single() {
         let empty = ports.difference(&layout.effects.filled_ports).filter(|name| !name.is_empty());

@@ -157,9 +157,9 @@ impl Reshard<'_> {
         Ok(Clusters { old, new, old_ports, new_replicas, new_loads, read_only })
     }
 
-    fn reader(&self) -> Result<Reader<BufReader<&File>>, BackupError> {
+    fn reader(&self) -> Result<Reader<'_>, BackupError> {
         (&self.file).rewind().map_err(unwritable)?;
-        Reader::new(BufReader::new(&self.file))
+        Reader::new(Box::new(BufReader::new(&self.file)))
     }
 
     /// Saves one moment of the old cluster to the file, and places its keys without loading them.
@@ -177,15 +177,14 @@ impl Reshard<'_> {
         id.update(&summary.keys.to_le_bytes());
         let mut sizes: BTreeMap<ShardId, u64> = BTreeMap::new();
         let mut reader = self.reader()?;
-        loop {
-            let placed = match reader.part()? {
+        while let Some(part) = reader.next()? {
+            let placed = match part {
                 Part::Shard { shards, revision } => {
                     id.update(&revision.to_le_bytes());
                     layout.begin_shard(shards)?
                 }
                 Part::Leases(leases) => layout.place_leases(leases),
                 Part::Keys(records) => layout.place_records(records)?,
-                Part::End { .. } => break,
                 _ => Placed::default(),
             };
             for record in placed.records {
