@@ -17,9 +17,10 @@ use super::signals::Signals;
 use super::text::counted;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, PortMove, Summary, Target};
+use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, PortMove, Target};
 use crate::node::maintenance::check::{self, Checked};
 use crate::node::maintenance::import::{self, Stage};
+use crate::node::maintenance::load::Summary;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -227,7 +228,7 @@ fn restore_etcd_snapshot(
         let keys = import::prepare(client, port).await?;
         import::from_file(client, &keys, snapshot, &report).await
     })?;
-    Ok(Summary { keys: imported.keys, users: imported.users, warnings: imported.warnings })
+    Ok(imported.summary)
 }
 
 fn restore_backup(

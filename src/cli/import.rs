@@ -2,13 +2,13 @@
 
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hyper::Uri;
 use serde_json::json;
 
+use super::backup::warn;
 use super::cluster::ClusterArgs;
 use super::progress::Progress;
 use super::text::{counted, parse_ttl};
@@ -18,6 +18,7 @@ use crate::net::etcd::EtcdClient;
 use crate::net::tls::port_client;
 use crate::node::exit::Failure;
 use crate::node::maintenance::import::{self, Imported, Stage};
+use crate::node::maintenance::load::Summary;
 
 /// The password of `--etcd-user`. There is no flag for it, because other users of the machine can read command lines.
 const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";
@@ -77,14 +78,12 @@ pub(super) fn parse_port(name: &str) -> Result<String, Failure> {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let Some(source) = &self.from_etcd else { return self.cancel() };
-        let Imported { keys, leases, users, source_revision, revision, warnings } = match source.to_str() {
+        let Imported { summary, leases, source_revision, revision } = match source.to_str() {
             Some(url) if url.contains("://") => self.import_running(url)?,
             _ => self.import_file(source)?,
         };
-        for warning in &warnings {
-            // The work is done, so a failure to print the warning does not matter.
-            let _ = writeln!(io::stderr(), "quorate: warning: {warning}");
-        }
+        warn(&summary);
+        let Summary { keys, users, warnings } = summary;
         let with_users =
             if users > 0 { format!(", with {},", counted(users, "user")) } else { String::new() };
         let text = format!(

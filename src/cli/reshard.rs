@@ -15,7 +15,8 @@ use crate::logic::access::Token;
 use crate::node::config::Config;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::PortMove;
-use crate::node::maintenance::backup::reshard::{Reshard, Stage, temporary_file};
+use crate::node::maintenance::backup::reshard::{Reshard, Stage};
+use crate::node::maintenance::load::temporary_file;
 
 /// The token for the new cluster, if it is not that for the old one.
 const NEW_TOKEN_VARIABLE: &str = "QUORATE_NEW_TOKEN";
@@ -87,7 +88,7 @@ impl Args {
         let old_target = self.cluster.target()?;
         let new_target = self.new_target(&old_target)?;
         let dir = self.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
-        let file = temporary_file(&dir).map_err(|error| unwritable(&dir, &error))?;
+        let file = temporary_file(&dir, "reshard").map_err(|error| unwritable(&dir, &error))?;
         let bar = Progress::bar("resharding", 0);
         let stopped_at = Cell::new(None);
         let progress = |stage, keys: u64, all: u64| {

@@ -7,6 +7,7 @@ use futures_util::future::{join_all, try_join_all};
 
 use super::{Client, unexpected_response};
 use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{
     Command, LoadStatus, LoadStep, LoadedLease, Op, OpResult, Range, Record, Reply, Revision,
@@ -92,15 +93,16 @@ impl Loader {
         Ok(())
     }
 
-    /// Reads a page of the shard, with the keys of the cluster itself, and advances `rest` past it.
+    /// Reads a page of the shard, without the keys of the cluster itself, and advances `rest` past it.
     pub(crate) async fn read(&mut self, rest: &mut Option<Range>) -> Result<Option<Vec<Record>>, ClerkError> {
         let Some(range) = rest.take() else { return Ok(None) };
         self.flush().await?;
         let page = Range { max_keys: WRITE_ITEMS as u32, max_bytes: WRITE_BYTES as u32, ..range.clone() };
-        let OpResult::Records { records, next } = self.step(LoadStep::Read(page)).await?.result else {
+        let OpResult::Records { mut records, next } = self.step(LoadStep::Read(page)).await?.result else {
             return Err(unexpected_response());
         };
         *rest = (!next.is_empty()).then_some(Range { start: next, ..range });
+        records.retain(|record| !record.key.starts_with(RESERVED_KEYS.as_bytes()));
         Ok(Some(records))
     }
 

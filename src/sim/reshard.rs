@@ -22,7 +22,8 @@ use super::trace::{Kind, Who};
 use crate::client::{Client, LockGuard};
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Command, Op, Range, Record, Revision, Txn};
-use crate::node::maintenance::backup::reshard::{Reshard, temporary_file};
+use crate::node::maintenance::backup::reshard::Reshard;
+use crate::node::maintenance::load::temporary_file;
 
 const FAULTS: [Fault; 7] = [
     Fault::Crash,
@@ -158,7 +159,7 @@ impl Run {
         loop {
             let old = client(&self.old, "operator", PATIENCE).await;
             let new = client(&self.new, "operator", PATIENCE).await;
-            let file = temporary_file(&std::env::temp_dir());
+            let file = temporary_file(&std::env::temp_dir(), "reshard");
             let file =
                 file.map_err(|error| (PROGRESS, format!("cannot create a temporary file: {error}")))?;
             let progress = |_, _, _| {};

@@ -19,19 +19,19 @@ use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::layout::PortMove;
+use super::load::{self, Summary};
 use crate::client::Client;
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
 use crate::logic::features::{HISTORY, REPLICAS, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::op::{Command, Lifetime, Op, Range, Revision};
+use crate::logic::kv::op::{Command, Lifetime, LoadStatus, Op, Range, Revision};
 use crate::logic::kv::{Sharding, quoted};
 use crate::logic::messagepack;
 use crate::messages::admin::{NodeStatus, ReplicaRole};
@@ -73,15 +73,6 @@ pub enum BackupError {
     /// The cluster already has data.
     #[error("{0}")]
     Refused(String),
-}
-
-/// What a backup or restore has done.
-#[derive(Debug, Default)]
-pub(crate) struct Summary {
-    pub keys: u64,
-    pub users: u64,
-    /// What is missing or different, although the work is complete.
-    pub warnings: Vec<String>,
 }
 
 impl Summary {
@@ -499,7 +490,11 @@ pub(crate) async fn restore_with_summary(
             "--port needs a backup with revisions, of format 3 or later".to_owned(),
         ));
     }
-    open_new_shards(client).await?;
+    let map = client.cluster().await?;
+    if map.level >= REPLICAS {
+        // Ordinary puts cannot fill the shards that have started closed.
+        load::open_empty(client, map.shards, LoadStatus::is_closed_since_start).await?;
+    }
     prepare(client, reader.id).await?;
     let mut summary = Summary::default();
     if !reader.roster.accounts.is_enabled {
@@ -510,7 +505,7 @@ pub(crate) async fn restore_with_summary(
     users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
     let mut warnings = Vec::new();
     let put = async |client: &Client| put_keys(client, &mut reader, &mut summary, progress, false).await;
-    users::behind_logins(client, true, &mut warnings, put).await?;
+    load::behind_logins(client, true, &mut warnings, put).await?;
     summary.warnings.extend(warnings);
     Ok(summary)
 }
@@ -556,32 +551,6 @@ async fn put_keys(
         }
         Some(saved) => drop(put(saved).await?),
         None => {}
-    }
-    Ok(())
-}
-
-/// Returns a warning if shards are still closed after a restore or an import. It leaves out those that do not answer.
-pub(super) async fn closed_shards(client: &Client) -> Option<String> {
-    let shards = client.sharding().await.ok()?.all();
-    let statuses = join_all(shards.clone().map(|shard| client.load_status(shard))).await;
-    let closed = shards.zip(statuses).filter(|(_, status)| status.as_ref().is_ok_and(|status| status.closed));
-    let closed: Vec<_> = closed.map(|(shard, _)| shard.0.to_string()).collect();
-    (!closed.is_empty()).then(|| {
-        format!(
-            "these shards are still closed: {}; restore or import the keys of the other ports, then open the rest \
-             with `quorate import --cancel`",
-            closed.join(", ")
-        )
-    })
-}
-
-/// Opens the shards that have started closed, because ordinary puts cannot fill them.
-async fn open_new_shards(client: &Client) -> Result<(), BackupError> {
-    let map = client.cluster().await?;
-    for shard in Sharding::new(map.shards).all().filter(|_| map.level >= REPLICAS) {
-        if client.load_status(shard).await?.is_closed_since_start() {
-            client.begin_load(shard, 0).await?.open(0).await?;
-        }
     }
     Ok(())
 }

@@ -14,16 +14,14 @@ use self::accounts::Added;
 pub use self::file::verify_snapshot;
 pub(crate) use self::file::{from_file, open_snapshot};
 pub(crate) use self::live::from_running;
+use super::load::{self, Summary};
 use crate::client::{Client, Loader};
-use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::etcd::keyspace::{Keyspace, lease_id, record};
 use crate::logic::etcd::proto::KeyValue;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Lifetime, LoadedLease, Range, Record, Revision};
+use crate::logic::kv::op::{Lifetime, LoadedLease, Range, Revision};
 use crate::logic::kv::{Sharding, quoted};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::closed_shards;
-use crate::node::maintenance::backup::users::behind_logins;
 
 /// The time to live of a lease that keys have, but that etcd has lost, in seconds.
 const LOST_LEASE_TTL: i64 = 3600;
@@ -42,13 +40,11 @@ pub(crate) enum Stage {
 /// What an import has done.
 #[derive(Debug)]
 pub(crate) struct Imported {
-    pub keys: u64,
+    pub summary: Summary,
     pub leases: u64,
-    pub users: u64,
     /// The revision of etcd, and the first one that the cluster serves.
     pub source_revision: Revision,
     pub revision: Revision,
-    pub warnings: Vec<String>,
 }
 
 /// The times to live of leases in seconds, by their IDs in etcd.
@@ -71,7 +67,7 @@ pub(crate) async fn prepare(client: &Client, port: &str) -> Result<Keyspace, Fai
     }
     let keys = Keyspace::new(port, Sharding::new(map.shards));
     let status = client.load_status(keys.shard).await?;
-    if status.has_keys && !status.closed {
+    if load::is_occupied(&status) {
         let cluster = map.cluster;
         let key = quoted(&status.first_key);
         let text = match map.shards {
@@ -92,14 +88,7 @@ pub(crate) async fn prepare(client: &Client, port: &str) -> Result<Keyspace, Fai
 
 /// Removes what unfinished imports and restores have written, and opens their shards. Returns those.
 pub(crate) async fn cancel(client: &Client) -> Result<Vec<ShardId>, Failure> {
-    let mut opened = Vec::new();
-    for shard in Sharding::new(client.cluster().await?.shards).all() {
-        if client.load_status(shard).await?.closed {
-            client.begin_load(shard, 0).await?.open(0).await?;
-            opened.push(shard);
-        }
-    }
-    Ok(opened)
+    Ok(load::open_empty(client, client.cluster().await?.shards, |status| status.closed).await?)
 }
 
 /// Adds to an error what it means for the cluster, once the import has begun.
@@ -122,14 +111,6 @@ impl Destination {
         Ok(self.loader.add_record(record(&self.keys, kv)).await?)
     }
 
-    /// Reads the next page of what was added.
-    async fn read(&mut self, rest: &mut Option<Range>) -> Result<Option<Vec<Record>>, Failure> {
-        let mut page = self.loader.read(rest).await?;
-        page.iter_mut()
-            .for_each(|page| page.retain(|record| !record.key.starts_with(RESERVED_KEYS.as_bytes())));
-        Ok(page)
-    }
-
     /// Adds the leases, and opens the shard at the revision after `after`.
     async fn finish(
         mut self,
@@ -141,7 +122,7 @@ impl Destination {
         let mut keys = 0;
         let mut lost = BTreeSet::new();
         let mut rest = Some(Range { keys_only: true, ..Range::default() });
-        while let Some(page) = self.read(&mut rest).await? {
+        while let Some(page) = self.loader.read(&mut rest).await? {
             keys += page.len() as u64;
             lost.extend(page.iter().filter_map(|record| match record.lifetime {
                 Lifetime::Lease(lease) => Some(lease_id(lease)).filter(|id| !leases.contains_key(id)),
@@ -158,12 +139,9 @@ impl Destination {
             self.loader.add_lease(lease).await?;
         }
         self.loader.flush().await?;
-        let open = async |client: &Client| {
-            let revision = self.loader.continued_by(client).open(after).await?;
-            Ok::<_, Failure>((revision, closed_shards(client).await))
-        };
-        let (revision, closed) = behind_logins(&self.client, added.has_logins, &mut warnings, open).await?;
-        warnings.extend(closed);
-        Ok(Imported { keys, leases: count, users: 0, source_revision, revision, warnings })
+        let revisions =
+            load::open(&self.client, vec![self.loader], after, added.has_logins, &mut warnings).await?;
+        let summary = Summary { keys, users: 0, warnings };
+        Ok(Imported { summary, leases: count, source_revision, revision: revisions[0] })
     }
 }

@@ -1,10 +1,12 @@
 //! The tools that keep the data of a cluster safe: backup and restore, the import and the takeover from etcd, the
-//! export for etcd, the check of a data directory, and recovery, also by etcd's `--force-new-cluster`.
+//! export for etcd, the check of a data directory, and recovery, also by etcd's `--force-new-cluster`. `load` has
+//! what restores and imports share.
 
 pub mod backup;
 pub mod check;
 pub(crate) mod export;
 pub(crate) mod force;
 pub mod import;
+pub(crate) mod load;
 pub mod recover;
 pub(crate) mod takeover;

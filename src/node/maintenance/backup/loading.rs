@@ -7,17 +7,17 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::layout::{Layout, Placed, PortMove};
 use super::{
-    BackupError, Contents, MARKER, Reader, Summary, closed_shards, has_data, is_backup_id, misplaced_part,
-    unused_revision, users,
+    BackupError, Contents, MARKER, Reader, has_data, is_backup_id, misplaced_part, unused_revision, users,
 };
 use crate::client::{Client, Loader};
-use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
+use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::{Lifetime, Range, Record};
 use crate::messages::admin::ShardStatus;
 use crate::messages::backup::Part;
+use crate::node::maintenance::load::{self, Summary};
 use crate::node::monitoring::cluster_status::{ask_all, shards};
 
 /// How to restore a backup.
@@ -96,13 +96,8 @@ pub(super) async fn restore(
         try_join_all(fillings.iter_mut().map(|(shard, filling)| filling.verify(*shard))).await?;
     }
     users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
-    let open = async |client: &Client| {
-        try_join_all(fillings.into_values().map(|it| it.loader.continued_by(client).open(after))).await?;
-        Ok::<_, BackupError>(closed_shards(client).await)
-    };
-    let closed =
-        users::behind_logins(client, reader.roster.accounts.is_enabled, &mut summary.warnings, open).await?;
-    summary.warnings.extend(closed);
+    let loaders = fillings.into_values().map(|filling| filling.loader).collect();
+    load::open(client, loaders, after, reader.roster.accounts.is_enabled, &mut summary.warnings).await?;
     Ok(summary)
 }
 
@@ -146,7 +141,7 @@ async fn begin(
         if has_opened && (is_copy || (is_repeated && status.has_keys)) {
             continue;
         }
-        if !status.closed && status.has_keys {
+        if load::is_occupied(&status) {
             return Err(has_data(cluster, &status.first_key));
         }
         shards.push(shard);
@@ -180,7 +175,7 @@ impl Filling {
         let mut found = 0_u128;
         let mut rest = Some(Range::default());
         while let Some(records) = self.loader.read(&mut rest).await? {
-            for record in records.iter().filter(|it| !it.key.starts_with(RESERVED_KEYS.as_bytes())) {
+            for record in &records {
                 found = found.wrapping_add(digest(record));
             }
         }

@@ -5,16 +5,14 @@
 //! that follows from the revisions of the old one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, BufWriter, Seek};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Seek};
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::layout::{Layout, Placed, PortMove};
 use super::loading::{self, Options, etcd_ports, replicas};
-use super::{BackupError, Contents, Reader, Summary, Target, has_data, save_with_summary, unwritable};
+use super::{BackupError, Contents, Reader, Target, has_data, save_with_summary, unwritable};
 use crate::client::Client;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::features::PROGRESS;
@@ -23,6 +21,7 @@ use crate::logic::kv::op::LoadStatus;
 use crate::logic::kv::{RECORD_OVERHEAD, Sharding, quoted};
 use crate::messages::admin::ShardStatus;
 use crate::messages::backup::Part;
+use crate::node::maintenance::load::{Summary, is_occupied};
 
 /// What is being done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,14 +67,6 @@ struct Survey {
     losses: Vec<String>,
     /// What prevents the copy.
     obstacles: Vec<String>,
-}
-
-/// Creates a private file without a name, so that nothing is left of it however the process ends.
-pub(crate) fn temporary_file(dir: &Path) -> io::Result<File> {
-    let path = dir.join(format!("quorate-reshard-{:016x}", fastrand::u64(..)));
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    fs::remove_file(&path)?;
-    Ok(file)
 }
 
 fn refused<T>(text: String) -> Result<T, BackupError> {
@@ -144,8 +135,7 @@ impl Reshard<'_> {
         let new_loads = self.new.load_statuses().await?;
         // Only an earlier attempt may have left keys, and that has left the old cluster read-only.
         let may_be_repeated = read_only == old.shards as usize;
-        let is_taken =
-            |load: &&LoadStatus| load.has_keys && !load.closed && !(may_be_repeated && load.backup != 0);
+        let is_taken = |load: &&LoadStatus| is_occupied(load) && !(may_be_repeated && load.backup != 0);
         if let Some(load) = new_loads.iter().find(is_taken) {
             return Err(has_data(&new.cluster, &load.first_key));
         }

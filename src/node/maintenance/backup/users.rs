@@ -1,18 +1,12 @@
 //! Adds the users and roles of a backup or an import to a cluster, which may have users of its own.
 
-use super::Summary;
 use crate::actors::cluster::controller::FIRST_USER;
 use crate::client::Client;
-use crate::logic::access::{Access, AccountChange, Roster, Secret, Token, User, Users};
+use crate::logic::access::{AccountChange, Roster, Secret, User, Users};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::REPLICAS;
-use crate::net::tls::random_secret;
-
-/// What it means that logins stay off, although the source had them on.
-pub(in crate::node::maintenance) const NO_LOGINS: &str = "logins are not on here. Unless the nodes have \
-    security.certificates or etcd.client_authority, any client may write every key, even with a wrong password. Add \
-    the missing users with `quorate user add`, and run `quorate user logins on`";
+use crate::node::maintenance::load::Summary;
 
 /// Adds the saved users. No user of the cluster changes, because the token of this client may belong to it.
 pub(super) async fn restore(
@@ -81,56 +75,6 @@ pub(in crate::node::maintenance) async fn merge(
     let added = without_tokens.filter(|(name, account)| *accounts.secret_of(name) == account.secret);
     summary.users += added.count() as u64;
     Ok(())
-}
-
-/// Runs `open`, which makes keys readable, after it has turned logins on if the source `has_logins`.
-///
-/// That may end the rights of `client`, and it need not know a password of the source. So `open` gets a client for an
-/// administrator that exists only for this time. If this is interrupted, that user stays, but its token is lost.
-pub(in crate::node::maintenance) async fn behind_logins<T, E: From<ClerkError>>(
-    client: &Client,
-    has_logins: bool,
-    warnings: &mut Vec<String>,
-    open: impl AsyncFnOnce(&Client) -> Result<T, E>,
-) -> Result<T, E> {
-    if !has_logins {
-        return open(client).await;
-    }
-    if client.cluster().await?.level < REPLICAS {
-        warnings.push(format!("a node has an older version, so {NO_LOGINS}"));
-        return open(client).await;
-    }
-    if mutant!(OpensBeforeLogins) {
-        let opened = open(client).await?;
-        return Ok(client.turn_logins_on().await.map(|()| opened)?);
-    }
-    let Roster { mut users, mut accounts } = client.roster(false).await?;
-    // If they are on already, an interrupted attempt may not have brought that into force at every shard.
-    if accounts.is_enabled {
-        client.change_accounts(AccountChange::Enable).await?;
-        return open(client).await;
-    }
-    // Without root, the temporary user could be the last administrator, which cannot be removed.
-    accounts.apply(&mut users, &AccountChange::Enable).map_err(|error| {
-        ClerkError::Invalid(format!(
-            "cannot turn logins on, as the source had them, so no key is served: {error}"
-        ))
-    })?;
-    let token = Token::new(random_secret());
-    let user = User { token: token.digest(), access: Access { admin: true, ..Access::default() } };
-    let name = format!("restore-{}", &user.token[..8]);
-    client.change_cluster(ClusterChange::AddUser { name: name.clone(), user }).await?;
-    let admin = client.with_token(token).await?;
-    let opened = match admin.change_accounts(AccountChange::Enable).await {
-        Ok(()) => open(&admin).await,
-        Err(error) => Err(error.into()),
-    };
-    if let Err(error) = admin.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await {
-        warnings.push(format!(
-            "the temporary user {name} may be left: {error}; run `quorate user remove {name}`"
-        ));
-    }
-    opened
 }
 
 /// Returns the name that a saved user has or gets in the cluster, or `None` if an operator has replaced the user.

@@ -1,8 +1,6 @@
 //! Imports the users and roles of etcd. Its API returns no hashes of passwords, so a running etcd must give a snapshot.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -16,7 +14,8 @@ use crate::logic::etcd::proto::{AuthStatusResponse, Empty, RolesResponse, Snapsh
 use crate::logic::etcd::status::Status;
 use crate::net::etcd::EtcdClient;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{Summary, users};
+use crate::node::maintenance::backup::users;
+use crate::node::maintenance::load::{NO_LOGINS, Summary, temporary_file};
 
 /// How long etcd may take for the next part of a snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,7 +52,7 @@ pub(super) async fn add_running(
          a snapshot"
     );
     if etcd.has_authentication().await {
-        warning = format!("{warning}. etcd has authentication enabled, but {}", users::NO_LOGINS);
+        warning = format!("{warning}. etcd has authentication enabled, but {NO_LOGINS}");
     }
     Ok(Added { summary: Summary { warnings: vec![warning], ..Summary::default() }, ..Added::default() })
 }
@@ -77,7 +76,7 @@ async fn download(etcd: &EtcdClient) -> Result<Stored, DownloadError> {
     if users.users.is_empty() && roles.roles.is_empty() {
         return Ok(Stored::default());
     }
-    let mut file = nameless_file()?;
+    let mut file = temporary_file(&std::env::temp_dir(), "import")?;
     let mut parts = etcd.stream(Method::Snapshot, &Empty {}).await.map_err(DownloadError::Refused)?;
     loop {
         let next = timeout(PART_TIMEOUT, parts.next()).await.unwrap_or(Err(Status::TIMED_OUT));
@@ -87,13 +86,6 @@ async fn download(etcd: &EtcdClient) -> Result<Stored, DownloadError> {
     io::Seek::rewind(&mut file)?;
     let snapshot = open_snapshot(file).map_err(|_| DownloadError::Damaged)?;
     Ok(snapshot.accounts)
-}
-
-/// Creates a file that no other process can open, and that ends with this one.
-fn nameless_file() -> io::Result<File> {
-    let path = std::env::temp_dir().join(format!("quorate-import-{:016x}", fastrand::u64(..)));
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    fs::remove_file(path).map(|()| file)
 }
 
 impl Added {
@@ -107,7 +99,7 @@ impl Added {
     }
 
     pub(super) fn report(self, imported: &mut Imported) {
-        imported.users = self.summary.users;
-        imported.warnings.extend(self.summary.warnings);
+        imported.summary.users = self.summary.users;
+        imported.summary.warnings.extend(self.summary.warnings);
     }
 }

@@ -67,7 +67,7 @@ pub(crate) async fn from_file(
         }
         let after = snapshot.revision + caps::REVISION_GAP - 1;
         let mut imported = destination.finish(snapshot.leases, snapshot.revision, after, &added).await?;
-        imported.warnings.extend(snapshot.warnings);
+        imported.summary.warnings.extend(snapshot.warnings);
         added.report(&mut imported);
         Ok(imported)
     };

@@ -93,9 +93,8 @@ pub(crate) async fn from_running(
     for _ in 0..MAX_ATTEMPTS {
         match attempt(Destination::begin(client, keys).await?, etcd, &added, idle, progress).await {
             Ok(mut imported) => {
-                imported
-                    .warnings
-                    .extend(problem.map(|text| format!("the keys were copied again, because {text}")));
+                let repeated = problem.map(|text| format!("the keys were copied again, because {text}"));
+                imported.summary.warnings.extend(repeated);
                 added.compare(etcd).await;
                 added.report(&mut imported);
                 return Ok(imported);
@@ -237,7 +236,7 @@ async fn compare(
             progress(Stage::Comparing(pages.read, pages.count));
         }
         while found.is_empty()
-            && let Some(page) = destination.read(&mut rest).await?
+            && let Some(page) = destination.loader.read(&mut rest).await.map_err(Failure::from)?
         {
             found.extend(page);
         }
