@@ -39,7 +39,7 @@ use crate::messages::backup::{
     ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, Part, SavedKey, ShardSaver, head,
 };
 use crate::messages::client::Consistency;
-use crate::node::monitoring::cluster_status;
+use crate::node::monitoring::cluster_status::{self, NodeResponse};
 
 /// How a snapshot of etcd begins: the header of the first page of bbolt, and the first byte of its magic number.
 pub(crate) const ETCD_FORMAT: &[u8; FORMAT_1.len()] = b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed";
@@ -253,6 +253,17 @@ fn suggest_stale(mut error: ClerkError) -> ClerkError {
     error
 }
 
+/// Asks all nodes for their status, except those that are `down`.
+async fn statuses(
+    client: &Client,
+    map: &ClusterMap,
+    down: &BTreeSet<NodeId>,
+) -> Vec<NodeResponse<NodeStatus>> {
+    let nodes = map.members().filter(|(node, _)| !down.contains(node));
+    let nodes: Vec<_> = nodes.map(|(node, member)| (node, member.address.clone())).collect();
+    cluster_status::ask_all(client, &nodes, |client, node| async move { client.status(node).await }).await
+}
+
 /// Returns the best replica to read from, with its number of keys. Prefers replicas that were not tried yet, and
 /// followers, or for a stale backup the newest replica.
 /// `down` has the nodes that did not answer before: waiting for them again would delay every shard.
@@ -264,11 +275,7 @@ async fn replica(
     tried: &mut BTreeSet<NodeId>,
 ) -> Option<(NodeId, u64)> {
     loop {
-        let nodes = map.members().filter(|(node, _)| !down.contains(node));
-        let nodes: Vec<_> = nodes.map(|(node, member)| (node, member.address.clone())).collect();
-        let status = |client: Client, node| async move { client.status(node).await };
-        let asked: Vec<cluster_status::NodeResponse<NodeStatus>> =
-            cluster_status::ask_all(client, &nodes, status).await;
+        let asked = statuses(client, map, down).await;
         let replicas = cluster_status::shards(&asked).into_iter().filter(|(_, status)| status.shard == shard);
         let best = replicas.min_by_key(|(node, status)| {
             (

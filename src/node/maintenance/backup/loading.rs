@@ -18,7 +18,7 @@ use crate::logic::kv::op::{Lifetime, Range, Record};
 use crate::messages::admin::ShardStatus;
 use crate::messages::backup::Part;
 use crate::node::maintenance::load::{self, Summary};
-use crate::node::monitoring::cluster_status::{ask_all, shards};
+use crate::node::monitoring::cluster_status::shards;
 
 /// How to restore a backup.
 #[derive(Default)]
@@ -103,10 +103,7 @@ pub(super) async fn restore(
 
 /// Returns the replicas of all nodes that answer.
 pub(super) async fn replicas(client: &Client, map: &ClusterMap) -> Vec<ShardStatus> {
-    let nodes: Vec<_> = map.members().map(|(node, member)| (node, member.address.clone())).collect();
-    let asked =
-        ask_all(&client.failing_fast(), &nodes, |client, node| async move { client.status(node).await })
-            .await;
+    let asked = super::statuses(&client.failing_fast(), map, &BTreeSet::new()).await;
     shards(&asked).into_iter().map(|(_, status)| status.clone()).collect()
 }
 
