@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Controls the faults of a disk, which has none at first. Clones control the same disk, from any thread, while it is
 /// in use.
@@ -23,45 +23,41 @@ struct Planned {
 }
 
 impl DiskFaults {
-    fn planned(&self) -> MutexGuard<'_, Planned> {
-        self.0.lock()
-    }
-
     /// Delays every write by `by`; zero restores the disk.
     pub fn delay_writes(&self, by: Duration) {
-        self.planned().delay = by;
+        self.0.lock().delay = by;
     }
 
     /// Makes the next write hang for `time`.
     pub fn hang_once(&self, time: Duration) {
-        self.planned().hang = time;
+        self.0.lock().hang = time;
     }
 
     /// Makes the next sync fail, after its data was written.
     pub fn fail_next_sync(&self) {
-        self.planned().fail_sync = true;
+        self.0.lock().fail_sync = true;
     }
 
     /// Makes the disk full after `bytes` more bytes; `None` restores it.
     pub fn limit_space(&self, bytes: Option<u64>) {
-        self.planned().free = bytes;
+        self.0.lock().free = bytes;
     }
 
     /// Returns the free space in bytes; `u64::MAX` without a limit.
     pub fn space(&self) -> u64 {
-        self.planned().free.unwrap_or(u64::MAX)
+        self.0.lock().free.unwrap_or(u64::MAX)
     }
 
     /// Delays a write that ends at offset `end` of a file, and subtracts the bytes by which it extends the file from
     /// the free space.
     pub(super) fn before_write(&self, file: &File, end: u64) -> io::Result<()> {
-        let mut planned = self.planned();
+        let mut planned = self.0.lock();
         let wait = planned.delay + std::mem::take(&mut planned.hang);
         drop(planned);
         if !wait.is_zero() {
             std::thread::sleep(wait);
         }
-        if let Some(free) = &mut self.planned().free {
+        if let Some(free) = &mut self.0.lock().free {
             let more = end.saturating_sub(file.metadata()?.len());
             *free = free.checked_sub(more).ok_or(io::ErrorKind::StorageFull)?;
         }
@@ -69,7 +65,7 @@ impl DiskFaults {
     }
 
     pub(super) fn before_sync(&self) -> io::Result<()> {
-        if std::mem::take(&mut self.planned().fail_sync) {
+        if std::mem::take(&mut self.0.lock().fail_sync) {
             Err(io::Error::other("injected sync error"))
         } else {
             Ok(())

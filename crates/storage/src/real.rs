@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::directory::{create_durably, private_file};
 use super::disk::Disk;
@@ -45,6 +45,7 @@ thread_local! {
 pub struct RealDisk {
     path: PathBuf,
     directory: File,
+    /// It is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
     files: Mutex<HashMap<String, Arc<Open>>>,
     /// Whether the file system has rejected a direct write.
     no_direct: AtomicBool,
@@ -75,17 +76,14 @@ impl RealDisk {
     pub fn open(path: impl Into<PathBuf>) -> Result<RealDisk, StorageError> {
         let path = path.into();
         let shown = path.display().to_string();
-        let io = |call| {
-            let shown = shown.clone();
-            move |error: io::Error| StorageError::failed(call, &shown, &error)
-        };
-        create_durably(&path).map_err(io("create"))?;
-        let directory = File::open(&path).map_err(io("open"))?;
+        let failed = |call, error| StorageError::failed(call, &shown, &error);
+        create_durably(&path).map_err(|error| failed("create", error))?;
+        let directory = File::open(&path).map_err(|error| failed("open", error))?;
         let lock = private_file()
             .create(true)
             .truncate(false)
             .open(path.join(LOCK_FILE))
-            .map_err(io("create the lock file in"))?;
+            .map_err(|error| failed("create the lock file in", error))?;
         match super::lock::lock(&lock) {
             Ok(()) => {
                 let files = Mutex::default();
@@ -94,7 +92,7 @@ impl RealDisk {
                 Ok(RealDisk { path, directory, files, no_direct, faults, _lock: lock })
             }
             Err(TryLockError::WouldBlock) => Err(StorageError::Locked { directory: shown }),
-            Err(TryLockError::Error(error)) => Err(StorageError::failed("lock", &shown, &error)),
+            Err(TryLockError::Error(error)) => Err(failed("lock", error)),
         }
     }
 
@@ -104,13 +102,8 @@ impl RealDisk {
         RealDisk { faults, ..self }
     }
 
-    fn files(&self) -> MutexGuard<'_, HashMap<String, Arc<Open>>> {
-        // The map is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
-        self.files.lock()
-    }
-
     fn file(&self, name: &str) -> io::Result<Arc<Open>> {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         if let Some(open) = files.get(name) {
             return Ok(Arc::clone(open));
         }
@@ -236,18 +229,18 @@ impl Disk for RealDisk {
 
     fn create(&self, name: &str) -> io::Result<()> {
         let file = private_file().read(true).create_new(true).open(self.path.join(name))?;
-        self.files().insert(name.to_owned(), Open::new(file));
+        self.files.lock().insert(name.to_owned(), Open::new(file));
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         std::fs::remove_file(self.path.join(name))?;
-        self.files().remove(name);
+        self.files.lock().remove(name);
         Ok(())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         std::fs::rename(self.path.join(from), self.path.join(to))?;
         files.remove(to);
         if let Some(file) = files.remove(from) {

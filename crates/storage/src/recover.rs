@@ -5,8 +5,7 @@
 //! next segment shows that more frames existed, or if a file is shorter than before. In these cases the log refuses to
 //! open.
 
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::batch::{Load, Recovered};
@@ -46,9 +45,8 @@ pub(super) fn open(
     options: LogOptions,
     entries: Load,
 ) -> Result<(Log, Recovered), StorageError> {
-    let io = |call, file: &str, error| StorageError::failed(call, file, &error);
     if !mutant!(NamesUnsyncedAtOpen) {
-        disk.sync_dir().map_err(|error| io("sync", "the log directory", error))?;
+        disk.sync_dir().map_err(|error| StorageError::failed("sync", "the log directory", &error))?;
     }
     let (ids, spares) = inventory(&*disk, &options)?;
     if ids.is_empty() && options.must_exist {
@@ -157,22 +155,19 @@ fn missing_behind(id: u32) -> StorageError {
 /// Reads a segment from the device rather than from the page cache.
 fn load(disk: &dyn Disk, id: u32, mut bytes: Vec<u8>) -> Result<Image, StorageError> {
     let name = segment_name(id);
-    let io = |call| {
-        let name = name.clone();
-        move |error| StorageError::failed(call, &name, &error)
-    };
+    let failed = |call, error| StorageError::failed(call, &name, &error);
     if !mutant!(FilesUnsyncedAtOpen) {
-        disk.sync(&name).map_err(io("sync"))?;
+        disk.sync(&name).map_err(|error| failed("sync", error))?;
     }
     if !mutant!(StalePagesAtOpen) {
-        disk.evict(&name).map_err(io("evict"))?;
+        disk.evict(&name).map_err(|error| failed("evict", error))?;
     }
-    let length = disk.size(&name).map_err(io("stat"))?;
+    let length = disk.size(&name).map_err(|error| failed("stat", error))?;
     if length > u64::from(u32::MAX) {
         return Err(StorageError::damaged(&name, 0, format!("{length} bytes, expected less than 4 GiB")));
     }
     bytes.resize(usize::try_from(length).expect("checked to be below 4 GiB"), 0);
-    disk.read(&name, 0, &mut bytes).map_err(io("read"))?;
+    disk.read(&name, 0, &mut bytes).map_err(|error| failed("read", error))?;
     Ok(Image { id, name, bytes })
 }
 

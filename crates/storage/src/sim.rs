@@ -11,7 +11,7 @@ mod image;
 use std::collections::BTreeMap;
 use std::io;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use self::device::{DirectoryOp, File};
 use self::image::SECTOR;
@@ -19,6 +19,7 @@ use super::disk::Disk;
 
 /// The simulated disk. Share it with an `Arc` to keep its content across simulated restarts.
 pub struct SimDisk {
+    /// A panic in the code under test is part of the simulation. It cannot leave the state half-changed.
     state: Mutex<State>,
 }
 
@@ -53,14 +54,9 @@ impl SimDisk {
         SimDisk { state: Mutex::new(State { rng, capacity: u64::MAX, ..State::default() }) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // A panic in the code under test is part of the simulation. It cannot leave the state half-changed.
-        self.state.lock()
-    }
-
     /// Deletes all files.
     pub fn format(&self) {
-        let state = &mut *self.state();
+        let state = &mut *self.state.lock();
         state.planned = PlannedFaults::default();
         state.unsynced.clear();
         state.durable_names.clear();
@@ -70,7 +66,7 @@ impl SimDisk {
 
     /// Simulates a power loss: every unsynced sector and directory operation is randomly kept or lost.
     pub fn power_loss(&self) {
-        let state = &mut *self.state();
+        let state = &mut *self.state.lock();
         state.planned = PlannedFaults::default();
         let State { rng, durable_names, unsynced, files, names, .. } = state;
         for op in unsynced.drain(..) {
@@ -90,51 +86,51 @@ impl SimDisk {
 
     /// Simulates a crash of the process while the machine keeps running: the cache is kept.
     pub fn process_crash(&self) {
-        self.state().planned = PlannedFaults::default();
+        self.state.lock().planned = PlannedFaults::default();
     }
 
     /// Makes all calls fail after the next `calls`, until [`SimDisk::power_loss`] or [`SimDisk::process_crash`].
     pub fn stop_after(&self, calls: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.planned.power_off_at = Some(state.calls + calls);
     }
 
     /// Like [`SimDisk::stop_after`], but stops at the `n`-th sync of the directory from now (0: the next), which fails.
     pub fn stop_at_directory_sync(&self, n: u32) {
-        self.state().planned.stop_at_directory_sync = Some(n);
+        self.state.lock().planned.stop_at_directory_sync = Some(n);
     }
 
     /// Makes the `n`-th sync from now fail (0: the next).
     pub fn fail_sync_in(&self, n: u32) {
-        self.state().planned.fail_sync_in = Some(n);
+        self.state.lock().planned.fail_sync_in = Some(n);
     }
 
     /// Makes the `n`-th write from now fail after writing a random part (0: the next).
     pub fn fail_write_in(&self, n: u32) {
-        self.state().planned.fail_write_in = Some(n);
+        self.state.lock().planned.fail_write_in = Some(n);
     }
 
     /// Limits the free space to `bytes`; `u64::MAX` removes the limit.
     pub fn limit_space(&self, bytes: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.capacity = state.used.saturating_add(bytes);
     }
 
     /// Returns the size of all files in bytes.
     pub fn used_bytes(&self) -> u64 {
-        self.state().used
+        self.state.lock().used
     }
 
     /// Returns the names and lengths of all files, in ascending order.
     pub fn files(&self) -> Vec<(String, u64)> {
-        let state = self.state();
+        let state = self.state.lock();
         let length = |id: &u64| state.files.get(id).map_or(0, |file| file.cache.len() as u64);
         state.names.iter().map(|(name, id)| (name.clone(), length(id))).collect()
     }
 
     /// Makes all later syncs succeed without effect, to check that tests detect an unreliable disk.
     pub fn lie_about_syncs(&self) {
-        self.state().ignores_syncs = true;
+        self.state.lock().ignores_syncs = true;
     }
 
     /// Flips one bit in the content of the device.
@@ -142,7 +138,7 @@ impl SimDisk {
     /// # Panics
     /// If the file does not exist or is too short.
     pub fn flip_bit(&self, name: &str, offset: u64, bit: u8) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let offset = usize::try_from(offset).expect("an offset within a simulated file");
         let file = state.file(name).expect("a file of the simulated disk");
         file.cache.flip(offset, bit);
@@ -210,19 +206,19 @@ fn due(countdown: &mut Option<u32>) -> bool {
 
 impl Disk for SimDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.enter()?;
         Ok(state.names.keys().cloned().collect())
     }
 
     fn size(&self, name: &str) -> io::Result<u64> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.enter()?;
         Ok(state.file(name)?.cache.len() as u64)
     }
 
     fn create(&self, name: &str) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -233,7 +229,7 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let length = state.file(name)?.cache.len() as u64;
         state.directory(DirectoryOp::Remove(name.to_owned()))?;
         state.used = state.used.saturating_sub(length);
@@ -241,13 +237,13 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let id = *state.names.get(from).ok_or(io::ErrorKind::NotFound)?;
         state.directory(DirectoryOp::Name(to.to_owned(), id))
     }
 
     fn truncate(&self, name: &str, length: u64) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.enter()?;
         let length = usize::try_from(length).map_err(io::Error::other)?;
         let file = state.file(name)?;
@@ -260,8 +256,7 @@ impl Disk for SimDisk {
     }
 
     fn write(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut guard = self.state();
-        let state = &mut *guard;
+        let state = &mut *self.state.lock();
         let stopping = state.enter()?;
         let failing = due(&mut state.planned.fail_write_in);
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
@@ -286,7 +281,7 @@ impl Disk for SimDisk {
     }
 
     fn read(&self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.enter()?;
         let file = state.file(name)?;
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
@@ -294,18 +289,17 @@ impl Disk for SimDisk {
     }
 
     fn sync(&self, name: &str) -> io::Result<()> {
-        self.state().sync(name, File::persist)
+        self.state.lock().sync(name, File::persist)
     }
 
     /// Persists only these data, like a direct write of a real disk: earlier unsynced writes can still be lost.
     fn write_durable(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()> {
         self.write(name, offset, data)?;
-        self.state().sync(name, File::persist_last_write)
+        self.state.lock().sync(name, File::persist_last_write)
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        let mut guard = self.state();
-        let state = &mut *guard;
+        let state = &mut *self.state.lock();
         let mut stopping = state.enter()?;
         if due(&mut state.planned.stop_at_directory_sync) {
             state.planned.power_off_at = Some(state.calls - 1);
@@ -321,13 +315,13 @@ impl Disk for SimDisk {
     }
 
     fn available(&self) -> io::Result<u64> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.enter()?;
         Ok(state.capacity.saturating_sub(state.used))
     }
 
     fn evict(&self, name: &str) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.enter()?;
         state.file(name)?.evict();
         Ok(())

@@ -19,7 +19,7 @@ use super::disk::Disk;
 use super::error::StorageError;
 use super::log::{Log, LogOptions, Reserve};
 use super::segment::{FileTask, pause_after_step};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use quorate_logic::ids::{Index, ShardId};
 use quorate_logic::raft::entry::{Entry, Payload};
 
@@ -51,7 +51,9 @@ struct Queue {
     waker: Option<Waker>,
 }
 
+#[derive(Default)]
 struct Shared {
+    /// No code that can panic runs while the lock is held.
     queue: Mutex<Queue>,
     filled: Condvar,
     full: AtomicBool,
@@ -69,14 +71,9 @@ struct Shared {
 }
 
 impl Shared {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        // No code that can panic runs while the lock is held.
-        self.queue.lock()
-    }
-
     /// Queues an item. If the log has stopped, refuses it and returns false.
     fn push(&self, item: Item) -> bool {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         if queue.stopped || queue.closing && !matches!(item, Item::Finished(..)) {
             drop(queue);
             refuse(item);
@@ -144,7 +141,7 @@ impl LogWriter {
 
 impl Drop for LogWriter {
     fn drop(&mut self) {
-        self.shared.queue().closing = true;
+        self.shared.queue.lock().closing = true;
         self.shared.filled.notify_one();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
@@ -246,7 +243,7 @@ fn run_file_tasks(disk: &dyn Disk, file_tasks: &mpsc::Receiver<FileTask>, back: 
         let used = || back.used_bytes.load(Ordering::Relaxed);
         let before = used();
         let result = task.run_paced(disk, &|filled, took| {
-            if !back.queue().closing {
+            if !back.queue.lock().closing {
                 std::thread::sleep(pause_after_step(filled, used() - before, took));
             }
         });
@@ -288,17 +285,12 @@ impl Writer {
     ) -> Result<(Writer, mpsc::Receiver<FileTask>, Recovered), StorageError> {
         let (log, recovered) = Log::open_with(disk, options, load)?;
         let shared = Arc::new(Shared {
-            queue: Mutex::default(),
-            filled: Condvar::new(),
-            full: AtomicBool::new(false),
             disk_bytes: AtomicU64::new(log.disk_bytes()),
             room_in_files: AtomicU64::new(log.room_in_files()),
-            entry_bytes: AtomicU64::new(0),
-            used_bytes: AtomicU64::new(0),
             file_bytes: AtomicU64::new(log.segments.back().expect("an open log has a segment").bytes),
             lacks_space: AtomicBool::new(log.spares.disk_is_full),
             is_mostly_live: AtomicBool::new(log.is_mostly_live()),
-            pinning: Mutex::default(),
+            ..Shared::default()
         });
         let (file_tasks, receiver) = mpsc::channel();
         let writer =
@@ -325,7 +317,7 @@ impl Writer {
 
     /// Waits for work. Returns none when the log is closed and the queue is empty.
     fn next(&self) -> Vec<Item> {
-        let mut queue = self.shared.queue();
+        let mut queue = self.shared.queue.lock();
         while queue.items.is_empty() && !queue.closing {
             self.shared.filled.wait(&mut queue);
         }
@@ -391,7 +383,7 @@ impl Writer {
             match entries {
                 Some(entries) => self.complete(move || done(Ok(entries))),
                 // Not refused while the log is being closed.
-                None => self.shared.queue().items.push(Item::Read(range, done)),
+                None => self.shared.queue.lock().items.push(Item::Read(range, done)),
             }
         }
         Ok(())
@@ -458,7 +450,7 @@ impl Writer {
     /// Refuses new work, fails everything that is queued, and calls `fatal`.
     fn stop(&mut self, error: StorageError) {
         tracing::error!(target: "quorate::storage::writer", %error, "the log has stopped");
-        let mut queue = self.shared.queue();
+        let mut queue = self.shared.queue.lock();
         queue.stopped = true;
         let left = std::mem::take(&mut queue.items);
         drop(queue);
@@ -480,7 +472,7 @@ impl Drop for Writer {
             let reason = "the log thread panicked".to_owned();
             self.stop(StorageError::Failed { call: "append to", file: "the log".to_owned(), reason });
         }
-        self.shared.queue().stopped = true;
+        self.shared.queue.lock().stopped = true;
     }
 }
 

@@ -21,8 +21,7 @@ use super::error::StorageError;
 use super::segment::discard;
 use parking_lot::Mutex;
 use quorate_logic::ids::{LogPosition, ShardId};
-use quorate_logic::raft::entry::SnapshotMark;
-use quorate_logic::raft::entry::SnapshotMeta;
+use quorate_logic::raft::entry::{SnapshotMark, SnapshotMeta};
 
 pub use read::SnapshotReader;
 pub use write::SnapshotWriter;
@@ -34,7 +33,8 @@ pub struct SnapshotStore {
     bytes_per_second: Option<u64>,
     /// Free space to leave for the log, in bytes.
     reserve: u64,
-    /// The newest snapshot of each shard that is durably named in the log.
+    /// The newest snapshot of each shard that is durably named in the log. It is changed by single inserts and
+    /// removals, so a panic elsewhere cannot leave it inconsistent.
     newest: Arc<Mutex<BTreeMap<ShardId, LogPosition>>>,
 }
 
@@ -121,7 +121,7 @@ impl SnapshotStore {
     /// # Errors
     /// `Failed` if a disk operation fails.
     pub fn forget(&self, forgotten: ShardId) -> Result<(), StorageError> {
-        self.newest().remove(&forgotten);
+        self.newest.lock().remove(&forgotten);
         self.delete(|_, shard, _| shard == forgotten)
     }
 

@@ -1,12 +1,8 @@
 //! Disk space for snapshots. The log has priority, because a node whose log cannot be written stops, while a snapshot
 //! can be taken later. Next come the newest snapshots, then older ones, which followers may still be receiving.
 
-use std::collections::BTreeMap;
-
 use super::SnapshotStore;
 use crate::error::StorageError;
-use parking_lot::MutexGuard;
-use quorate_logic::ids::{LogPosition, ShardId};
 use quorate_logic::raft::entry::SnapshotMark;
 
 impl SnapshotStore {
@@ -28,7 +24,7 @@ impl SnapshotStore {
     }
 
     pub(super) fn note_newest(&self, mark: &SnapshotMark) {
-        self.newest().insert(mark.meta.shard, mark.meta.last);
+        self.newest.lock().insert(mark.meta.shard, mark.meta.last);
     }
 
     /// Checks that `bytes` can be written to a snapshot file. Deletes older snapshots if necessary.
@@ -40,7 +36,7 @@ impl SnapshotStore {
         if self.available()? >= needed {
             return Ok(());
         }
-        let newest = self.newest();
+        let newest = self.newest.lock();
         self.delete(|snapshot, shard, last| {
             let is_older = newest.get(&shard).is_some_and(|newest| last < *newest);
             if is_older {
@@ -58,10 +54,5 @@ impl SnapshotStore {
     fn available(&self) -> Result<u64, StorageError> {
         let failed = |error| StorageError::failed("get the free space for", "the snapshot directory", &error);
         self.disk.available().map_err(failed)
-    }
-
-    pub(super) fn newest(&self) -> MutexGuard<'_, BTreeMap<ShardId, LogPosition>> {
-        // The map is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
-        self.newest.lock()
     }
 }

@@ -6,8 +6,7 @@ use super::format::{self, MAX_CHUNK, Summary};
 use super::{SnapshotStore, complete_name, stem};
 use crate::error::StorageError;
 use crate::segment::discard;
-use quorate_logic::raft::entry::SnapshotMark;
-use quorate_logic::raft::entry::SnapshotMeta;
+use quorate_logic::raft::entry::{SnapshotMark, SnapshotMeta};
 
 /// Bytes to write between syncs. One large sync at the end would delay the log by a tenth of a second.
 const SYNC_EVERY: u64 = 1 << 20;

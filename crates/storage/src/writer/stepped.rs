@@ -61,7 +61,7 @@ impl SteppedLog {
     /// Waits until work is queued.
     pub async fn filled(&self) {
         poll_fn(|context| {
-            let mut queue = self.writer.shared.queue();
+            let mut queue = self.writer.shared.queue.lock();
             if queue.items.is_empty() {
                 queue.waker = Some(context.waker().clone());
                 return Poll::Pending;
@@ -73,7 +73,7 @@ impl SteppedLog {
 
     /// Processes everything that is queued.
     pub fn step(&mut self) -> Completed {
-        let items = std::mem::take(&mut self.writer.shared.queue().items);
+        let items = std::mem::take(&mut self.writer.shared.queue.lock().items);
         // Once the log has stopped, nothing is queued.
         if !items.is_empty() {
             self.writer.process(items);
