@@ -99,6 +99,10 @@ impl Offer {
         } else if latest != self.promised || latest.member != self.member {
             Step::Promise(Ballot { round: latest.round.saturating_add(1), member: self.member })
         } else if self.has_quorum(quorum, others, has_promised) {
+            assert!(
+                !others.iter().any(|other| self.may_accept(other.accepted)),
+                "a member copies what it may accept before it proposes"
+            );
             Step::Propose
         } else {
             Step::Wait

@@ -87,6 +87,7 @@ impl Data {
         members: &Members,
         store: Store,
     ) -> Result<Data, ConvertError> {
+        assert!(committed.index <= wal.last.index, "the log must have every committed entry");
         if store.is_corrupt() {
             return Err(ConvertError::Corrupt);
         }

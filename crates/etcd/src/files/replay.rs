@@ -103,7 +103,8 @@ impl Store {
     pub fn set(&mut self, kv: KeyValue) {
         // The old key is part of the buffer with the old value, so it must go, too.
         if let Some(old) = self.keys.remove(&kv.key) {
-            self.leased.remove(&(old.lease, old.key));
+            let was_leased = self.leased.remove(&(old.lease, old.key));
+            assert_eq!(was_leased, old.lease != 0, "`leased` must have exactly the keys with a lease");
         }
         if kv.version > 0 {
             self.leased.extend((kv.lease != 0).then(|| (kv.lease, kv.key.clone())));
@@ -207,6 +208,8 @@ impl Store {
             }
             _ => return self.apply_without_keys(header, field, body),
         };
+        assert!(matches!(self.revision - before, 0 | 1), "a request makes at most one revision");
+        assert!(passes != Passes::No || self.revision == before, "a refused request changes no key");
         if passes == Passes::InSomeReleases && self.revision != before {
             return Err(EntryError::DependsOnRelease);
         }
@@ -381,6 +384,7 @@ impl Store {
     fn revoke(&mut self, lease: i64) {
         if self.leases.remove(&lease).is_some() {
             self.delete(self.keys_of(lease).cloned().collect(), self.revision + 1);
+            assert!(self.keys_of(lease).next().is_none(), "a revoked lease leaves no key");
         }
     }
 }

@@ -188,6 +188,11 @@ impl Wal {
             self.entries.truncate(self.entries.partition_point(|entry| entry.index < index));
             self.terms.truncate(self.terms.partition_point(|first| first.index < index));
         }
+        assert!(self.entries.last().is_none_or(|kept| kept.index < index), "the entries must ascend");
+        assert!(
+            self.terms.last().is_none_or(|first| first.index < index),
+            "each term must begin after the last"
+        );
         // A gap follows a snapshot from the leader.
         if self.first == 0 || index < self.first || index > self.last.index + 1 {
             self.first = index;
@@ -210,6 +215,8 @@ impl Wal {
         if !leads_up {
             self.first = snapshot.index + 1;
         }
+        assert!(self.first <= snapshot.index + 1, "the log must continue the snapshot without a gap");
+        assert!(self.last.index >= snapshot.index, "the log must not end before the snapshot");
         let valid = self.first..=self.last.index;
         self.entries.retain(|entry| valid.contains(&entry.index));
         self.terms.retain(|first| first.term > snapshot.term && first.index > snapshot.index);

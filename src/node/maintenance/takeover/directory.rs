@@ -160,6 +160,7 @@ impl Directory {
 
     /// Accepts a plan whose snapshot is complete.
     pub(super) fn accept(&mut self, ballot: Ballot, plan: Plan) -> Result<(), Failure> {
+        assert!(ballot >= self.state.promised, "a member accepts no ballot below its promise");
         self.snapshots.read(&plan.mark()).map_err(storage_failure)?;
         self.state.accepted = Some((ballot, plan));
         self.promise(ballot)

@@ -147,6 +147,10 @@ impl Participant {
             }
             let offer_of = |heard: &Heard| if let Heard::Offer(offer) = heard { Some(*offer) } else { None };
             let others: Vec<Offer> = self.heard.values().filter_map(offer_of).collect();
+            assert_eq!(
+                self.offer.promised, self.directory.state.promised,
+                "an offer says only what is on disk"
+            );
             let quorum = self.cluster().quorum.clone();
             self.offer.is_candidate = self.offer.can_lead(&quorum, &others);
             self.exchange.served.lock().offer = self.offer;
