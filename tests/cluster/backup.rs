@@ -176,10 +176,13 @@ async fn many_shards_are_saved_while_a_node_is_down() {
     cluster.kill_node(NodeId(3));
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("all.backup");
-    let began = Instant::now();
-    let output = quorate(&cluster.addresses.join(","), &["backup", file.to_str().expect("UTF-8")]);
-    assert!(output.expect("the backup succeeds").starts_with("saved 100 keys"));
-    assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
+    // With this timeout, a backup that waits for the node even once does not end.
+    let args = ["backup", file.to_str().expect("UTF-8"), "--timeout", "1h"];
+    let mut command = tokio::process::Command::from(common::quorate(&cluster.addresses, &args));
+    let backup = tokio::spawn(command.kill_on_drop(true).output());
+    wait_until("the end of the backup", async || backup.is_finished()).await;
+    let output = backup.await.expect("the task ends").expect("the binary runs");
+    assert!(output.status.success() && output.stdout.starts_with(b"saved 100 keys"), "{output:?}");
 }
 
 /// Each cluster is lost after it has issued more tokens, and the next one is restored from the same backup.
