@@ -1,6 +1,6 @@
 //! Receives the pairs of a map task, sorts or aggregates them in memory, and writes them to one partitioned file.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::aggregator::Aggregator;
 use super::combine::{check_length, combine};
@@ -10,7 +10,7 @@ use super::merge::{Merge, merge_to_fit};
 use super::run_file::{Index, RunWriter, Source};
 use super::sink::Sink;
 use super::sorter::Sorter;
-use super::task::{Control, Env, RunningTask, TaskOutput};
+use super::task::{RunningTask, TaskOutput};
 use crate::logic::counters::{self, Counters};
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Function, Role};
@@ -29,9 +29,8 @@ const BUFFERS: usize = 1 << 20;
 
 /// Collects the pairs of one map task.
 pub(super) struct Collector<'a> {
-    task: &'a RunningTask,
-    env: &'a Env,
-    control: &'a Control,
+    task: &'a RunningTask<'a>,
+    scratch: &'a Path,
     memory: usize,
     aggregator: Option<Aggregator>,
     partitions: Partitions<'a>,
@@ -47,26 +46,23 @@ pub(super) struct Collector<'a> {
 impl<'a> Collector<'a> {
     /// Creates an empty collector that uses about `memory` bytes.
     pub(super) fn new(
-        task: &'a RunningTask,
-        env: &'a Env,
+        task: &'a RunningTask<'a>,
+        scratch: &'a Path,
         memory: usize,
-        control: &'a Control,
     ) -> Result<Self, TaskFailure> {
         let fold = match &task.setup.job.combiner {
-            Some(Function::Builtin { name, args }) => env.functions.make_reducer(name, args)?.fold(),
+            Some(Function::Builtin { name, args }) => task.functions.make_reducer(name, args)?.fold(),
             _ => None,
         };
         let memory = memory.saturating_sub(BUFFERS);
         let is_sorted = task.setup.job.combiner.is_some() && fold.is_none();
         let for_combined = if is_sorted { memory / COMBINED_SHARE } else { 0 };
-        let combined =
-            is_sorted.then(|| ExternalSort::new(task, env.scratch.join("combined"), for_combined, control));
+        let combined = is_sorted.then(|| ExternalSort::new(task, scratch.join("combined"), for_combined));
         let memory = memory - for_combined;
         let for_aggregator = if fold.is_some() { memory / AGGREGATOR_SHARE } else { 0 };
         Ok(Self {
             task,
-            env,
-            control,
+            scratch,
             memory,
             aggregator: fold.map(|fold| Aggregator::new(fold, for_aggregator)),
             partitions: task.partitions(),
@@ -120,16 +116,13 @@ impl<'a> Collector<'a> {
     }
 
     fn write_memory(&mut self, name: &str) -> Result<(PathBuf, Index), TaskFailure> {
-        self.sorter.sort(self.control)?;
-        let setup = &self.task.setup;
-        let functions = &self.env.functions;
-        let mut writer = RunWriter::create(self.env.scratch.join(name), setup.reducers, setup.job.compress)?;
+        let RunningTask { setup, control, .. } = self.task;
+        self.sorter.sort(control)?;
+        let mut writer = RunWriter::create(self.scratch.join(name), setup.reducers, setup.job.compress)?;
         for partition in 0..setup.reducers {
             writer.advance_to(partition)?;
-            let mut pairs = self.sorter.partition(partition, self.control);
-            let counters = &mut self.counters;
-            let sort = self.combined.as_mut();
-            combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
+            let mut pairs = self.sorter.partition(partition, control);
+            combine(self.task, &mut pairs, &mut writer, &mut self.counters, self.combined.as_mut())?;
         }
         self.sorter.clear();
         writer.finish()
@@ -157,11 +150,9 @@ impl<'a> Collector<'a> {
     }
 
     fn merge_runs(&mut self) -> Result<(PathBuf, Index), TaskFailure> {
-        let setup = &self.task.setup;
-        let scratch = &self.env.scratch;
-        let order = &self.task.order;
+        let RunningTask { setup, order, control, .. } = self.task;
         let compress = setup.job.compress;
-        let mut writer = RunWriter::create(scratch.join("output"), setup.reducers, compress)?;
+        let mut writer = RunWriter::create(self.scratch.join("output"), setup.reducers, compress)?;
         for partition in 0..setup.reducers {
             writer.advance_to(partition)?;
             let source = |(path, index): &(PathBuf, Index)| Source {
@@ -170,13 +161,10 @@ impl<'a> Collector<'a> {
                 extent: index.0[partition as usize],
             };
             let sources = self.runs.iter().map(source).collect();
-            let sources = merge_to_fit(sources, order, self.memory, compress, scratch, self.control)?;
+            let sources = merge_to_fit(sources, order, self.memory, compress, self.scratch, control)?;
             if !sources.is_empty() {
-                let mut pairs = Merge::open(&sources, order, self.control)?;
-                let functions = &self.env.functions;
-                let counters = &mut self.counters;
-                let sort = self.combined.as_mut();
-                combine(self.task, functions, &mut pairs, self.control, &mut writer, counters, sort)?;
+                let mut pairs = Merge::open(&sources, order, control)?;
+                combine(self.task, &mut pairs, &mut writer, &mut self.counters, self.combined.as_mut())?;
             }
         }
         writer.finish()

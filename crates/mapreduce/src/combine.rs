@@ -4,17 +4,15 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use super::external_sort::ExternalSort;
-use super::function::Functions;
 use super::groups::Pairs;
 use super::merge::Merge;
 use super::reduce::run_function;
-use super::run_file::{RunWriter, Source};
+use super::run_file::RunWriter;
 use super::sink::Sink;
-use super::task::{Control, RunningTask};
+use super::task::RunningTask;
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Limits, Role, Setup};
-use crate::logic::key_fields::Order;
 use crate::logic::partition::Partitions;
 use crate::logic::streaming::Streaming;
 use quorate_logic::kv::quoted;
@@ -22,36 +20,26 @@ use quorate_logic::kv::quoted;
 /// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one. `sort` sorts
 /// what the combiner emits. Without it, the combiner must keep the order of the keys.
 pub(super) fn combine<P: Pairs + Send>(
-    task: &RunningTask,
-    functions: &Functions,
+    task: &RunningTask<'_>,
     pairs: &mut P,
-    control: &Control,
     writer: &mut RunWriter,
     counters: &mut Counters,
     sort: Option<&mut ExternalSort<'_>>,
 ) -> Result<(), TaskFailure> {
     match &task.setup.job.combiner {
         Some(combiner) if pairs.peek().is_some() => {
-            let mut out = CombinerOutput {
-                setup: &task.setup,
-                order: &task.order,
-                partitions: (!task.options.hadoop_combiner).then(|| task.partitions()),
-                writer,
-                counters,
-                sort,
-                last_key: None,
-            };
-            let function = (Role::Combiner, combiner);
+            let partitions = (!task.options.hadoop_combiner).then(|| task.partitions());
+            let mut out = CombinerOutput { task, partitions, writer, counters, sort, last_key: None };
             let combined = match task.options.streaming.as_ref().filter(|_| task.options.hadoop_combiner) {
-                None => run_function(function, task, functions, pairs, control, &mut out),
+                None => run_function(Role::Combiner, combiner, task, pairs, &mut out),
                 Some(rules) => {
                     let path = out.writer.path().with_extension("uncombined");
                     let mut pairs = Unambiguous::new(pairs, rules, path)?;
                     let combined = match pairs.peek() {
-                        Some(_) => run_function(function, task, functions, &mut pairs, control, &mut out),
+                        Some(_) => run_function(Role::Combiner, combiner, task, &mut pairs, &mut out),
                         None => Ok(()),
                     };
-                    combined.and_then(|()| pairs.push_others(task, control, &mut out))
+                    combined.and_then(|()| pairs.push_others(task, &mut out))
                 }
             };
             combined.inspect_err(|_| task.has_combiner_failed.store(true, Ordering::Relaxed))?;
@@ -103,16 +91,9 @@ impl<'a, P: Pairs> Unambiguous<'a, P> {
         Ok(())
     }
 
-    fn push_others(
-        self,
-        task: &RunningTask,
-        control: &Control,
-        out: &mut dyn Sink,
-    ) -> Result<(), TaskFailure> {
+    fn push_others(self, task: &RunningTask<'_>, out: &mut dyn Sink) -> Result<(), TaskFailure> {
         let Some((writer, _)) = self.others else { return Ok(()) };
-        let (path, index) = writer.finish()?;
-        let mut others =
-            Merge::open(&[Source { map: None, path, extent: index.0[0] }], &task.order, control)?;
+        let mut others = Merge::open(&[writer.into_source()?], &task.order, task.control)?;
         while let Some((key, value)) = others.peek() {
             out.push(key, value)?;
             others.advance()?;
@@ -134,8 +115,7 @@ impl<P: Pairs> Pairs for Unambiguous<'_, P> {
 
 /// Writes the pairs that a combiner emits.
 struct CombinerOutput<'a, 'b> {
-    setup: &'a Setup,
-    order: &'a Order,
+    task: &'a RunningTask<'a>,
     /// Set if the keys must keep their partition.
     partitions: Option<Partitions<'a>>,
     writer: &'a mut RunWriter,
@@ -148,7 +128,7 @@ struct CombinerOutput<'a, 'b> {
 impl Sink for CombinerOutput<'_, '_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
         if let Some(last_key) = &self.last_key
-            && self.order.compare(key, last_key).is_lt()
+            && self.task.order.compare(key, last_key).is_lt()
         {
             return Err(TaskFailure::function(format!(
                 "the combiner emitted the key {} after {}; it must keep the order of its input",
@@ -167,7 +147,7 @@ impl Sink for CombinerOutput<'_, '_> {
                 quoted(key)
             )));
         }
-        check_length(self.setup, Role::Combiner, key.len() + value.len())?;
+        check_length(&self.task.setup, Role::Combiner, key.len() + value.len())?;
         if let Some(sort) = &mut self.sort {
             return sort.push(key, value);
         }
@@ -199,9 +179,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::function::{Emit, FunctionResult, Reducer, Values};
+    use crate::function::{Emit, FunctionResult, Functions, Reducer, Values};
     use crate::logic::job::{Attempt, Function, Job, TaskId};
-    use crate::task::Task;
+    use crate::logic::key_fields::Order;
+    use crate::task::{Control, Task};
 
     /// Counts the values of each key, and emits the count only when the next key or the end is reached.
     #[derive(Default)]
@@ -237,8 +218,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let control = Control::default();
         let open = |writer: RunWriter| {
-            let (path, index) = writer.finish().expect("finished");
-            let source = Source { map: None, path, extent: index.0[0] };
+            let source = writer.into_source().expect("finished");
             Merge::open(&[source], &Order::Bytes, &control).expect("readable")
         };
         let mut functions = Functions::builtin();
@@ -248,15 +228,14 @@ mod tests {
         job.combiner = Some(delayed());
         let attempt = Attempt { task: TaskId::map(0), number: 1 };
         let task = Task { setup: Arc::new(Setup::new("1".into(), job, 1, 1)), attempt, worker: None };
-        let task = RunningTask::new(&task).expect("a valid job");
+        let task = RunningTask::new(&task, &functions, &control).expect("a valid job");
         // Run it twice: the state of the first run must not leak into the second.
         for keys in [["a", "a", "b"], ["a", "c", "c"]] {
             let mut run = RunWriter::create(dir.path().join("run"), 1, false).expect("created");
             keys.iter().for_each(|key| run.push(key.as_bytes(), b"").expect("written"));
             let mut combined = RunWriter::create(dir.path().join("combined"), 1, false).expect("created");
             let mut counters = Counters::default();
-            combine(&task, &functions, &mut open(run), &control, &mut combined, &mut counters, None)
-                .expect("combined");
+            combine(&task, &mut open(run), &mut combined, &mut counters, None).expect("combined");
             let pair = |key: &str, count: &str| (key.to_string(), count.to_string());
             let expected = match keys[1] {
                 "a" => [pair("a", "2"), pair("b", "1")],

@@ -6,13 +6,12 @@ use std::path::PathBuf;
 use super::merge::{Merge, merge_to_fit};
 use super::run_file::{RunWriter, Source, cannot_write};
 use super::sorter::Sorter;
-use super::task::{Control, RunningTask};
+use super::task::RunningTask;
 use crate::logic::failure::TaskFailure;
 
 /// Pairs in memory, and sorted runs of those that did not fit. Pairs with equal keys keep their order.
 pub(super) struct ExternalSort<'a> {
-    task: &'a RunningTask,
-    control: &'a Control,
+    task: &'a RunningTask<'a>,
     /// The directory for the runs, which exists only while there are some.
     directory: PathBuf,
     memory: usize,
@@ -21,20 +20,8 @@ pub(super) struct ExternalSort<'a> {
 }
 
 impl<'a> ExternalSort<'a> {
-    pub(super) fn new(
-        task: &'a RunningTask,
-        directory: PathBuf,
-        memory: usize,
-        control: &'a Control,
-    ) -> Self {
-        Self {
-            task,
-            control,
-            directory,
-            memory,
-            sorter: Sorter::new(memory, task.order.clone()),
-            runs: Vec::new(),
-        }
+    pub(super) fn new(task: &'a RunningTask<'a>, directory: PathBuf, memory: usize) -> Self {
+        Self { task, directory, memory, sorter: Sorter::new(memory, task.order.clone()), runs: Vec::new() }
     }
 
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
@@ -51,19 +38,12 @@ impl<'a> ExternalSort<'a> {
             return self.write_memory(writer);
         }
         self.spill()?;
-        let order = &self.task.order;
+        let RunningTask { setup, order, control, .. } = self.task;
         let runs = std::mem::take(&mut self.runs);
         // Frees the memory for the merge.
         self.sorter = Sorter::new(self.memory, order.clone());
-        let runs = merge_to_fit(
-            runs,
-            order,
-            self.memory,
-            self.task.setup.job.compress,
-            &self.directory,
-            self.control,
-        )?;
-        writer.push_all(&mut Merge::open(&runs, order, self.control)?)?;
+        let runs = merge_to_fit(runs, order, self.memory, setup.job.compress, &self.directory, control)?;
+        writer.push_all(&mut Merge::open(&runs, order, control)?)?;
         // What is left is removed with the scratch directory of the attempt.
         let _ = fs::remove_dir_all(&self.directory);
         Ok(())
@@ -74,14 +54,13 @@ impl<'a> ExternalSort<'a> {
         let path = self.directory.join(format!("run-{}", self.runs.len()));
         let mut writer = RunWriter::create(path, 1, self.task.setup.job.compress)?;
         self.write_memory(&mut writer)?;
-        let (path, index) = writer.finish()?;
-        self.runs.push(Source { map: None, path, extent: index.0[0] });
+        self.runs.push(writer.into_source()?);
         Ok(())
     }
 
     fn write_memory(&mut self, writer: &mut RunWriter) -> Result<(), TaskFailure> {
-        self.sorter.sort(self.control)?;
-        writer.push_all(&mut self.sorter.partition(0, self.control))?;
+        self.sorter.sort(self.task.control)?;
+        writer.push_all(&mut self.sorter.partition(0, self.task.control))?;
         self.sorter.clear();
         Ok(())
     }

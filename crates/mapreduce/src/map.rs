@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 
 use super::collector::Collector;
-use super::function::{Functions, Mapper, Record, TaskContext};
+use super::function::{Mapper, Record, TaskContext};
 use super::input;
 use super::line_reader::LineReader;
 use super::part_writer::PartWriter;
@@ -24,19 +24,19 @@ use crate::logic::split::{FileRange, Split};
 /// # Errors
 /// If the task failed. The cause tells the coordinator what to do.
 pub fn run_map(task: &Task, split: &Split, env: &Env, control: &Control) -> Result<TaskOutput, TaskFailure> {
-    let task = &RunningTask::new(task)?;
+    let task = &RunningTask::new(task, &env.functions, control)?;
     let locate = |failure| locate(task, split, failure);
     control.expect_bytes(split.length);
     let (mut output, damaged) = if task.setup.is_map_only() {
         let sink = PartWriter::create(task, &env.attempts).map_err(locate)?;
         let mut out = MapOutput { sink, task, split };
-        let damaged = run_mapper(task, split, &env.functions, control, &mut out, u64::MAX)?;
+        let damaged = run_mapper(task, split, &mut out, u64::MAX)?;
         (out.sink.finish(control).map_err(locate)?, damaged)
     } else {
         let memory = env.memory_bytes.saturating_sub(input::memory(split));
-        let sink = Collector::new(task, env, memory, control).map_err(locate)?;
+        let sink = Collector::new(task, &env.scratch, memory).map_err(locate)?;
         let mut out = MapOutput { sink, task, split };
-        let damaged = run_mapper(task, split, &env.functions, control, &mut out, u64::MAX)?;
+        let damaged = run_mapper(task, split, &mut out, u64::MAX)?;
         (out.sink.finish().map_err(locate)?, damaged)
     };
     control.set_done(split.length);
@@ -48,7 +48,7 @@ pub fn run_map(task: &Task, split: &Split, env: &Env, control: &Control) -> Resu
 /// Adds the input to the failures of a sink, which does not know it. Readers and mappers name it themselves.
 struct MapOutput<'a, S> {
     sink: S,
-    task: &'a RunningTask,
+    task: &'a RunningTask<'a>,
     split: &'a Split,
 }
 
@@ -69,7 +69,7 @@ impl<S: Sink> Sink for MapOutput<'_, S> {
 }
 
 #[cold]
-fn locate(task: &RunningTask, split: &Split, mut failure: TaskFailure) -> TaskFailure {
+fn locate(task: &RunningTask<'_>, split: &Split, mut failure: TaskFailure) -> TaskFailure {
     let job = &task.setup.job;
     let combiner = job.combiner.as_ref().filter(|_| task.has_combiner_failed.load(Ordering::Relaxed));
     if failure.cause != Cause::Cancelled {
@@ -81,30 +81,27 @@ fn locate(task: &RunningTask, split: &Split, mut failure: TaskFailure) -> TaskFa
 /// Runs the mapper of a task on each file of its split, or on the first `max_bytes` bytes of the split. Returns the
 /// damaged files that were read up to the damage.
 pub(super) fn run_mapper(
-    task: &RunningTask,
+    task: &RunningTask<'_>,
     split: &Split,
-    functions: &Functions,
-    control: &Control,
     out: &mut impl Sink,
     max_bytes: u64,
 ) -> Result<FileProblems, TaskFailure> {
     let mut input = SplitReader {
         task,
         split,
-        control,
         max_bytes,
         counters: Counters::default(),
         damaged: FileProblems::default(),
     };
     match &task.setup.job.mapper {
         Function::Builtin { name, args } => input.read(&mut |range, records| {
-            let mapper = functions.make_mapper(name, args)?;
-            run_function(mapper, task, range, records, control, out)
+            let mapper = task.functions.make_mapper(name, args)?;
+            run_function(mapper, task, range, records, out)
         })?,
         Function::Command { line } if task.options.combines_files => {
             let first = split.ranges().flatten().next();
             let command = Command { role: Role::Mapper, line, task, range: first.as_ref(), position: 0 };
-            let feed = |stdin: &mut dyn Write| {
+            let mut feed = |stdin: &mut dyn Write| {
                 let read = input.read(&mut |_, records| {
                     // Any other error means that the command has stopped reading.
                     let error = command.write_records(records, stdin).err();
@@ -112,14 +109,14 @@ pub(super) fn run_mapper(
                 });
                 read.map_err(io::Error::other)
             };
-            command.run(control, feed, out).map_err(|failure| locate(task, split, failure))?;
+            command.run(&mut feed, out).map_err(|failure| locate(task, split, failure))?;
         }
         Function::Command { line } => {
             let mut position = 0;
             input.read(&mut |range, records| {
                 let command = Command { role: Role::Mapper, line, task, range: Some(range), position };
                 position += 1;
-                command.map(records, control, out)
+                command.run(&mut |stdin| command.write_records(records, stdin), out)
             })?;
         }
     }
@@ -129,9 +126,8 @@ pub(super) fn run_mapper(
 
 /// Reads the files of a split one after the other.
 struct SplitReader<'a> {
-    task: &'a RunningTask,
+    task: &'a RunningTask<'a>,
     split: &'a Split,
-    control: &'a Control,
     max_bytes: u64,
     counters: Counters,
     damaged: FileProblems,
@@ -142,7 +138,7 @@ type Consumer<'a> = &'a mut dyn FnMut(&FileRange, &mut LineReader<'_>) -> Result
 
 impl SplitReader<'_> {
     fn read(&mut self, consume: Consumer<'_>) -> Result<(), TaskFailure> {
-        let &mut Self { task, split, control, max_bytes, .. } = self;
+        let &mut Self { task, split, max_bytes, .. } = self;
         let mut lines = 0;
         let mut bytes = 0;
         // The bytes of the split before this file.
@@ -152,7 +148,7 @@ impl SplitReader<'_> {
             if bytes >= max_bytes {
                 break;
             }
-            let mut records = open(task, &range, control)?;
+            let mut records = open(task, &range)?;
             records.limit_bytes(max_bytes - bytes);
             let start = records.offset();
             consume(&range, &mut records)?;
@@ -160,7 +156,7 @@ impl SplitReader<'_> {
             lines += records.lines();
             bytes += records.offset() - start;
             done += range.length;
-            control.set_done(done);
+            task.control.set_done(done);
             match records.finish()? {
                 Some(damage) if task.setup.job.allow_damaged => self.damaged.add(damage),
                 Some(damage) => {
@@ -179,20 +175,11 @@ impl SplitReader<'_> {
 }
 
 /// Opens an input. If this worker cannot open it, another worker may.
-fn open<'a>(
-    task: &'a RunningTask,
-    range: &'a FileRange,
-    control: &'a Control,
-) -> Result<LineReader<'a>, TaskFailure> {
+fn open<'a>(task: &'a RunningTask<'a>, range: &'a FileRange) -> Result<LineReader<'a>, TaskFailure> {
     let reading = task.options.reading();
     let delimiter = task.options.record_delimiter.as_deref().unwrap_or_default().as_bytes();
-    let records = LineReader::open_delimited(
-        range,
-        reading,
-        delimiter,
-        task.setup.job.limits.max_record_bytes,
-        control,
-    );
+    let max_line = task.setup.job.limits.max_record_bytes;
+    let records = LineReader::open_delimited(range, reading, delimiter, max_line, task.control);
     let mut records = records.map_err(|failure| match task.worker {
         Some(worker) if failure.cause != Cause::Cancelled => {
             TaskFailure::machine(format!("worker {worker} cannot open an input: {}", failure.message))
@@ -207,12 +194,12 @@ fn open<'a>(
 
 fn run_function(
     mut mapper: Box<dyn Mapper>,
-    task: &RunningTask,
+    task: &RunningTask<'_>,
     range: &FileRange,
     records: &mut LineReader<'_>,
-    control: &Control,
     out: &mut impl Sink,
 ) -> Result<(), TaskFailure> {
+    let control = task.control;
     let mut out = Emitter::new(out);
     let mut at = None;
     // After a panic, the mapper is dropped and not called again.
@@ -237,7 +224,7 @@ fn run_function(
 }
 
 fn mapper_failure(
-    task: &RunningTask,
+    task: &RunningTask<'_>,
     range: &FileRange,
     at: Option<u64>,
     error: &impl std::fmt::Display,

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::block;
 use super::groups::Pairs;
@@ -231,7 +231,9 @@ pub(super) fn merge_to_fit(
             let group = std::mem::replace(&mut sources, rest);
             files += 1;
             let path = scratch.join(format!("merged-{files}"));
-            merged.push(merge_into_run(&group, order, path.clone(), compress, control)?);
+            let mut writer = RunWriter::create(path.clone(), 1, compress)?;
+            writer.push_all(&mut Merge::open(&group, order, control)?)?;
+            merged.push(writer.into_source()?);
             // Otherwise, each pass would need disk space for all pairs again.
             for Source { path, .. } in group.iter().filter(|source| temporary.remove(&source.path)) {
                 let _ = fs::remove_file(path);
@@ -241,19 +243,6 @@ pub(super) fn merge_to_fit(
         merged.append(&mut sources);
         sources = merged;
     }
-}
-
-fn merge_into_run(
-    sources: &[Source],
-    order: &Order,
-    path: PathBuf,
-    compress: bool,
-    control: &Control,
-) -> Result<Source, TaskFailure> {
-    let mut writer = RunWriter::create(path, 1, compress)?;
-    writer.push_all(&mut Merge::open(sources, order, control)?)?;
-    let (path, index) = writer.finish()?;
-    Ok(Source { map: None, path, extent: index.0[0] })
 }
 
 #[cfg(test)]

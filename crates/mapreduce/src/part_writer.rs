@@ -38,7 +38,7 @@ pub(super) struct PartWriter {
 
 impl PartWriter {
     /// Creates the file of an attempt in the directory for attempts.
-    pub(super) fn create(task: &RunningTask, attempts: &Path) -> Result<Self, TaskFailure> {
+    pub(super) fn create(task: &RunningTask<'_>, attempts: &Path) -> Result<Self, TaskFailure> {
         let path = attempts.join(task.setup.attempt_file(task.attempt));
         let encode = |file| Encoder::new(ChecksumWriter::new(file), task.options.codec);
         let file = File::create(&path).and_then(encode).map_err(|error| cannot_write(&path, &error))?;
@@ -195,6 +195,7 @@ mod tests {
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
+    use crate::function::Functions;
     use crate::logic::job::{Attempt, Function, Job, Setup, TaskId};
     use crate::task::Task;
 
@@ -205,11 +206,12 @@ mod tests {
         let job = Job::new("t", vec!["in".into()], function(), function(), "out");
         let attempt = Attempt { task: TaskId::reduce(0), number: 1 };
         let task = Task { setup: Arc::new(Setup::new("1".into(), job, 1, 1)), attempt, worker: None };
-        let task = RunningTask::new(&task).expect("a valid job");
+        let functions = Functions::builtin();
+        let control = Control::default();
+        let task = RunningTask::new(&task, &functions, &control).expect("a valid job");
         let mut writer = PartWriter::create(&task, dir.path()).expect("created");
         let value = vec![b'x'; 1 << 20];
         (0..40).for_each(|key: u32| writer.push(key.to_string().as_bytes(), &value).expect("written"));
-        let control = Control::default();
         let TaskOutput { path, result, .. } = writer.finish(&control).expect("written");
         let bytes = std::fs::read(path).expect("readable");
         assert!(bytes.len() > 40 << 20);

@@ -304,10 +304,11 @@ fn collect_samples(
         let earlier_keys = sample.keys.len();
         for number in 1.. {
             let attempt = Attempt { task: TaskId::map(index), number };
-            let task = RunningTask::new(&Task { setup: setup.clone(), attempt, worker: None })?;
+            let task =
+                RunningTask::new(&Task { setup: setup.clone(), attempt, worker: None }, functions, control)?;
             sample.keys.truncate(earlier_keys);
             sample.remaining_bytes = SAMPLE_KEY_BYTES;
-            match run_mapper(&task, split, functions, control, sample, SAMPLE_BYTES) {
+            match run_mapper(&task, split, sample, SAMPLE_BYTES) {
                 // The time is up, or there are enough keys from this split.
                 Err(failure) if failure.cause == Cause::Cancelled => break,
                 Err(failure) if failure.cause != Cause::Permanent && number < setup.job.limits.attempts => {}

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::encoder::ENCODER_MEMORY;
-use super::function::{Functions, TaskContext};
+use super::function::TaskContext;
 use super::groups::{Group, Pairs};
 use super::merge::{Merge, merge_to_fit, unreadable_sources};
 use super::part_writer::{OUTPUT_BUFFER, PartWriter};
@@ -29,7 +29,7 @@ pub fn run_reduce(
     env: &Env,
     control: &Control,
 ) -> Result<TaskOutput, TaskFailure> {
-    reduce(&RunningTask::new(task)?, sources, env, control).map_err(|mut failure| {
+    reduce(&RunningTask::new(task, &env.functions, control)?, sources, env).map_err(|mut failure| {
         // Checks the other sources, too. If each lost output were reported by a separate attempt, the job could fail
         // because the task lost too many attempts. If the check fails, the next attempt will find the others.
         if let Cause::Lost { maps } = &mut failure.cause
@@ -45,14 +45,9 @@ pub fn run_reduce(
     })
 }
 
-fn reduce(
-    task: &RunningTask,
-    sources: &[Source],
-    env: &Env,
-    control: &Control,
-) -> Result<TaskOutput, TaskFailure> {
-    let job = &task.setup.job;
-    let order = &task.order;
+fn reduce(task: &RunningTask<'_>, sources: &[Source], env: &Env) -> Result<TaskOutput, TaskFailure> {
+    let RunningTask { setup, order, control, .. } = task;
+    let job = &setup.job;
     let for_output = OUTPUT_BUFFER + task.options.codec.map_or(0, |_| ENCODER_MEMORY);
     let memory = env.memory_bytes.saturating_sub(for_output);
     let sources = merge_to_fit(sources.to_vec(), order, memory, job.compress, &env.scratch, control)?;
@@ -60,15 +55,12 @@ fn reduce(
     let mut out = PartWriter::create(task, &env.attempts)?;
     if !sources.is_empty() {
         let mut pairs = Merge::open(&sources, order, control)?;
-        run_function((Role::Reducer, &job.reducer), task, &env.functions, &mut pairs, control, &mut out)?;
+        run_function(Role::Reducer, &job.reducer, task, &mut pairs, &mut out)?;
         out.counter(TASK, REDUCE_INPUT_RECORDS, pairs.pairs);
     } else if let (Function::Command { line }, Some(_)) = (&job.reducer, &task.options.streaming) {
         // Hadoop starts every reducer, and some write a header or a count.
-        Command { role: Role::Reducer, line, task, range: None, position: 0 }.run(
-            control,
-            |_| Ok(()),
-            &mut out,
-        )?;
+        Command { role: Role::Reducer, line, task, range: None, position: 0 }
+            .run(&mut |_| Ok(()), &mut out)?;
     }
     let mut output = out.finish(control)?;
     control.remarks().add_to(&mut output.result);
@@ -77,20 +69,20 @@ fn reduce(
 
 /// Runs a combiner or a reducer on all keys.
 pub(super) fn run_function<P: Pairs + Send>(
-    (role, function): (Role, &Function),
-    task: &RunningTask,
-    functions: &Functions,
+    role: Role,
+    function: &Function,
+    task: &RunningTask<'_>,
     pairs: &mut P,
-    control: &Control,
     out: &mut impl Sink,
 ) -> Result<(), TaskFailure> {
     let (name, args) = match function {
         Function::Builtin { name, args } => (name, args),
         Function::Command { line } => {
-            return Command { role, line, task, range: None, position: 0 }.reduce(pairs, control, out);
+            return Command { role, line, task, range: None, position: 0 }.reduce(pairs, out);
         }
     };
-    let mut reducer = functions.make_reducer(name, args)?;
+    let control = task.control;
+    let mut reducer = task.functions.make_reducer(name, args)?;
     let mut emitter = Emitter::new(out);
     let mut key = Vec::new();
     let mut keys = 0;
@@ -135,6 +127,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::function::Functions;
     use crate::logic::job::{Attempt, Job, Setup, TaskId};
     use crate::run_file::RunWriter;
 

@@ -192,6 +192,12 @@ impl RunWriter {
         self.file.write_all(&trailer).map_err(|error| cannot_write(&self.path, &error))?;
         Ok((self.path, self.index))
     }
+
+    /// Like [`finish`](Self::finish), for a temporary file with one partition.
+    pub(super) fn into_source(self) -> Result<Source, TaskFailure> {
+        let (path, index) = self.finish()?;
+        Ok(Source { map: None, path, extent: index.0[0] })
+    }
 }
 
 /// Returns the failure of a task that cannot write a file.

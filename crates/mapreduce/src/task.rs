@@ -35,13 +35,14 @@ pub struct Task {
     pub worker: Option<WorkerId>,
 }
 
-/// A [`Task`] as the engine runs it, with the options of its job.
-#[derive(Debug)]
-pub(crate) struct RunningTask {
+/// A [`Task`] as the engine runs it, with the options of its job and what all its steps need.
+pub(crate) struct RunningTask<'a> {
     pub(crate) setup: Arc<Setup>,
     pub(crate) attempt: Attempt,
     /// See [`Task::worker`].
     pub(crate) worker: Option<WorkerId>,
+    pub(crate) functions: &'a Functions,
+    pub(crate) control: &'a Control,
     pub(crate) options: JobOptions,
     /// The order of keys.
     pub(crate) order: Order,
@@ -49,13 +50,18 @@ pub(crate) struct RunningTask {
     pub(crate) has_combiner_failed: AtomicBool,
 }
 
-impl RunningTask {
+impl<'a> RunningTask<'a> {
     /// Fails if the job has an invalid option.
-    pub(crate) fn new(task: &Task) -> Result<Self, TaskFailure> {
+    pub(crate) fn new(
+        task: &Task,
+        functions: &'a Functions,
+        control: &'a Control,
+    ) -> Result<Self, TaskFailure> {
         let Task { setup, attempt, worker } = task.clone();
         let options = setup.job.options().map_err(TaskFailure::permanent)?;
         let order = Order::of(&setup.job, &options);
-        Ok(Self { setup, attempt, worker, options, order, has_combiner_failed: AtomicBool::new(false) })
+        let has_combiner_failed = AtomicBool::new(false);
+        Ok(Self { setup, attempt, worker, functions, control, options, order, has_combiner_failed })
     }
 
     pub(crate) fn partitions(&self) -> Partitions<'_> {

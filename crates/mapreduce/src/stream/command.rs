@@ -11,14 +11,16 @@ use crate::logic::job::{EMPTY_VALUE, Phase, Role, Setup};
 use crate::logic::split::FileRange;
 use crate::part_writer::{write_joined, write_pair};
 use crate::sink::Sink;
-use crate::task::{Control, RunningTask};
+use crate::task::RunningTask;
+
+/// Writes the input of a command. It is called once, on a separate thread.
+pub(crate) type Feed<'a> = &'a mut (dyn FnMut(&mut dyn Write) -> io::Result<()> + Send);
 
 /// A command that runs for a task.
-#[derive(Debug)]
 pub(crate) struct Command<'a> {
     pub(crate) role: Role,
     pub(crate) line: &'a str,
-    pub(crate) task: &'a RunningTask,
+    pub(crate) task: &'a RunningTask<'a>,
     /// The input of a mapper.
     pub(crate) range: Option<&'a FileRange>,
     /// The number of mappers that the task has started before this one.
@@ -93,16 +95,6 @@ impl Command<'_> {
         variables.into_iter().map(|(name, value)| (name.to_string(), value)).chain(job_variables).collect()
     }
 
-    /// Runs a mapper on the lines of a file or a part of it.
-    pub(crate) fn map(
-        &self,
-        records: &mut LineReader<'_>,
-        control: &Control,
-        out: &mut impl Sink,
-    ) -> Result<(), TaskFailure> {
-        self.run(control, |stdin| self.write_records(records, stdin), out)
-    }
-
     /// Writes the lines of a file or a part of it for a mapper.
     pub(crate) fn write_records(
         &self,
@@ -125,13 +117,13 @@ impl Command<'_> {
     pub(crate) fn reduce<P: Pairs + Send>(
         &self,
         pairs: &mut P,
-        control: &Control,
         out: &mut impl Sink,
     ) -> Result<(), TaskFailure> {
         let separator = self.task.setup.job.fields.separator;
         let no_value = if self.task.options.always_separator { EMPTY_VALUE } else { &[] };
         let rules = &self.task.options.streaming;
-        let feed = |stdin: &mut dyn Write| -> io::Result<()> {
+        let control = self.task.control;
+        let mut feed = |stdin: &mut dyn Write| -> io::Result<()> {
             while let Some((key, value)) = pairs.peek() {
                 match rules {
                     Some(rules) => write_joined(stdin, key, rules.reduce_input.as_bytes(), value)?,
@@ -144,16 +136,11 @@ impl Command<'_> {
             }
             Ok(())
         };
-        self.run(control, feed, out)
+        self.run(&mut feed, out)
     }
 
     /// Runs the command. `feed` writes its input. Each output line is a pair, or a line of the job's output.
-    pub(crate) fn run(
-        &self,
-        control: &Control,
-        feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
-        out: &mut impl Sink,
-    ) -> Result<(), TaskFailure> {
+    pub(crate) fn run(&self, feed: Feed<'_>, out: &mut impl Sink) -> Result<(), TaskFailure> {
         let setup = &self.task.setup;
         let is_output = self.role == Role::Reducer || setup.is_map_only();
         let cut = self.task.options.streaming.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
@@ -174,7 +161,7 @@ impl Command<'_> {
             };
             out.push(key, value)
         };
-        let counters = process::run(self, control, feed, add_line)?;
+        let counters = process::run(self, feed, add_line)?;
         for (group, name, amount) in counters.iter() {
             out.counter(group, name, amount);
         }

@@ -36,7 +36,7 @@ pub(super) fn output_cut(rules: &Streaming, role: Role) -> &Cut {
 }
 
 /// Gives the variables of a command the form that they have in Hadoop. Scripts take IDs and URLs apart.
-pub(super) fn adapt_variables(task: &RunningTask, variables: &mut [(&str, String)]) {
+pub(super) fn adapt_variables(task: &RunningTask<'_>, variables: &mut [(&str, String)]) {
     let Some(rules) = &task.options.streaming else { return };
     for (name, value) in variables {
         match *name {

@@ -5,7 +5,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 
-use super::command::Command;
+use super::command::{Command, Feed};
 use super::explain::explain;
 use super::line_ends::LineEnds;
 use super::log::Log;
@@ -16,25 +16,25 @@ use crate::input::task_failure_in;
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Function, Limits, Role};
-use crate::task::{Control, PROCESS_MARK, allow_huge_pages, kill_group, kill_marked};
+use crate::task::{PROCESS_MARK, allow_huge_pages, kill_group, kill_marked};
 
 const BUFFER: usize = 64 << 10;
 
 /// Runs a command to its end. `feed` writes its input on a separate thread, `line` receives each output line.
 pub(super) fn run(
     command: &Command<'_>,
-    control: &Control,
-    feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
+    feed: Feed<'_>,
     line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<Counters, TaskFailure> {
-    let place = Place::prepare(command, control)?;
+    let control = command.task.control;
+    let place = Place::prepare(command)?;
     let _marked = Guarded::mark(control.process_mark());
-    let mut child = start(command, &place, control)
-        .map_err(|error| TaskFailure::machine(format!("cannot start sh: {error}")))?;
+    let mut child =
+        start(command, &place).map_err(|error| TaskFailure::machine(format!("cannot start sh: {error}")))?;
     let group = i32::try_from(child.id()).expect("a process id is positive");
     let guarded = Guarded::group(group);
     control.add_group(group);
-    let outcome = communicate(&mut child, group, command, control, feed, line);
+    let outcome = communicate(&mut child, group, command, feed, line);
     control.remove_group(group);
     if outcome.is_err() || control.is_cancelled() {
         // Some processes may have closed their pipes and still run.
@@ -76,7 +76,8 @@ struct Place {
 }
 
 impl Place {
-    fn prepare(command: &Command<'_>, control: &Control) -> Result<Self, TaskFailure> {
+    fn prepare(command: &Command<'_>) -> Result<Self, TaskFailure> {
+        let control = command.task.control;
         let mut workspace = control.workspace();
         let Some(workspace) = workspace.as_mut() else {
             let directory = control.directory().map(Path::to_owned);
@@ -95,7 +96,7 @@ impl Place {
     }
 }
 
-fn start(command: &Command<'_>, place: &Place, control: &Control) -> io::Result<Child> {
+fn start(command: &Command<'_>, place: &Place) -> io::Result<Child> {
     let mut shell = std::process::Command::new(programs::SHELL);
     shell.envs(place.temporary.iter().map(|directory| ("TMPDIR", directory)));
     shell.arg0("sh").arg("-c").envs(command.environment());
@@ -113,7 +114,7 @@ fn start(command: &Command<'_>, place: &Place, control: &Control) -> io::Result<
         shell.arg(command.line);
     }
     shell
-        .env(PROCESS_MARK, control.process_mark())
+        .env(PROCESS_MARK, command.task.control.process_mark())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -161,10 +162,10 @@ fn communicate(
     child: &mut Child,
     group: i32,
     command: &Command<'_>,
-    control: &Control,
-    feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
+    feed: Feed<'_>,
     line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<(Counters, Remarks), TaskFailure> {
+    let control = command.task.control;
     let stdin = child.stdin.take().expect("it is piped");
     let stdout = child.stdout.take().expect("it is piped");
     let stderr = child.stderr.take().expect("it is piped");
@@ -181,7 +182,7 @@ fn communicate(
             failure
         });
         let stderr_reader = threads.spawn(move || read_stderr(stderr, Log::of(command), control));
-        let read = read_lines(stdout, command, control, line);
+        let read = read_lines(stdout, command, line);
         if read.is_err() {
             control.kill_commands();
         }
@@ -195,7 +196,6 @@ fn communicate(
 fn read_lines(
     stdout: impl Read,
     command: &Command<'_>,
-    control: &Control,
     mut each: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<(), TaskFailure> {
     let limit = u64::from(command.task.setup.job.limits.max_record_bytes) + 1;
@@ -217,7 +217,7 @@ fn read_lines(
             return Err(explain(command, &reason, ""));
         }
         each(&line)?;
-        control.step();
+        command.task.control.step();
     }
 }
 
