@@ -35,20 +35,20 @@ impl Command<'_> {
         first.map_or(task.index, |first| first.saturating_add(self.position))
     }
 
-    /// Returns the ID of the task without `task_`, in a job with this ID.
-    fn task_id(&self, job: &str) -> String {
+    /// Returns the ID of the task without `task_`, as the command sees it.
+    fn task_id(&self) -> String {
+        let id = self.task.options.streaming.as_ref().map_or(&self.task.setup.id, |rules| &rules.id);
         let phase = if self.task.attempt.task.phase == Phase::Map { "m" } else { "r" };
-        format!("{job}_{phase}_{:06}", self.index())
+        format!("{id}_{phase}_{:06}", self.index())
     }
 
-    fn attempt_id(&self, job: &str) -> String {
-        format!("attempt_{}_{}", self.task_id(job), self.task.attempt.number - 1)
+    fn attempt_id(&self) -> String {
+        format!("attempt_{}_{}", self.task_id(), self.task.attempt.number - 1)
     }
 
     /// Returns the name of its log, which is the ID of the attempt that it sees.
     pub(super) fn log_name(&self) -> String {
-        let id = self.task.options.streaming.as_ref().map_or(&self.task.setup.id, |rules| &rules.id);
-        self.attempt_id(id).replace('/', "_")
+        self.attempt_id().replace('/', "_")
     }
 
     /// Returns the variables that are added to the environment of the command.
@@ -57,42 +57,36 @@ impl Command<'_> {
     /// old names, as far as programs are known to use them.
     pub(super) fn environment(&self) -> Vec<(String, String)> {
         let Setup { id, job, maps, reducers, .. } = &*self.task.setup;
-        let task = self.task.attempt.task;
         let maps = self.task.options.mappers_before(*maps).unwrap_or(*maps);
-        let task_name = format!("task_{}", self.task_id(id));
-        let attempt_name = self.attempt_id(id);
-        let mut variables: Vec<(&str, String)> = vec![
-            ("mapreduce_job_id", id.clone()),
-            ("mapreduce_job_name", job.name.clone()),
-            ("mapreduce_job_maps", maps.to_string()),
-            ("mapreduce_job_reduces", reducers.to_string()),
-            ("mapreduce_job_output_dir", job.output.directory.clone()),
-            ("mapreduce_task_id", task_name.clone()),
-            ("mapreduce_task_attempt_id", attempt_name.clone()),
-            ("mapreduce_task_partition", self.index().to_string()),
-            ("mapreduce_task_ismap", (task.phase == Phase::Map).to_string()),
-            ("mapred_job_id", id.clone()),
-            ("mapred_job_name", job.name.clone()),
-            ("mapred_map_tasks", maps.to_string()),
-            ("mapred_reduce_tasks", reducers.to_string()),
-            ("mapred_tip_id", task_name),
-            ("mapred_task_id", attempt_name),
-            ("mapred_task_partition", self.index().to_string()),
-            ("mapred_task_is_map", (task.phase == Phase::Map).to_string()),
+        let is_map = self.task.attempt.task.phase == Phase::Map;
+        // In a job for Hadoop, IDs and URLs have the form that they have there. Scripts take them apart.
+        let rules = self.task.options.streaming.as_ref();
+        let id = rules.map_or_else(|| id.clone(), |rules| format!("job_{}", rules.id));
+        let mut renamed = vec![
+            ("mapreduce_job_id", "mapred_job_id", id),
+            ("mapreduce_job_name", "mapred_job_name", job.name.clone()),
+            ("mapreduce_job_maps", "mapred_map_tasks", maps.to_string()),
+            ("mapreduce_job_reduces", "mapred_reduce_tasks", reducers.to_string()),
+            ("mapreduce_task_id", "mapred_tip_id", format!("task_{}", self.task_id())),
+            ("mapreduce_task_attempt_id", "mapred_task_id", self.attempt_id()),
+            ("mapreduce_task_partition", "mapred_task_partition", self.index().to_string()),
+            ("mapreduce_task_ismap", "mapred_task_is_map", is_map.to_string()),
         ];
         if let Some(range) = self.range {
-            variables.extend([
-                ("mapreduce_map_input_file", input::absolute(&range.file)),
-                ("mapreduce_map_input_start", range.offset.to_string()),
-                ("mapreduce_map_input_length", range.length.to_string()),
-                ("map_input_file", input::absolute(&range.file)),
-                ("map_input_start", range.offset.to_string()),
-                ("map_input_length", range.length.to_string()),
+            let path = input::absolute(&range.file);
+            let file = rules.map_or_else(|| path.clone(), |rules| rules.url(&path));
+            renamed.extend([
+                ("mapreduce_map_input_file", "map_input_file", file),
+                ("mapreduce_map_input_start", "map_input_start", range.offset.to_string()),
+                ("mapreduce_map_input_length", "map_input_length", range.length.to_string()),
             ]);
         }
-        hadoop::adapt_variables(self.task, &mut variables);
-        let job_variables = job.variables().cloned();
-        variables.into_iter().map(|(name, value)| (name.to_string(), value)).chain(job_variables).collect()
+        let mut variables = vec![("mapreduce_job_output_dir".to_owned(), job.output.directory.clone())];
+        for (name, old_name, value) in renamed {
+            variables.extend([(name.to_owned(), value.clone()), (old_name.to_owned(), value)]);
+        }
+        variables.extend(job.variables().cloned());
+        variables
     }
 
     /// Writes the lines of a file or a part of it for a mapper.
