@@ -12,30 +12,22 @@
 //!
 //! Scripts and libraries read the output of these commands, so it is that of Hadoop.
 
+#![doc(hidden)]
+
 mod command;
 mod conf;
-#[doc(hidden)]
 pub mod fs;
-#[doc(hidden)]
 pub mod launch;
-#[doc(hidden)]
 pub mod log;
 mod name_node;
-#[doc(hidden)]
 pub mod options;
-#[doc(hidden)]
 pub mod paths;
 mod patterns;
 mod properties;
-#[doc(hidden)]
 pub mod registry;
-#[doc(hidden)]
 pub mod setup;
-#[doc(hidden)]
 pub mod site;
-#[doc(hidden)]
 pub mod stage;
-#[doc(hidden)]
 pub mod translate;
 
 /// Hadoop's programs. Each of these names stands for the command `hadoop`, also as the name of a link to the program.

@@ -11,6 +11,7 @@
 use std::io::{self, Read};
 
 use crate::logic::job::Limits;
+use crate::logic::split::encoding::push_varint;
 
 /// The raw size at which a block is closed, in bytes.
 pub(super) const BLOCK: usize = 64 << 10;
@@ -81,6 +82,7 @@ fn write_header(block: &mut [u8], raw: usize) -> &[u8] {
     block
 }
 
+#[inline]
 fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a block is shorter than 4 GiB")
 }
@@ -134,8 +136,8 @@ pub(super) fn corrupt(what: &str) -> io::Error {
 /// Appends a pair in the format of a block.
 #[inline]
 pub(super) fn push_pair(bytes: &mut Vec<u8>, key: &[u8], value: &[u8]) {
-    push_varint(bytes, key.len());
-    push_varint(bytes, value.len());
+    push_varint(bytes, length(key.len()).into());
+    push_varint(bytes, length(value.len()).into());
     bytes.extend_from_slice(key);
     bytes.extend_from_slice(value);
 }
@@ -153,16 +155,6 @@ pub(super) fn pair(
         return Err(corrupt("a pair extends beyond its block"));
     }
     Ok((at..middle, middle..middle + value))
-}
-
-#[inline]
-fn push_varint(bytes: &mut Vec<u8>, number: usize) {
-    let mut number = length(number);
-    while number >= 0x80 {
-        bytes.push((number & 0x7f) as u8 | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number as u8);
 }
 
 #[inline]

@@ -171,37 +171,28 @@ fn run_plan(
     result
 }
 
-/// Returns where the commands of a job run.
+/// Unpacks the archives of a job, and returns where its commands run.
 fn directories(
     job: &Job,
     mut files: Option<JobFiles>,
     scratch: &Path,
     cancel: &AtomicBool,
 ) -> Result<Directories, JobFailure> {
-    unpack_archives(job, &mut files, scratch, cancel)?;
-    if !(job.runs_commands() && job.options().map_err(JobFailure::Refused)?.isolated) {
+    let options = job.options().map_err(JobFailure::Refused)?;
+    if !options.archives.is_empty() {
+        let step = || if cancel.load(Ordering::Relaxed) { Err(TaskFailure::cancelled()) } else { Ok(()) };
+        let unpacked = files.get_or_insert_default().unpack(&options.archives, scratch, &step);
+        unpacked.map_err(|failure| match failure.cause {
+            Cause::Cancelled => JobFailure::Cancelled,
+            Cause::Machine => JobFailure::Machine(failure.message),
+            _ => JobFailure::Refused(failure.message),
+        })?;
+    }
+    if !(job.runs_commands() && options.isolated) {
         return Ok(files.map_or(Directories::Current, |files| Directories::Linked(Arc::new(files))));
     }
     let layout = files.map_or_else(|| Layout::of_caller(job), |files| Layout::of_files(&files));
     Ok(Directories::Isolated(Arc::new(Workspaces::new(layout, scratch))))
-}
-
-fn unpack_archives(
-    job: &Job,
-    files: &mut Option<JobFiles>,
-    scratch: &Path,
-    cancel: &AtomicBool,
-) -> Result<(), JobFailure> {
-    let archives = job.options().map_err(JobFailure::Refused)?.archives;
-    if archives.is_empty() {
-        return Ok(());
-    }
-    let step = || if cancel.load(Ordering::Relaxed) { Err(TaskFailure::cancelled()) } else { Ok(()) };
-    files.get_or_insert_default().unpack(&archives, scratch, &step).map_err(|failure| match failure.cause {
-        Cause::Cancelled => JobFailure::Cancelled,
-        Cause::Machine => JobFailure::Machine(failure.message),
-        _ => JobFailure::Refused(failure.message),
-    })
 }
 
 /// Returns an id that is unique on this machine.

@@ -292,6 +292,15 @@ fn stamp(path: &Path) -> Option<Stamp> {
     Some((found.ino(), found.mode(), found.len(), times))
 }
 
+/// Where a command runs.
+pub(crate) struct Place {
+    /// `None`: in the working directory of this process.
+    pub(crate) directory: Option<PathBuf>,
+    /// Whether the files in the directory were shipped with the job.
+    pub(crate) is_shipped: bool,
+    pub(crate) temporary: Option<PathBuf>,
+}
+
 /// The directories of one attempt at a time. They are removed when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Workspace {
@@ -304,16 +313,9 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    pub(crate) fn working_directory(&self) -> PathBuf {
-        self.path.join(WORK)
-    }
-
-    pub(crate) fn temporary_directory(&self) -> PathBuf {
-        self.path.join(TEMPORARY)
-    }
-
-    pub(crate) fn is_shipped(&self) -> bool {
-        self.layout.is_shipped
+    pub(crate) fn place(&self) -> Place {
+        let temporary = Some(self.path.join(TEMPORARY));
+        Place { directory: Some(self.path.join(WORK)), is_shipped: self.layout.is_shipped, temporary }
     }
 
     /// Creates the content, or undoes what commands have done to it.

@@ -212,16 +212,6 @@ impl Attempt {
         if workers.is_empty() {
             return Ok(());
         }
-        self.fetch_sources(workers, path, collected)
-    }
-
-    /// Fetches this partition of the outputs of other workers into a file.
-    fn fetch_sources(
-        &self,
-        workers: Vec<Outputs<'_>>,
-        path: &Path,
-        collected: &mut Collected,
-    ) -> Result<(), Ending> {
         let Work { job, attempt } = self.work;
         let wanted = Wanted {
             job,

@@ -93,7 +93,7 @@ fn check_removable(shell: &Shell<'_>, entry: &Entry) -> Outcome {
     if path.parent().is_none() || Some(path) == shell.file_system.root.as_ref() {
         return Err(problem(shown, "The root directory cannot be removed"));
     }
-    shell.check_inside(entry, false)
+    shell.file_system.check_inside(entry, false)
 }
 
 /// Removes a file, a link, or a directory with all that is in it.
@@ -164,7 +164,7 @@ pub(super) fn mode(shell: &mut Shell<'_>, arguments: &[&str]) -> Outcome {
         if shell.has("-R") && path.is_symlink() {
             return Ok(());
         }
-        shell.check_inside(entry, true)?;
+        shell.file_system.check_inside(entry, true)?;
         let found = path.metadata().map_err(at(shown))?;
         let mode = changed_mode(text, found.mode() & 0o7777, found.is_dir()).expect("the text was checked");
         fs::set_permissions(path, Permissions::from_mode(mode)).map_err(at(shown))

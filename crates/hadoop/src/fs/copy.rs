@@ -114,7 +114,7 @@ fn pairs(
 
 fn check_new(shell: &Shell<'_>, target: &Entry) -> Outcome {
     // A link to a file is replaced, and a link to a directory is followed.
-    shell.check_inside(target, target.path.is_dir())?;
+    shell.file_system.check_inside(target, target.path.is_dir())?;
     if target.path.is_file() && !shell.has("-f") {
         Err(problem(&target.shown, "File exists"))
     } else {
@@ -199,7 +199,7 @@ pub(super) fn merge(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
 pub(super) fn append(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
     let (sources, text) = split_target(paths);
     let target = destination(&shell.file_system, text)?;
-    shell.check_inside(&target, true)?;
+    shell.file_system.check_inside(&target, true)?;
     let path = target.path;
     let open = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;

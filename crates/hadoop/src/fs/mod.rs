@@ -272,15 +272,10 @@ impl<'a> Shell<'a> {
             let mut entries = Vec::new();
             self.report(existing_or_new(&self.file_system, text).map(|found| entries = found))?;
             for entry in entries {
-                let result = self.check_inside(&entry, true).and_then(|()| visit(self, &entry));
+                let result = self.file_system.check_inside(&entry, true).and_then(|()| visit(self, &entry));
                 self.report(result)?;
             }
         }
         Ok(())
-    }
-
-    /// See [`FileSystem::check_inside`].
-    fn check_inside(&self, entry: &Entry, follows: bool) -> Outcome {
-        self.file_system.check_inside(entry, follows)
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn keep(shell: &mut Shell<'_>, entry: &Entry) -> Result<bool, Error> 
     while let Some(part) = parts.next() {
         target = free_name(&target, &part.to_string_lossy(), parts.peek().is_some());
     }
-    shell.check_inside(&target, false)?;
+    shell.file_system.check_inside(&target, false)?;
     let parent = target.path.parent().expect("it is in the trash");
     let created = DirBuilder::new().recursive(true).mode(0o700).create(parent);
     created
@@ -86,7 +86,7 @@ pub(super) fn expunge(shell: &mut Shell<'_>, _: &[&str]) -> Outcome {
     if !trash.path.is_dir() {
         return Ok(());
     }
-    shell.check_inside(&trash, true)?;
+    shell.file_system.check_inside(&trash, true)?;
     let interval = interval(shell)?;
     let is_old = |time: SystemTime| time.elapsed().is_ok_and(|age| age > interval);
     for entry in trash.children().map_err(at(&trash.shown))? {

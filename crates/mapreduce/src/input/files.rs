@@ -53,9 +53,9 @@ pub(super) fn find(input: &str, exclusions: &Exclusions, found: &mut Found) -> R
         let entries = sorted_entries(path).map_err(unreadable)?;
         return search.add_entries(&entries, "");
     }
-    let inspected = inspect(path).map_err(unreadable)?;
+    let (file, has_new_format) = inspect(path).map_err(unreadable)?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    if exclusions.matches(&name) { Ok(()) } else { search.add_file(inspected) }
+    if exclusions.matches(&name) { Ok(()) } else { found.add(file, has_new_format) }
 }
 
 /// Divides an input after its leading directories that exist. Their names are no patterns, even if they look like
@@ -63,12 +63,6 @@ pub(super) fn find(input: &str, exclusions: &Exclusions, found: &mut Found) -> R
 fn split_at_existing(input: &str) -> (&str, &str) {
     let ends = input.match_indices('/').map(|(at, _)| at + 1);
     input.split_at(ends.take_while(|end| Path::new(&input[..*end]).is_dir()).last().unwrap_or(0))
-}
-
-/// A file that can be an input.
-struct Inspected {
-    file: InputFile,
-    has_new_format: bool,
 }
 
 /// Searches an input. Methods return an error only if there are too many files.
@@ -174,7 +168,7 @@ impl Search<'_> {
             }
         } else {
             match inspect(path) {
-                Ok(inspected) => return self.add_file(inspected),
+                Ok((file, has_new_format)) => return self.found.add(file, has_new_format),
                 Err(problem) => self.skip(path, problem),
             }
         }
@@ -183,11 +177,6 @@ impl Search<'_> {
 
     fn is_first_visit(&mut self, path: &Path) -> bool {
         self.seen.as_mut().is_none_or(|seen| seen.insert(path.to_owned()))
-    }
-
-    fn add_file(&mut self, Inspected { file, has_new_format }: Inspected) -> Result<(), TaskFailure> {
-        self.found.has_new_formats |= has_new_format;
-        self.found.add(file)
     }
 
     fn skip(&mut self, path: &Path, problem: Problem) {
@@ -228,8 +217,8 @@ fn sorted_entries(path: &Path) -> Result<Vec<DirEntry>, Problem> {
     Ok(entries)
 }
 
-/// Checks that a file can be read, and finds out its format. Returns the problem if it cannot be an input.
-fn inspect(path: &Path) -> Result<Inspected, Problem> {
+/// Checks that a file can be read. Returns it and whether its format is new, or the problem if it cannot be an input.
+fn inspect(path: &Path) -> Result<(InputFile, bool), Problem> {
     // Opening a named pipe would wait for a writer.
     if !fs::metadata(path)?.is_file() {
         return Err(Problem::Special);
@@ -242,7 +231,7 @@ fn inspect(path: &Path) -> Result<Inspected, Problem> {
     let has_new_format = !sample.is_empty() && is_new(format, &sample, file);
     let version = FileVersion { size: metadata.len(), fingerprint: fingerprint(&sample) };
     let file = InputFile { path: name.to_string(), compression: format.compression(), version };
-    Ok(Inspected { file, has_new_format })
+    Ok((file, has_new_format))
 }
 
 /// Returns the first and last bytes of a file with this size.
@@ -449,7 +438,7 @@ mod tests {
         // The clock of file systems may be coarse.
         let time = SystemTime::now() - std::time::Duration::from_secs(10);
         File::options().append(true).open(&path).and_then(|file| file.set_modified(time)).expect("set");
-        let range = inspect(&path).expect("readable").file.into();
+        let range = inspect(&path).expect("readable").0.into();
         let opened = is_open.then(|| open(&range).expect("unchanged"));
         change(&path);
         let opened = opened.map_or_else(|| open(&range), Ok);

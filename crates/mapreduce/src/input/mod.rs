@@ -57,7 +57,8 @@ pub struct Found {
 }
 
 impl Found {
-    fn add(&mut self, file: InputFile) -> Result<(), TaskFailure> {
+    fn add(&mut self, file: InputFile, has_new_format: bool) -> Result<(), TaskFailure> {
+        self.has_new_formats |= has_new_format;
         if self.files.len() >= MAX_FILES {
             return Err(TaskFailure::permanent(format!(
                 "the job has more than {MAX_FILES} input files; merge them, or use fewer"

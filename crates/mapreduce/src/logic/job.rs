@@ -157,7 +157,9 @@ impl Job {
         if self.fields.key_fields == 0 {
             return Err("a key needs at least one field".into());
         }
-        self.partitioning.check()?;
+        if let Partitioning::Fields { first: 0, .. } = self.partitioning {
+            return Err("partitioning by fields needs at least one field".into());
+        }
         self.limits.check()
     }
 }

@@ -24,15 +24,6 @@ pub enum Partitioning {
     Range,
 }
 
-impl Partitioning {
-    pub(super) fn check(&self) -> Result<(), String> {
-        match self {
-            Self::Fields { first: 0, .. } => Err("partitioning by fields needs at least one field".into()),
-            _ => Ok(()),
-        }
-    }
-}
-
 /// A [`Partitioning`] with everything needed to assign a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Partitioner {

@@ -5,7 +5,7 @@
 //! `offset - 1`, and reads beyond the end of the range to finish the last line. So every line belongs to exactly one
 //! split.
 
-mod encoding;
+pub(crate) mod encoding;
 mod format;
 
 use std::fmt;

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::programs::SHELL;
 use crate::task::PROCESS_MARK;
@@ -62,7 +62,7 @@ impl Guarded {
     }
 
     fn new(target: String) -> Self {
-        let mut state = state();
+        let mut state = STATE.lock();
         state.targets.push(target.clone());
         state.send(&format!("add {target}\n"));
         Self(target)
@@ -71,17 +71,12 @@ impl Guarded {
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        let mut state = state();
+        let mut state = STATE.lock();
         if let Some(at) = state.targets.iter().position(|target| *target == self.0) {
             state.targets.swap_remove(at);
         }
         state.send(&format!("remove {}\n", self.0));
     }
-}
-
-fn state() -> MutexGuard<'static, State> {
-    // A panic cannot leave this data half changed.
-    STATE.lock()
 }
 
 impl State {

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ExitStatus, Stdio};
 
 use super::command::{Command, Feed};
@@ -17,6 +17,7 @@ use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Function, Limits, Role};
 use crate::task::{PROCESS_MARK, allow_huge_pages, kill_group, kill_marked};
+use crate::workspace::Place;
 
 const BUFFER: usize = 64 << 10;
 
@@ -27,7 +28,7 @@ pub(super) fn run(
     line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<Counters, TaskFailure> {
     let control = command.task.control;
-    let place = Place::prepare(command)?;
+    let place = prepare_place(command)?;
     let _marked = Guarded::mark(control.process_mark());
     let mut child =
         start(command, &place).map_err(|error| TaskFailure::machine(format!("cannot start sh: {error}")))?;
@@ -66,34 +67,20 @@ pub(super) fn run(
     Err(explain(command, &reason, &remarks.tail))
 }
 
-/// Where a command runs.
-struct Place {
-    /// `None`: in the working directory of this process.
-    directory: Option<PathBuf>,
-    /// Whether the files in the directory were shipped with the job.
-    is_shipped: bool,
-    temporary: Option<PathBuf>,
-}
-
-impl Place {
-    fn prepare(command: &Command<'_>) -> Result<Self, TaskFailure> {
-        let control = command.task.control;
-        let mut workspace = control.workspace();
-        let Some(workspace) = workspace.as_mut() else {
-            let directory = control.directory().map(Path::to_owned);
-            return Ok(Self { is_shipped: directory.is_some(), directory, temporary: None });
-        };
-        // A combiner shares the directory of its mapper, which may be running.
-        let has_mapper = matches!(command.task.setup.job.mapper, Function::Command { .. });
-        if command.role != Role::Combiner || !has_mapper {
-            workspace.restore(control)?;
-        }
-        Ok(Self {
-            directory: Some(workspace.working_directory()),
-            is_shipped: workspace.is_shipped(),
-            temporary: Some(workspace.temporary_directory()),
-        })
+/// Returns where a command runs, and puts back what earlier commands have changed there.
+fn prepare_place(command: &Command<'_>) -> Result<Place, TaskFailure> {
+    let control = command.task.control;
+    let mut workspace = control.workspace();
+    let Some(workspace) = workspace.as_mut() else {
+        let directory = control.directory().map(Path::to_owned);
+        return Ok(Place { is_shipped: directory.is_some(), directory, temporary: None });
+    };
+    // A combiner shares the directory of its mapper, which may be running.
+    let has_mapper = matches!(command.task.setup.job.mapper, Function::Command { .. });
+    if command.role != Role::Combiner || !has_mapper {
+        workspace.restore(control)?;
     }
+    Ok(workspace.place())
 }
 
 fn start(command: &Command<'_>, place: &Place) -> io::Result<Child> {
@@ -120,41 +107,30 @@ fn start(command: &Command<'_>, place: &Place) -> io::Result<Child> {
         .stderr(Stdio::piped())
         // A separate process group, so that a whole pipeline can be killed at once and does not receive Ctrl-C.
         .process_group(0);
-    kill_with_this_thread(&mut shell);
-    kill_first_without_memory(&mut shell);
+    #[cfg(target_os = "linux")]
+    let_kernel_kill(&mut shell);
     allow_huge_pages(&mut shell);
     programs::spawn(&mut shell)
 }
 
-/// Makes the kernel choose the command when memory runs out. It would otherwise inherit the protection of a node.
-fn kill_first_without_memory(shell: &mut std::process::Command) {
+/// Makes the kernel kill the shell when this thread ends, because a killed process cannot clean up. The other processes
+/// of the command are [`Guarded`].
+///
+/// Also makes it choose the command when memory runs out. The command would otherwise inherit the protection of a node.
+#[cfg(target_os = "linux")]
+fn let_kernel_kill(shell: &mut std::process::Command) {
     // SAFETY: the closure makes only system calls, which are allowed between fork and exec, with valid pointers.
-    #[cfg(target_os = "linux")]
     unsafe {
         shell.pre_exec(|| {
+            if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
+                return Err(io::Error::last_os_error());
+            }
             let file = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
             // If this fails, the command runs with the inherited value.
             libc::write(file, b"1000".as_ptr().cast(), 4);
             Ok(())
         });
     }
-    #[cfg(not(target_os = "linux"))]
-    let _ = shell;
-}
-
-/// Makes the kernel kill the shell when this thread ends, because a killed process cannot clean up. The other processes
-/// of the command are [`Guarded`].
-fn kill_with_this_thread(shell: &mut std::process::Command) {
-    // SAFETY: the closure makes one system call, which is allowed between fork and exec.
-    #[cfg(target_os = "linux")]
-    unsafe {
-        shell.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error()),
-        });
-    }
-    #[cfg(not(target_os = "linux"))]
-    let _ = shell;
 }
 
 /// Writes the input and reads the output of a command until it has exited. Does not reap it.

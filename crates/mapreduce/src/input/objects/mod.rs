@@ -74,9 +74,8 @@ pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Res
 }
 
 fn add(found: &mut Found, object: InputFile) -> Result<(), TaskFailure> {
-    found.has_new_formats |=
-        !matches!(Format::of_name(&object.path), Format::Plain | Format::Gzip | Format::Zstd);
-    found.add(object)
+    let is_old = matches!(Format::of_name(&object.path), Format::Plain | Format::Gzip | Format::Zstd);
+    found.add(object, !is_old)
 }
 
 /// Opens an object one byte before a range, or at its beginning.

@@ -33,7 +33,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::losses::FetchFailures;
-use self::status::Totals;
 pub use self::status::{JobState, JobStatus, PhaseProgress, StandardError, Straggler};
 use self::tracker::ProgressTracker;
 pub use self::waits::Wait;
@@ -186,7 +185,7 @@ struct Entry {
     /// When this coordinator first saw that the output could be collected.
     uncollected_since: Option<Duration>,
     /// The sum of the results of all finished tasks, once it was needed.
-    totals: OnceCell<Totals>,
+    totals: OnceCell<JobStatus>,
 }
 
 /// A worker that is considered alive.

@@ -140,15 +140,6 @@ impl StandardError {
     }
 }
 
-/// The sum of the results of all finished tasks; see the fields of [`JobStatus`].
-#[derive(Clone, Debug, Default)]
-pub(super) struct Totals {
-    counters: Counters,
-    negative_counters: Counters,
-    damaged: FileProblems,
-    stderr: StandardError,
-}
-
 impl JobStatus {
     /// Returns whether the job was cancelled after all of its tasks had finished.
     pub fn was_cancelled_after_success(&self) -> bool {
@@ -178,8 +169,8 @@ impl Coordinator {
             return Some(JobStatus { state, ..JobStatus::default() });
         };
         let state = state(entry);
-        let Totals { counters, negative_counters, damaged, stderr } = match state {
-            JobState::Running => Totals::default(),
+        let totals = match state {
+            JobState::Running => JobStatus::default(),
             _ => entry.totals.get_or_init(|| sum(&entry.table)).clone(),
         };
         let slow =
@@ -202,11 +193,8 @@ impl Coordinator {
             commit,
             input_bytes: entry.spec.input_bytes,
             stragglers: stragglers.take(MAX_STRAGGLERS_SHOWN).collect(),
-            counters,
-            damaged,
-            negative_counters,
-            stderr,
             waiting: self.waits(job, &entry.table),
+            ..totals
         })
     }
 }
@@ -231,8 +219,9 @@ fn phase_progress(Entry { table, tracker, .. }: &Entry, phase: Phase) -> PhasePr
     }
 }
 
-fn sum(table: &Table) -> Totals {
-    let mut totals = Totals::default();
+/// Returns a status with only the sum of the results of all finished tasks.
+fn sum(table: &Table) -> JobStatus {
+    let mut totals = JobStatus::default();
     let mut decrements = Counters::default();
     for (attempt, done) in Phase::ALL.into_iter().flat_map(|phase| table.finished(phase)) {
         totals.counters.merge(&done.result.counters);

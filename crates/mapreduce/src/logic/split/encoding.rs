@@ -61,7 +61,8 @@ fn push(bytes: &mut Vec<u8>, previous: &[u8], range: &FileRange) {
     }
 }
 
-fn push_varint(bytes: &mut Vec<u8>, mut number: u64) {
+#[inline]
+pub(crate) fn push_varint(bytes: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         bytes.push((number & 0x7f) as u8 | 0x80);
         number >>= 7;
@@ -134,9 +135,7 @@ impl<'a> FileRanges<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (array, rest) = self.rest.split_first_chunk()?;
-        self.rest = rest;
-        Some(*array)
+        self.take(N)?.try_into().ok()
     }
 
     fn take(&mut self, length: usize) -> Option<&'a [u8]> {
