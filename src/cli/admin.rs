@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::cluster::{ClusterArgs, addresses, parse_node};
+use super::cluster::{ClusterArgs, parse_node};
 use super::group::POLL_INTERVAL;
 use super::output::{self, Output};
 use super::text::{age_text, aligned, counted, size_text};
@@ -15,7 +15,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::node::exit::{self, Failure};
 use crate::node::monitoring::cluster_status::{
-    NodeResponse, TransactionTotals, ask_all, leaders, missing, notes, shards, status_json, step,
+    NodeResponse, TransactionTotals, addresses, ask_all, leaders, missing, notes, shards, status_json, step,
     transaction_totals,
 };
 

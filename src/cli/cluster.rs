@@ -18,7 +18,7 @@ use crate::messages::admin::NodeStatus;
 use crate::net::transport::{TcpTransport, Transport};
 use crate::node::config::Config;
 use crate::node::exit::Failure;
-use crate::node::monitoring::cluster_status::{NodeResponse, ask_all};
+use crate::node::monitoring::cluster_status::{NodeResponse, ask_statuses};
 use crate::node::security;
 
 /// Addresses of nodes, separated by commas or spaces. `--endpoints` overrides it.
@@ -232,18 +232,13 @@ impl ClusterArgs {
     /// Asks all nodes of the map for their status. Nodes that hang delay the result by at most a second.
     pub(super) async fn statuses(&self, client: &Client, map: &ClusterMap) -> Vec<NodeResponse<NodeStatus>> {
         let client = client.with_deadline(self.timeout.min(Duration::from_secs(1))).failing_fast();
-        ask_all(&client, &addresses(map), |client, node| async move { client.status(node).await }).await
+        ask_statuses(&client, map).await
     }
 }
 
 /// Closes the session, if there is one. A failure is ignored, because an unused session expires.
 pub(super) async fn close(client: Client) {
     let _ = client.with_deadline(CLOSE_TIMEOUT).close().await;
-}
-
-/// Returns the nodes of the cluster.
-pub(super) fn addresses(map: &ClusterMap) -> Vec<(NodeId, String)> {
-    map.members().map(|(node, member)| (node, member.address.clone())).collect()
 }
 
 /// Waits until a shard answers a linearizable read, which proves that it has a leader and a majority.

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::load::{Load, Recorder};
-use crate::cli::cluster::{addresses, token};
+use crate::cli::cluster::token;
 use crate::cli::progress::Progress;
 use crate::client::Client;
 use crate::logic::ids::ShardId;
@@ -26,7 +26,7 @@ use crate::net::handshake::client_hello;
 use crate::net::opening::dial;
 use crate::net::{NetSettings, Outbound};
 use crate::node::exit::{self, Failure};
-use crate::node::monitoring::cluster_status::{self, ask_all};
+use crate::node::monitoring::cluster_status::{self, addresses, ask_statuses};
 
 /// The interval at which shards without a leader are checked.
 const ELECTION_INTERVAL: Duration = Duration::from_millis(50);
@@ -37,15 +37,8 @@ const REBALANCE_TIME: Duration = Duration::from_secs(20);
 pub(super) struct Found {
     client: Client,
     sharding: Sharding,
+    /// The addresses of all leaders, each with its shards.
     leaders: Vec<(String, Vec<ShardId>)>,
-}
-
-/// Finds the leaders. This may take a while, so it precedes the measurement.
-pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
-    let client = load.target.client(load.timeout, true).await?;
-    let sharding = client.sharding().await?;
-    let leaders = leaders(&client, sharding, load.timeout).await?;
-    Ok(Found { client, sharding, leaders })
 }
 
 /// Starts all clients.
@@ -86,26 +79,23 @@ fn share(clients: u64, number: u64, conns: u64) -> u64 {
     clients / conns + u64::from(number < clients % conns)
 }
 
-/// Returns the addresses of all leaders, each with its shards. Waits up to `timeout` for elections, and for
-/// leaders that are about to move.
-async fn leaders(
-    client: &Client,
-    sharding: Sharding,
-    timeout: Duration,
-) -> Result<Vec<(String, Vec<ShardId>)>, Failure> {
+/// Finds the leaders. This may take a while, so it precedes the measurement: it waits up to the timeout for elections,
+/// and for leaders that are about to move.
+pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
+    let client = load.target.client(load.timeout, true).await?;
+    let sharding = client.sharding().await?;
     let map = client.cluster().await?;
-    let nodes = addresses(&map);
     let started = Instant::now();
     let mut last_led = started;
     let _progress = Progress::waiting("waiting for the leaders".to_owned());
     let asked = loop {
-        let asked = ask_all(client, &nodes, |client, node| async move { client.status(node).await }).await;
+        let asked = ask_statuses(&client, &map).await;
         let found = cluster_status::leaders(&asked);
         let is_up = |node| asked.iter().any(|response| response.node == node && response.answer.is_ok());
         let will_move =
             |shard| map.preferred_leader(shard).is_some_and(|node| node != found[&shard].0 && is_up(node));
         match sharding.all().find(|shard| !found.contains_key(shard)) {
-            Some(shard) if last_led.elapsed() >= timeout => {
+            Some(shard) if last_led.elapsed() >= load.timeout => {
                 return Err(Failure::new(exit::UNAVAILABLE, format!("{shard} has no leader; try again")));
             }
             Some(_) => {}
@@ -118,13 +108,13 @@ async fn leaders(
     };
     let found = cluster_status::leaders(&asked);
     let mut leaders = Vec::new();
-    for (node, address) in nodes {
+    for (node, address) in addresses(&map) {
         let led: Vec<ShardId> = sharding.all().filter(|shard| found[shard].0 == node).collect();
         if !led.is_empty() {
             leaders.push((address, led));
         }
     }
-    Ok(leaders)
+    Ok(Found { client, sharding, leaders })
 }
 
 async fn connect(load: &Load, address: &str) -> Result<Connection, Failure> {

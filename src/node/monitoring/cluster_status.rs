@@ -43,6 +43,16 @@ pub async fn ask_all<T, F: Future<Output = Result<T, ClerkError>>>(
     join_all(calls).await
 }
 
+/// Asks all nodes for their status.
+pub(crate) async fn ask_statuses(client: &Client, map: &ClusterMap) -> Vec<NodeResponse<NodeStatus>> {
+    ask_all(client, &addresses(map), |client, node| async move { client.status(node).await }).await
+}
+
+/// Returns the nodes of the cluster.
+pub(crate) fn addresses(map: &ClusterMap) -> Vec<(NodeId, String)> {
+    map.members().map(|(node, member)| (node, member.address.clone())).collect()
+}
+
 /// Returns the replicas of all shards, ordered by shard and node.
 pub fn shards(asked: &[NodeResponse<NodeStatus>]) -> Vec<(NodeId, &ShardStatus)> {
     let mut shards: Vec<(NodeId, &ShardStatus)> = Vec::new();
@@ -269,19 +279,13 @@ fn waiting_transactions(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
 
 /// Returns the responses, problems and notes as JSON.
 pub fn status_json(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Value {
-    let nodes: Vec<Value> = asked
-        .iter()
-        .map(|asked| match &asked.answer {
-            Ok(status) => {
-                json!({"node": asked.node, "address": asked.address, "up": true, "status": status})
-            }
-            Err(error) => {
-                json!({"node": asked.node, "address": asked.address, "up": false, "error": error})
-            }
-        })
-        .collect();
+    let nodes = asked.iter().map(|NodeResponse { node, address, answer }| match answer {
+        Ok(status) => json!({"node": node, "address": address, "up": true, "status": status}),
+        Err(error) => json!({"node": node, "address": address, "up": false, "error": error}),
+    });
     json!({
-        "nodes": nodes, "shards_without_leader": leaderless(asked, map), "missing": missing(asked, map),
+        "nodes": nodes.collect::<Value>(),
+        "shards_without_leader": leaderless(asked, map), "missing": missing(asked, map),
         "notes": notes(asked, map), "transactions": transaction_totals(asked),
     })
 }

@@ -42,6 +42,7 @@ use crate::client::{Client, ClientOptions};
 use crate::logic::access::{Need, Principal, Token};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
+use crate::messages::admin::ActorStatus;
 use crate::net::listener::{Accepted, Listener};
 use crate::net::tls::admission;
 use crate::net::transport::{BoxFuture, Security, Stream};
@@ -66,6 +67,9 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 const EVENT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of connections. A few more are accepted for health checks.
 const MAX_CONNECTIONS: usize = 256;
+
+/// The response to a request that has failed.
+type Refusal = (StatusCode, String);
 
 /// The address of the client of a request.
 #[derive(Clone)]
@@ -310,39 +314,30 @@ async fn live() -> &'static str {
 }
 
 /// Succeeds if a linearizable read through this node succeeds.
-async fn ready(State(state): State<Arc<AppState>>) -> Response {
+async fn ready(State(state): State<Arc<AppState>>) -> Result<&'static str, Refusal> {
     let shard =
         state.shared.router.map().and_then(|map| {
             map.all_shards().find(|shard| map.replicas(*shard).any(|n| n == state.shared.node))
         });
     let client = shard.map_or_else(|| state.client.clone(), |shard| state.client.with_shard(shard));
     let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
-    match client.range(any).await {
-        Ok(_) => "ok\n".into_response(),
-        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response(),
-    }
+    client.range(any).await.map_err(|_| unavailable("not ready"))?;
+    Ok("ok\n")
 }
 
-async fn metrics(State(state): State<Arc<AppState>>) -> Response {
-    match metrics::text(&state).await {
-        Ok(text) => ([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
-        Err(error) => unavailable(error),
-    }
+async fn metrics(State(state): State<Arc<AppState>>) -> Result<impl IntoResponse, Refusal> {
+    let text = metrics::text(&state).await.map_err(unavailable)?;
+    Ok(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text))
 }
 
 /// Returns the output of `quorate status --json`.
-async fn status(State(state): State<Arc<AppState>>) -> Response {
-    match overview::ask(&state).await {
-        Ok((map, asked)) => Json(cluster_status::status_json(&asked, Some(&map))).into_response(),
-        Err(error) => unavailable(error),
-    }
+async fn status(State(state): State<Arc<AppState>>) -> Result<impl IntoResponse, Refusal> {
+    let (map, asked) = overview::ask(&state).await.map_err(unavailable)?;
+    Ok(Json(cluster_status::status_json(&asked, Some(&map))))
 }
 
-async fn tree(State(state): State<Arc<AppState>>, Path(node): Path<u64>) -> Response {
-    match state.client.tree(NodeId(node)).await {
-        Ok(tree) => Json(tree).into_response(),
-        Err(error) => unavailable(error),
-    }
+async fn tree(State(state): State<Arc<AppState>>, Path(node): Path<u64>) -> impl IntoResponse {
+    state.client.tree(NodeId(node)).await.map(Json).map_err(unavailable)
 }
 
 /// Streams the state of the cluster to an open page, until its user is removed.
@@ -362,8 +357,15 @@ async fn events(
     Sse::new(events).keep_alive(KeepAlive::default())
 }
 
-fn unavailable(error: impl std::fmt::Display) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response()
+fn unavailable(error: impl std::fmt::Display) -> Refusal {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
+}
+
+/// Returns all actors of a tree with their paths, each before its children.
+fn with_paths(root: &ActorStatus) -> Vec<(String, &ActorStatus)> {
+    let below = root.children.iter().flat_map(with_paths);
+    let below = below.map(|(path, actor)| (format!("{}/{path}", root.name), actor));
+    [(root.name.clone(), root)].into_iter().chain(below).collect()
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 
-use super::{AppState, has_local_host, unavailable};
+use super::{AppState, Refusal, has_local_host, unavailable};
 use crate::client::Client;
 use crate::logic::access::{Denial, Need, Principal};
 use crate::logic::clerk::ClerkError;
@@ -36,37 +36,32 @@ pub(super) async fn list(
     Extension(security): Extension<Security>,
     Extension(principal): Extension<Principal>,
     request: Request,
-) -> Response {
+) -> Result<impl IntoResponse, Refusal> {
     // Even with `security.insecure`: a web site cannot reach the main port, so it must not get the keys here.
     if security == Security::Plain && !has_local_host(&request) {
         let text = "Without certificates, keys are shown only at localhost and IP addresses.\n";
-        return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
+        return Err((StatusCode::MISDIRECTED_REQUEST, text.to_owned()));
     }
     let Some(prefix) = request.uri().query().and_then(|query| hex::read(query.strip_prefix("prefix=")?))
     else {
-        return (StatusCode::BAD_REQUEST, "Use /keys?prefix=HEX, with two digits per byte.\n")
-            .into_response();
+        return Err((
+            StatusCode::BAD_REQUEST,
+            "Use /keys?prefix=HEX, with two digits per byte.\n".to_owned(),
+        ));
     };
     let range = Range::prefix(prefix);
     let op = Op::Range(range.clone());
-    if let Err(text) = check_access(&state, &principal, &op) {
-        return (StatusCode::FORBIDDEN, text).into_response();
-    }
+    let authorize = || check_access(&state, &principal, &op).map_err(|text| (StatusCode::FORBIDDEN, text));
+    authorize()?;
     let _permit = state.listings.acquire().await;
     let keys = read(&state.client, range).await;
     // By now this node has the changes of rights that precede the read.
-    if let Err(text) = check_access(&state, &principal, &op) {
-        return (StatusCode::FORBIDDEN, text).into_response();
-    }
-    match keys {
-        Ok(keys) => {
-            ([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)).into_response()
-        }
-        Err(error @ ClerkError::Limit { .. }) => {
-            (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response()
-        }
-        Err(error) => unavailable(error),
-    }
+    authorize()?;
+    let keys = keys.map_err(|error| match error {
+        ClerkError::Limit { .. } => (StatusCode::BAD_REQUEST, format!("{error}\n")),
+        _ => unavailable(error),
+    })?;
+    Ok(([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)))
 }
 
 /// Checks what the main port checks for a read of the range. The client of the handlers may read everything.

@@ -2,7 +2,7 @@
 
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 
-use super::AppState;
+use super::{AppState, with_paths};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobState;
@@ -83,79 +83,63 @@ fn node(metrics: &Metrics, status: &NodeStatus, state: &AppState) {
 }
 
 fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
-    let gauge = |name: &str, help: &str, value: &dyn Fn(&ShardStatus) -> f64| {
-        let values = shards.iter().map(|shard| (vec![shard.shard.0.to_string()], value(shard)));
-        metrics.gauge(name, help, &["shard"], values);
+    let label = |shard: &ShardStatus| vec![shard.shard.0.to_string()];
+    let gauge = |name: &str, help: &str, value: fn(&ShardStatus) -> u64| {
+        metrics.gauge(name, help, &["shard"], shards.iter().map(|shard| (label(shard), value(shard) as f64)));
     };
-    let is = |yes: bool| f64::from(u8::from(yes));
-    gauge("quorate_shard_leader", "1 if this node is the leader of the shard.", &|shard| {
-        is(shard.is_leader())
+    let counter = |name: &str, help: &str, value: fn(&ShardStatus) -> u64| {
+        metrics.counter(name, help, &["shard"], shards.iter().map(|shard| (label(shard), value(shard))));
+    };
+    gauge("quorate_shard_leader", "1 if this node is the leader of the shard.", |shard| {
+        shard.is_leader().into()
     });
-    gauge("quorate_shard_has_leader", "1 if this node knows the leader of the shard.", &|shard| {
-        is(shard.leader.is_some())
+    gauge("quorate_shard_has_leader", "1 if this node knows the leader of the shard.", |shard| {
+        shard.leader.is_some().into()
     });
-    gauge("quorate_shard_term", "The Raft term.", &|shard| shard.term as f64);
+    gauge("quorate_shard_term", "The Raft term.", |shard| shard.term);
     let help = "Log entries that are not committed yet.";
-    gauge("quorate_shard_uncommitted_entries", help, &|shard| shard.last.saturating_sub(shard.commit) as f64);
+    gauge("quorate_shard_uncommitted_entries", help, |shard| shard.last.saturating_sub(shard.commit));
     let help = "Committed entries that this node has not applied yet.";
-    gauge("quorate_shard_unapplied_entries", help, &|shard| {
-        shard.commit.saturating_sub(shard.applied) as f64
-    });
-    gauge("quorate_shard_log_bytes", "Bytes of the log.", &|shard| shard.log_bytes as f64);
-    gauge("quorate_shard_log_limit_bytes", "Maximum bytes of the log.", &|shard| shard.max_log_bytes as f64);
+    gauge("quorate_shard_unapplied_entries", help, |shard| shard.commit.saturating_sub(shard.applied));
+    gauge("quorate_shard_log_bytes", "Bytes of the log.", |shard| shard.log_bytes);
+    gauge("quorate_shard_log_limit_bytes", "Maximum bytes of the log.", |shard| shard.max_log_bytes);
     let help = "1 while writes are slowed down because the log approaches its limit.";
-    gauge("quorate_shard_writes_slowed", help, &|shard| is(shard.slows_writers));
-    gauge("quorate_shard_keys", "Keys in the store.", &|shard| shard.keys as f64);
-    gauge("quorate_shard_store_bytes", "Bytes of keys and values in the store.", &|shard| shard.bytes as f64);
-    gauge("quorate_shard_leases", "Leases, sessions included.", &|shard| shard.leases as f64);
-    gauge("quorate_shard_snapshot_index", "Index of the last log entry in the newest snapshot.", &|shard| {
-        shard.snapshot as f64
+    gauge("quorate_shard_writes_slowed", help, |shard| shard.slows_writers.into());
+    gauge("quorate_shard_keys", "Keys in the store.", |shard| shard.keys);
+    gauge("quorate_shard_store_bytes", "Bytes of keys and values in the store.", |shard| shard.bytes);
+    gauge("quorate_shard_leases", "Leases, sessions included.", |shard| shard.leases);
+    gauge("quorate_shard_snapshot_index", "Index of the last log entry in the newest snapshot.", |shard| {
+        shard.snapshot
     });
-    gauge("quorate_shard_members_changing", "1 while replicas are added or removed.", &|shard| {
-        is(shard.is_changing)
+    gauge("quorate_shard_members_changing", "1 while replicas are added or removed.", |shard| {
+        shard.is_changing.into()
     });
-    gauge("quorate_revision", "The revision of the store.", &|shard| shard.revision as f64);
+    gauge("quorate_revision", "The revision of the store.", |shard| shard.revision);
     let help = "The oldest revision that can be read or watched; 0 until the shard keeps a history.";
-    gauge("quorate_oldest_revision", help, &|shard| shard.oldest_revision as f64);
-    gauge("quorate_history_bytes", "Bytes of memory for past revisions.", &|shard| {
-        shard.history_bytes as f64
-    });
-    gauge("quorate_watchers", "Watchers that wait for a change at this node.", &|shard| {
-        shard.watchers as f64
-    });
+    gauge("quorate_oldest_revision", help, |shard| shard.oldest_revision);
+    gauge("quorate_history_bytes", "Bytes of memory for past revisions.", |shard| shard.history_bytes);
+    gauge("quorate_watchers", "Watchers that wait for a change at this node.", |shard| shard.watchers);
     let help = "Transactions across shards of which this shard is the home.";
-    gauge("quorate_transactions_open", help, &|shard| shard.transactions.open as f64);
+    gauge("quorate_transactions_open", help, |shard| shard.transactions.open);
     let help = "Transactions across shards that have reserved keys of this shard.";
-    gauge("quorate_transactions_reserving", help, &|shard| shard.transactions.reserving as f64);
+    gauge("quorate_transactions_reserving", help, |shard| shard.transactions.reserving);
+    let waits = shards.iter().map(|shard| (label(shard), shard.transactions.oldest_wait_ms as f64 / 1000.0));
     let help = "Age of the oldest open transaction or reservation.";
-    gauge("quorate_transaction_oldest_wait_seconds", help, &|shard| {
-        shard.transactions.oldest_wait_ms as f64 / 1000.0
-    });
-    let conflicts =
-        shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.transactions.conflicts));
+    metrics.gauge("quorate_transaction_oldest_wait_seconds", help, &["shard"], waits);
     let help = "Attempts of transactions that this home has repeated after a conflict.";
-    metrics.counter("quorate_transaction_conflicts_total", help, &["shard"], conflicts);
-    let events = shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.watch_events));
-    metrics.counter("quorate_watch_events_total", "Events sent to watchers.", &["shard"], events);
-    let limits =
-        shards.iter().filter_map(|shard| Some((vec![shard.shard.0.to_string()], shard.limit?.bytes as f64)));
+    counter("quorate_transaction_conflicts_total", help, |shard| shard.transactions.conflicts);
+    counter("quorate_watch_events_total", "Events sent to watchers.", |shard| shard.watch_events);
+    let limits = shards.iter().filter_map(|shard| Some((label(shard), shard.limit?.bytes as f64)));
     let help = "Maximum bytes of keys and values in the store on this node.";
     metrics.gauge("quorate_shard_store_limit_bytes", help, &["shard"], limits);
-    let tolerated = shards
-        .iter()
-        .filter_map(|shard| Some((vec![shard.shard.0.to_string()], f64::from(shard.tolerated_failures?))));
+    let tolerated =
+        shards.iter().filter_map(|shard| Some((label(shard), f64::from(shard.tolerated_failures?))));
     let help = "On the leader: how many more voters can fail before the shard loses its majority.";
     metrics.gauge("quorate_shard_tolerated_failures", help, &["shard"], tolerated);
-    let members = shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.members.len() as f64));
-    metrics.gauge(
-        "quorate_shard_members",
-        "Replicas of the shard, also those without a vote.",
-        &["shard"],
-        members,
-    );
-    let committed = shards.iter().map(|shard| (vec![shard.shard.0.to_string()], shard.commit));
+    let help = "Replicas of the shard, also those without a vote.";
+    gauge("quorate_shard_members", help, |shard| shard.members.len() as u64);
     let help = "Committed log entries, which is the commit index.";
-    metrics.counter("quorate_shard_committed_entries_total", help, &["shard"], committed);
+    counter("quorate_shard_committed_entries_total", help, |shard| shard.commit);
     let labels = |shard: &ShardStatus, peer: &NodeId| vec![shard.shard.0.to_string(), peer.0.to_string()];
     let behind = shards.iter().flat_map(|shard| {
         let missing = move |has: u64| shard.last.saturating_sub(has) as f64;
@@ -182,28 +166,19 @@ fn links(metrics: &Metrics, router: &Router) {
 }
 
 fn actors(metrics: &Metrics, root: &ActorStatus) {
-    fn visit(
-        path: &str,
-        actor: &ActorStatus,
-        restarts: &mut Vec<Value<u64>>,
-        connections: &mut Vec<Value<f64>>,
-    ) {
-        if actor.restarts > 0 {
-            restarts.push((vec![path.to_owned()], actor.restarts));
-        }
+    let mut restarts = Vec::new();
+    let mut connections = Vec::new();
+    for (path, actor) in with_paths(root) {
         if let Some(port) = path.strip_suffix("/connections") {
             // Each etcd port has a supervisor with its name, and in it a server like that of the node.
             let port = port.split('/').find(|name| name.starts_with("etcd")).or(port.rsplit('/').next());
             let port = port.unwrap_or_default();
             connections.push((vec![port.to_owned()], actor.children.len() as f64));
         }
-        for child in &actor.children {
-            visit(&format!("{path}/{}", child.name), child, restarts, connections);
+        if actor.restarts > 0 {
+            restarts.push((vec![path], actor.restarts));
         }
     }
-    let mut restarts = Vec::new();
-    let mut connections = Vec::new();
-    visit(&root.name, root, &mut restarts, &mut connections);
     let help = "Restarts of an actor since the node started; actors without restarts are omitted.";
     metrics.counter("quorate_actor_restarts_total", help, &["actor"], restarts);
     let help = "Open incoming connections by port: server (clients and nodes), http, etcd or etcd-NAME.";

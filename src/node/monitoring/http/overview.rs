@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::AppState;
+use super::{AppState, with_paths};
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
@@ -15,7 +15,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
 use crate::node::monitoring::cluster_status::{
-    NodeResponse, ask_all, missing, notes, shards, step, transaction_totals,
+    NodeResponse, addresses, ask_all, missing, notes, shards, step, transaction_totals,
 };
 
 /// All open pages share one result for this time, so that their number does not add load to the nodes.
@@ -58,10 +58,6 @@ pub(super) async fn json(state: &AppState) -> Arc<str> {
     let text: Arc<str> = value.to_string().into();
     *last = Some((Instant::now(), text.clone()));
     text
-}
-
-fn addresses(map: &ClusterMap) -> Vec<(NodeId, String)> {
-    map.members().map(|(node, member)| (node, member.address.clone())).collect()
 }
 
 fn overview(
@@ -127,21 +123,14 @@ fn shard_value(
 
 /// Returns the actors that were restarted most often, each with its last failure.
 fn restarted(trees: &[NodeResponse<ActorStatus>]) -> Vec<Value> {
-    fn visit(node: NodeId, path: &str, actor: &ActorStatus, found: &mut Vec<(u64, Value)>) {
-        let path = if path.is_empty() { actor.name.clone() } else { format!("{path}/{}", actor.name) };
-        if actor.restarts > 0 {
+    let mut found = Vec::new();
+    for NodeResponse { node, answer, .. } in trees {
+        for (path, actor) in answer.iter().flat_map(with_paths).filter(|(_, actor)| actor.restarts > 0) {
             let value = json!({
                 "node": node, "actor": path, "state": actor.state, "restarts": actor.restarts,
                 "cause": actor.last_cause,
             });
             found.push((actor.restarts, value));
-        }
-        actor.children.iter().for_each(|child| visit(node, &path, child, found));
-    }
-    let mut found = Vec::new();
-    for NodeResponse { node, answer, .. } in trees {
-        if let Ok(tree) = answer {
-            visit(*node, "", tree, &mut found);
         }
     }
     found.sort_by_key(|(restarts, _)| std::cmp::Reverse(*restarts));
