@@ -40,17 +40,15 @@ impl Ending {
     }
 
     fn new(status: io::Result<ExitStatus>, last_stderr_line: Option<String>) -> Self {
-        let (code, what) = match status {
+        let what = match &status {
             Ok(status) => match (status.code(), status.signal()) {
-                (Some(code), _) => (Some(code), format!("exited with code {code}")),
-                (None, Some(signal)) => {
-                    (None, format!("was killed by signal {signal}{}", signal_name(signal)))
-                }
-                (None, None) => (None, format!("ended: {status}")),
+                (Some(code), _) => format!("exited with code {code}"),
+                (None, Some(signal)) => format!("was killed by signal {signal}{}", signal_name(signal)),
+                (None, None) => format!("ended: {status}"),
             },
-            Err(error) => (None, format!("could not be waited for: {error}")),
+            Err(error) => format!("could not be waited for: {error}"),
         };
-        Self { code, what, last_stderr_line }
+        Self { code: status.ok().and_then(|status| status.code()), what, last_stderr_line }
     }
 }
 
@@ -178,13 +176,11 @@ fn pump<R: AsyncRead + Unpin + 'static + Send>(
                 Ok(0) | Err(_) => return last_stderr_line,
                 Ok(_) => {}
             }
-            while text.last().is_some_and(u8::is_ascii_whitespace) {
-                text.pop();
-            }
+            let text = text.trim_ascii_end();
             if !text.is_empty() {
-                last_stderr_line = Some(String::from_utf8_lossy(&text).into_owned());
+                last_stderr_line = Some(String::from_utf8_lossy(text).into_owned());
             }
-            console.write(Some(node), &text);
+            console.write(Some(node), text);
         }
     })
 }

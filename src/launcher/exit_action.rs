@@ -28,25 +28,21 @@ pub(super) fn is_rejection(ending: &Ending) -> bool {
 pub(super) fn reason_to_stay_down(ending: &Ending, accepted: bool) -> Option<String> {
     let last_line =
         ending.last_stderr_line.as_ref().map_or(String::new(), |line| format!("; its last output: {line}"));
-    if is_rejection(ending) && !accepted {
-        return Some(format!(
+    match u8::try_from(ending.code?).ok()? {
+        exit::USAGE if !accepted => Some(format!(
             "its configuration or data directory was rejected, so it stays down while the others keep \
              running{last_line}"
-        ));
-    }
-    if ending.code == Some(exit::DAMAGED.into()) {
-        return Some(format!(
+        )),
+        exit::DAMAGED => Some(format!(
             "its data is damaged, so it stays down while the others keep running; copy its data directory before \
              you change anything{last_line}"
-        ));
+        )),
+        exit::REMOVED => {
+            Some("it was removed from the cluster; its data directory can be deleted".to_owned())
+        }
+        exit::OUTDATED => Some(format!("its data is outdated, so it stays down{last_line}")),
+        _ => None,
     }
-    if ending.code == Some(exit::REMOVED.into()) {
-        return Some("it was removed from the cluster; its data directory can be deleted".to_owned());
-    }
-    if ending.code == Some(exit::OUTDATED.into()) {
-        return Some(format!("its data is outdated, so it stays down{last_line}"));
-    }
-    None
 }
 
 #[cfg(test)]

@@ -236,7 +236,7 @@ impl<C: Fn(NodeId) -> Command> Launcher<C> {
                     listening = order.is_some();
                     match order {
                         Some(Order::Retry) => self.retry(),
-                        Some(Order::Kill) => self.kill(),
+                        Some(Order::Kill) => self.end_all(libc::SIGKILL),
                         Some(Order::Stop) | None => self.stop(),
                     }
                 }
@@ -341,10 +341,6 @@ impl<C: Fn(NodeId) -> Command> Launcher<C> {
             self.end_all(libc::SIGTERM);
             self.send_later(self.settings.stop_timeout, Event::Overdue);
         }
-    }
-
-    fn kill(&mut self) {
-        self.end_all(libc::SIGKILL);
     }
 
     fn end_all(&mut self, signal: i32) {

@@ -433,9 +433,9 @@ impl Config {
 
     /// Returns what a node with this data directory tells the cluster about itself.
     pub(crate) fn description(&self, id: NodeId, store: u64) -> Description {
-        let of_node = |text: &String| text.replace(ID_PLACEHOLDER, &id.0.to_string());
         let MemberConfig { name, client_urls, .. } = &self.member;
-        Description { store, name: of_node(name), client_urls: client_urls.iter().map(of_node).collect() }
+        let client_urls = client_urls.iter().map(|url| with_id(url, id)).collect();
+        Description { store, name: with_id(name, id), client_urls }
     }
 
     /// Returns the data directory of a node: its own `data_dir` if set, else `node.data_dir` with the node id filled
@@ -443,14 +443,14 @@ impl Config {
     pub fn data_dir(&self, id: NodeId) -> PathBuf {
         match self.cluster_node(id).and_then(|node| node.data_dir.clone()) {
             Some(own) => own,
-            None => self.node.data_dir.to_string_lossy().replace(ID_PLACEHOLDER, &id.0.to_string()).into(),
+            None => with_id(&self.node.data_dir.to_string_lossy(), id).into(),
         }
     }
 
     /// Returns the HTTP address of a node, or `None` if HTTP is disabled.
     pub fn http_address(&self, id: NodeId) -> Option<String> {
         let address = &self.http.address;
-        (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id.0.to_string()))
+        (!address.is_empty()).then(|| with_id(address, id))
     }
 
     /// Returns the address at which a node serves etcd's API, or `None` if it does not.
@@ -466,7 +466,7 @@ impl Config {
     /// Returns the addresses of an etcd port, each with what it serves.
     pub(crate) fn entrances(&self, id: NodeId, port: &EtcdPortConfig) -> Vec<(String, Entrance)> {
         let of_url = |url: &String, is_for_monitoring| {
-            let address = listen_address(url).replace(ID_PLACEHOLDER, &id.0.to_string());
+            let address = with_id(&listen_address(url), id);
             let refuses_grpc = self.etcd.http_rules.urls_without_grpc.contains(url);
             let has_tls = url.starts_with("https:") || url.starts_with("unixs:");
             (address, Entrance { has_tls, is_for_monitoring, refuses_grpc })
@@ -497,10 +497,11 @@ impl Config {
             client_url: self.etcd.client_url.clone(),
             name: self.etcd.name.clone(),
         });
-        first.into_iter().chain(self.etcd.ports.iter().map(move |port| EtcdPortConfig {
-            address: port.address.replace(ID_PLACEHOLDER, &id.0.to_string()),
+        let of_node = move |port: &EtcdPortConfig| EtcdPortConfig {
+            address: with_id(&port.address, id),
             ..port.clone()
-        }))
+        };
+        first.into_iter().chain(self.etcd.ports.iter().map(of_node))
     }
 
     /// Unless `etcd.address` is set, serves etcd's API on the ports of its local clusters: 2379, 22379, 32379.
@@ -514,15 +515,12 @@ impl Config {
     /// Returns the address on which a node listens, or `None` if it is the one at which others reach the node.
     pub(crate) fn listen_address(&self, id: NodeId) -> Option<String> {
         let address = &self.listen.address;
-        (!address.is_empty()).then(|| address.replace(ID_PLACEHOLDER, &id.0.to_string()))
+        (!address.is_empty()).then(|| with_id(address, id))
     }
 
     /// Returns the addresses on which a node also listens for nodes and native clients.
     pub(crate) fn further_addresses(&self, id: NodeId) -> impl Iterator<Item = String> {
-        self.listen
-            .further_addresses
-            .iter()
-            .map(move |address| address.replace(ID_PLACEHOLDER, &id.0.to_string()))
+        self.listen.further_addresses.iter().map(move |address| with_id(address, id))
     }
 
     /// Returns the addresses on which a node listens, as far as they are known.
@@ -543,6 +541,11 @@ impl Config {
             node.data_dir = None;
         }
     }
+}
+
+/// Replaces [`ID_PLACEHOLDER`].
+pub(super) fn with_id(text: &str, id: NodeId) -> String {
+    text.replace(ID_PLACEHOLDER, &id.0.to_string())
 }
 
 /// Returns what a listener binds for a URL.

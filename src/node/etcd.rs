@@ -13,7 +13,7 @@ use self::clerks::UserClerks;
 use super::assembly::server::server_name;
 use super::assembly::shared::{LocalReplica, Shared};
 use super::config::{
-    Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, ID_PLACEHOLDER, SnapshotFormat, settings,
+    Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, SnapshotFormat, settings, with_id,
 };
 use super::exit::Failure;
 use super::security::is_loopback;
@@ -63,7 +63,13 @@ pub(crate) fn check(config: &Config, id: NodeId) -> Result<(), Failure> {
 /// Checks the addresses and shards of the ports, which no option and no file can correct.
 pub(crate) fn check_layout(config: &Config, id: NodeId) -> Result<(), Failure> {
     let ports: Vec<EtcdPortConfig> = config.etcd_ports(id).collect();
-    ports.iter().try_for_each(|port| check_port(config, port))?;
+    if config.cluster.shards > 1 && ports.iter().any(|port| port.name.is_empty()) {
+        return Err(Failure::usage(format!(
+            "the cluster has {} shards, but clients of etcd need one revision for all their keys; set etcd.name, which \
+             keeps the keys of the port in one shard",
+            config.cluster.shards
+        )));
+    }
     let mut taken: Vec<String> = config.addresses(id).collect();
     for address in config.etcd_addresses(id).filter(|address| !address.ends_with(":0")) {
         if taken.contains(&address) {
@@ -107,17 +113,6 @@ fn check_shards(config: &Config, ports: &[EtcdPortConfig]) -> Result<(), Failure
             port.name,
             taken[position].0,
             free.expect("the ports leave a shard free")
-        )));
-    }
-    Ok(())
-}
-
-fn check_port(config: &Config, port: &EtcdPortConfig) -> Result<(), Failure> {
-    if config.cluster.shards > 1 && port.name.is_empty() {
-        return Err(Failure::usage(format!(
-            "the cluster has {} shards, but clients of etcd need one revision for all their keys; set etcd.name, which \
-             keeps the keys of the port in one shard",
-            config.cluster.shards
         )));
     }
     Ok(())
@@ -300,9 +295,7 @@ fn client_url(config: &Config, name: &str, node: NodeId, is_me: bool, address: &
     let (configured, entrance) = config.entrances(node, &own).swap_remove(0);
     let client_url = own.client_url;
     if !client_url.is_empty() {
-        return client_url
-            .replace(ID_PLACEHOLDER, &node.0.to_string())
-            .replace(HOST_PLACEHOLDER, split(address).0);
+        return with_id(&client_url, node).replace(HOST_PLACEHOLDER, split(address).0);
     }
     if let Some(path) = configured.strip_prefix(unix::PREFIX) {
         return format!("{}://{path}", if entrance.has_tls { "unixs" } else { "unix" });

@@ -12,7 +12,7 @@ use crate::actors::common::listener::{Serve, bind, server_on};
 use crate::compat::protocol::FirstProtocol;
 use crate::logic::restart::RestartPolicy;
 use crate::net::handshake::HandshakeError;
-use crate::net::listener::Slots;
+use crate::net::listener::{Accepted, Listener, Slots};
 use crate::net::opening::OpenError;
 use crate::net::router::Router;
 use crate::net::serve::serve_with;
@@ -58,25 +58,15 @@ pub(crate) async fn probe(transport: &dyn Transport, address: &str) -> Result<()
 }
 
 fn bind_failure(address: &str, error: &io::Error) -> Failure {
-    match error.kind() {
-        ErrorKind::AddrInUse => {
-            let text =
-                format!("cannot listen on {address}: {error}; is another node running on this machine?");
-            Failure::new(UNAVAILABLE, text)
+    let remedy = match error.kind() {
+        ErrorKind::AddrInUse => "is another node running on this machine?",
+        ErrorKind::AddrNotAvailable => {
+            "the address does not belong to this machine: check the node's id and address, or pass its new address \
+             with --address; behind address translation, add --listen 0.0.0.0:PORT"
         }
-        ErrorKind::AddrNotAvailable => Failure::new(
-            UNAVAILABLE,
-            format!(
-                "cannot listen on {address}: {error}; the address does not belong to this machine: check the node's id \
-                 and address, or pass its new address with --address; behind address translation, add --listen \
-                 0.0.0.0:PORT"
-            ),
-        ),
-        _ => Failure::new(
-            UNAVAILABLE,
-            format!("cannot listen on {address}: {error}; check the node's address"),
-        ),
-    }
+        _ => "check the node's address",
+    };
+    Failure::new(UNAVAILABLE, format!("cannot listen on {address}: {error}; {remedy}"))
 }
 
 /// Returns the failure with which this node must stop after a handshake; `None` if it can go on.
@@ -114,39 +104,32 @@ impl Server {
     /// Like [`supervisor`](Self::supervisor), with connections on these threads, which also count for `slots`.
     /// `number` counts the addresses of the port.
     pub(crate) fn supervisor_on(self, number: usize, places: Vec<Place>, slots: Slots) -> Tree {
-        let Server { address, listening, transport, net, router, failures, policy } = self;
-        let settings = net.clone();
+        let server = Arc::new(self);
+        let serving = server.clone();
         // Keeps repeated rejections from filling the log.
         let log = Arc::new(LogLimiter::default());
-        let serve: Serve = Arc::new(move |accepted| {
-            let router = router.clone();
-            let settings = settings.clone();
-            let log = log.clone();
-            let failures = failures.clone();
-            Box::pin(async move {
-                let translator = Box::new(FirstProtocol::new(router.me().shards));
-                // The end of the connection was already logged.
-                if let Err(error) = serve_with(accepted, router, &settings, &log, Some(translator)).await
-                    && let Some(failure) = reason_to_stop(&error)
-                {
-                    // Only the first failure counts. Nothing receives later ones.
-                    let _ = failures.send(failure);
-                }
-            })
-        });
+        let serve: Serve = Arc::new(move |accepted| Box::pin(serving.clone().serve(accepted, log.clone())));
+        let policy = server.policy.clone();
         server_on(places, &server_name(number), policy, move || {
-            let address = address.clone();
-            let listening = listening.clone();
-            let transport = transport.clone();
-            let net = net.clone();
-            let serve = serve.clone();
-            let slots = slots.clone();
-            async move {
-                let listener = bind(&*transport, &address, &net).await?.sharing(slots);
-                listening(listener.local_address());
-                Ok((listener, serve))
-            }
+            server.clone().open(slots.clone(), serve.clone())
         })
+    }
+
+    async fn open(self: Arc<Self>, slots: Slots, serve: Serve) -> Result<(Listener, Serve), String> {
+        let listener = bind(&*self.transport, &self.address, &self.net).await?.sharing(slots);
+        (self.listening)(listener.local_address());
+        Ok((listener, serve))
+    }
+
+    async fn serve(self: Arc<Self>, accepted: Accepted, log: Arc<LogLimiter>) {
+        let translator = Box::new(FirstProtocol::new(self.router.me().shards));
+        // The end of the connection was already logged.
+        if let Err(error) = serve_with(accepted, self.router.clone(), &self.net, &log, Some(translator)).await
+            && let Some(failure) = reason_to_stop(&error)
+        {
+            // Only the first failure counts. Nothing receives later ones.
+            let _ = self.failures.send(failure);
+        }
     }
 }
 

@@ -65,7 +65,7 @@ impl ShardDisk {
     /// Returns the state on disk. The first start uses the result of opening the log. Later starts read it again,
     /// after all writes of the previous incarnation.
     async fn read(&self) -> Result<RecoveredShard, String> {
-        if let Some(state) = self.take() {
+        if let Some(state) = self.state.lock().take() {
             return Ok(state);
         }
         if self.wal.is_full() {
@@ -77,14 +77,6 @@ impl ShardDisk {
         self.wal.reload(self.shard, Box::new(done));
         let state = answer.await.map_err(|_| "the log has stopped".to_owned())?;
         state.map_err(|error| error.to_string())
-    }
-
-    fn put(&self, state: RecoveredShard) {
-        *self.state.lock() = Some(state);
-    }
-
-    fn take(&self) -> Option<RecoveredShard> {
-        self.state.lock().take()
     }
 }
 
@@ -253,7 +245,7 @@ impl Shard {
                 let stats = restored.machine.stats();
                 disk.state_bytes.store(stats.bytes + stats.history_bytes, Ordering::Relaxed);
                 let last = state.last().index;
-                disk.put(state);
+                *disk.state.lock() = Some(state);
                 let applier =
                     Applier::new(replica, restored).with_watches(watches, resident).with_transactions(server);
                 Ok::<_, String>(if has_map { applier.following_map(last) } else { applier })
@@ -275,7 +267,7 @@ impl Shard {
             led: Arc::default(),
         };
         Child::fallible("raft", move |context| {
-            let state = disk.take().ok_or("the applier has not read the log yet")?;
+            let state = disk.state.lock().take().ok_or("the applier has not read the log yet")?;
             // A quarter of the log is for entries before the snapshot, which slow followers need, a quarter for those
             // until the next snapshot starts, and half for those that arrive while it is written.
             let at_most = (config.max_log_bytes / 4) as u64;

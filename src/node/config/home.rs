@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::problems::ConfigProblems;
-use super::{Config, ID_PLACEHOLDER};
+use super::{Config, with_id};
 
 pub(super) fn expand(config: &mut Config, lines: &BTreeMap<String, usize>, problems: &mut ConfigProblems) {
-    let ids: Vec<String> = config.cluster.nodes.iter().map(|node| node.id.0.to_string()).collect();
-    let exists = |path: &Path| {
-        let of_node = |id: &String| Path::new(&path.to_string_lossy().replace(ID_PLACEHOLDER, id)).exists();
-        path.exists() || ids.iter().any(of_node)
-    };
+    let ids: Vec<_> = config.cluster.nodes.iter().map(|node| node.id).collect();
+    let of_node = |path: &Path, id| PathBuf::from(with_id(&path.to_string_lossy(), id));
+    let exists = |path: &Path| path.exists() || ids.iter().any(|id| of_node(path, *id).exists());
     let common = [
         ("node.data_dir".to_owned(), &mut config.node.data_dir),
         ("security.certificates".to_owned(), &mut config.security.certificates),

@@ -112,6 +112,13 @@ impl Rules<'_> {
         }
     }
 
+    /// Reports the problem that a check has found, if any.
+    fn require(&mut self, path: &str, checked: Result<(), impl Into<String>>) {
+        if let Err(message) = checked {
+            self.report(path, message);
+        }
+    }
+
     fn number(&self, path: &str) -> i64 {
         let value = path.split('.').try_fold(&self.values, |value, key| value.get(key));
         value
@@ -173,13 +180,10 @@ impl Rules<'_> {
 
     fn names(&mut self) {
         let id = &self.config.cluster.id;
-        let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        if id.is_empty() || id.len() > 64 || !id.chars().all(plain) {
+        if id.is_empty() || !is_plain_name(id) {
             self.report("cluster.id", "must have 1 to 64 letters, digits, dots, dashes or underscores");
         }
-        if let Err(message) = check_level(&self.config.log.level) {
-            self.report("log.level", message);
-        }
+        self.require("log.level", check_level(&self.config.log.level));
         if self.config.node.data_dir.as_os_str().is_empty() {
             self.report(
                 "node.data_dir",
@@ -189,7 +193,7 @@ impl Rules<'_> {
     }
 
     fn port_name(&mut self, path: &str, name: &str) {
-        if name.len() > 64 || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+        if !is_plain_name(name) {
             self.report(path, "must have at most 64 letters, digits, dots, dashes or underscores");
         }
     }
@@ -309,38 +313,27 @@ impl Rules<'_> {
             );
         }
         for (i, address) in join.iter().enumerate() {
-            if let Err(message) = check_address(address) {
-                self.report(&format!("cluster.join[{i}]"), message);
-            }
+            self.require(&format!("cluster.join[{i}]"), check_address(address));
         }
         let own = &self.config.node.address;
-        if !own.is_empty()
-            && let Err(message) = check_address(own)
-        {
-            self.report("node.address", message);
+        if !own.is_empty() {
+            self.require("node.address", check_address(own));
         }
         if let Some(Err(message)) = self.config.listen_address(NodeId(1)).as_deref().map(check_listening) {
             self.report("listen.address", message);
         }
         for (position, address) in self.config.further_addresses(NodeId(1)).enumerate() {
-            if let Err(message) = check_listening(&address) {
-                self.report(&format!("listen.further_addresses[{position}]"), message);
-            }
+            self.require(&format!("listen.further_addresses[{position}]"), check_listening(&address));
         }
-        let http = self.config.http_address(NodeId(1)).unwrap_or_default();
-        if !http.is_empty()
-            && let Err(message) = check_listening(&http)
-        {
-            self.report("http.address", message);
+        if let Some(http) = self.config.http_address(NodeId(1)) {
+            self.require("http.address", check_listening(&http));
         }
         for (i, node) in nodes.iter().enumerate() {
             let path = |key: &str| format!("cluster.nodes[{i}].{key}");
             if node.id.0 == 0 {
                 self.report(&path("id"), "0 is out of range; node ids start at 1");
             }
-            if let Err(message) = check_address(&node.address) {
-                self.report(&path("address"), message);
-            }
+            self.require(&path("address"), check_address(&node.address));
             if node.data_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
                 self.report(&path("data_dir"), "must not be empty; remove it to use node.data_dir");
             }
@@ -373,6 +366,10 @@ impl Rules<'_> {
             }
         }
     }
+}
+
+fn is_plain_name(name: &str) -> bool {
+    name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
 }
 
 fn host(node: &ClusterNode) -> Option<&str> {

@@ -41,7 +41,7 @@ pub(super) static SCHEMA: LazyLock<Table> = LazyLock::new(|| {
 const REQUIRED: [&str; 2] = ["address", "id"];
 
 pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> {
-    let mut walk = Walk::new(text, source);
+    let mut walk = Walk { text, problems: ConfigProblems::new(source), lines: BTreeMap::new() };
     let (mut document, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         for error in errors {
@@ -97,11 +97,7 @@ struct Walk<'t> {
     lines: BTreeMap<String, usize>,
 }
 
-impl<'t> Walk<'t> {
-    fn new(text: &'t str, source: &str) -> Self {
-        Self { text, problems: ConfigProblems::new(source), lines: BTreeMap::new() }
-    }
-
+impl Walk<'_> {
     /// Returns the line and column, both counted from 1, of a byte offset.
     fn position(&self, offset: usize) -> (usize, usize) {
         let before = self.text.get(..offset.min(self.text.len())).unwrap_or(self.text);

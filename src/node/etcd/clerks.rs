@@ -2,10 +2,11 @@
 //! made a call. Each of them that has renewed a lease has a second one for that.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, Port, Tree, TreeRef};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::actors::clerk::{ClerkActor, ClerkSettings, Invoke};
@@ -125,15 +126,11 @@ impl UserClerks {
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.users.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn clerk(&self, principal: &Principal, purpose: Purpose) -> Port<Invoke> {
         if *principal == Principal::Node && purpose == Purpose::Calls {
             return self.own.port();
         }
-        let mut table = self.table();
+        let mut table = self.users.lock();
         // A call may have begun before its user was removed. It must not start a clerk that nothing would stop.
         let Some(key) = Key::of(principal, purpose, &self.router.rights()) else {
             return ActorSlot::<ClerkActor>::vacant("clerk").port();
@@ -164,7 +161,7 @@ impl Clerks for UserClerks {
     }
 
     fn retire(&self, after: Duration) -> bool {
-        let mut table = self.table();
+        let mut table = self.users.lock();
         let rights = self.router.rights();
         let now = Instant::now();
         table.clerks.retain(|key, clerk| {

@@ -20,6 +20,7 @@ use crate::node::exit::{Failure, INTERNAL, REFUSED};
 const FEW_CONNECTIONS: u64 = 1024;
 
 /// The sizes of a node, adapted to its machine.
+#[derive(Clone)]
 pub(crate) struct Sizing {
     /// What was lowered and how to avoid that, one message each.
     pub(crate) notes: Vec<String>,

@@ -12,7 +12,6 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::logic::capacity::{Allowance, CapacityPlan, Demand, Stored};
 use crate::node::machine::environment::MemoryLimit;
-use crate::node::machine::resources::Resources;
 use crate::storage::{DiskFaults, WalHandle};
 
 /// How often the disk is checked.
@@ -35,10 +34,7 @@ pub(crate) struct Sources {
 
 struct Tracker {
     sources: Sources,
-    resources: Resources,
-    most_disk: u64,
-    most_memory: u64,
-    memory_bytes: Arc<AtomicU64>,
+    sizing: Sizing,
     last: Mutex<Measured>,
 }
 
@@ -62,7 +58,7 @@ impl Sizing {
         clock: NodeClock,
         thread: Background,
     ) -> Arc<dyn Fn(Stored) -> Allowance + Send + Sync> {
-        let Sizing { plan, most_disk, most_memory, disk_bytes, free_bytes, .. } = *self;
+        let Sizing { plan, disk_bytes, free_bytes, .. } = *self;
         // A node that restarts under load keeps its files.
         let bytes_per_second = Demand::rate_for(sources.wal.file_bytes());
         let demand = Demand { bytes_per_second, stored: 0, disk_bytes, free_bytes };
@@ -70,9 +66,7 @@ impl Sizing {
         let at = clock.now();
         let last =
             Mutex::new(Measured { plan, demand, at, memory_at: at, used_bytes: 0, is_outdated: false });
-        let resources = self.resources.clone();
-        let memory_bytes = self.memory_bytes.clone();
-        let tracker = Arc::new(Tracker { sources, resources, most_disk, most_memory, memory_bytes, last });
+        let tracker = Arc::new(Tracker { sources, sizing: self.clone(), last });
         Arc::new(move |stored| {
             let now = clock.now();
             let mut last = tracker.last.lock();
@@ -103,13 +97,13 @@ impl Tracker {
         let Measured { mut plan, mut demand, at, mut memory_at, used_bytes: used_before, .. } =
             *self.last.lock();
         // If the check fails, the last result stays valid.
-        if let Ok(space) = (self.resources.disk)() {
-            demand.disk_bytes = node_share(space, faults.space()).min(self.most_disk);
+        if let Ok(space) = (self.sizing.resources.disk)() {
+            demand.disk_bytes = node_share(space, faults.space()).min(self.sizing.most_disk);
             demand.free_bytes = space.free.min(faults.space());
         }
         if let Some(memory) = memory.as_ref().filter(|_| now - memory_at >= MEMORY_INTERVAL) {
-            let bytes = memory().min(self.most_memory);
-            self.memory_bytes.store(bytes, Ordering::Relaxed);
+            let bytes = memory().min(self.sizing.most_memory);
+            self.sizing.memory_bytes.store(bytes, Ordering::Relaxed);
             plan = plan.with_memory(bytes);
             memory_at = now;
         }
@@ -137,7 +131,7 @@ mod tests {
     use crate::logic::capacity::Bound;
     use crate::logic::ids::NodeId;
     use crate::node::config::Config;
-    use crate::node::machine::resources::DiskSpace;
+    use crate::node::machine::resources::{DiskSpace, Resources};
     use crate::storage::{LogOptions, SimDisk, SteppedLog};
 
     const MIB: u64 = 1 << 20;
