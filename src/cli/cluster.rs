@@ -198,22 +198,18 @@ impl ClusterArgs {
         let mut result = None;
         let slot = &mut result;
         let work = async move |client: Client| {
-            let mut result = work(&client).await;
-            if let Err(failure) = &mut result {
-                settle::name_receipts(&client, failure).await;
-            }
-            *slot = Some(result);
-            client
+            *slot = Some(work(&client).await?);
+            Ok(())
         };
         self.run_boxed(target, Box::new(|client| Box::pin(work(client))))?;
-        result.expect("the work has ended")
+        Ok(result.expect("the work has succeeded"))
     }
 
     /// The part of [`run_at`](Self::run_at) that would otherwise be compiled again for each of forty commands.
     fn run_boxed<'a>(
         &self,
         target: &Target,
-        work: Box<dyn FnOnce(Client) -> LocalBoxFuture<'a, Client> + 'a>,
+        work: Box<dyn FnOnce(Client) -> LocalBoxFuture<'a, Result<(), Failure>> + 'a>,
     ) -> Result<(), Failure> {
         // A single thread runs the command, the client and its connections, which saves switches between threads.
         actix::System::new().block_on(async {
@@ -224,8 +220,12 @@ impl ClusterArgs {
             if let Some(prefix) = &self.namespace {
                 client = client.with_key_prefix(prefix.as_str());
             }
-            close(work(client).await).await;
-            Ok(())
+            let mut result = work(client.clone()).await;
+            if let Err(failure) = &mut result {
+                settle::name_receipts(&client, failure).await;
+            }
+            close(client).await;
+            result
         })
     }
 

@@ -109,21 +109,21 @@ impl Args {
         match self.action {
             Action::Join { group, nodes } => {
                 let groups = [(group, nodes.into_iter().collect())].into();
-                self.change.run(ClusterChange::Join { groups }, |map| {
+                self.change.run(ClusterChange::Join { groups }, &|map| {
                     format!("{group} has {} of {} shards", map.load(group), map.shards)
                 })
             }
             Action::Leave { group } => {
                 let groups = [group].into();
-                self.change.run(ClusterChange::Leave { groups }, |_| format!("{group} has no shards"))
+                self.change.run(ClusterChange::Leave { groups }, &|_| format!("{group} has no shards"))
             }
             Action::Replace { group, node, with } => {
                 let replace = ClusterChange::Replace { group, node, with };
-                self.change.run(replace, |_| format!("{with} replaces {node}"))
+                self.change.run(replace, &|_| format!("{with} replaces {node}"))
             }
             Action::Add { group, node } => {
                 let extend = ClusterChange::Extend { group, node };
-                self.change.run(extend, |_| format!("{node} belongs to {group}"))
+                self.change.run(extend, &|_| format!("{node} belongs to {group}"))
             }
         }
     }
@@ -134,7 +134,7 @@ impl ChangeArgs {
     pub(super) fn run(
         self,
         change: ClusterChange,
-        describe: impl Fn(&ClusterMap) -> String,
+        describe: &dyn Fn(&ClusterMap) -> String,
     ) -> Result<u8, Failure> {
         let map = self.cluster.run(async |client| {
             let freed = self.freed_by(client, &change).await?;

@@ -161,9 +161,12 @@ pub(super) struct OnCluster {
 impl OnCluster {
     /// Like [`ClusterArgs::run`], but the changes of the client are rejected if the lock of `--fence` is lost.
     pub(super) fn run<T>(&self, work: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, Failure> {
-        self.cluster.run(async |client| match &self.fence {
-            Some(fence) => work(&client.fenced(resolve(client, fence).await?)).await,
-            None => work(client).await,
+        self.cluster.run(async |client| {
+            let client = match &self.fence {
+                Some(fence) => client.fenced(resolve(client, fence).await?),
+                None => client.clone(),
+            };
+            work(&client).await
         })
     }
 }

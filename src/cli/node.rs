@@ -122,12 +122,11 @@ impl Args {
             None => self.serve(),
             Some(Action::List { cluster }) => list(&cluster),
             Some(Action::Drain { node, shrink, change }) => change
-                .run(ClusterChange::Drain { node, shrink }, |_| {
+                .run(ClusterChange::Drain { node, shrink }, &|_| {
                     format!("no replicas are assigned to {node}")
                 }),
-            Some(Action::Remove { node, change }) => {
-                change.run(ClusterChange::Remove { node }, |_| format!("{node} was removed from the cluster"))
-            }
+            Some(Action::Remove { node, change }) => change
+                .run(ClusterChange::Remove { node }, &|_| format!("{node} was removed from the cluster")),
         }
     }
 

@@ -78,7 +78,7 @@ impl Args {
         match self.action {
             Action::List { number, cluster } => list(number, &cluster),
             Action::Move { number, to, change } => change
-                .run(ClusterChange::Move { shard: ShardId(number), to }, |_| {
+                .run(ClusterChange::Move { shard: ShardId(number), to }, &|_| {
                     format!("shard {number} belongs to {to}")
                 }),
             Action::Recover { data, yes, json } => recover(&data, yes, json),

@@ -129,28 +129,14 @@ impl Args {
                 print(json, format_args!("added user {}", shown(&name)), &json!({"user": name}))
             }
             Action::Passwd { name } => {
-                let change =
-                    AccountChange::SetPassword { user: name.clone(), password: password::read_new()? };
-                self.cluster.run(async |client| {
-                    // The cluster accepts the change without an effect, as etcd does.
-                    if *client.roster(false).await?.accounts.secret_of(&name) == Secret::NoPassword {
-                        let text =
-                            "the user was added without a password; remove it, and add it with --password";
-                        return Err(Failure::new(exit::REFUSED, text));
-                    }
-                    Ok(client.change_accounts(change).await?)
-                })?;
-                print_changed(json, &name)
+                let password = password::read_new()?;
+                change_user(&self.cluster, &name, AccountChange::SetPassword { user: name.clone(), password })
             }
             Action::Grant { name, role } => {
-                let change = AccountChange::GrantRole { user: name.clone(), role };
-                self.cluster.run(async |client| Ok(client.change_accounts(change).await?))?;
-                print_changed(json, &name)
+                change_user(&self.cluster, &name, AccountChange::GrantRole { user: name.clone(), role })
             }
             Action::Revoke { name, role } => {
-                let change = AccountChange::RevokeRole { user: name.clone(), role };
-                self.cluster.run(async |client| Ok(client.change_accounts(change).await?))?;
-                print_changed(json, &name)
+                change_user(&self.cluster, &name, AccountChange::RevokeRole { user: name.clone(), role })
             }
             Action::Logins { state } => {
                 let wanted = state.map(|state| state == "on");
@@ -198,8 +184,18 @@ impl Args {
     }
 }
 
-fn print_changed(json: bool, name: &str) -> Result<u8, Failure> {
-    print(json, format_args!("changed user {}", shown(name)), &json!({"changed": name}))
+fn change_user(cluster: &ClusterArgs, name: &str, change: AccountChange) -> Result<u8, Failure> {
+    cluster.run(async |client| {
+        // The cluster accepts the change without an effect, as etcd does.
+        if matches!(change, AccountChange::SetPassword { .. })
+            && *client.roster(false).await?.accounts.secret_of(name) == Secret::NoPassword
+        {
+            let text = "the user was added without a password; remove it, and add it with --password";
+            return Err(Failure::new(exit::REFUSED, text));
+        }
+        Ok(client.change_accounts(change).await?)
+    })?;
+    print(cluster.json, format_args!("changed user {}", shown(name)), &json!({"changed": name}))
 }
 
 /// Any node answers. Only an administrator sees the roles.
