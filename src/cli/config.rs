@@ -12,14 +12,8 @@ use crate::node::etcd;
 use crate::node::exit::{self, Failure};
 
 /// Check configuration files.
-#[derive(Debug, clap::Args)]
-pub(super) struct Args {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(Debug, clap::Subcommand)]
-enum Action {
+pub(super) enum Action {
     /// Check a configuration file and print all its errors.
     ///
     /// The exit code is 0 if the file is valid, and 2 if it is not.
@@ -47,9 +41,9 @@ fn check_etcd(config: Config, file: &Path) -> Result<Config, ConfigProblems> {
     Err(problems)
 }
 
-impl Args {
+impl Action {
     pub(super) fn run(self) -> Result<u8, Failure> {
-        let Action::Check { file, json } = self.action;
+        let Action::Check { file, json } = self;
         let config = match Config::load(&file).and_then(|config| check_etcd(config, &file)) {
             Ok(config) => config,
             Err(ConfigProblems { source, problems }) if json => {

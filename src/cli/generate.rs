@@ -12,14 +12,8 @@ use super::output::{Output, unwritable};
 use crate::node::exit::{self, Failure};
 
 /// Generate shell completions or manual pages.
-#[derive(Debug, clap::Args)]
-pub(super) struct Args {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(Debug, clap::Subcommand)]
-enum Action {
+pub(super) enum Action {
     /// Print the completion script for a shell.
     #[command(after_help = "Examples:
   quorate generate completions bash > /usr/share/bash-completion/completions/quorate
@@ -37,9 +31,9 @@ enum Action {
     },
 }
 
-impl Args {
+impl Action {
     pub(super) fn run(self) -> Result<u8, Failure> {
-        match self.action {
+        match self {
             Action::Completions { shell } => {
                 let mut text = Vec::new();
                 clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut text);

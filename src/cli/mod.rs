@@ -144,7 +144,8 @@ enum Command {
     Node(node::Args),
     Etcd(etcd::Args),
     Group(group::Args),
-    Shard(shard::Args),
+    #[command(subcommand)]
+    Shard(shard::Action),
     Get(kv::GetArgs),
     #[command(flatten)]
     Change(kv::ChangeCommand<kv::OnCluster>),
@@ -161,7 +162,8 @@ enum Command {
     Chaos(chaos::Args),
     Bench(bench::Args),
     Sim(sim::Args),
-    Config(config::Args),
+    #[command(subcommand)]
+    Config(config::Action),
     Mr(mr::Args),
     Hadoop(mr::hadoop::Args),
     Verify(verify::Args),
@@ -174,7 +176,8 @@ enum Command {
     ReadOnly(reshard::ReadOnlyArgs),
     Import(import::Args),
     Migrate(migrate::Args),
-    Generate(generate::Args),
+    #[command(subcommand)]
+    Generate(generate::Action),
 }
 
 /// Parses the arguments of the process and runs the command.

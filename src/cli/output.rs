@@ -85,6 +85,11 @@ pub(super) fn print(json: bool, text: impl std::fmt::Display, value: &Value) -> 
     out.finish()
 }
 
+/// Like [`print()`], for a command without `--json`.
+pub(super) fn print_text(text: &str) -> Result<u8, Failure> {
+    print(false, text, &Value::Null)
+}
+
 /// Escapes the control characters that JSON allows in strings: DEL, and U+0080 to U+009F.
 pub(super) fn printable_json(json: String) -> String {
     // In UTF-8, each of them begins with one of these bytes.

@@ -15,14 +15,8 @@ use crate::node::maintenance::recover::Recovery;
 use crate::node::monitoring::cluster_status::{leaders, step};
 
 /// List, move and recover shards.
-#[derive(Debug, clap::Args)]
-pub(super) struct Args {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(Debug, clap::Subcommand)]
-enum Action {
+pub(super) enum Action {
     /// List the shards with their replica group, nodes and leader.
     #[command(after_help = "Examples:
   quorate shard list
@@ -73,9 +67,9 @@ enum Action {
     },
 }
 
-impl Args {
+impl Action {
     pub(super) fn run(self) -> Result<u8, Failure> {
-        match self.action {
+        match self {
             Action::List { number, cluster } => list(number, &cluster),
             Action::Move { number, to, change } => change
                 .run(ClusterChange::Move { shard: ShardId(number), to }, &|_| {

@@ -36,7 +36,7 @@ use crate::node::process::logging::{FLUSH_TIMEOUT, colours};
 ///
 /// A node that fails is restarted. A node with damaged data stays down until it is repaired and this process gets
 /// SIGUSR1; the other nodes keep running.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate up                               three nodes, data in ./quorate-data
   quorate up --data /tmp/playground
@@ -65,8 +65,7 @@ pub(super) struct Args {
 
 struct Up {
     config: Config,
-    config_path: Option<PathBuf>,
-    json: bool,
+    args: Args,
     console: Console,
     orders: mpsc::Sender<Order>,
     started: Instant,
@@ -95,15 +94,15 @@ impl Args {
         let (orders, inbox) = mpsc::channel(4);
         let (notify, notices) = mpsc::unbounded_channel();
         let nodes: Vec<NodeId> = config.cluster.nodes.iter().map(|node| node.id).collect();
-        let command = node_command(program, text.is_some(), self.data.clone(), self.etcd);
+        let args = self.clone();
+        let command = move |node| args.node_command(&program, node);
         let launcher =
             Launcher::new(&nodes, command, Settings::from(&config.launcher), console.clone(), notify)
                 .input(text.unwrap_or_default());
         let last = console.clone();
         let up = Up {
             config,
-            config_path: self.config,
-            json: self.json,
+            args: self,
             console,
             orders,
             started,
@@ -117,26 +116,20 @@ impl Args {
         last.flush(FLUSH_TIMEOUT);
         result
     }
-}
 
-/// Returns the command that starts a node, which is this program. A node gets the text of the configuration on its
-/// standard input, not the path: the file may be a pipe, which can be read once, or may change while the cluster runs.
-fn node_command(
-    program: PathBuf,
-    configured: bool,
-    data: Option<PathBuf>,
-    etcd: bool,
-) -> impl Fn(NodeId) -> Command {
-    move |node| {
-        let mut command = Command::new(&program);
+    /// Returns the command that starts a node, which is this program. A node gets the text of the configuration on its
+    /// standard input, not the path: the file may be a pipe, which can be read once, or may change while the cluster
+    /// runs.
+    fn node_command(&self, program: &Path, node: NodeId) -> Command {
+        let mut command = Command::new(program);
         command.arg("node").arg("--id").arg(node.0.to_string());
-        if configured {
+        if self.config.is_some() {
             command.args(["--config", "/dev/stdin"]).env(WARNED_VARIABLE, "1");
         }
-        if let Some(path) = &data {
+        if let Some(path) = &self.data {
             command.arg("--data").arg(path);
         }
-        command.args(etcd.then_some("--etcd"));
+        command.args(self.etcd.then_some("--etcd"));
         command
     }
 }
@@ -241,7 +234,7 @@ impl Up {
 
     /// Prints how to use the cluster, on a separate thread, so that the launcher never waits for a reader.
     fn print_ready(&self) {
-        let json = self.json;
+        let json = self.args.json;
         let console = self.console.clone();
         let (text, value) = self.describe();
         let print = move || {
@@ -318,7 +311,7 @@ impl Up {
         }
         text += "  quorate put greeting hello\n  quorate get greeting\n  quorate status\n";
         let source =
-            self.config_path.as_deref().map_or("built in".into(), |path: &Path| path.display().to_string());
+            self.args.config.as_deref().map_or("built in".into(), |path: &Path| path.display().to_string());
         text += &format!("Configuration: {source}. Ctrl-C stops all nodes and keeps their data.");
         let mut value = json!({
             "ready": true, "cluster": cluster.id, "endpoints": endpoints, "seconds": seconds, "nodes": nodes,

@@ -261,46 +261,35 @@ pub(super) async fn measure(load: &Rc<Load>) -> Result<Measured, Failure> {
 /// Starts all clients. Each has its own task, so that an answer wakes only that client.
 fn start_clients(load: &Rc<Load>, recorder: &Recorder, connections: &[Client]) -> Vec<JoinHandle<()>> {
     let clients = connections.iter().cycle().take(load.clients as usize);
-    let start = |client: &Client| {
-        let client = LoadClient { client: client.clone(), load: load.clone(), recorder: recorder.clone() };
-        tokio::task::spawn_local(client.run())
-    };
-    clients.map(start).collect()
+    let runs = clients.map(|client| run_client(client.clone(), load.clone(), recorder.clone()));
+    runs.map(tokio::task::spawn_local).collect()
 }
 
-/// A client that sends one request after the other.
-struct LoadClient {
-    client: Client,
-    load: Rc<Load>,
-    recorder: Recorder,
-}
-
-impl LoadClient {
-    async fn run(self) {
-        let mut random = fastrand::Rng::new();
-        loop {
-            let key = self.load.keys[random.usize(..self.load.keys.len())].clone();
-            let is_read = random.u8(..100) < self.load.read_percent;
-            let sent = Instant::now();
-            let outcome = if is_read {
-                // Every key was written before, so a missing key is an error.
-                let found = self.client.get(key.clone()).await;
-                found.and_then(|found| found.map(drop).ok_or(ClerkError::NotFound { key }))
-            } else if let Some(spread) = &self.load.spread {
-                self.client.batch(spread.puts(&self.load.value, &mut random)).await.map(drop)
-            } else if let Some(hot) = &self.load.hot_key {
-                // The other workloads leave values that are not numbers.
-                let account = [&key[..], b":account"].concat().into();
-                let transfer = vec![Op::Incr { key: account, by: -1 }, Op::Incr { key: hot.clone(), by: 1 }];
-                self.client.batch(transfer).await.map(drop)
-            } else {
-                self.client.put(key, self.load.value.clone()).await.map(drop)
-            };
-            let failed = outcome.is_err();
-            self.recorder.count(is_read, sent, outcome.map_err(|error| error.to_string()));
-            if failed {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
+/// Sends one request after the other.
+async fn run_client(client: Client, load: Rc<Load>, recorder: Recorder) {
+    let mut random = fastrand::Rng::new();
+    loop {
+        let key = load.keys[random.usize(..load.keys.len())].clone();
+        let is_read = random.u8(..100) < load.read_percent;
+        let sent = Instant::now();
+        let outcome = if is_read {
+            // Every key was written before, so a missing key is an error.
+            let found = client.get(key.clone()).await;
+            found.and_then(|found| found.map(drop).ok_or(ClerkError::NotFound { key }))
+        } else if let Some(spread) = &load.spread {
+            client.batch(spread.puts(&load.value, &mut random)).await.map(drop)
+        } else if let Some(hot) = &load.hot_key {
+            // The other workloads leave values that are not numbers.
+            let account = [&key[..], b":account"].concat().into();
+            let transfer = vec![Op::Incr { key: account, by: -1 }, Op::Incr { key: hot.clone(), by: 1 }];
+            client.batch(transfer).await.map(drop)
+        } else {
+            client.put(key, load.value.clone()).await.map(drop)
+        };
+        let failed = outcome.is_err();
+        recorder.count(is_read, sent, outcome.map_err(|error| error.to_string()));
+        if failed {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

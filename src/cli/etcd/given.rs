@@ -8,6 +8,7 @@ use std::path::Path;
 use super::flags::{self, Flag, Treatment};
 use super::yaml;
 use crate::logic::notation::parse_ms;
+use crate::node::config::Config;
 use crate::node::exit::Failure;
 
 const PREFIX: &str = "ETCD_";
@@ -67,10 +68,8 @@ impl Given {
     }
 
     pub(super) fn set(&mut self, flag: Flag, text: &str, origin: String) {
-        self.values.insert(
-            flag.name,
-            Value { text: text.to_owned(), items: None, origin, treatment: flag.treatment },
-        );
+        let text = text.to_owned();
+        self.values.insert(flag.name, Value { text, items: None, origin, treatment: flag.treatment });
     }
 
     pub(super) fn set_list(&mut self, flag: Flag, items: &[&str], origin: String) {
@@ -108,7 +107,8 @@ impl Given {
             if !unused.is_empty() {
                 self.warnings.push(format!("as in etcd, only {file} counts, and not {}", unused.join(", ")));
             }
-            return yaml::read(Path::new(&file), self);
+            let path = Path::new(&file);
+            return yaml::read(&Config::read(path)?, path, self);
         }
         for (spelling, flag) in flags::all() {
             let variable = variable_of(&spelling);

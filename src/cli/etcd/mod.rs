@@ -25,7 +25,7 @@ use std::path::Path;
 use self::given::Given;
 use self::tasks::Task;
 use self::translate::{Member, Places};
-use super::output::print;
+use super::output::print_text;
 use crate::logic::etcd::reported_version;
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{self, Failure};
@@ -106,7 +106,7 @@ pub(super) fn complete(
 /// # Errors
 /// Why the file is refused.
 pub fn check_file(text: &str) -> Result<(), Failure> {
-    yaml::read_text(text, Path::new("the file"), &mut Given::default())
+    yaml::read(text, Path::new("the file"), &mut Given::default())
 }
 
 impl Args {
@@ -150,10 +150,6 @@ impl Args {
         }
         Ok(exit::OK)
     }
-}
-
-fn print_text(text: &str) -> Result<u8, Failure> {
-    print(false, text, &serde_json::Value::Null)
 }
 
 fn serve(Member { config, bootstrap, self_signed, places }: Member) -> Result<(), Failure> {

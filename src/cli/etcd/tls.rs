@@ -109,6 +109,16 @@ pub(super) fn protocols(given: &mut Given) -> Result<TlsRules, Failure> {
     Ok(TlsRules { refuses_tls12, refuses_tls13, cipher_suites: wanted, ..TlsRules::default() })
 }
 
+/// Reads the flags for the files of each side.
+pub(super) struct Files<'a> {
+    pub(super) given: &'a mut Given,
+    /// See [`protocols`].
+    pub(super) protocols: TlsRules,
+    pub(super) data_dir: &'a Path,
+    /// The certificates that must be created.
+    pub(super) self_signed: Vec<SelfSigned>,
+}
+
 impl Side {
     fn flag(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
@@ -125,17 +135,13 @@ impl Side {
             (None, None) => Ok(None),
         }
     }
+}
 
-    /// Returns the files for `urls`; `None` if none of these has TLS. Adds to `self_signed` what must be created.
-    pub(super) fn files(
-        &self,
-        given: &mut Given,
-        urls: &[Url],
-        protocols: &TlsRules,
-        data_dir: &Path,
-        self_signed: &mut Vec<SelfSigned>,
-    ) -> Result<Option<PeerFiles>, Failure> {
-        let needs_certificates = self.flag("client-cert-auth");
+impl Files<'_> {
+    /// Returns the files for `urls`; `None` if none of these has TLS.
+    pub(super) fn for_serving(&mut self, side: &Side, urls: &[Url]) -> Result<Option<PeerFiles>, Failure> {
+        let given = &mut *self.given;
+        let needs_certificates = side.flag("client-cert-auth");
         if given.is_on(&needs_certificates)?
             && let Some(url) = urls.iter().find(|url| !url.has_tls && !is_loopback(&url.address()))
         {
@@ -143,59 +149,44 @@ impl Side {
             given.warnings.push(format!("{origin} does not apply to {url}, which has no TLS"));
         }
         let Some(url) = urls.iter().find(|url| url.has_tls) else { return Ok(None) };
-        self.read(given, url, urls, protocols, data_dir, self_signed).map(Some)
+        self.read(side, url, urls).map(Some)
     }
 
     /// Returns the files with which a member without TLS at its own `urls` dials the members that have it. The flags
     /// for them may be left over, so a problem is only a warning.
-    pub(super) fn files_to_dial(
-        &self,
-        given: &mut Given,
-        urls: &[Url],
-        protocols: &TlsRules,
-        data_dir: &Path,
-        self_signed: &mut Vec<SelfSigned>,
-    ) -> Option<PeerFiles> {
-        if given.text(&self.flag("cert-file")).is_none()
-            && given.is_on(&self.flag("auto-tls")).ok() != Some(true)
+    pub(super) fn for_dialling(&mut self, urls: &[Url]) -> Option<PeerFiles> {
+        if self.given.text("peer-cert-file").is_none() && self.given.is_on("peer-auto-tls").ok() != Some(true)
         {
             return None;
         }
-        match self.read(given, &urls[0], urls, protocols, data_dir, self_signed) {
+        match self.read(&PEERS, &urls[0], urls) {
             Ok(files) => Some(files),
             Err(failure) => {
-                given.warnings.push(format!("this member cannot connect to peer URLs with https: {failure}"));
+                let warning = format!("this member cannot connect to peer URLs with https: {failure}");
+                self.given.warnings.push(warning);
                 None
             }
         }
     }
 
     /// `url` is one of `urls` that needs the files.
-    fn read(
-        &self,
-        given: &mut Given,
-        url: &Url,
-        urls: &[Url],
-        protocols: &TlsRules,
-        data_dir: &Path,
-        self_signed: &mut Vec<SelfSigned>,
-    ) -> Result<PeerFiles, Failure> {
-        let needs_certificates = self.flag("client-cert-auth");
-        let authority_flag = self.flag("trusted-ca-file");
-        let is_for_peers = !self.prefix.is_empty();
-        let own = self.pair(given, "")?;
-        let Some((certificate, key)) = own else {
-            if !given.is_on(&self.flag("auto-tls"))? {
+    fn read(&mut self, side: &Side, url: &Url, urls: &[Url]) -> Result<PeerFiles, Failure> {
+        let given = &*self.given;
+        let needs_certificates = side.flag("client-cert-auth");
+        let authority_flag = side.flag("trusted-ca-file");
+        let is_for_peers = !side.prefix.is_empty();
+        let Some((certificate, key)) = side.pair(given, "")? else {
+            if !given.is_on(&side.flag("auto-tls"))? {
                 let [certificate, key, auto] =
-                    ["cert-file", "key-file", "auto-tls"].map(|name| self.flag(name));
+                    ["cert-file", "key-file", "auto-tls"].map(|name| side.flag(name));
                 return Err(Failure::usage(format!("{url} needs --{certificate} and --{key}, or --{auto}")));
             }
-            return self.automatic(given, urls, protocols, data_dir, self_signed);
+            return self.automatic(side, urls);
         };
-        let revocations = format!("{}-crl-file", self.name);
+        let revocations = format!("{}-crl-file", side.name);
         let authority = given.text(&authority_flag).map(PathBuf::from);
         let demands =
-            [self.common_names, self.hosts, &revocations].into_iter().find(|flag| given.text(flag).is_some());
+            [side.common_names, side.hosts, &revocations].into_iter().find(|flag| given.text(flag).is_some());
         let demands = demands.or(given.is_on(&needs_certificates)?.then_some(&needs_certificates));
         if let (None, Some(flag)) = (&authority, demands.or(is_for_peers.then_some("peer-cert-file"))) {
             let problem = format!(
@@ -205,43 +196,37 @@ impl Side {
             return Err(given.invalid(flag, problem));
         }
         let rules = TlsRules {
-            common_names: given.allowed(self.common_names)?,
-            hosts: given.allowed(self.hosts)?,
+            common_names: given.allowed(side.common_names)?,
+            hosts: given.allowed(side.hosts)?,
             revocation_list: given.text(&revocations).map(PathBuf::from),
-            ..protocols.clone()
+            ..self.protocols.clone()
         };
-        let client = if is_for_peers { self.pair(given, "client-")? } else { None };
+        let client = if is_for_peers { side.pair(given, "client-")? } else { None };
         let checks_addresses = is_for_peers && given.is_off("peer-skip-client-san-verification")?;
         Ok(PeerFiles { certificate, key, client, authority, rules, checks_addresses })
     }
 
-    fn automatic(
-        &self,
-        given: &mut Given,
-        urls: &[Url],
-        protocols: &TlsRules,
-        data_dir: &Path,
-        self_signed: &mut Vec<SelfSigned>,
-    ) -> Result<PeerFiles, Failure> {
+    fn automatic(&mut self, side: &Side, urls: &[Url]) -> Result<PeerFiles, Failure> {
         const VALIDITY: &str = "self-signed-cert-validity";
-        let needs_certificates = self.flag("client-cert-auth");
-        let authority = self.flag("trusted-ca-file");
-        let revocations = format!("{}-crl-file", self.name);
-        let checks = [&*authority, self.common_names, self.hosts, &revocations];
+        let Files { given, protocols, data_dir, self_signed } = self;
+        let needs_certificates = side.flag("client-cert-auth");
+        let authority = side.flag("trusted-ca-file");
+        let revocations = format!("{}-crl-file", side.name);
+        let checks = [&*authority, side.common_names, side.hosts, &revocations];
         let mut unused: Vec<&str> = checks.into_iter().filter(|flag| given.text(flag).is_some()).collect();
         unused.extend(given.is_on(&needs_certificates)?.then_some(&*needs_certificates));
         if let Some(flag) = unused.first() {
             // etcd drops them silently, and so admits everybody.
             let problem =
-                format!("--{} verifies no certificates; remove one of the two", self.flag("auto-tls"));
+                format!("--{} verifies no certificates; remove one of the two", side.flag("auto-tls"));
             return Err(given.invalid(flag, problem));
         }
         // etcd's own files in `fixtures` have keys of P-521, which ring lacks.
-        let dir = data_dir.join("quorate-tls").join(self.name);
+        let dir = data_dir.join("quorate-tls").join(side.name);
         let [certificate, key] = SELF_SIGNED_FILES.map(|name| dir.join(name));
         let hosts = urls.iter().filter_map(Url::host).chain(["localhost"]).map(str::to_owned).collect();
         let years = given.number(VALIDITY)?.unwrap_or(1).clamp(1, 1000).unsigned_abs();
-        let dir_of_etcd = data_dir.join("fixtures").join(self.name);
+        let dir_of_etcd = data_dir.join("fixtures").join(side.name);
         self_signed.push(SelfSigned { dir, dir_of_etcd, hosts, years });
         Ok(PeerFiles { certificate, key, rules: protocols.clone(), ..PeerFiles::default() })
     }

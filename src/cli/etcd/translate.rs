@@ -89,14 +89,12 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     };
     bootstrap.forces_new_cluster = given.is_on("force-new-cluster")?;
     let protocols = tls::protocols(given)?;
-    let mut self_signed = Vec::new();
+    let mut files = tls::Files { given, protocols, data_dir, self_signed: Vec::new() };
     let for_clients = [&urls.clients[..], &urls.metrics].concat();
-    let clients = tls::CLIENTS.files(given, &for_clients, &protocols, data_dir, &mut self_signed)?;
-    let peers = tls::PEERS.files(given, &urls.peers, &protocols, data_dir, &mut self_signed)?;
-    let to_dial = match peers {
-        None => tls::PEERS.files_to_dial(given, &urls.peers, &protocols, data_dir, &mut self_signed),
-        Some(_) => None,
-    };
+    let clients = files.for_serving(&tls::CLIENTS, &for_clients)?;
+    let peers = files.for_serving(&tls::PEERS, &urls.peers)?;
+    let to_dial = if peers.is_none() { files.for_dialling(&urls.peers) } else { None };
+    let self_signed = files.self_signed;
 
     let mut settings = Settings { given, table: further_settings()?, flags: BTreeMap::new() };
     settings.set("member.name", "name", name);

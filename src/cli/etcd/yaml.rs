@@ -8,7 +8,6 @@ use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
 use super::flags::{self, Flag, Treatment};
 use super::given::Given;
-use crate::node::config::Config;
 use crate::node::exit::Failure;
 
 /// The size limit of a document in which each alias counts as what it stands for.
@@ -61,11 +60,7 @@ struct Entry {
 }
 
 /// Sets the flags that a file has.
-pub(super) fn read(path: &Path, given: &mut Given) -> Result<(), Failure> {
-    read_text(&Config::read(path)?, path, given)
-}
-
-pub(super) fn read_text(text: &str, path: &Path, given: &mut Given) -> Result<(), Failure> {
+pub(super) fn read(text: &str, path: &Path, given: &mut Given) -> Result<(), Failure> {
     let invalid = |problem: String| Failure::usage(format!("configuration {}: {problem}", path.display()));
     let root = parse(text).map_err(invalid)?;
     let entries = match root.as_deref() {

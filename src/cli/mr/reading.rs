@@ -3,6 +3,7 @@
 use crate::cli::output::warn;
 use crate::logic::mapreduce::counters::{Counters, TASK};
 use crate::logic::mapreduce::job::Job;
+use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::reading::{
     FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS, Reading,
 };
@@ -43,15 +44,9 @@ pub(super) struct ReadingArgs {
 
 impl ReadingArgs {
     pub(super) fn apply(&self, job: &mut Job) {
-        if self.header {
-            job.repeat_header();
-        }
-        if self.cr_ends_lines {
-            job.end_lines_at_cr();
-        }
-        if let Some(encoding) = self.encoding.filter(|encoding| *encoding != Encoding::Utf8) {
-            job.set_input_encoding(encoding);
-        }
+        let Self { header, cr_ends_lines, encoding } = *self;
+        let encoding = encoding.filter(|encoding| *encoding != Encoding::Utf8);
+        job.add_options(JobOptions { header, cr_ends_lines, encoding, ..JobOptions::default() });
     }
 
     pub(super) fn reading(&self) -> Reading {

@@ -12,7 +12,7 @@ use quorate_hadoop::site::Site;
 use quorate_hadoop::stage::{Place, Stage};
 use quorate_hadoop::translate::{Translation, translate};
 
-use super::{FAILED, HELP, UNKNOWN, print_text};
+use super::{HELP, UNKNOWN, failed, print_text};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::mr::reading::warn_about_input;
 use crate::cli::mr::{files, local, problems, show, submit};
@@ -50,10 +50,6 @@ pub(super) fn run(site: &Site, words: &[&str]) -> Result<u8, Failure> {
     // A failure to print does not change the exit code.
     let _ = io::Write::write_all(&mut io::stderr(), b"Streaming Command Failed!\n");
     Ok(code)
-}
-
-fn invalid(text: String) -> Failure {
-    Failure::new(FAILED, text)
 }
 
 fn not_launched(text: String) -> Failure {
@@ -103,7 +99,15 @@ fn run_staged(
     registration: &mut Registration,
 ) -> Result<(), Failure> {
     let id = registration.id().to_owned();
-    add_files(&mut translation, stage, cluster.is_some())?;
+    let job = &mut translation.job;
+    if let Some(stage) = stage.filter(|_| job.runs_commands()) {
+        job.files.clone_from(&stage.files);
+        job.add_options(JobOptions { archives: stage.archives.clone(), ..JobOptions::default() });
+    }
+    if cluster.is_some() || stage.is_some() {
+        // The options have the same names here, with one dash.
+        files::check_commands(job, "-").map_err(|failure| failed(failure.message))?;
+    }
     find_paths(&mut translation).map_err(|error| not_launched(error.to_string()))?;
     if cluster.is_none() && stage.is_none() && translation.job.runs_commands() {
         files::note_left_out(&translation.job).into_iter().for_each(log::warn);
@@ -115,7 +119,7 @@ fn run_staged(
     progress::LOG.get_or_init(|| log::progress);
     let result = execute(&translation, cluster.as_ref(), registration).and_then(|report| {
         let removed = remove_unwanted_files(&translation);
-        removed.map_err(|error| invalid(format!("cannot remove files from the output: {error}")))?;
+        removed.map_err(|error| failed(format!("cannot remove files from the output: {error}")))?;
         Ok(report)
     });
     registration.end(match &result {
@@ -125,11 +129,11 @@ fn run_staged(
     });
     let report = result.map_err(|failure| match failure.code {
         exit::INTERRUPTED if registration.is_killed() => {
-            invalid(format!("Job not successful! job_{id} was killed"))
+            failed(format!("Job not successful! job_{id} was killed"))
         }
         exit::INTERRUPTED => failure,
         exit::UNAVAILABLE | exit::MAYBE if cluster.is_some() => Failure::new(NOT_LAUNCHED, failure.message),
-        _ => Failure::new(FAILED, format!("Job not successful! {}", failure.message)),
+        _ => failed(format!("Job not successful! {}", failure.message)),
     })?;
     warn_about_input(&report.status.counters, false);
     problems::warn_of_commands(&report.status);
@@ -151,25 +155,8 @@ pub(super) fn cluster() -> Result<Option<ClusterArgs>, Failure> {
     let parsed =
         parser.try_get_matches_from(words).and_then(|matches| ClusterArgs::from_arg_matches(&matches));
     parsed.map(Some).map_err(|_| {
-        invalid(format!("{CLUSTER_VARIABLE} is {endpoints:?}; write the addresses of nodes, HOST:PORT,..."))
+        failed(format!("{CLUSTER_VARIABLE} is {endpoints:?}; write the addresses of nodes, HOST:PORT,..."))
     })
-}
-
-/// Adds the shipped files to the job.
-fn add_files(
-    Translation { job, .. }: &mut Translation,
-    stage: Option<&Stage>,
-    on_cluster: bool,
-) -> Result<(), Failure> {
-    if let Some(stage) = stage.filter(|_| job.runs_commands()) {
-        job.files.clone_from(&stage.files);
-        job.add_options(JobOptions { archives: stage.archives.clone(), ..JobOptions::default() });
-    }
-    if on_cluster || stage.is_some() {
-        // The options have the same names here, with one dash.
-        files::check_commands(job, "-").map_err(|failure| invalid(failure.message))?;
-    }
-    Ok(())
 }
 
 fn execute(

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_hadoop::paths::FileSystem;
 use quorate_hadoop::registry::{self, Record, Registered, State};
 
-use super::{FAILED, UNKNOWN, jar, print_text};
+use super::{UNKNOWN, failed, jar, print_text};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::mr::show;
 use crate::cli::output::Output;
@@ -30,10 +30,6 @@ struct Known {
     registered: Option<Registered>,
     /// The cluster that has it, and its number there.
     on_cluster: Option<(ClusterArgs, JobId)>,
-}
-
-fn failed(text: String) -> Failure {
-    Failure::new(FAILED, text)
 }
 
 /// Returns the jobs of this machine, and those of the cluster that the environment names.

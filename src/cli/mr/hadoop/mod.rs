@@ -18,7 +18,7 @@ use quorate_hadoop::site::Site;
 use quorate_hadoop::{Error, HADOOP_VERSION, NAMES, fs, setup};
 
 pub(super) use self::jobs::{attempt_logs, is_id};
-use crate::cli::output::{self, print};
+use crate::cli::output::{self, print_text};
 use crate::node::exit::{self, Failure};
 
 /// The name of the command.
@@ -91,7 +91,7 @@ impl Args {
             ["jar", jar, options @ ..] => jar::check_name(jar).and_then(|()| jar::run(&site, options)),
             ["streaming", options @ ..] => jar::run(&site, options),
             ["setup", home] => print_text(&setup::run(home)?),
-            ["setup", ..] => Err(Failure::new(FAILED, "write `hadoop setup` and the directory to create")),
+            ["setup", ..] => Err(failed("write `hadoop setup` and the directory to create")),
             // Scripts ask for these before their first job. There are no classes, and HDFS is always writable.
             ["classpath"] | ["classpath", "--glob"] => print_text(""),
             ["dfsadmin", "-safemode", "get" | "leave" | "wait" | "forceExit"] => {
@@ -111,15 +111,12 @@ impl Args {
                 ))
             }
             ["-help" | "help"] => print_text(HELP),
-            [] => Err(Failure::new(FAILED, format!("a command is missing\n\n{HELP}"))),
-            [other, ..] => Err(Failure::new(
-                FAILED,
-                format!(
-                    "`{}` is not supported; the commands are jar, streaming, fs, dfs, job, application, logs, setup \
+            [] => Err(failed(format!("a command is missing\n\n{HELP}"))),
+            [other, ..] => Err(failed(format!(
+                "`{}` is not supported; the commands are jar, streaming, fs, dfs, job, application, logs, setup \
                      and version",
-                    other.escape_debug()
-                ),
-            )),
+                other.escape_debug()
+            ))),
         }
     }
 }
@@ -130,10 +127,7 @@ fn shell_options<'a>(mut words: &'a [&'a str]) -> Result<(Option<&'a str>, &'a [
     loop {
         words = match words {
             ["--config", directory, ..] if !Path::new(directory).is_dir() => {
-                return Err(Failure::new(
-                    FAILED,
-                    format!("Cannot find configuration directory {directory:?}"),
-                ));
+                return Err(failed(format!("Cannot find configuration directory {directory:?}")));
             }
             ["--config", directory, rest @ ..] => {
                 config = Some(*directory);
@@ -159,12 +153,12 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
             Error::Usage(text) => Failure::new(UNKNOWN, text),
-            Error::Invalid(text) | Error::Path(text) => Failure::new(FAILED, text),
+            Error::Invalid(text) | Error::Path(text) => failed(text),
             Error::Output(error) => output::failed(error),
         }
     }
 }
 
-fn print_text(text: &str) -> Result<u8, Failure> {
-    print(false, text, &serde_json::Value::Null)
+fn failed(text: impl Into<String>) -> Failure {
+    Failure::new(FAILED, text)
 }
