@@ -26,7 +26,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use problems::{ConfigProblem, ConfigProblems};
 pub(crate) use rules::{check_address, check_level, check_listening, range_of};
-pub(crate) use text::distance;
 
 use super::text_input;
 use crate::logic::cluster::{Catalog, Description, Groups, Profile, founding_groups};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::aggregator::Aggregator;
 use super::combine::{check_length, combine};
 use super::external_sort::ExternalSort;
-use super::function::{Decimal, number};
+use super::function::number;
 use super::merge::{Merge, merge_to_fit};
 use super::run_file::{Index, RunWriter, Source};
 use super::sink::Sink;
@@ -97,7 +97,7 @@ impl<'a> Collector<'a> {
     fn flush_aggregator(&mut self) -> Result<(), TaskFailure> {
         let Some(mut aggregator) = self.aggregator.take() else { return Ok(()) };
         for (key, number) in aggregator.iter() {
-            self.sort_pair(key, Decimal::new(number).as_bytes())?;
+            self.sort_pair(key, itoa::Buffer::new().format(number).as_bytes())?;
         }
         aggregator.clear();
         self.aggregator = Some(aggregator);
@@ -187,7 +187,7 @@ impl Sink for Collector<'_> {
     #[inline]
     fn push_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
         let Some(aggregator) = &mut self.aggregator else {
-            return self.push(key, Decimal::new(number).as_bytes());
+            return self.push(key, itoa::Buffer::new().format(number).as_bytes());
         };
         self.pairs += 1;
         if aggregator.add(key, number) { Ok(()) } else { self.aggregate_after_spill(key, number) }

@@ -152,7 +152,7 @@ pub trait Emit {
 
     /// Emits a pair with a number as its value, in decimal.
     fn emit_number(&mut self, key: &[u8], number: u64) {
-        self.emit(key, Decimal::new(number).as_bytes());
+        self.emit(key, itoa::Buffer::new().format(number).as_bytes());
     }
 
     /// Adds to a counter of the job.
@@ -164,32 +164,6 @@ pub trait Values {
     /// Returns the next value, or `None` after the last. If the mapper is a command, it can be
     /// [`EMPTY_VALUE`](crate::logic::job::EMPTY_VALUE).
     fn next(&mut self) -> Option<&[u8]>;
-}
-
-/// A number as text, formatted without allocating.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Decimal {
-    digits: [u8; 20],
-    start: usize,
-}
-
-impl Decimal {
-    pub(super) fn new(mut number: u64) -> Self {
-        let mut digits = [b'0'; 20];
-        let mut start = digits.len() - 1;
-        loop {
-            digits[start] = b'0' + u8::try_from(number % 10).expect("a digit");
-            number /= 10;
-            if number == 0 {
-                return Self { digits, start };
-            }
-            start -= 1;
-        }
-    }
-
-    pub(super) fn as_bytes(&self) -> &[u8] {
-        &self.digits[self.start..]
-    }
 }
 
 /// Parses a number in the format of [`Emit::emit_number`].
@@ -265,8 +239,8 @@ mod tests {
     #[test]
     fn numbers_are_formatted_and_parsed() {
         for n in [0, 1, 9, 10, 12_345, u64::MAX] {
-            assert_eq!(Decimal::new(n).as_bytes(), n.to_string().as_bytes());
-            assert_eq!(number(Decimal::new(n).as_bytes()), Some(n));
+            assert_eq!(itoa::Buffer::new().format(n).as_bytes(), n.to_string().as_bytes());
+            assert_eq!(number(itoa::Buffer::new().format(n).as_bytes()), Some(n));
         }
         assert_eq!(number(b"-1"), None);
         assert_eq!(number(b"\xff"), None);

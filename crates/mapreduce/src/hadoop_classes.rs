@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::function::{Decimal, Emit, FunctionResult, Functions, Mapper, Record, Reducer, Values};
+use super::function::{Emit, FunctionResult, Functions, Mapper, Record, Reducer, Values};
 use crate::logic::streaming::cut;
 use quorate_logic::kv::quoted;
 
@@ -30,7 +30,7 @@ impl Mapper for Identity {
                 let (key, value) = cut(record.line, separator.as_bytes(), 1);
                 out.emit(key, value);
             }
-            None => out.emit(Decimal::new(record.offset).as_bytes(), record.line),
+            None => out.emit(itoa::Buffer::new().format(record.offset).as_bytes(), record.line),
         }
         Ok(())
     }

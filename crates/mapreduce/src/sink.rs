@@ -1,6 +1,6 @@
 //! Receives the pairs that functions emit.
 
-use super::function::{Decimal, Emit};
+use super::function::Emit;
 use crate::logic::failure::TaskFailure;
 
 /// Receives pairs and counters.
@@ -11,7 +11,7 @@ pub(super) trait Sink {
     /// Adds a pair with a number as its value.
     #[inline]
     fn push_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
-        self.push(key, Decimal::new(number).as_bytes())
+        self.push(key, itoa::Buffer::new().format(number).as_bytes())
     }
 
     /// Adds to a counter of the job.

@@ -1,6 +1,6 @@
 //! All flags of etcd 3.4 to 3.7, and what becomes of each.
 
-use crate::node::config::distance;
+use strsim::levenshtein;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Treatment {
@@ -114,7 +114,7 @@ pub(super) fn find(spelling: &str) -> Option<Flag> {
 /// Returns the flag that was probably meant.
 pub(super) fn closest(unknown: &str) -> Option<String> {
     let unknown: String = unknown.to_lowercase().replace('_', "-").chars().take(64).collect();
-    let scored = all().map(|(known, _)| (distance(&unknown, &known), known));
+    let scored = all().map(|(known, _)| (levenshtein(&unknown, &known), known));
     let is_close = |(distance, known): &(usize, String)| {
         *distance <= known.len() / 4 || unknown.len() > 4 && known.contains(&unknown)
     };

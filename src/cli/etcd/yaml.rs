@@ -111,7 +111,7 @@ impl File<'_> {
         } else if flags::find(key).is_some() {
             self.set(key, entry)?;
         } else {
-            let is_section = |section: &&str| crate::node::config::distance(section, key) <= 4;
+            let is_section = |section: &&str| strsim::levenshtein(section, key) <= 4;
             let known =
                 SECTIONS.into_iter().find(is_section).map(str::to_owned).or_else(|| flags::closest(key));
             self.unknown(entry, known.map(|known| format!("did you mean {known}?")));

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use strsim::levenshtein;
 use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table, Value};
 
@@ -264,7 +265,7 @@ fn check_alone(path: &str, value: Value) -> Result<Value, String> {
 /// Returns the error message for an unknown key.
 fn unknown_key(key: &str, siblings: &Table, section: &str) -> String {
     let close = |candidate: &&String| is_close(key, candidate);
-    if let Some(best) = siblings.keys().filter(close).min_by_key(|candidate| distance(key, candidate)) {
+    if let Some(best) = siblings.keys().filter(close).min_by_key(|candidate| levenshtein(key, candidate)) {
         return format!("unknown key; did you mean `{best}`?");
     }
     let elsewhere = SCHEMA.iter().find_map(|(name, value)| {
@@ -283,20 +284,5 @@ fn unknown_key(key: &str, siblings: &Table, section: &str) -> String {
 /// Whether `key` is probably a misspelt `candidate`: a few letters differ, or the unit is missing.
 fn is_close(key: &str, candidate: &str) -> bool {
     let lacks_unit = key.len() >= 3 && candidate.starts_with(key);
-    lacks_unit || distance(key, candidate) <= 1 + candidate.len() / 4
-}
-
-/// Levenshtein's edit distance.
-pub(crate) fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, left) in a.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, right) in b.iter().enumerate() {
-            let substitute = diagonal + usize::from(left != *right);
-            diagonal = row[j + 1];
-            row[j + 1] = substitute.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
+    lacks_unit || levenshtein(key, candidate) <= 1 + candidate.len() / 4
 }

@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 
-use crate::function::Decimal;
 use crate::logic::job::Role;
 use crate::logic::streaming::{Cut, RecordKey, Streaming, cut};
 use crate::part_writer::write_joined;
@@ -14,9 +13,9 @@ pub(super) fn write_record(
     offset: u64,
     line: &[u8],
 ) -> io::Result<()> {
-    let offset = Decimal::new(offset);
+    let mut digits = itoa::Buffer::new();
     let (key, value) = match &rules.record {
-        RecordKey::Offset => (offset.as_bytes(), line),
+        RecordKey::Offset => (digits.format(offset).as_bytes(), line),
         RecordKey::Before(separator) => cut(line, separator.as_bytes(), 1),
     };
     match &rules.map_input {
