@@ -33,5 +33,5 @@ while read -r crate before now; do
 done << 'END'
 actix-supervision actors/supervision/port.rs crates/supervision/src/port.rs
 quorate-storage   storage/log.rs             crates/storage/src/log.rs
-quorate-mapreduce mapreduce/merge.rs         crates/mapreduce/src/merge.rs
+quorate-mapreduce mapreduce/merge.rs         crates/mapreduce/src/engine/merge.rs
 END

@@ -43,77 +43,11 @@
 extern crate quorate_logic;
 
 #[cfg(feature = "engine")]
-mod aggregator;
-#[cfg(feature = "engine")]
-#[doc(hidden)]
-pub mod archive;
-#[cfg(feature = "engine")]
-mod block;
-#[cfg(feature = "engine")]
-pub mod builtin;
-#[cfg(feature = "engine")]
-pub mod cat;
-#[cfg(feature = "engine")]
-pub mod checksum;
-#[cfg(feature = "engine")]
-mod codec_blocks;
-#[cfg(feature = "engine")]
-mod collector;
-#[cfg(feature = "engine")]
-mod combine;
-#[cfg(feature = "engine")]
-mod decompress;
-#[cfg(feature = "engine")]
-#[doc(hidden)]
-pub mod encoder;
-#[cfg(feature = "engine")]
-mod external_sort;
-#[cfg(feature = "engine")]
-pub mod function;
-#[cfg(feature = "engine")]
-pub mod generate;
-#[cfg(feature = "engine")]
-mod groups;
-#[cfg(feature = "engine")]
-#[doc(hidden)]
-pub mod hadoop_classes;
-#[cfg(feature = "engine")]
-pub mod input;
-#[cfg(feature = "engine")]
-pub mod job_files;
-#[cfg(feature = "engine")]
-mod line_reader;
-#[cfg(feature = "engine")]
-pub mod local;
+mod engine;
 pub mod logic;
+
 #[cfg(feature = "engine")]
-pub mod map;
-#[cfg(feature = "engine")]
-mod mentions;
-#[cfg(feature = "engine")]
-mod merge;
-#[cfg(feature = "engine")]
-pub mod output;
-#[cfg(feature = "engine")]
-mod part_writer;
-#[cfg(feature = "engine")]
-pub mod plan;
-#[cfg(feature = "engine")]
-pub mod reduce;
-#[cfg(feature = "engine")]
-pub mod run_file;
-#[cfg(feature = "engine")]
-pub mod shared_output;
-#[cfg(feature = "engine")]
-mod sink;
-#[cfg(feature = "engine")]
-mod sorter;
-#[cfg(feature = "engine")]
-mod stream;
-#[cfg(feature = "engine")]
-pub mod task;
-#[cfg(feature = "engine")]
-mod task_pool;
-#[cfg(feature = "engine")]
-#[doc(hidden)]
-pub mod workspace;
+pub use self::engine::{
+    archive, builtin, cat, checksum, encoder, function, generate, hadoop_classes, input, job_files, local,
+    map, output, plan, reduce, run_file, shared_output, task, workspace,
+};

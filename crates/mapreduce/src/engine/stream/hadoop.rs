@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
+use crate::engine::part_writer::write_joined;
 use crate::logic::job::Role;
 use crate::logic::streaming::{Cut, RecordKey, Streaming, cut};
-use crate::part_writer::write_joined;
 
 /// Writes a line of input for a mapper. `offset` is its position in the file.
 pub(super) fn write_record(

@@ -305,7 +305,7 @@ impl ChangeDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::input::find;
+    use crate::engine::input::find;
     use crate::logic::problems::FileProblems;
 
     fn tree() -> tempfile::TempDir {

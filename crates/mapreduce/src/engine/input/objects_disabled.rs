@@ -4,9 +4,9 @@ use std::io;
 
 use super::exclude::Exclusions;
 use super::{Found, OpenInput, unknown_scheme};
+use crate::engine::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::split::FileRange;
-use crate::task::Control;
 
 pub(super) const MEMORY: usize = 0;
 
@@ -30,7 +30,7 @@ fn unsupported(url: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::input::find;
+    use crate::engine::input::find;
 
     #[test]
     fn the_error_names_the_missing_feature() {

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::command::Command;
-use crate::input;
+use crate::engine::input;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Role;
 use crate::logic::reading::Reading;

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
 
 use super::log::Log;
+use crate::engine::task::Control;
 use crate::logic::counters::Counters;
 use crate::logic::record::{STDERR_BYTES, TaskResult, keep_end};
-use crate::task::Control;
 
 /// Longer lines are processed in pieces of this size, in bytes.
 const MAX_LINE_BYTES: u64 = 4 << 10;

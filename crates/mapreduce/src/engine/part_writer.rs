@@ -195,9 +195,9 @@ mod tests {
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
-    use crate::function::Functions;
+    use crate::engine::function::Functions;
+    use crate::engine::task::Task;
     use crate::logic::job::{Attempt, Function, Job, Setup, TaskId};
-    use crate::task::Task;
 
     #[test]
     fn a_finished_part_has_a_checksum_and_its_sync_shows_progress() {

@@ -12,8 +12,8 @@ use super::error::StoreError;
 use super::listing::unreadable;
 use super::url::ObjectUrl;
 use super::version;
-use crate::input::exclude::{Exclusions, OPTIONS};
-use crate::input::{HIDDEN, WILDCARDS};
+use crate::engine::input::exclude::{Exclusions, OPTIONS};
+use crate::engine::input::{HIDDEN, WILDCARDS};
 use crate::logic::split::{Compression, InputFile};
 
 /// The objects of an input.

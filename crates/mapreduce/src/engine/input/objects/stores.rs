@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::error::summary;
 use super::listing::Connector;
 use super::url::ObjectUrl;
-use crate::input::unknown_scheme;
+use crate::engine::input::unknown_scheme;
 use crate::logic::failure::TaskFailure;
 
 /// The timeout of a single request, including the connection. Three of them fit into the total timeout.

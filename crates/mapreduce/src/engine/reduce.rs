@@ -127,9 +127,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::function::Functions;
+    use crate::engine::function::Functions;
+    use crate::engine::run_file::RunWriter;
     use crate::logic::job::{Attempt, Job, Setup, TaskId};
-    use crate::run_file::RunWriter;
 
     /// Writes the output of a map task with one pair. It is damaged if the task's index is odd.
     fn source(dir: &Path, map: u32) -> Source {

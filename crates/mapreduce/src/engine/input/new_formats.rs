@@ -4,11 +4,11 @@
 use std::io::{self, Read};
 
 use super::{Found, UNSUPPORTED_FORMAT};
-use crate::decompress;
+use crate::engine::decompress;
+use crate::engine::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::split::{Compression, FileRange, Format, InputFile};
 use crate::logic::text::Encoding;
-use crate::task::Control;
 
 /// The size of requests for the start of a compressed file.
 const READ_BYTES: usize = 1 << 10;

@@ -179,10 +179,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::function::{Emit, FunctionResult, Functions, Reducer, Values};
+    use crate::engine::function::{Emit, FunctionResult, Functions, Reducer, Values};
+    use crate::engine::task::{Control, Task};
     use crate::logic::job::{Attempt, Function, Job, TaskId};
     use crate::logic::key_fields::Order;
-    use crate::task::{Control, Task};
 
     /// Counts the values of each key, and emits the count only when the next key or the end is reached.
     #[derive(Default)]

@@ -29,9 +29,9 @@ use self::search::Objects;
 use self::url::ObjectUrl;
 use super::exclude::Exclusions;
 use super::{Found, OpenInput, UNSUPPORTED_FORMAT};
+use crate::engine::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::split::{Compression, FileRange, FileVersion, Format, InputFile};
-use crate::task::Control;
 
 pub(super) use self::reader::MEMORY;
 pub use self::stores::register;

@@ -14,8 +14,8 @@ use object_store::{GetOptions, ObjectStore};
 use super::background::{self, Pending, with_timeout};
 use super::error::StoreError;
 use super::version;
+use crate::engine::task::Control;
 use crate::logic::split::{Compression, FileRange, FileVersion};
-use crate::task::Control;
 
 /// The size of a chunk in bytes.
 const CHUNK_BYTES: u64 = 2 << 20;
@@ -23,7 +23,7 @@ const CHUNK_BYTES: u64 = 2 << 20;
 const OVERRUN_BYTES: u64 = 64 << 10;
 
 /// The memory of a reader in bytes: the current chunk and the next one.
-pub(in crate::input) const MEMORY: usize = 2 * CHUNK_BYTES as usize;
+pub(in crate::engine::input) const MEMORY: usize = 2 * CHUNK_BYTES as usize;
 
 /// Reads an object from an offset.
 pub(super) struct Reader<'a> {

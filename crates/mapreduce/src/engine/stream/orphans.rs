@@ -11,7 +11,7 @@ use std::process::{Child, Stdio};
 use parking_lot::Mutex;
 
 use super::programs::SHELL;
-use crate::task::PROCESS_MARK;
+use crate::engine::task::PROCESS_MARK;
 
 /// Reads lines `add TARGET` and `remove TARGET`. A target is `-GROUP`, or a variable in the environment of processes.
 /// The search is repeated, because a process may have started others in the meantime.

@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::task::AbortHandle;
 
 use super::error::StoreError;
-use crate::task::Control;
+use crate::engine::task::Control;
 
 /// The timeout of a request, including the client's retries. It is shorter than the default task timeout, so that the
 /// user sees which request failed.

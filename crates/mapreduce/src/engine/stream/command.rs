@@ -3,15 +3,15 @@
 use std::io::{self, Write};
 
 use super::{hadoop, line_ends, process};
-use crate::groups::Pairs;
-use crate::input;
-use crate::line_reader::LineReader;
+use crate::engine::groups::Pairs;
+use crate::engine::input;
+use crate::engine::line_reader::LineReader;
+use crate::engine::part_writer::{write_joined, write_pair};
+use crate::engine::sink::Sink;
+use crate::engine::task::RunningTask;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{EMPTY_VALUE, Phase, Role, Setup};
 use crate::logic::split::FileRange;
-use crate::part_writer::{write_joined, write_pair};
-use crate::sink::Sink;
-use crate::task::RunningTask;
 
 /// Writes the input of a command. It is called once, on a separate thread.
 pub(crate) type Feed<'a> = &'a mut (dyn FnMut(&mut dyn Write) -> io::Result<()> + Send);

@@ -37,7 +37,7 @@ impl ObjectUrl {
                 "an input {scheme}://... has a query (?...), which is not supported"
             )));
         }
-        if !parsed.is_http() && bucket.contains(crate::input::WILDCARDS) {
+        if !parsed.is_http() && bucket.contains(crate::engine::input::WILDCARDS) {
             return Err(TaskFailure::permanent(format!(
                 "the input {url} has a pattern in the bucket name; patterns are supported only in keys"
             )));

@@ -12,12 +12,12 @@ use super::log::Log;
 use super::orphans::Guarded;
 use super::programs;
 use super::stderr::{Remarks, read_stderr};
-use crate::input::task_failure_in;
+use crate::engine::input::task_failure_in;
+use crate::engine::task::{PROCESS_MARK, allow_huge_pages, kill_group, kill_marked};
+use crate::engine::workspace::Place;
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Function, Limits, Role};
-use crate::task::{PROCESS_MARK, allow_huge_pages, kill_group, kill_marked};
-use crate::workspace::Place;
 
 const BUFFER: usize = 64 << 10;
 
