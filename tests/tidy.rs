@@ -519,11 +519,11 @@ type Idiom = (&'static str, fn(&str) -> bool, usize);
 const IDIOMS: &[Idiom] = &[
     ("one `let` for each value", |line| line.trim_start().starts_with("let (") && line.contains(") = ("), 13),
     ("`if` instead of a `match` on a `bool`", |line| line.trim_start().starts_with("true =>"), 8),
-    ("`if` instead of `.filter(|_| ...)`", |line| line.contains(".filter(|_|"), 128),
+    ("`if` instead of `.filter(|_| ...)`", |line| line.contains(".filter(|_|"), 126),
     (
         "an enum instead of a `String` as the error",
         |line| line.contains("Result<") && line.contains(", String>"),
-        139,
+        138,
     ),
 ];
 
