@@ -186,7 +186,7 @@ fn shell(stage: &Stage, line: &str) -> Vec<String> {
     );
     let cluster = &stage.cluster;
     let mut line = stage.with_real_addresses(line);
-    if let Some(arguments) = line.strip_prefix("cargo run --release --example embed -- ") {
+    if let Some(arguments) = line.strip_prefix("cargo run --profile quick --example embed -- ") {
         line = format!("{} {arguments}", example("embed").display());
     }
     let output = Command::new("/bin/sh")
@@ -257,7 +257,7 @@ fn shards_move_as_the_pages_show() {
     let groups: Vec<u32> = config.cluster.nodes.iter().map(|node| node.group.0).collect();
     let mut stage = Stage::new(Cluster::launch(config.cluster.shards, &groups, "", |_| {}), 3);
     for step in &steps {
-        if step.command.starts_with("cargo run --release -- up") {
+        if step.command.starts_with("cargo run --profile quick -- up") {
             // The cluster is already running.
         } else if step.command.starts_with("quorate node --join") {
             stage.join(&step.command);
@@ -277,7 +277,7 @@ async fn every_command_prints_what_the_pages_show() {
     let mut stage = Stage::new(cluster, 1);
     let python = has_msgpack();
     for step in &steps {
-        if step.command.starts_with("cargo run --release -- up") {
+        if step.command.starts_with("cargo run --profile quick -- up") {
             // `up_prints_what_the_tutorial_shows` checks this command.
         } else if step.command.starts_with("quorate node --join") {
             stage.join(&step.command);
@@ -299,7 +299,7 @@ async fn every_command_prints_what_the_pages_show() {
 #[test]
 fn up_prints_what_the_tutorial_shows() {
     let shown = steps(&text_of(TUTORIAL)).swap_remove(0);
-    assert_eq!(shown.command, "cargo run --release -- up");
+    assert_eq!(shown.command, "cargo run --profile quick -- up");
     let dir = tempfile::tempdir().expect("a directory");
     // The built-in configuration, with free ports.
     let (config, data) = (dir.path().join("local.toml"), dir.path().join("data"));
