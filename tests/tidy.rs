@@ -517,9 +517,9 @@ type Idiom = (&'static str, fn(&str) -> bool, usize);
 
 /// Idioms that save a line and cost a second reading. Lower a number when you remove some.
 const IDIOMS: &[Idiom] = &[
-    ("one `let` for each value", |line| line.trim_start().starts_with("let (") && line.contains(") = ("), 13),
-    ("`if` instead of a `match` on a `bool`", |line| line.trim_start().starts_with("true =>"), 8),
-    ("`if` instead of `.filter(|_| ...)`", |line| line.contains(".filter(|_|"), 126),
+    ("one `let` for each value", |line| line.trim_start().starts_with("let (") && line.contains(") = ("), 8),
+    ("`if` instead of a `match` on a `bool`", |line| line.trim_start().starts_with("true =>"), 0),
+    ("`if` instead of `.filter(|_| ...)`", |line| line.contains(".filter(|_|"), 2),
     (
         "an enum instead of a `String` as the error",
         |line| line.contains("Result<") && line.contains(", String>"),

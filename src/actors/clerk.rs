@@ -290,7 +290,7 @@ impl ClerkActor {
         self.next_link += 1;
         let settings = self.settings.clone();
         let clerk = ctx.address();
-        let node = self.node.clone().filter(|_| settings.clerk.endpoints.first() == Some(&address));
+        let node = if settings.clerk.endpoints.first() == Some(&address) { self.node.clone() } else { None };
         let relay = self.relay.as_ref().map(|(router, _)| router.clone());
         let task = tokio::task::spawn_local(async move {
             let tell = |update| clerk.do_send(FromLink { endpoint, number, update });

@@ -105,12 +105,12 @@ Existing files can still be overwritten, so the log fills its current segments f
 /// Parses a percentage with at most one decimal, and returns it in thousandths.
 fn parse_permille(text: &str) -> Result<u16, Failure> {
     let (whole, tenths) = text.split_once('.').unwrap_or((text, "0"));
-    let permille = format!("{whole}{tenths}").parse().ok().filter(|_| !whole.is_empty() && tenths.len() == 1);
-    permille.filter(|permille| *permille <= 1000).ok_or_else(|| {
-        Failure::usage(format!(
+    match format!("{whole}{tenths}").parse() {
+        Ok(permille) if !whole.is_empty() && tenths.len() == 1 && permille <= 1000 => Ok(permille),
+        _ => Err(Failure::usage(format!(
             "{text:?} is not a percentage; write a number from 0 to 100, such as 5 or 0.5"
-        ))
-    })
+        ))),
+    }
 }
 
 /// The free space of a disk in bytes. `None`: the real free space. The alias keeps clap from making the argument

@@ -71,8 +71,10 @@ impl Action {
         let value = json!({
             "ok": true, "cluster": cluster.id, "nodes": nodes, "shards": cluster.shards, "warnings": warnings,
         });
-        for warning in warnings.iter().filter(|_| !json) {
-            output::warn(format_args!("configuration {}: {warning}", file.display()));
+        if !json {
+            for warning in &warnings {
+                output::warn(format_args!("configuration {}: {warning}", file.display()));
+            }
         }
         let text = if nodes.is_empty() {
             "for nodes that join a running cluster".to_owned()

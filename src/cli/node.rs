@@ -138,7 +138,8 @@ impl Args {
         };
         let (mut config, _) = match (&self.config, rejoins || !self.join.is_empty()) {
             (None, true) => (Config::default(), None),
-            (file, joins) => load(file.as_deref(), self.data.as_deref().filter(|_| !joins))?,
+            (file, true) => load(file.as_deref(), None)?,
+            (file, false) => load(file.as_deref(), self.data.as_deref())?,
         };
         config.security.insecure |= self.insecure;
         if let Some(certificates) = self.certificates {

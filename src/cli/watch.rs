@@ -153,7 +153,9 @@ impl Args {
             if self.command.is_empty() {
                 out.raw(&std::mem::take(&mut lines.text))?;
                 out.flush()?;
-            } else if let Some(cursor) = cursor.filter(|_| !lines.text.is_empty()) {
+            } else if let Some(cursor) = cursor
+                && !lines.text.is_empty()
+            {
                 match self.run_command(std::mem::take(&mut lines.text), &cursor).await? {
                     exit::OK => {}
                     code => return Ok(code),

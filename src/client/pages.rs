@@ -103,7 +103,7 @@ impl Client {
 
     async fn past_page(&self, range: Range, at: Revision) -> Result<Page, RequestError> {
         let Selected { records, more, .. } = self.select_once(Select { at, ..range.into() }).await?;
-        let next = records.last().filter(|_| more).map(|last| key_after(&last.key));
+        let next = if more { records.last().map(|last| key_after(&last.key)) } else { None };
         Ok(Page { records, next })
     }
 }

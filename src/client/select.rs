@@ -212,10 +212,14 @@ impl Selection {
 impl Cursor {
     /// Reads the next page if all records were returned.
     async fn fill(&mut self, client: &Client, sharding: Sharding) -> Result<(), RequestError> {
-        let Some(mut rest) = self.rest.clone().filter(|_| self.records.is_empty()) else { return Ok(()) };
+        if !self.records.is_empty() {
+            return Ok(());
+        }
+        let Some(mut rest) = self.rest.clone() else { return Ok(()) };
         let Selected { records, more, revision, .. } =
             client.with_shard(self.shard).select_once(rest.clone()).await?;
-        self.rest = records.last().filter(|_| more).and_then(|last| {
+        self.rest = None;
+        if more && let Some(last) = records.last() {
             if rest.at == 0 {
                 rest.at = revision;
             }
@@ -226,8 +230,10 @@ impl Cursor {
                 _ => rest.offset += records.len() as u64,
             }
             let only = sharding.shard_of_read(&Op::Range(rest.range.clone()));
-            only.is_none_or(|shard| shard == self.shard).then_some(rest)
-        });
+            if only.is_none_or(|shard| shard == self.shard) {
+                self.rest = Some(rest);
+            }
+        }
         self.records = records.into();
         Ok(())
     }

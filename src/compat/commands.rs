@@ -76,7 +76,8 @@ pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Translatio
     if WITH_GROUP.contains(&name(0)) {
         line.rewrite("--group", |value| group(value).map(|_| Vec::new()));
     } else if IN_GROUP.contains(&name(0)) {
-        line.keys_of_group(operands.get(2).filter(|_| name(0) == "lease").map(|(at, _)| *at));
+        let lease = if name(0) == "lease" { operands.get(2) } else { None };
+        line.keys_of_group(lease.map(|(at, _)| *at));
     }
     line
 }
@@ -145,7 +146,10 @@ impl Translation {
             Some((found.0 > 1).then(|| format!("--namespace={}", found.prefix())).into_iter().collect())
         });
         let migrated = |text: &str| {
-            let index = number(text.strip_prefix(&format!("{}:", found.0)).filter(|_| found.0 > 1)?)?;
+            if found.0 <= 1 {
+                return None;
+            }
+            let index = number(text.strip_prefix(&format!("{}:", found.0))?)?;
             Some(LeaseId::from(Id { group: found.0, index }))
         };
         self.rewrite("--lease", |value| Some(vec![format!("--lease={}", migrated(value)?)]));

@@ -115,12 +115,15 @@ pub(crate) fn translate(document: &mut DeTable<'_>) -> Translation {
     }
     // In a file without old keys, such a value is a mistake, which is reported.
     let is_old = groups.is_some() || !settings.is_empty() || !ignored.is_empty();
-    for (section, key, values, nearest) in NARROWED.into_iter().filter(|_| is_old) {
-        settings.extend(take(document, section, key));
-        let setting = settings.iter_mut().find(|setting| (setting.section, setting.key) == (section, key));
-        if let Some(setting) = setting.filter(|setting| values.contains(&setting.value)) {
-            setting.value = nearest;
-            changed.push(format!("{section}.{key} is {nearest}, the nearest value that is still valid"));
+    if is_old {
+        for (section, key, values, nearest) in NARROWED {
+            settings.extend(take(document, section, key));
+            let setting =
+                settings.iter_mut().find(|setting| (setting.section, setting.key) == (section, key));
+            if let Some(setting) = setting.filter(|setting| values.contains(&setting.value)) {
+                setting.value = nearest;
+                changed.push(format!("{section}.{key} is {nearest}, the nearest value that is still valid"));
+            }
         }
     }
     if !ignored.is_empty() {

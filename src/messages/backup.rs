@@ -143,8 +143,12 @@ impl ShardSaver {
         let AdminReply::Backup { copy, reply: Reply { revision, result } } = reply else {
             return Err(unexpected());
         };
-        let shards = self.shards.filter(|_| !self.has_begun);
-        let mut parts = Vec::from_iter(shards.map(|shards| Part::Shard { shards, revision }));
+        let mut parts = Vec::new();
+        if !self.has_begun
+            && let Some(shards) = self.shards
+        {
+            parts.push(Part::Shard { shards, revision });
+        }
         self.copy = copy;
         self.has_begun = true;
         match result {
@@ -157,8 +161,10 @@ impl ShardSaver {
                 parts.push(Part::Leases(leases.collect()));
             }
             OpResult::Records { mut records, next } => {
-                self.range =
-                    self.range.take().filter(|_| !next.is_empty()).map(|it| Range { start: next, ..it });
+                self.range = match self.range.take() {
+                    Some(range) if !next.is_empty() => Some(Range { start: next, ..range }),
+                    _ => None,
+                };
                 if self.is_of_past {
                     parts.extend(self.ended_leases(&records));
                 }

@@ -86,11 +86,11 @@ pub(super) fn identify_within(
     security: Security,
     hello: &Hello,
 ) -> Result<Option<Login>, HandshakeError> {
-    match hello.token.represented().filter(|_| security != Security::Client && hello.node.is_none()) {
-        Some(seal) => {
+    match hello.token.represented() {
+        Some(seal) if security != Security::Client && hello.node.is_none() => {
             Ok(Some(router.rights().user_with_seal(seal).ok_or(HandshakeError::UnknownToken)?.clone()))
         }
-        None => authenticate(security, &Users::new(), hello).map(|_| None),
+        _ => authenticate(security, &Users::new(), hello).map(|_| None),
     }
 }
 

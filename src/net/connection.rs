@@ -273,9 +273,10 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
 
     /// Waits for memory before the rest of a long frame is read. Meanwhile TCP holds up the client.
     async fn reserve_for_frame(&mut self) -> Result<(), Disconnect> {
-        let Some(budget) = self.budget.as_ref().filter(|_| self.buffer.len() > READ_CHUNK) else {
+        let Some(budget) = &self.budget else { return Ok(()) };
+        if self.buffer.len() <= READ_CHUNK {
             return Ok(());
-        };
+        }
         match &self.frame {
             None => {
                 // The request is a copy of the frame.

@@ -306,7 +306,10 @@ pub fn check_welcome(
 pub fn check_recovery(hello: &Hello, welcome: &Welcome) -> Result<(), HandshakeError> {
     // A dialler that does not know the acceptor's data directory has reached another cluster with the same name, or has
     // no data yet. Other checks apply then.
-    let Some(dialler) = hello.node.filter(|_| hello.peer_store == welcome.store) else { return Ok(()) };
+    if hello.peer_store != welcome.store {
+        return Ok(());
+    }
+    let Some(dialler) = hello.node else { return Ok(()) };
     match hello.recovery.cmp(&welcome.recovery) {
         Ordering::Less => Err(HandshakeError::Recovered { node: dialler }),
         Ordering::Equal => Ok(()),

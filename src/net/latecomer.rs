@@ -32,8 +32,9 @@ fn packets(router: &Router, cluster_id: u64, member_id: u64) -> Vec<Packet> {
     let map = router.map();
     let catalog = router.catalog();
     let is_same = catalog.cluster_id == cluster_id && catalog.last_of_etcd != LogPosition::default();
-    let Some(map) = map.filter(|_| is_same && !catalog.is_awaited) else {
-        return goodbye("it runs without the data of this etcd".to_owned(), false);
+    let map = match map {
+        Some(map) if is_same && !catalog.is_awaited => map,
+        _ => return goodbye("it runs without the data of this etcd".to_owned(), false),
     };
     let node =
         catalog.profiles.iter().find(|profile| profile.id == member_id).and_then(|profile| profile.node);

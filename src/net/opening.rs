@@ -270,7 +270,9 @@ pub async fn accept(
             }
             router.check_peer(peer)?;
             // Other nodes are accepted even so: clients must not be able to lock them out.
-            if let Some(limit) = over_limit.filter(|_| peer == Peer::Client) {
+            if let Some(limit) = over_limit
+                && peer == Peer::Client
+            {
                 return Err(HandshakeError::TooManyConnections { limit }.into());
             }
             send(stream, &Packet::Welcome(welcome)).await?;

@@ -164,7 +164,10 @@ fn check(queue: &Mutex<Queue>, user: Option<String>, password: &[u8], hash: &Pas
         return true;
     }
     let is_right = bcrypt::verify(password, hash.expose()).unwrap_or(false);
-    let Some(user) = user.filter(|_| is_right) else { return false };
+    if !is_right {
+        return false;
+    }
+    let Some(user) = user else { return false };
     let mut queue = queue.lock();
     if queue.accepted.len() > MAX_ENTRIES {
         queue.accepted.clear();

@@ -60,7 +60,7 @@ pub(crate) async fn serve_with(
     let peer = connection.peer();
     let remote = connection.remote().to_owned();
     let login = connection.login.take();
-    connection.translator = translator.filter(|_| peer == Peer::Client);
+    connection.translator = if peer == Peer::Client { translator } else { None };
     if let Peer::Node { node, .. } = peer {
         // A client has the current state from the welcome; a node needs the announcement.
         announcements.mark_changed();
@@ -71,7 +71,9 @@ pub(crate) async fn serve_with(
     }
     tracing::debug!(%peer, %remote, "connected");
     let outbound = Outbound::new(settings, true);
-    if let Some(memory) = router.memory.get().filter(|_| peer == Peer::Client) {
+    if peer == Peer::Client
+        && let Some(memory) = router.memory.get()
+    {
         outbound.charge_to(memory.responses.share());
         connection.budget = Some(memory.requests.clone());
     }
@@ -144,9 +146,11 @@ async fn run(
             let nodes = has_map.then(|| Packet::Nodes(router.nodes()));
             let catalog = (has_map && router.level() >= REPLICAS).then(|| router.catalog());
             let catalog = catalog.map(|catalog| Packet::Catalog(Box::new(Catalog::clone(&catalog))));
-            // A map must not arrive without its catalog.
-            let update =
-                router.packet_for(&announcement, peer).filter(|_| !has_map || !router.catalog().is_awaited);
+            let update = match router.packet_for(&announcement, peer) {
+                // A map must not arrive without its catalog.
+                Some(_) if has_map && router.catalog().is_awaited => None,
+                update => update,
+            };
             let mut packets = nodes.into_iter().chain(catalog).chain(update);
             if packets.any(|packet| outbound.try_send(packet) == Err(SendError::Full)) {
                 // There may be no further change for a long time, so the peer must get this one.

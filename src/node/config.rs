@@ -471,8 +471,10 @@ impl Config {
             (address, Entrance { has_tls, is_for_monitoring, refuses_grpc })
         };
         let is_first = !self.etcd.ports.iter().any(|further| further.name == port.name);
-        let mut all: Vec<_> =
-            self.etcd.listen_urls.iter().filter(|_| is_first).map(|url| of_url(url, false)).collect();
+        let mut all = Vec::new();
+        if is_first {
+            all.extend(self.etcd.listen_urls.iter().map(|url| of_url(url, false)));
+        }
         if all.is_empty() {
             let has_tls = !self.etcd.certificate.as_os_str().is_empty();
             all.push((
@@ -480,7 +482,9 @@ impl Config {
                 Entrance { has_tls, is_for_monitoring: false, refuses_grpc: false },
             ));
         }
-        all.extend(self.etcd.metrics_urls.iter().filter(|_| is_first).map(|url| of_url(url, true)));
+        if is_first {
+            all.extend(self.etcd.metrics_urls.iter().map(|url| of_url(url, true)));
+        }
         all
     }
 

@@ -125,7 +125,10 @@ fn check_exposure(config: &Config, id: NodeId) -> Result<(), Failure> {
         config.etcd_ports(id).flat_map(|port| config.entrances(id, &port)).find(|(address, entrance)| {
             !(entrance.has_tls && knows_clients || entrance.is_for_monitoring || is_loopback(address))
         });
-    let Some((address, _)) = exposed.filter(|_| !config.security.insecure) else { return Ok(()) };
+    let Some((address, _)) = exposed else { return Ok(()) };
+    if config.security.insecure {
+        return Ok(());
+    }
     Err(Failure::usage(format!(
         "refusing to serve etcd's API on {address} without TLS and authentication: any machine that can reach it could \
          read and change all data. Set etcd.certificate, etcd.key and etcd.client_authority, and use https in \

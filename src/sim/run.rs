@@ -234,7 +234,8 @@ async fn execute(
         clients.push(spawn_local(etcd.run(number, workload.think)));
     }
     let shards = cluster.shards().filter(|shard| *shard != ShardId::SYSTEM).count() as u32;
-    for number in (1..=TRANSACTORS).filter(|_| shards > 1).map(|number| plan.clients + number) {
+    let transactors = if shards > 1 { TRANSACTORS } else { 0 };
+    for number in (1..=transactors).map(|number| plan.clients + number) {
         match Transactor::new(cluster, number, Sharding::new(shards), workload).await {
             Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
             Err(error) => watch.violation("clients", format!("client {number} cannot start: {error}")),

@@ -204,10 +204,12 @@ impl WorkloadClient {
                 (Some(which), key)
             }
         };
-        let consistency = match self.options.lease_reads && self.random.bool() {
-            true => Consistency::Lease,
-            false if self.random.bool() => Consistency::Replica,
-            false => Consistency::Linearizable,
+        let consistency = if self.options.lease_reads && self.random.bool() {
+            Consistency::Lease
+        } else if self.random.bool() {
+            Consistency::Replica
+        } else {
+            Consistency::Linearizable
         };
         let client = self.client.with_consistency(consistency);
         let reply = call(&self.watch, self.number, &client, Command::Do(Op::Get { key })).await;

@@ -202,7 +202,9 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        if let Some((Registered(path), _)) = self.place.as_ref().filter(|_| self.written.is_none()) {
+        if let Some((Registered(path), _)) = &self.place
+            && self.written.is_none()
+        {
             // What is left is removed by a later job.
             let _ = fs::remove_dir_all(path);
         }

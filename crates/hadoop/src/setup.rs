@@ -20,8 +20,8 @@ fn jar(home: &Path) -> PathBuf {
 /// Whether this command has created a directory for the configuration. No real Hadoop has an empty JAR file.
 pub(super) fn has_created(configuration: &Path) -> bool {
     let Ok(directory) = fs::canonicalize(configuration) else { return false };
-    let home = directory.ancestors().nth(2).filter(|_| directory.ends_with(CONFIGURATION));
-    home.is_some_and(|home| jar(home).metadata().is_ok_and(|found| found.len() == 0))
+    let Some(home) = directory.ancestors().nth(2) else { return false };
+    directory.ends_with(CONFIGURATION) && jar(home).metadata().is_ok_and(|found| found.len() == 0)
 }
 
 /// Creates what is missing, and returns the commands for the shell that select it.

@@ -56,9 +56,11 @@ impl Stage {
                 if !stage.add_name(&name, &entry.path)? {
                     continue;
                 }
-                match is_zip(&entry.path).filter(|_| *is_archive) {
-                    Some(is_zip) => archives.push((Archive { name, is_zip, shared: None }, entry.path)),
-                    None => stage.add_link(&name, &entry.path)?,
+                match is_zip(&entry.path) {
+                    Some(is_zip) if *is_archive => {
+                        archives.push((Archive { name, is_zip, shared: None }, entry.path))
+                    }
+                    _ => stage.add_link(&name, &entry.path)?,
                 }
             }
         }
@@ -127,8 +129,9 @@ impl Stage {
 
     /// Returns the path under which workers find a file. Like Hadoop, it copies a local file to HDFS.
     fn share(&mut self, name: &str, source: &Path, file_system: &FileSystem) -> std::io::Result<PathBuf> {
-        let Some(root) = file_system.root.as_ref().filter(|_| !file_system.is_in_hdfs(source)) else {
-            return Ok(source.to_owned());
+        let root = match &file_system.root {
+            Some(root) if !file_system.is_in_hdfs(source) => root,
+            _ => return Ok(source.to_owned()),
         };
         let directory = self.shared.get_or_insert_with(|| root.join(format!(".{}", unique_name())));
         fs::create_dir_all(&*directory)?;

@@ -46,8 +46,12 @@ struct Window {
 impl Window {
     /// Returns the bytes from the entry's frame on; empty if the window does not contain the frame.
     fn at(&self, position: &Position) -> &[u8] {
-        let ahead = position.frame.checked_sub(self.start).filter(|_| position.segment == self.segment);
-        ahead.and_then(|ahead| self.bytes.get(ahead as usize..)).unwrap_or_default()
+        match position.frame.checked_sub(self.start) {
+            Some(ahead) if position.segment == self.segment => {
+                self.bytes.get(ahead as usize..).unwrap_or_default()
+            }
+            _ => &[],
+        }
     }
 }
 

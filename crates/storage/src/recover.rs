@@ -77,7 +77,9 @@ pub(super) fn open(
         buffer = image.bytes;
     }
     drop(buffer);
-    if let Some(last) = segments.back().filter(|_| replay.is_followed) {
+    if let Some(last) = segments.back()
+        && replay.is_followed
+    {
         return Err(missing_behind(last.id));
     }
     let lowest = segments.front().map_or_else(String::new, |segment| segment_name(segment.id));

@@ -334,9 +334,10 @@ impl Task {
 
     /// Creates the first administrator now, if it is due. A cluster with any other user would never get one.
     async fn ensure_first_user(&self) -> Result<(), ServerError> {
-        let Some(first) = self.first_token.clone().filter(|_| self.router.level() >= USERS) else {
+        let Some(first) = self.first_token.clone() else { return Ok(()) };
+        if self.router.level() < USERS {
             return Ok(());
-        };
+        }
         if self.newest().await?.0.users.is_empty() {
             Task { by: Principal::Node, ..self.clone() }.add_first_user(first).await;
             if self.newest().await?.0.users.is_empty() {

@@ -107,16 +107,17 @@ impl Host {
     /// Tells the other founders which nodes this one is connected to, and creates the cluster once all of them are
     /// connected to the same nodes.
     fn bootstrap(&mut self, ctx: &mut Context<Self>) {
-        let Some(founding) = self.spec.host_state.founding().filter(|_| !self.is_joining) else {
+        let Some(founding) = self.spec.host_state.founding() else { return };
+        if self.is_joining {
             return;
-        };
+        }
         if !self.spec.host_state.may_found(&founding) && !mutant!(FoundsBesideCluster) {
             // Without the digest of this node, the others do not count it for their majority.
             return self.spec.router.announce_founders(0);
         }
         self.spec.router.announce_founders(founding.digest());
         // The wait gives the other founders the time to object: they may belong to a cluster that exists already.
-        let majority = founding.agreed_by_majority().filter(|_| self.majority_checks > 1);
+        let majority = if self.majority_checks > 1 { founding.agreed_by_majority() } else { None };
         if let Some(stores) = founding.agreed().or(majority) {
             self.spec.router.adopt_catalog(founding.catalog().cloned().unwrap_or_default());
             let member = |(node, store)| {

@@ -21,10 +21,10 @@ impl Gateway {
             }
             let Ok(Some(shard)) = self.own().shard_status(me).await else { continue };
             let now = start.elapsed();
-            let Some(below) = compactor.observe(now, shard.revision).filter(|_| shard.leader == Some(me))
-            else {
+            let Some(below) = compactor.observe(now, shard.revision) else { continue };
+            if shard.leader != Some(me) {
                 continue;
-            };
+            }
             match self.own().write(Command::Compact { below }).await {
                 Ok(_) => {
                     tracing::debug!(revision = below, "compacted the history");

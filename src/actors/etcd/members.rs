@@ -163,7 +163,10 @@ impl CallContext<'_> {
     /// Whether a node has nine tenths of the committed log, as etcd requires.
     async fn has_caught_up(self, node: NodeId) -> bool {
         let Ok(Some(learner)) = self.shard_status(node).await else { return false };
-        let Some(leader) = learner.leader.filter(|_| learner.applied > 0) else { return false };
+        let Some(leader) = learner.leader else { return false };
+        if learner.applied == 0 {
+            return false;
+        }
         matches!(self.shard_status(leader).await, Ok(Some(leader)) if learner.last >= leader.commit / 10 * 9)
     }
 

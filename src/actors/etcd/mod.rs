@@ -185,7 +185,10 @@ impl Gateway {
         }
         let catalog = self.spec.router.catalog();
         let me = self.spec.router.me().node;
-        let Some(map) = self.spec.router.map().filter(|_| !catalog.is_awaited) else { return (0, me.0) };
+        let Some(map) = self.spec.router.map() else { return (0, me.0) };
+        if catalog.is_awaited {
+            return (0, me.0);
+        }
         let mixed = |id: u64| xxh3_64([id, map.recovery].map(u64::to_be_bytes).as_flattened());
         let cluster_id = match catalog.cluster_id {
             0 => mixed(map.nodes.values().next().map_or(0, |member| member.store)),

@@ -312,7 +312,9 @@ impl Stream<'_> {
 
     fn ask_for_progress(&mut self) {
         let wanted = self.watchers.wanted_progress();
-        if let Some((least, tag)) = wanted.filter(|_| wanted != self.asked) {
+        if let Some((least, tag)) = wanted
+            && wanted != self.asked
+        {
             self.asked = wanted;
             self.subscriber.tell(Subscribe::Progress { least, tag });
         }

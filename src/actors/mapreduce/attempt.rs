@@ -114,7 +114,7 @@ impl Attempt {
         } else {
             Directories::Current
         };
-        let shared = shared.filter(|_| setup.writes_output(attempt.task));
+        let shared = if setup.writes_output(attempt.task) { shared } else { None };
         let attempts = shared.as_ref().map_or(&*scratch, SharedOutput::attempts).to_owned();
         let env = Env { scratch, attempts, memory_bytes: *memory_bytes, functions: functions.clone() };
         let task = Task { setup: setup.clone(), attempt, worker: Some(store.worker()) };

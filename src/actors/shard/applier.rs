@@ -267,9 +267,9 @@ impl Applier {
                 if outcomes.len() % PREFETCH_KEYS == 0 {
                     self.state.machine.prefetch(std::iter::once(&op).chain(reads.as_slice()));
                 }
-                let outcome = match self.state.machine.blocker_of_read(&op).filter(|_| !is_stale) {
-                    None => self.state.machine.read(&op),
-                    Some(blocker) => Err(reports::error_of_read(op.clone(), blocker)),
+                let outcome = match self.state.machine.blocker_of_read(&op) {
+                    Some(blocker) if !is_stale => Err(reports::error_of_read(op.clone(), blocker)),
+                    _ => self.state.machine.read(&op),
                 };
                 // These may have looked at far more than they return.
                 if matches!(op, Op::Select(_) | Op::Changes(_) | Op::Lease { keys: Some(_), .. }) {
@@ -361,7 +361,7 @@ impl Handler<ApplierMessage> for Applier {
     fn handle(&mut self, message: ApplierMessage, ctx: &mut Self::Context) {
         match message {
             ApplierMessage::Committed { entries, report } => {
-                if let Some(last) = entries.last().filter(|_| report) {
+                if report && let Some(last) = entries.last() {
                     self.report_upto = last.index;
                 }
                 self.queue.extend(entries);

@@ -281,8 +281,12 @@ impl KvServer {
             Err(error) if can_restrict && self.may_still_fit(command, &error) => true,
             Err(error) => return Err(error),
         };
-        let lease_user = user.filter(|_| can_restrict && (command.uses_leases() || command.grants_lease()));
-        let restrictions = lease_user.map(|name| self.lease_restrictions(name, command)).unwrap_or_default();
+        let restrictions = match user {
+            Some(name) if can_restrict && (command.uses_leases() || command.grants_lease()) => {
+                self.lease_restrictions(name, command)
+            }
+            _ => Restrictions::default(),
+        };
         Ok(Restrictions { no_growth, ..restrictions })
     }
 
@@ -615,8 +619,10 @@ impl KvServer {
     /// Continues the log time where the previous leader has stopped.
     fn continue_log_time(&mut self) {
         let can_expire = self.expiry.time_left(self.store_time_ms).is_some();
-        let takeover = self.leadership.takeover.filter(|_| can_expire);
-        let idle_ms = takeover.map_or(0, |takeover| self.idle.before(takeover));
+        let idle_ms = match self.leadership.takeover {
+            Some(takeover) if can_expire => self.idle.before(takeover),
+            _ => 0,
+        };
         self.log_clock.start_leading(self.store_time_ms.saturating_add(idle_ms), self.replica.clock.now());
         // The other replicas measure from the first entry of this leader on, so they need the time before it.
         if Duration::from_millis(idle_ms) >= EXPIRY_TICK {

@@ -273,7 +273,7 @@ impl RaftPeer {
         if let Some(change) = role {
             tracing::info!(target: LOG, shard = %self.replica.shard, role = ?change.role, term = change.term,
                 leader = change.leader.map(|node| node.0), "role changed");
-            self.successor = successor.or(self.successor).filter(|_| change.leader.is_none());
+            self.successor = if change.leader.is_none() { successor.or(self.successor) } else { None };
             let leads = change.role == Role::Leader;
             let leader = change.leader.or(self.successor);
             let takeover = self.core.predecessor().map(|(last_index, silence)| Takeover {
@@ -327,7 +327,9 @@ impl RaftPeer {
         let generation = self.generation;
         let snapshots = self.spec.snapshots.clone();
         let done = move |result: Result<(), StorageError>| {
-            if let Some(mark) = installed.filter(|_| result.is_ok()) {
+            if result.is_ok()
+                && let Some(mark) = installed
+            {
                 snapshots.retain(mark);
             }
             // If the actor has ended, its next incarnation reads the log.

@@ -240,6 +240,6 @@ fn parse_number(text: &str) -> Option<i64> {
     }
     let bases = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8)];
     let digits = bases.iter().find_map(|(prefix, base)| Some((text.strip_prefix(prefix)?, *base)));
-    let (digits, base) = digits.filter(|_| text != "0").unwrap_or((&text, 10));
+    let (digits, base) = if text == "0" { ("0", 10) } else { digits.unwrap_or((&text, 10)) };
     i64::from_str_radix(digits, base).ok()
 }

@@ -58,7 +58,10 @@ impl ReadingArgs {
 /// Prints a warning for each kind of doubtful input that a job has counted. The remedies are options of `mr run`.
 pub(super) fn warn_about_input(counters: &Counters, with_remedies: bool) {
     for (name, advice) in WARNINGS {
-        let advice = advice.split_once("; ").filter(|_| !with_remedies).map_or(advice, |(effect, _)| effect);
+        let advice = match advice.split_once("; ") {
+            Some((effect, _)) if !with_remedies => effect,
+            _ => advice,
+        };
         match counters.get(TASK, name) {
             0 => {}
             count => warn(format_args!("{name}: {count}; {advice}")),

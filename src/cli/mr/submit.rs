@@ -127,7 +127,9 @@ async fn submit(client: &Client, job: Job) -> Result<JobId, Failure> {
     let submitted = client.submit_job(fastrand::u64(..), plan).await.map_err(submit_error);
     submitted.inspect_err(|failure| {
         // If the job may have been submitted, its workers need the directory.
-        if let Some(output) = output.filter(|_| failure.code != exit::MAYBE) {
+        if let Some(output) = output
+            && failure.code != exit::MAYBE
+        {
             let _ = output.remove_unfinished();
         }
     })

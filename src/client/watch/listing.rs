@@ -194,10 +194,12 @@ async fn read(seat: Arc<Seat>, mut select: Select, oldest: Revision) -> Result<P
         select.at = revision;
     }
     let at = (seat.shard, select.at);
-    let next = records.last().filter(|_| more).map(|last| {
+    let next = if more && let Some(last) = records.last() {
         select.range.start = key_after(&last.key);
-        select
-    });
+        Some(select)
+    } else {
+        None
+    };
     Ok(Page { records, at, next })
 }
 

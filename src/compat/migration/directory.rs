@@ -148,7 +148,10 @@ impl Directory {
     fn restore_owner(&self) -> io::Result<()> {
         let owner = fs::metadata(self.path.join(LOCK_FILE))?;
         let writer = fs::metadata(self.path.join(PLAN_FILE))?.uid();
-        for dir in ["", "log", "snapshots"].into_iter().filter(|_| writer != owner.uid()) {
+        if writer == owner.uid() {
+            return Ok(());
+        }
+        for dir in ["", "log", "snapshots"] {
             for entry in fs::read_dir(self.path.join(dir))? {
                 let entry = entry?;
                 let name = entry.file_name();

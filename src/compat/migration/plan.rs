@@ -45,8 +45,9 @@ impl Sources {
             all().all(|(_, other)| other.peers.get(node).is_none_or(|store| *store == summary.store))
         };
         let with_data: BTreeMap<NodeId, &Summary> = all().filter(is_known).collect();
-        let Some(first) = with_data.keys().next().filter(|_| with_data.len() > members / 2) else {
-            return Err(with_data.into_keys().collect());
+        let first = match with_data.keys().next() {
+            Some(first) if with_data.len() > members / 2 => first,
+            _ => return Err(with_data.into_keys().collect()),
         };
         let mut groups: BTreeMap<u32, (NodeId, LogPosition)> = BTreeMap::new();
         for (node, summary) in &with_data {

@@ -69,7 +69,8 @@ impl Expected {
                 Ok(page(*group, records, Some(next).filter(|next| !next.is_empty())))
             }
             (Expected::Prefix(group), OpResult::Records { records, next }) => {
-                Ok(page(*group, records, records.last().filter(|_| !next.is_empty()).map(|last| &last.key)))
+                let cursor = if next.is_empty() { None } else { records.last().map(|last| &last.key) };
+                Ok(page(*group, records, cursor))
             }
             _ => return None,
         })

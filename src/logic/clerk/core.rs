@@ -387,7 +387,7 @@ impl Clerk {
                     self.stop_waiting_for(to, out);
                 }
                 self.no_response(serial, to, out);
-                if let Some(pending) = self.pending.get_mut(&serial).filter(|_| is_responsive) {
+                if is_responsive && let Some(pending) = self.pending.get_mut(&serial) {
                     pending.overdue = overdue;
                 }
             }

@@ -107,8 +107,8 @@ impl Clerk {
         if pending.needs_session && pending.stamp.is_none() && !self.options.stateless {
             pending.state = State::Unstamped;
             shard.unstamped.insert(serial);
-        } else if let Some(leader) =
-            shard.route.leader(&self.endpoints).filter(|_| pending.action.is_urgent())
+        } else if let Some(leader) = shard.route.leader(&self.endpoints)
+            && pending.action.is_urgent()
         {
             // The node has a reserve for it beyond the limit of requests in flight.
             self.transmit(serial, leader, out);
@@ -211,7 +211,10 @@ impl Clerk {
     /// Renews the session of a shard after a third of its TTL without a command.
     fn keep_alive(&mut self, id: ShardId, out: &mut Output) {
         let Some(shard) = self.shards.get_mut(&id) else { return };
-        let Some(session) = shard.session.as_ref().filter(|_| !shard.renewing) else { return };
+        let Some(session) = &shard.session else { return };
+        if shard.renewing {
+            return;
+        }
         let at = session.keep_alive_at();
         if at > self.now {
             return self.wake_by(at);

@@ -282,7 +282,7 @@ impl Endpoints {
         for endpoint in self.table.values().filter(may_be_at) {
             reason = Some(endpoint.failure.as_deref()?);
         }
-        reason.filter(|_| self.rejected.is_none())
+        if self.rejected.is_none() { reason } else { None }
     }
 
     /// Returns why the cluster rejects the credentials of this client: a node has done so, and no node has accepted

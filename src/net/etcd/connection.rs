@@ -210,12 +210,12 @@ impl EtcdPort {
         }
         let lost = |error: std::io::Error| Fault::Lost(error.to_string());
         let plain = incoming.stream.await.map_err(lost)?;
-        let (stream, common_name) = match self.tls.as_ref().filter(|_| entrance.has_tls) {
-            None => (plain, None),
-            Some(tls) => timeout(self.handshake_timeout, tls.accept(plain))
+        let (stream, common_name) = match &self.tls {
+            Some(tls) if entrance.has_tls => timeout(self.handshake_timeout, tls.accept(plain))
                 .await
                 .map_err(|_| Fault::SlowTls(self.handshake_timeout))?
                 .map_err(|error| Fault::Tls(explain_handshake(&error, "etcd.client_authority")))?,
+            _ => (plain, None),
         };
         let reader = timeout(IDLE_TIMEOUT, Reader::open(stream.reader)).await;
         let reader = reader.map_err(|_| Fault::Idle)?.map_err(lost)?;

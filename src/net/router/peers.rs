@@ -144,7 +144,7 @@ impl Router {
         let peers = self.peers.read();
         let level_of = |(node, _)| {
             let entry = peers.get(&node)?;
-            entry.level.filter(|_| entry.link.as_ref().is_some_and(Outbound::is_connected))
+            if entry.link.as_ref().is_some_and(Outbound::is_connected) { entry.level } else { None }
         };
         let others = map.members().filter(|(node, _)| *node != self.me.node).map(level_of);
         others.chain([Some(self.me.level)]).min().flatten()

@@ -66,7 +66,7 @@ impl PortTls {
         let tls = TlsAcceptor::from(config.clone()).accept(join(reader, writer)).await?;
         let chain = tls.get_ref().1.peer_certificates();
         chain.map(|chain| filter.admit(chain)).transpose()?;
-        let own = chain.and_then(<[_]>::first).filter(|_| !self.files.ignores_common_names);
+        let own = if self.files.ignores_common_names { None } else { chain.and_then(<[_]>::first) };
         let name = own.map(|der| common_name(der));
         Ok((stream(tls, remote, Security::Client), name.map(Option::unwrap_or_default)))
     }

@@ -253,8 +253,10 @@ impl Rules<'_> {
 
     fn etcd(&mut self) {
         let etcd = &self.config.etcd;
-        let address = self.config.etcd_address(NodeId(1)).filter(|_| etcd.listen_urls.is_empty());
-        if let Some(Err(message)) = address.as_deref().map(check_listening) {
+        let address = self.config.etcd_address(NodeId(1));
+        if etcd.listen_urls.is_empty()
+            && let Some(Err(message)) = address.as_deref().map(check_listening)
+        {
             self.report("etcd.address", message);
         }
         if etcd.keep_history_ms > 0 && etcd.keep_revisions > 0 {

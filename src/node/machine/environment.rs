@@ -247,8 +247,10 @@ impl Environment for OperatingSystem {
     }
 
     fn identify(&self, config: &Config, id: NodeId) -> Result<NodeIdentity, Failure> {
-        for warning in config.warnings.iter().filter(|_| std::env::var_os(WARNED_VARIABLE).is_none()) {
-            tracing::warn!(target: LOG, "configuration: {warning}");
+        if std::env::var_os(WARNED_VARIABLE).is_none() {
+            for warning in &config.warnings {
+                tracing::warn!(target: LOG, "configuration: {warning}");
+            }
         }
         let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
         data.make_private();

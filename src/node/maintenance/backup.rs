@@ -156,10 +156,12 @@ pub(crate) async fn save_with_summary(
         }
     }
     let was_restoring = is_restoring(client).await;
-    let roster = match map.level >= REPLICAS {
-        true if is_newest => client.roster(true).await?,
-        true => client.with_consistency(Consistency::Stale).roster(true).await?,
-        false => Roster { users: std::mem::take(&mut map.users), ..Roster::default() },
+    let roster = if map.level < REPLICAS {
+        Roster { users: std::mem::take(&mut map.users), ..Roster::default() }
+    } else if is_newest {
+        client.roster(true).await?
+    } else {
+        client.with_consistency(Consistency::Stale).roster(true).await?
     };
     let users = roster.users.len() as u64;
     // The older nodes of a cluster cannot list their leases, and their release must be able to restore the backup.
@@ -337,12 +339,12 @@ impl<'a> Reader<'a> {
         let mut format = [0; FORMAT_1.len()];
         from.read_exact(&mut format).map_err(unreadable)?;
         if ![FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4].contains(&&format[..]) {
-            let text = match format.starts_with(ANY_FORMAT) {
-                _ if format == *ETCD_FORMAT => {
-                    "it is a snapshot of etcd, which must be read from a regular file; use `quorate restore FILE`"
-                }
-                true => "it was written by a newer version of Quorate; restore it with that version",
-                false => "it was not written by `quorate backup`; if it is compressed, decompress it first",
+            let text = if format == *ETCD_FORMAT {
+                "it is a snapshot of etcd, which must be read from a regular file; use `quorate restore FILE`"
+            } else if format.starts_with(ANY_FORMAT) {
+                "it was written by a newer version of Quorate; restore it with that version"
+            } else {
+                "it was not written by `quorate backup`; if it is compressed, decompress it first"
             };
             return Err(BackupError::Damaged(text.to_owned()));
         }

@@ -298,8 +298,8 @@ fn token(headers: &HeaderMap) -> Option<Token> {
 fn name_and_password(headers: &HeaderMap) -> Option<(String, String)> {
     let (scheme, value) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let decoded = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
-    let (name, password) = decoded.split_once(':').filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    Some((name.to_owned(), password.to_owned()))
+    let (name, password) = decoded.split_once(':')?;
+    if scheme.eq_ignore_ascii_case("basic") { Some((name.to_owned(), password.to_owned())) } else { None }
 }
 
 async fn page() -> impl IntoResponse {

@@ -66,7 +66,7 @@ pub(crate) async fn avoid_loopback(config: &mut Config, id: NodeId, map: Option<
     let recorded =
         map.into_iter().flat_map(ClusterMap::members).map(|(node, member)| (node, &member.address));
     let configured = config.cluster.nodes.iter().map(|node| (node.id, &node.address));
-    let moved = Some((id, &config.node.address)).filter(|_| config.cluster_node(id).is_none());
+    let moved = if config.cluster_node(id).is_none() { Some((id, &config.node.address)) } else { None };
     let known = recorded.chain(moved).chain(configured).filter(|(_, address)| !address.is_empty());
     // A later address of a node replaces an earlier one.
     let mut others: BTreeMap<NodeId, &String> = known.collect();

@@ -67,8 +67,10 @@ pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
     let is_configured = config.cluster_node(id).is_some() || !config.node.address.is_empty();
     let map = RealFiles(config.data_dir(id)).read_map()?;
     let has_only_map = !is_configured && config.listen_address(id).is_none();
-    let recorded =
-        map.as_ref().filter(|_| has_only_map).and_then(|map| Some(map.nodes.get(&id)?.address.clone()));
+    let recorded = match &map {
+        Some(map) if has_only_map => map.nodes.get(&id).map(|member| member.address.clone()),
+        _ => None,
+    };
     for address in config.addresses(id).chain(recorded) {
         check_exposure(&address, &config.security)?;
     }

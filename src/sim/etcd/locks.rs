@@ -164,7 +164,7 @@ impl Locker {
     fn check(&self, holding: &Holding) {
         let shared = &self.caller.shared;
         let Holding { leader, value } = holding;
-        let value = value.as_ref().filter(|_| !shared.has_any(LATE_CANCELLATIONS));
+        let value = if shared.has_any(LATE_CANCELLATIONS) { None } else { value.as_ref() };
         let first = head(shared, shared.revision()).ok().flatten();
         let is_own = |first: &KeyValue| {
             (&first.key, first.create_revision) == (&leader.key, leader.rev)

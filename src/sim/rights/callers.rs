@@ -115,7 +115,10 @@ impl Caller {
     ) -> Caller {
         let token = credential.map_or_else(Token::default, |credential| {
             let login = shared.tokens.borrow().get(&credential).cloned();
-            login.filter(|_| reuses_login).unwrap_or_else(|| token_of(credential))
+            match login {
+                Some(token) if reuses_login => token,
+                _ => token_of(credential),
+            }
         });
         let connection = Connection::new(shared.clone(), format!("c{number}"), port, node, token);
         Caller { shared: shared.clone(), number, credential, connection }

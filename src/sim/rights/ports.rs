@@ -279,10 +279,9 @@ impl Connection {
         stream.writer.write_all(head.as_bytes()).await?;
         let mut response = String::new();
         stream.reader.read_to_string(&mut response).await?;
-        let Some((_, body)) =
-            response.split_once("\r\n\r\n").filter(|_| response.starts_with("HTTP/1.1 200"))
-        else {
-            return Err(response.lines().next().unwrap_or("no response").into());
+        let body = match response.split_once("\r\n\r\n") {
+            Some((_, body)) if response.starts_with("HTTP/1.1 200") => body,
+            _ => return Err(response.lines().next().unwrap_or("no response").into()),
         };
         let listing: serde_json::Value = serde_json::from_str(body)?;
         let keys = listing["keys"].as_array().ok_or("the response has no keys")?;

@@ -99,7 +99,7 @@ fn parse_member(json: &[u8]) -> Result<Member, EntryError> {
 /// Returns the member whose name and client URLs a request sets.
 pub fn described_by(request: &V2Request) -> Option<u64> {
     let id = request.path.strip_prefix(b"/0/members/")?.strip_suffix(b"/attributes")?;
-    parse_id(id).filter(|_| request.method == "PUT")
+    if request.method == "PUT" { parse_id(id) } else { None }
 }
 
 /// Whether a request of a client writes to the v2 store.

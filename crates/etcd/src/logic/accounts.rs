@@ -316,11 +316,12 @@ fn logged_change(stored: &Stored, field: u32, request: &[u8]) -> Result<Option<A
     let invalid = |_| StoredError::DamagedRequest(field);
     let name = || NameRequest::decode(request).map(|request| request.name).map_err(invalid);
     // etcd 3.4 logs the password itself, and later versions its hash.
-    let hash = |user: &str, password: &str, hashed: &str, may_be_empty: bool| match hashed.is_empty()
-        && (may_be_empty || !password.is_empty())
-    {
-        true => Some(hash_password(password, DEFAULT_COST, &stored.salt(user))),
-        false => decode_hash(hashed),
+    let hash = |user: &str, password: &str, hashed: &str, may_be_empty: bool| {
+        if hashed.is_empty() && (may_be_empty || !password.is_empty()) {
+            Some(hash_password(password, DEFAULT_COST, &stored.salt(user)))
+        } else {
+            decode_hash(hashed)
+        }
     };
     Ok(match field {
         1000 => Some(AccountChange::Enable),

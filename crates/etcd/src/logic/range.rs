@@ -66,7 +66,10 @@ pub fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, Status> 
         return Ok(Op::Get { key: keys.key(&request.key) });
     }
     let orders = [Order::Key, Order::Version, Order::Created, Order::Modified, Order::Value];
-    let order = orders.get(request.sort_target as usize).filter(|_| (0..=2).contains(&request.sort_order));
+    let order = *orders.get(request.sort_target as usize).ok_or(Status::INVALID_SORT)?;
+    if !(0..=2).contains(&request.sort_order) {
+        return Err(Status::INVALID_SORT);
+    }
     let max_keys = u32::try_from(request.limit).unwrap_or(0);
     Ok(Op::Select(Box::new(Select {
         range: Range {
@@ -77,7 +80,7 @@ pub fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, Status> 
         at: request.revision.max(0) as Revision,
         count: true,
         count_only: request.count_only,
-        order: *order.ok_or(Status::INVALID_SORT)?,
+        order,
         reverse: request.sort_order == 2,
         offset: 0,
         created: revisions(request.min_create_revision, request.max_create_revision),
@@ -116,7 +119,11 @@ pub fn page_memory(op: &Op, largest: usize) -> Option<usize> {
 
 /// Returns the read for the page after these records, if the store has cut them short. `revision` is that of the reply.
 pub fn next_page(op: &Op, records: &[Record], more: bool, revision: Revision) -> Option<Op> {
-    let (Op::Select(select), Some(last), true) = (op, records.last(), more) else { return None };
+    if !more {
+        return None;
+    }
+    let Op::Select(select) = op else { return None };
+    let last = records.last()?;
     let mut next = Select { count: false, ..Select::clone(select) };
     if next.at == 0 {
         next.at = revision;

@@ -59,10 +59,12 @@ pub fn check_conditions(
     check: &dyn Fn(&Op) -> Result<(), Status>,
 ) -> Result<(), Status> {
     for compare in &request.compare {
-        check(&match compare.range_end.is_empty() {
-            true => Op::Get { key: keys.key(&compare.key) },
-            false => Op::Range(keys.range(&compare.key, &compare.range_end)),
-        })?;
+        let read = if compare.range_end.is_empty() {
+            Op::Get { key: keys.key(&compare.key) }
+        } else {
+            Op::Range(keys.range(&compare.key, &compare.range_end))
+        };
+        check(&read)?;
     }
     let mut nested = request.success.iter().chain(&request.failure).filter_map(|op| op.request_txn.as_ref());
     nested.try_for_each(|nested| check_conditions(keys, nested, check))

@@ -49,7 +49,10 @@ pub(super) fn keep(shell: &mut Shell<'_>, entry: &Entry) -> Result<bool, Error> 
     if trash.path.starts_with(&entry.path) {
         return Err(refuse("it contains the trash"));
     }
-    let root = shell.file_system.root.as_deref().filter(|_| !entry.is_local).unwrap_or(Path::new("/"));
+    let root = match shell.file_system.root.as_deref() {
+        Some(root) if !entry.is_local => root,
+        _ => Path::new("/"),
+    };
     let below = entry.path.strip_prefix(root).expect("an entry is below the root of its file system");
     let mut target = trash.child(CURRENT);
     let mut parts = below.iter().peekable();

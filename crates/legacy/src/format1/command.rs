@@ -15,7 +15,11 @@ use crate::types::{Change, Command, Expect, Id, Lifetime, Stamp};
 /// Returns the log time, the stamp and the command of an entry.
 pub(super) fn decode(data: Bytes) -> Decoded<(u64, Option<Stamp>, Command)> {
     let input = &mut Reader(data);
-    let (1, stamped @ (0 | 1)) = (input.u8()?, input.u8()?) else { return Err(unknown("format")) };
+    let format = input.u8()?;
+    let stamped = input.u8()?;
+    if format != 1 || stamped > 1 {
+        return Err(unknown("format"));
+    }
     let time_ms = input.varint()?;
     let stamp = match stamped {
         0 => None,

@@ -176,7 +176,10 @@ fn frame(bytes: &Bytes, number: u32, offset: usize, is_wanted: impl Fn(u64) -> b
     let length = input.u32().ok()?;
     let crc = input.u32().ok()?;
     let seq = input.u64().ok()?;
-    let payload = input.take(length.into()).ok().filter(|_| length > 0 && is_wanted(seq))?;
+    let payload = input.take(length.into()).ok()?;
+    if length == 0 || !is_wanted(seq) {
+        return None;
+    }
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&u64::from(number).to_le_bytes());
     hasher.update(&seq.to_le_bytes());

@@ -218,14 +218,16 @@ fn identity(text: &str) -> io::Result<(String, NodeId, u64)> {
     let Identity { cluster, node, store, crc } =
         toml::from_str(text).map_err(|error| damage(error.message()))?;
     let is_intact = crc == checksum(&format!("1 {cluster} {node} {store}"));
-    let store = u64::from_str_radix(&store, 16).ok().filter(|_| is_intact);
-    Ok((cluster, node, store.ok_or_else(|| damage("checksum mismatch"))?))
+    match u64::from_str_radix(&store, 16) {
+        Ok(store) if is_intact => Ok((cluster, node, store)),
+        _ => Err(damage("checksum mismatch")),
+    }
 }
 
 /// Parses `n1,n2,n3 CHECKSUM`.
 fn members(text: &str) -> Option<BTreeSet<NodeId>> {
     let (names, crc) = text.lines().find(|line| !line.starts_with('#'))?.split_once(' ')?;
-    names.split(',').map(node).collect::<Option<_>>().filter(|_| crc == checksum(names))
+    if crc == checksum(names) { names.split(',').map(node).collect() } else { None }
 }
 
 /// Parses lines like `n2 = "ID"`.

@@ -232,7 +232,7 @@ impl Accounts {
     /// Returns the token that a user gets for its password while tokens are not signed.
     pub(super) fn derived_token(&self, name: &str) -> Option<Token> {
         let Secret::Password(hash) = self.secret_of(name) else { return None };
-        hash.token(name, &self.salt).filter(|_| self.seals == 0)
+        if self.seals == 0 { hash.token(name, &self.salt) } else { None }
     }
 
     /// Returns the secret that signs tokens, if the cluster has one.
@@ -381,11 +381,10 @@ impl Accounts {
         }
         let exists = self.roles.contains_key(role);
         let roles = &mut self.account(users, name)?.roles;
-        let is_changed = match has {
-            true if !exists => return Err(AccountError::NoRole),
-            true => roles.insert(role.to_owned()),
-            false => roles.remove(role),
-        };
+        if has && !exists {
+            return Err(AccountError::NoRole);
+        }
+        let is_changed = if has { roles.insert(role.to_owned()) } else { roles.remove(role) };
         self.derive(users, name);
         Ok(is_changed)
     }
@@ -540,7 +539,10 @@ impl Accounts {
     /// Returns what may leave the cluster, for an administrator. Only a backup needs the hashes.
     pub fn for_client(&self, has_hashes: bool) -> Accounts {
         let mut accounts = Accounts { salt: String::new(), seals: 0, ..self.clone() };
-        for account in accounts.users.values_mut().filter(|_| !has_hashes) {
+        if has_hashes {
+            return accounts;
+        }
+        for account in accounts.users.values_mut() {
             if let Secret::Password(hash) = &mut account.secret {
                 *hash = PasswordHash::default();
             }

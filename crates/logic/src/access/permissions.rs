@@ -182,7 +182,8 @@ impl Permissions {
 
     /// Like [`lock_in_braces`], except for the keys of etcd ports, which begin with a name in braces, too.
     fn queue_of<'a>(&self, key: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
-        lock_in_braces(key).filter(|_| !self.ports.iter().any(|tag| key.starts_with(tag)))
+        let queue = lock_in_braces(key)?;
+        if self.ports.iter().any(|tag| key.starts_with(tag)) { None } else { Some(queue) }
     }
 }
 

@@ -272,7 +272,9 @@ impl Configuration {
     }
 
     fn start(&mut self, address: &str, description: &Description) -> Result<(), CatalogError> {
-        if let Some(node) = self.map.node_of(description.store).filter(|_| description.store != 0) {
+        if let Some(node) = self.map.node_of(description.store)
+            && description.store != 0
+        {
             return self.map.member(node).map(drop);
         }
         let Some(profile) = self.catalog.profiles.iter().find(|profile| profile.is_at(address)) else {

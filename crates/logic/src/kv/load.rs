@@ -223,7 +223,9 @@ impl Machine {
     }
 
     fn begin_load(&mut self, attempt: u64, backup: u64) -> Result<(), KvError> {
-        if let Some(key) = self.keys_of_users().next().filter(|_| !self.last_load.is_closed()) {
+        if let Some(key) = self.keys_of_users().next()
+            && !self.last_load.is_closed()
+        {
             return Err(KvError::NotEmpty { key: Bytes::copy_from_slice(key) });
         }
         // A client that has seen the empty store must not be able to continue a watch past the load.

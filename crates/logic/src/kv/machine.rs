@@ -564,7 +564,7 @@ impl Machine {
         };
         let window = window.min(caps::SESSION_WINDOW);
         let mut granted = Lease::new(ttl_ms, window, self.time_ms);
-        granted.owner = self.user.clone().filter(|_| window > 0 || !self.restrictions.shares_leases);
+        granted.owner = if window > 0 || !self.restrictions.shares_leases { self.user.clone() } else { None };
         self.leases.add(lease, granted);
         Ok(OpResult::Lease { lease, ttl_ms, window })
     }

@@ -97,11 +97,13 @@ impl Sharding {
             Command::Do(op @ Op::DeleteRange { .. }) => return Ok(self.shard_of_read(op)),
             Command::Do(_) | Command::Txn(_) => {}
         }
-        let mut leased = command.ops().filter(|_| !self.is_single()).filter_map(|op| match op.lifetime() {
+        let mut leased = command.ops().filter_map(|op| match op.lifetime() {
             Some(Lifetime::Lease(LeaseId { shard, .. })) => Some((op.key(), shard)),
             _ => None,
         });
-        if let Some((key, _)) = leased.find(|(key, shard)| self.shard_of(key) != *shard) {
+        if !self.is_single()
+            && let Some((key, _)) = leased.find(|(key, shard)| self.shard_of(key) != *shard)
+        {
             return Err(KvError::ForeignLease { key: key.clone() });
         }
         self.only_shard_among(command.conditions(), command.ops())

@@ -449,8 +449,12 @@ impl Raft {
             self.replicate(*node, progress, heartbeat_due || (is_announcing && lacks_commit(progress)));
         }
         if let State::Leader(leading) = &mut self.state {
-            let delay = self.announce_delay.filter(|_| followers.values().any(lacks_commit));
-            leading.announce_at = delay.map(|delay| leading.announce_at.unwrap_or(self.now + delay));
+            leading.announce_at = match self.announce_delay {
+                Some(delay) if followers.values().any(lacks_commit) => {
+                    Some(leading.announce_at.unwrap_or(self.now + delay))
+                }
+                _ => None,
+            };
             leading.progress = followers;
         }
     }

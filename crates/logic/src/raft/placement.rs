@@ -187,9 +187,8 @@ impl Raft {
     /// include it. That replica can never become a member again; only a new incarnation can.
     pub(super) fn on_ask_membership(&mut self, node: NodeId, birth: LogPosition) {
         let commit = self.log.commit();
-        let (Some(at), Some(membership)) = (self.log.position(commit), self.history.at(commit)) else {
-            return;
-        };
+        let Some(at) = self.log.position(commit) else { return };
+        let Some(membership) = self.history.at(commit) else { return };
         let is_known = !membership.voters.is_empty();
         if is_known && at.is_later_than(birth) && membership.birth(node) != Some(birth) {
             self.sender_births.insert(node, birth);

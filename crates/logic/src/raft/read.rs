@@ -105,7 +105,7 @@ impl Reads {
         let round = if mutant!(ReadsWithoutConfirmation) { self.round() } else { round };
         while let Some(first) = self.rounds.pop_front_if(|first| first.id <= round) {
             let is_promised = first.id > self.without_lease || mutant!(LeaseWithoutPromise);
-            if let Some(lease) = lease.filter(|_| is_promised) {
+            if is_promised && let Some(lease) = lease {
                 let lease = if mutant!(LeaseTooLong) { lease * 2 } else { lease };
                 self.lease_until = self.lease_until.max(first.sent_at.saturating_add(lease));
             }

@@ -29,7 +29,7 @@ impl Raft {
         // A committed entry may be applied, and a snapshot of it become durable, before this disk has stored the
         // entry's term. In that case this replica has not voted or acknowledged anything in that term.
         let is_term_behind = snapshot.as_ref().is_some_and(|meta| meta.last.term > hard_state.term);
-        if let Some(meta) = snapshot.as_ref().filter(|_| is_term_behind) {
+        if is_term_behind && let Some(meta) = &snapshot {
             hard_state = HardState { term: meta.last.term, vote: None };
         }
         let last_term = entries.last().map_or(base.term, |entry| entry.term);

@@ -83,8 +83,10 @@ impl Raft {
 
     /// Returns the time until which the lease of a leader may rely on this replica.
     pub(super) fn promise_end(&self) -> Duration {
-        let given_at = self.promise.given_at.filter(|_| !mutant!(AlarmEndsLease));
-        given_at.map_or(Duration::ZERO, |at| at.saturating_add(self.config.timeouts.leader_contact))
+        match self.promise.given_at {
+            Some(at) if !mutant!(AlarmEndsLease) => at.saturating_add(self.config.timeouts.leader_contact),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Applies the order to a request for a pre-vote. Returns whether it must be refused because there is a better

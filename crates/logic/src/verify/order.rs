@@ -59,7 +59,9 @@ impl Order {
             operations.push(Known { accesses, home, rank });
         }
         for (key, access) in operations.iter_mut().flat_map(|known| &mut known.accesses) {
-            access.sees = access.sees.filter(|_| is_partial && !deleted[*key]);
+            if access.sees.is_some() && (!is_partial || deleted[*key]) {
+                access.sees = None;
+            }
         }
         let mut order =
             Order { groups, is_partial, operations, ranked: BTreeSet::new(), seeing: BTreeSet::new() };
@@ -107,7 +109,8 @@ impl Order {
         let Known { accesses, home, rank } = &self.operations[at];
         let lower =
             rank.iter().flat_map(|rank| self.ranked.range((*home, Rank::default(), 0)..(*home, *rank, 0)));
-        let older = accesses.iter().filter(|_| self.is_partial).flat_map(move |(key, access)| {
+        let accesses = if self.is_partial { &accesses[..] } else { &[] };
+        let older = accesses.iter().flat_map(move |(key, access)| {
             let writes = u64::from(access.writes == Writes::Surely);
             let below = access.sees.unwrap_or_else(|| version(*key)).saturating_add(writes);
             self.seeing.range((*key, 0, 0)..(*key, below, 0)).map(|(.., other)| *other)

@@ -334,7 +334,10 @@ impl<'a> Search<'a> {
             return;
         }
         let returned = self.returns_first();
-        let mut stuck = self.order.first().filter(|_| !self.order.is_partial).unwrap_or(returned);
+        let mut stuck = match self.order.first() {
+            Some(first) if !self.order.is_partial => first,
+            _ => returned,
+        };
         // Answers that contradict each other can make operations wait for each other.
         let mut waiting = BTreeSet::new();
         while waiting.insert(stuck) && self.operation(stuck).call <= self.operation(returned).returned {

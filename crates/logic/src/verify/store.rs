@@ -76,10 +76,10 @@ impl StoreModel {
         let is_wanted = |key| is_between(key, &request.start, &request.end) && !is_reserved(key);
         let for_reply = |Event { record, previous }: &Event| Event {
             record: self.model.for_reply(record),
-            previous: previous
-                .as_ref()
-                .filter(|_| request.previous)
-                .map(|record| self.model.for_reply(record)),
+            previous: match previous {
+                Some(record) if request.previous => Some(self.model.for_reply(record)),
+                _ => None,
+            },
         };
         events.filter(|event| is_wanted(&event.record.key)).map(for_reply).collect()
     }

@@ -216,13 +216,16 @@ impl<T> Watchers<T> {
             let after = scan.position.0;
             let polls = &self.polls;
             let newest = self.journal.as_ref().expect("the target is in a journal");
-            let earlier = copies.journal_beyond(after).filter(|_| after < newest.floor());
-            let journal = earlier.unwrap_or(newest);
+            let journal = match copies.journal_beyond(after) {
+                Some(earlier) if after < newest.floor() => earlier,
+                _ => newest,
+            };
             let request = |id| &polls[&id].changes;
-            let left = match journal.floor() <= after {
-                true => scan.advance(journal, target, &mut budget, request),
+            let left = if journal.floor() <= after {
+                scan.advance(journal, target, &mut budget, request)
+            } else {
                 // A snapshot or a compaction has removed changes that the scan has not seen. The reads report that.
-                false => scan.jump_to(journal.floor(), request),
+                scan.jump_to(journal.floor(), request)
             };
             for (id, position, found) in left {
                 let Poll { changes, callers, .. } = self.remove(id);

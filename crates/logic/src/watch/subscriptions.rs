@@ -158,10 +158,8 @@ impl Subscriptions {
         has_events: bool,
         has_room: bool,
     ) -> Step {
-        let (Some(subscriber), Some(watch)) = (self.subscribers.get_mut(&id.0), self.watches.get_mut(&id))
-        else {
-            return Step::Nothing;
-        };
+        let Some(subscriber) = self.subscribers.get_mut(&id.0) else { return Step::Nothing };
+        let Some(watch) = self.watches.get_mut(&id) else { return Step::Nothing };
         watch.changes.after = watch.changes.after.max(from);
         watch.poll = None;
         let after = watch.changes.after;

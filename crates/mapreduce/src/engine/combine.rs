@@ -30,9 +30,8 @@ pub(super) fn combine<P: Pairs + Send>(
         Some(combiner) if pairs.peek().is_some() => {
             let partitions = (!task.options.hadoop_combiner).then(|| task.partitions());
             let mut out = CombinerOutput { task, partitions, writer, counters, sort, last_key: None };
-            let combined = match task.options.streaming.as_ref().filter(|_| task.options.hadoop_combiner) {
-                None => run_function(Role::Combiner, combiner, task, pairs, &mut out),
-                Some(rules) => {
+            let combined = match &task.options.streaming {
+                Some(rules) if task.options.hadoop_combiner => {
                     let path = out.writer.path().with_extension("uncombined");
                     let mut pairs = Unambiguous::new(pairs, rules, path)?;
                     let combined = match pairs.peek() {
@@ -41,6 +40,7 @@ pub(super) fn combine<P: Pairs + Send>(
                     };
                     combined.and_then(|()| pairs.push_others(task, &mut out))
                 }
+                _ => run_function(Role::Combiner, combiner, task, pairs, &mut out),
             };
             combined.inspect_err(|_| task.has_combiner_failed.store(true, Ordering::Relaxed))?;
             out.sort.map_or(Ok(()), |sort| sort.drain_into(out.writer))

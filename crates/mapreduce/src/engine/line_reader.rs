@@ -113,7 +113,7 @@ impl<'a> LineReader<'a> {
             let needs_head = reading.has_new_formats || input::local_path(&range.file).is_some();
             let head = if needs_head { input::head(range, control)? } else { Vec::new() };
             let format = Format::of(&range.file, &head).ok_or_else(decompress::unsupported)?;
-            let mark = Encoding::of_mark(&head).filter(|_| delimiter.is_empty());
+            let mark = if delimiter.is_empty() { Encoding::of_mark(&head) } else { None };
             let encoding = mark.map_or(reading.encoding, |(encoding, _)| encoding);
             let before = range.offset.saturating_sub(delimiter.len().max(1) as u64);
             let offset = before - before % encoding.width() as u64;

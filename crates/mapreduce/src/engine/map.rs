@@ -71,9 +71,12 @@ impl<S: Sink> Sink for MapOutput<'_, S> {
 #[cold]
 fn locate(task: &RunningTask<'_>, split: &Split, mut failure: TaskFailure) -> TaskFailure {
     let job = &task.setup.job;
-    let combiner = job.combiner.as_ref().filter(|_| task.has_combiner_failed.load(Ordering::Relaxed));
+    let function = match &job.combiner {
+        Some(combiner) if task.has_combiner_failed.load(Ordering::Relaxed) => combiner,
+        _ => &job.mapper,
+    };
     if failure.cause != Cause::Cancelled {
-        failure.message += &format!("\n  function: {}\n  input: {split}", combiner.unwrap_or(&job.mapper));
+        failure.message += &format!("\n  function: {function}\n  input: {split}");
     }
     failure
 }

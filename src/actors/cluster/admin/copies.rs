@@ -51,8 +51,11 @@ impl Store {
         else {
             unreachable!("that is the result of a selection")
         };
-        let next = records.last().filter(|_| more).map(|last| [&last.key[..], b"\0"].concat().into());
-        Ok(Reply { revision: at, result: OpResult::Records { records, next: next.unwrap_or_default() } })
+        let next = match records.last() {
+            Some(last) if more => [&last.key[..], b"\0"].concat().into(),
+            _ => Bytes::new(),
+        };
+        Ok(Reply { revision: at, result: OpResult::Records { records, next } })
     }
 
     pub(super) fn leases_after(&self, after: Option<LeaseId>) -> Outcome {

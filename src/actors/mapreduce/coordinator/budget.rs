@@ -27,11 +27,11 @@ pub(super) fn fit_into_response(
         let is_first = bytes == 0;
         bytes += order_bytes(order);
         let job = order.work.job;
-        let new = sources.get(&job).and_then(Option::as_ref);
-        let new = new.filter(|_| order.input == TaskInput::Partition && !used.contains_key(&job));
+        let needs_sources = order.input == TaskInput::Partition && !used.contains_key(&job);
+        let new = if needs_sources { sources.get(&job).and_then(Option::as_ref) } else { None };
         bytes += new.map_or(0, |sources| sources_bytes(sources));
         let fits = is_first || bytes <= MAX_BYTES;
-        if let Some(sources) = new.filter(|_| fits) {
+        if fits && let Some(sources) = new {
             used.insert(job, sources);
         }
         fits

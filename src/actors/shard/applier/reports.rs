@@ -32,8 +32,9 @@ impl Reporter {
 
     /// Returns a scan, or passes it to the KV server if it must wait.
     pub(super) fn unless_blocked(&self, scan: Scan, machine: &Machine) -> Option<Scan> {
-        let Some(blocker) = machine.blocker_of_read(&scan.op).filter(|_| !scan.is_stale) else {
-            return Some(scan);
+        let blocker = match machine.blocker_of_read(&scan.op) {
+            Some(blocker) if !scan.is_stale => blocker,
+            _ => return Some(scan),
         };
         match &self.server {
             // If this fails, the caller is answered when it is dropped.

@@ -75,8 +75,9 @@ struct Nodes<'a> {
 
 impl Network for Nodes<'_> {
     fn candidates(&self, shard: ShardId) -> Vec<NodeId> {
-        let Some(map) = self.router.map().filter(|_| shard != self.home) else {
-            return vec![self.router.me().node];
+        let map = match self.router.map() {
+            Some(map) if shard != self.home => map,
+            _ => return vec![self.router.me().node],
         };
         // While moves follow each other, the map may name none of the nodes that have the shard.
         map.replicas(shard).chain(map.members().map(|(node, _)| node)).collect()
@@ -264,7 +265,9 @@ impl KvServer {
                     }
                 }
                 TxnEvent::Joined { age } => {
-                    if let Some(caller) = self.take_caller(position).filter(|_| self.leadership.leads) {
+                    if let Some(caller) = self.take_caller(position)
+                        && self.leadership.leads
+                    {
                         let callers = self.coordinating.callers.entry(age).or_default();
                         callers.insert(0, caller);
                         callers.truncate(MAX_CALLERS);
@@ -272,8 +275,8 @@ impl KvServer {
                 }
                 TxnEvent::Changed(id) => {
                     self.parked.note_applied(id);
-                    if let Some(coordinator) =
-                        self.coordinating.coordinator.as_mut().filter(|_| id.home == home)
+                    if let Some(coordinator) = &mut self.coordinating.coordinator
+                        && id.home == home
                     {
                         coordinator.follow(id.number, &self.transactions, now);
                     }
@@ -363,8 +366,10 @@ impl KvServer {
 
     /// Returns the shards without a leader that this one has steps for.
     pub(super) fn unreachable_shards(&self) -> Vec<ShardId> {
-        let coordinator = self.coordinating.coordinator.as_ref().filter(|_| !self.transactions.is_idle());
-        coordinator.map(|it| it.unreachable(self.replica.clock.now())).unwrap_or_default()
+        match &self.coordinating.coordinator {
+            Some(it) if !self.transactions.is_idle() => it.unreachable(self.replica.clock.now()),
+            _ => Vec::new(),
+        }
     }
 
     fn publish_status(&self) {

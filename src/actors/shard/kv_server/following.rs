@@ -68,11 +68,12 @@ impl KvServer {
     pub(super) fn ask_leader(&mut self, batch: ReadBatch) {
         let router = &self.replica.router;
         // A batch from the time when this replica led may have requests that only a leader can answer.
-        let leader =
-            self.leadership.leader.filter(|_| batch.followers.is_empty() && router.level() >= REPLICAS);
-        let asked = leader.zip(self.following.answers.as_ref()).and_then(|(leader, answers)| {
-            router.ask(leader, self.replica.shard, RequestBody::ReadIndex, answers)
-        });
+        let asked = match (self.leadership.leader, &self.following.answers) {
+            (Some(leader), Some(answers)) if batch.followers.is_empty() && router.level() >= REPLICAS => {
+                router.ask(leader, self.replica.shard, RequestBody::ReadIndex, answers)
+            }
+            _ => None,
+        };
         let Some(id) = asked else { return self.refuse_reads(batch, ProposalError::NotLeader) };
         self.reads.confirming += batch.len();
         self.following.asking.insert(id, (self.replica.clock.now() + ANSWER_TIMEOUT, batch));

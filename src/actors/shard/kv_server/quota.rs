@@ -47,7 +47,7 @@ impl KvServer {
         let Some((node, limit)) = common_limit(self.stats.bytes, voters, members) else { return };
         self.quota.limit = Some((node, limit));
         // Unless the others have space, none of them will lead instead of this node.
-        let needed = [self.quota.limit, own.filter(|_| limit.is_far_below(self.stats.bytes))];
+        let needed = [self.quota.limit, if limit.is_far_below(self.stats.bytes) { own } else { None }];
         let full =
             needed.into_iter().flatten().find(|(_, limit)| limit.by == Bound::Disk && limit.bytes == 0);
         self.quota.full_disk = full.map(|(node, _)| node);
@@ -95,7 +95,9 @@ impl KvServer {
         if is_full(&error) {
             self.warn_of_full_store();
             // The journal of a job must outlast a full disk, so the actors that write to this shard retry.
-            if let Some(node) = self.full_disk().filter(|_| self.replica.shard == ShardId::SYSTEM) {
+            if let Some(node) = self.full_disk()
+                && self.replica.shard == ShardId::SYSTEM
+            {
                 return caller.answer(Err(ServerError::Busy { limit: format!("disk space on {node}") }));
             }
         }

@@ -145,12 +145,11 @@ impl KvServer {
     /// which may be long ago.
     pub(super) fn time_of_reads(&self) -> u64 {
         let now = self.replica.clock.now();
-        match self.leadership.leads {
-            true => self.log_clock.read(now),
+        if self.leadership.leads {
+            self.log_clock.read(now)
+        } else {
             // A stale read has not asked the leader.
-            false => {
-                self.following.leader_time_ms.max(self.store_time_ms.saturating_add(self.idle.until(now)))
-            }
+            self.following.leader_time_ms.max(self.store_time_ms.saturating_add(self.idle.until(now)))
         }
     }
 
@@ -188,7 +187,9 @@ impl KvServer {
             }
         }
         self.reads.unanswered += rest.len();
-        if let Some(applier) = self.reads.scans.as_ref().filter(|_| !scans.is_empty()) {
+        if let Some(applier) = &self.reads.scans
+            && !scans.is_empty()
+        {
             // If this fails, the callers are answered when they are dropped.
             let _ = applier.tell(Scans { index, scans });
         }

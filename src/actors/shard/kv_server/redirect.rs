@@ -35,7 +35,7 @@ impl KvServer {
     pub(super) fn redirect(&mut self, caller: Caller) {
         let now = self.replica.clock.now();
         // A leader refuses requests only when it is about to step down.
-        let leader = self.leadership.leader.filter(|_| !self.leadership.leads);
+        let leader = if self.leadership.leads { None } else { self.leadership.leader };
         let expects_a_leader = self.leadership.leads
             || now < self.redirects.leaderless_since.get_or_insert(now).saturating_add(TIMEOUT);
         let is_full = self.redirects.waiting.len() >= self.spec.max_pending_requests;

@@ -44,7 +44,7 @@ impl RaftPeer {
             self.rebalance_to(preferred);
         }
         let accepts_no_writes = self.replica.log_space.free() == 0 && self.allowance().is_disk_full;
-        if let Some(successor) = self.successor_with_space().filter(|_| accepts_no_writes) {
+        if accepts_no_writes && let Some(successor) = self.successor_with_space() {
             self.transfer_to(successor);
         }
     }

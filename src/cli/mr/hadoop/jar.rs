@@ -100,7 +100,9 @@ fn run_staged(
 ) -> Result<(), Failure> {
     let id = registration.id().to_owned();
     let job = &mut translation.job;
-    if let Some(stage) = stage.filter(|_| job.runs_commands()) {
+    if let Some(stage) = stage
+        && job.runs_commands()
+    {
         job.files.clone_from(&stage.files);
         job.add_options(JobOptions { archives: stage.archives.clone(), ..JobOptions::default() });
     }

@@ -246,8 +246,11 @@ pub(super) fn logs(mut words: &[&str]) -> Result<u8, Failure> {
         }
         words = rest;
     }
+    if !words.is_empty() {
+        return Err(usage());
+    }
     let mut out = Output::new(false);
-    attempt_logs(id.filter(|_| words.is_empty()).ok_or_else(usage)?, &mut |attempt, text| {
+    attempt_logs(id.ok_or_else(usage)?, &mut |attempt, text| {
         out.line(format_args!(
             "Container: {}\nLogType:stderr\nLogLength:{}\nLogContents:\n{}\nEnd of LogType:stderr\n",
             show::field(attempt),
@@ -273,8 +276,11 @@ pub(in crate::cli::mr) fn attempt_logs(id: &str, visit: Visit<'_>) -> Result<(),
         let bytes = [read(&path.with_extension(EARLIER_LOG)), read(path)].concat();
         visit(&path.file_name().unwrap_or_default().to_string_lossy(), &String::from_utf8_lossy(&bytes))?;
     }
+    if !logs.is_empty() {
+        return Ok(());
+    }
     // Workers that do not share the directory report only the end of it, when an attempt has ended.
-    let Some((cluster, number)) = on_cluster.filter(|_| logs.is_empty()) else { return Ok(()) };
+    let Some((cluster, number)) = on_cluster else { return Ok(()) };
     for (_, event) in cluster.run(async |client| Ok(client.job_history(number).await?))? {
         let (Attempt { task, number }, text) = match event {
             JobEvent::Done { attempt, result } if !result.stderr.is_empty() => (attempt, result.stderr),

@@ -101,7 +101,9 @@ impl Tracker {
             demand.disk_bytes = node_share(space, faults.space()).min(self.sizing.most_disk);
             demand.free_bytes = space.free.min(faults.space());
         }
-        if let Some(memory) = memory.as_ref().filter(|_| now - memory_at >= MEMORY_INTERVAL) {
+        if let Some(memory) = &memory
+            && now - memory_at >= MEMORY_INTERVAL
+        {
             let bytes = memory().min(self.sizing.most_memory);
             self.sizing.memory_bytes.store(bytes, Ordering::Relaxed);
             plan = plan.with_memory(bytes);

@@ -323,7 +323,9 @@ fn put_lease(out: &mut Vec<u8>, id: LeaseId, lease: &Lease) {
     out.extend_from_slice(&lease.renewed_ms.to_le_bytes());
     out.extend_from_slice(&lease.window.to_le_bytes());
     out.extend_from_slice(&lease.acked_below.to_le_bytes());
-    if let Some(owner) = lease.owner.as_ref().filter(|_| !mutant!(SnapshotWithoutOwners)) {
+    if let Some(owner) = &lease.owner
+        && !mutant!(SnapshotWithoutOwners)
+    {
         rmp_serde::encode::write(out, owner).expect("a name can be encoded");
     }
 }

@@ -399,7 +399,10 @@ impl Coordinator {
 
     fn why_late(&self, voting: &Voting, now: Duration) -> Option<String> {
         self.obstacle(&voting.asked, now).or_else(|| {
-            let shard = voting.asked.first().filter(|_| now >= voting.heard + PREPARE_TIMEOUT)?;
+            let shard = voting.asked.first()?;
+            if now < voting.heard + PREPARE_TIMEOUT {
+                return None;
+            }
             Some(match &voting.limit {
                 Some(Limited { shard, limit, .. }) => format!("{limit} (in shard {})", shard.0),
                 None => self.describe(*shard, "does not answer", now),

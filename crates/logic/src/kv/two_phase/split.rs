@@ -202,7 +202,9 @@ fn merge_results(op: &Op, results: Vec<OpResult>) -> Option<OpResult> {
                 all.extend(records);
             }
             OpResult::Selected { records, more, count } => {
-                lasts.extend(records.last().filter(|_| more).cloned());
+                if more {
+                    lasts.extend(records.last().cloned());
+                }
                 all.extend(records);
                 sum = count.map(|count| sum.unwrap_or(0) + count);
             }

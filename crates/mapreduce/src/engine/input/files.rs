@@ -120,8 +120,8 @@ impl Search<'_> {
         if !last.contains(WILDCARDS) {
             return false;
         }
-        let parents = glob::glob(if parents.is_empty() { "." } else { parents });
-        let (Ok(parents), Ok(last)) = (parents, Pattern::new(last)) else { return false };
+        let Ok(parents) = glob::glob(if parents.is_empty() { "." } else { parents }) else { return false };
+        let Ok(last) = Pattern::new(last) else { return false };
         let before = self.found.skipped.count;
         for entry in parents.flatten().filter_map(|parent| fs::read_dir(parent).ok()).flatten().flatten() {
             let Err(name) = entry.file_name().into_string() else { continue };

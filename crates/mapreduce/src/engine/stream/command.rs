@@ -31,8 +31,10 @@ impl Command<'_> {
     /// Returns the number of the task as the command sees it.
     fn index(&self) -> u32 {
         let task = self.task.attempt.task;
-        let first = self.task.options.mappers_before(task.index).filter(|_| task.phase == Phase::Map);
-        first.map_or(task.index, |first| first.saturating_add(self.position))
+        match self.task.options.mappers_before(task.index) {
+            Some(first) if task.phase == Phase::Map => first.saturating_add(self.position),
+            _ => task.index,
+        }
     }
 
     /// Returns the ID of the task without `task_`, as the command sees it.
@@ -139,11 +141,10 @@ impl Command<'_> {
         let is_output = self.role == Role::Reducer || setup.is_map_only();
         let cut = self.task.options.streaming.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
         let options = &self.task.options;
-        let combined =
-            options.streaming.as_ref().filter(|_| options.hadoop_combiner && self.role == Role::Combiner);
+        let is_hadoop_combiner = options.hadoop_combiner && self.role == Role::Combiner;
         let mut is_first = true;
         let add_line = |line: &[u8]| {
-            if let Some(rules) = combined {
+            if is_hadoop_combiner && let Some(rules) = &options.streaming {
                 let (key, value) = rules.cut_combined(line);
                 return out.push(key, value);
             }

@@ -15,7 +15,7 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
     let mut text = format!("the {} `{}` {reason}", command.role, command.line);
     let options = &command.task.options;
     // A mapper that reads several files knows only the first.
-    let range = command.range.filter(|_| !options.combines_files);
+    let range = if options.combines_files { None } else { command.range };
     if let Some(range) = range {
         let _ = write!(text, "\n  input: {range}");
     }

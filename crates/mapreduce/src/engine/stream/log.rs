@@ -26,7 +26,9 @@ impl Log {
     }
 
     pub(super) fn flush(&mut self) {
-        if let Some(path) = self.path.as_ref().filter(|_| !self.pending.is_empty()) {
+        if let Some(path) = &self.path
+            && !self.pending.is_empty()
+        {
             // A log is no reason to fail a task, and a worker may not have the directory.
             let _ = append(path, &self.pending);
         }

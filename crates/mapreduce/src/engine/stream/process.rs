@@ -90,7 +90,9 @@ fn start(command: &Command<'_>, place: &Place) -> io::Result<Child> {
     if let Some(directory) = &place.directory {
         shell.current_dir(directory);
     }
-    if let Some(directory) = place.directory.as_ref().filter(|_| place.is_shipped) {
+    if place.is_shipped
+        && let Some(directory) = &place.directory
+    {
         // As with Hadoop, shipped programs are found without `./`.
         let of_job = shell.get_envs().find(|(name, _)| *name == "PATH").and_then(|(_, value)| value);
         let path = of_job.map(ToOwned::to_owned).or_else(|| std::env::var_os("PATH"));

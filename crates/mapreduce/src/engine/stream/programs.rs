@@ -145,9 +145,9 @@ fn for_unix(script: &[u8]) -> Vec<u8> {
     let is_text = !script.contains(&0);
     let mut converted = Vec::with_capacity(script.len());
     for (number, line) in script.split_inclusive(|byte| *byte == b'\n').enumerate() {
-        match line.strip_suffix(b"\r\n").filter(|_| is_text || number == 0) {
-            Some(line) => converted.extend(line.iter().chain(b"\n")),
-            None => converted.extend(line),
+        match line.strip_suffix(b"\r\n") {
+            Some(line) if is_text || number == 0 => converted.extend(line.iter().chain(b"\n")),
+            _ => converted.extend(line),
         }
     }
     converted

@@ -91,7 +91,10 @@ impl Coordinator {
         worker: WorkerId,
         free: &BTreeMap<WorkerId, u32>,
     ) -> Option<TaskId> {
-        let entry = self.jobs.get(&job).filter(|_| self.is_suitable(job, worker))?;
+        let entry = self.jobs.get(&job)?;
+        if !self.is_suitable(job, worker) {
+            return None;
+        }
         let ready = || entry.table.ready().filter_map(|id| Some((id, entry.table.task(id)?)));
         if let Some((id, _)) = ready().find(|(_, task)| !task.avoid.contains_key(&worker)) {
             return Some(id);

@@ -413,10 +413,11 @@ impl Coordinator {
                 .entry(incarnation.worker)
                 .or_insert_with(|| Worker::expected(incarnation.boot, self.now));
         }
-        let finished = Phase::ALL.into_iter().flat_map(|phase| table.finished(phase));
-        for (_, done) in finished.filter(|_| table.outcome().is_none()) {
-            // The same applies to workers with finished output, which survives restarts of the worker.
-            self.workers.entry(done.worker).or_insert_with(|| Worker::expected(UNKNOWN_BOOT, self.now));
+        if table.outcome().is_none() {
+            for (_, done) in Phase::ALL.into_iter().flat_map(|phase| table.finished(phase)) {
+                // The same applies to workers with finished output, which survives restarts of the worker.
+                self.workers.entry(done.worker).or_insert_with(|| Worker::expected(UNKNOWN_BOOT, self.now));
+            }
         }
         let entry = Entry {
             table,
@@ -585,10 +586,13 @@ fn stderr_bytes(record: &JobEvent) -> usize {
 impl Entry {
     /// Adds the input to an error, if the task is a map task.
     fn with_input(&self, task: TaskId, why: &str) -> String {
-        let plan = self.plan.as_ref().filter(|_| task.phase == Phase::Map);
-        let located =
-            |plan: &Arc<Plan>| Some(plan.setup.with_input(why, plan.splits.get(task.index as usize)?));
-        plan.and_then(located).unwrap_or_else(|| why.to_owned())
+        if let Some(plan) = &self.plan
+            && task.phase == Phase::Map
+            && let Some(split) = plan.splits.get(task.index as usize)
+        {
+            return plan.setup.with_input(why, split);
+        }
+        why.to_owned()
     }
 }
 

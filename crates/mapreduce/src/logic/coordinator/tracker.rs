@@ -98,8 +98,10 @@ impl ProgressTracker {
             (attempt.task.phase == phase && runtime >= min_runtime).then_some((runtime, *attempt))
         };
         let mut slow: Vec<(Duration, Attempt)> = self.running.iter().filter_map(running_long).collect();
-        let durations = self.finished.get(&phase).filter(|durations| durations.len() >= MIN_DURATIONS);
-        let Some(durations) = durations.filter(|_| !slow.is_empty()) else { return Vec::new() };
+        let Some(durations) = self.finished.get(&phase) else { return Vec::new() };
+        if durations.len() < MIN_DURATIONS || slow.is_empty() {
+            return Vec::new();
+        }
         let mut durations: Vec<Duration> = durations.iter().copied().collect();
         durations.sort_unstable();
         let limit = durations[durations.len() / 2] * STRAGGLER_FACTOR;
