@@ -358,9 +358,9 @@ async fn a_fence_protects_the_keys_of_all_shards() {
 async fn exit_code_4_names_a_receipt_that_settles_the_change() {
     let (cluster, client) = start(2, &[1, 2], "").await;
     let [here, there] = keys_of("account");
-    let participant =
-        leaders(&client, cluster.nodes()).await.into_iter().find(|(_, it)| it.shard == ShardId(2));
-    let (participant, _) = participant.expect("the shard has a leader");
+    let leader =
+        async || leaders(&client, cluster.nodes()).await.into_iter().find(|(_, it)| it.shard == ShardId(2));
+    let (participant, _) = cluster.wait_for("the leader of shard 2", leader).await;
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("transfer");
     std::fs::write(&file, format!("incr {here} -5\nincr {there} 5\n")).expect("it is written");

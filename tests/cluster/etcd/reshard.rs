@@ -72,7 +72,9 @@ async fn one_command_moves_keys_leases_locks_users_and_a_port_to_more_shards() {
         refused.expect_err("the cluster is read-only").to_string().contains("read-only")
     };
     wait_until("the old cluster says why it refuses", is_refused).await;
-    assert!(run(&old, &["status"]).1.contains("the cluster is read-only"));
+    // A status leaves out what a busy replica does not report in time.
+    let is_shown = async || run(&old, &["status"]).1.contains("the cluster is read-only");
+    wait_until("the status shows the switch", is_shown).await;
     assert_eq!(succeed(&old, &["read-only", "off"])["read_only"], false);
     client.put("late", "").await.expect("it is writable again");
     moved.put("new", "").await.expect("it is put");
