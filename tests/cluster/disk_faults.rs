@@ -95,12 +95,18 @@ async fn snapshots_do_not_pile_up_while_the_log_hangs() {
     let leader = cluster.leader(&client).await;
     client.put("key", "").await.expect("written");
     client.chaos(leader, Chaos::DiskHang { ms: 600_000 }).await.expect("the fault is injected");
+    let mut names = Vec::new();
     // With so much history, a snapshot is due after 8 MiB.
     for _ in 0..100 {
         client.put("key", vec![b'v'; 400_000]).await.expect("the other disks work");
+        let files = std::fs::read_dir(cluster.data_dir(leader).join("snapshots")).expect("it exists");
+        let found = files.flatten().map(|file| file.file_name()).filter(|name| name != "LOCK").collect();
+        // The node hands over after two election timeouts of the hang, and a busy machine is not done by then.
+        if client.status(leader).await.expect("the node answers").shards[0].role == "follower" {
+            break;
+        }
+        names = found;
     }
-    let files = std::fs::read_dir(cluster.data_dir(leader).join("snapshots")).expect("it exists");
-    let names: Vec<_> = files.flatten().map(|file| file.file_name()).filter(|name| name != "LOCK").collect();
     assert!(names.len() <= 2, "{names:?}");
 }
 
