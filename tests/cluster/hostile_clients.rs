@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::common::wait::wait_for;
 use crate::common::{Cluster, cluster_id, tail};
 use crate::raw_connection::*;
 use bytes::{BufMut, Bytes};
@@ -111,17 +112,18 @@ impl AttackedCluster {
 
     /// Connects to the leader as a client.
     async fn connect_to_leader(&mut self) -> RawConnection {
-        loop {
+        wait_for("a leader", async || {
             for address in &self.cluster.addresses {
                 let mut raw = RawConnection::client(address).await;
                 let probe = read(Op::Get { key: "h/nothing".into() });
                 match raw.call(request(1, probe)).await {
                     Err(ServerError::NotLeader { .. }) => {}
-                    _ => return raw,
+                    _ => return Some(raw),
                 }
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            None
+        })
+        .await
     }
 }
 

@@ -193,12 +193,9 @@ async fn a_node_that_lost_its_disk_rejoins_with_one_command() {
     machine.reserved.addresses = vec![cluster.addresses[2].clone()];
     machine.start(&cluster.addresses[..2].join(","));
     writers.wait_for_writes_since(Instant::now()).await;
-    let new = loop {
-        match wait_for_member(&client, machine.address()).await {
-            NodeId(3) => tokio::time::sleep(Duration::from_millis(20)).await,
-            new => break new,
-        }
-    };
+    let new_id =
+        async || Some(wait_for_member(&client, machine.address()).await).filter(|id| *id != NodeId(3));
+    let new = wait_for("the machine to get a new ID", new_id).await;
     writers.finish(&cluster).await;
     wait_until_settled(&client, &[NodeId(1), NodeId(2), new]).await;
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::common::Cluster;
+use crate::common::wait::wait_until;
 use crate::common::writers::Writers;
 use quorate::Client;
 use quorate::logic::ids::NodeId;
@@ -172,9 +173,7 @@ async fn a_leader_with_a_damaged_snapshot_takes_a_new_one_to_send() {
     cluster.kill_node(lagging);
     load_until_compacted(&cluster, &client, before).await;
     let leader = cluster.leader(&client).await;
-    while count_files(&cluster, leader, ".tmp") > 0 {
-        tokio::task::yield_now().await;
-    }
+    wait_until("the end of the snapshot", async || count_files(&cluster, leader, ".tmp") == 0).await;
     let damaged = state(&client, leader).await.expect("the node answers").snapshot;
     for path in snapshot_files(&cluster, leader, ".snap") {
         // The node may just have deleted an older one.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use quorate::{Client, Error};
 use tokio::task::JoinHandle;
 
+use super::wait::wait_until;
 use super::{Cluster, tail};
 
 /// The number of appends to a key before a client switches to the next key.
@@ -47,9 +48,7 @@ impl Writers {
             writers.writes.push(writes.clone());
             writers.tasks.push(tokio::spawn(write(client, id, pause, writers.stop.clone(), writes)));
         }
-        while writers.all().len() < count {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_until("the first writes", async || writers.all().len() >= count).await;
         writers
     }
 
@@ -63,10 +62,12 @@ impl Writers {
         let since = |writes: &Arc<Mutex<Vec<Write>>>| {
             writes.lock().expect("no writer panics").last().is_some_and(|write| write.began > moment)
         };
-        while !self.writes.iter().all(since) {
-            assert!(self.tasks.iter().all(|task| !task.is_finished()), "a writer failed");
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+        wait_until("a new write of every client", async || {
+            let have_written = self.writes.iter().all(since);
+            assert!(have_written || self.tasks.iter().all(|task| !task.is_finished()), "a writer failed");
+            have_written
+        })
+        .await;
     }
 
     /// The duration of the slowest write that overlaps the time from `from` to `to`, or zero if there was none.
