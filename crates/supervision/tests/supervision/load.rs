@@ -38,6 +38,7 @@ fn the_shutdown_timeout_ends_the_drain_of_a_backlog() {
 }
 
 /// The quick messages hide the slow ones from the limit of a turn, so the supervisor waits for longer than the limit.
+/// The limit exceeds the stalls of a busy machine, which the watchdog would rightly report.
 #[test]
 fn a_busy_thread_is_not_blocked() {
     System::new().block_on(async {
@@ -45,11 +46,11 @@ fn a_busy_thread_is_not_blocked() {
         let blocked = Arc::new(Mutex::new(Vec::new()));
         let reported = blocked.clone();
         let report = move |path: &str| reported.lock().unwrap().push(path.to_owned());
-        let _watchdog = Watchdog::start(&registry, SECOND, report).expect("it starts");
+        let _watchdog = Watchdog::start(&registry, 3 * SECOND, report).expect("it starts");
         let (child, a) = worker("a");
         Tree::new("top").child(child).start_in(&registry).ready().await.expect("it starts");
         (0..64).for_each(|_| a.tell(Do::Nothing).expect("there is room"));
-        (0..64).for_each(|_| a.tell(Do::BlockThread(ms(40))).expect("there is room"));
+        (0..64).for_each(|_| a.tell(Do::BlockThread(ms(120))).expect("there is room"));
         a.ask(Do::Nothing).await.expect("it answers");
         assert_eq!(*blocked.lock().unwrap(), [""; 0]);
     });

@@ -60,9 +60,11 @@ fn the_watchdog_lets_a_worker_block() {
         let blocked = Arc::new(Mutex::new(Vec::new()));
         let reported = blocked.clone();
         let report = move |path: &str| reported.lock().unwrap().push(path.to_owned());
-        let _watchdog = Watchdog::start(&registry, ms(20), report).expect("it starts");
         let (child, pool) = worker("pool");
         let top = Tree::new("top").child(child.pool(1)).start_in(&registry);
+        // If the supervisor stalls while it starts the worker, the watchdog reports the worker, too.
+        top.ready().await.expect("it starts");
+        let _watchdog = Watchdog::start(&registry, ms(20), report).expect("it starts");
         pool.ask(Do::BlockThread(ms(300))).await.expect("it answers");
         assert!(!blocked.lock().unwrap().contains(&"top/pool/1".to_owned()));
         top.shutdown().await;

@@ -122,7 +122,8 @@ fn a_worker_of_a_pool_that_blocks_a_shutdown() {
         System::new().block_on(async {
             let (child, pool) = worker("pool");
             let tree = Tree::new("top").child(child.shutdown_timeout(ms(10)).pool(1));
-            let app = tree.start_with_watchdog(SECOND).await.expect("it starts");
+            // With a shorter limit, a stall of this thread on a busy machine would be reported first.
+            let app = tree.start_with_watchdog(3 * SECOND).await.expect("it starts");
             pool.tell(Do::BlockThread(LONG)).expect("there is room");
             while pool.metrics().queued > 0 {
                 sleep(ms(1)).await;
