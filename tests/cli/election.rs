@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use quorate::node::client::{Leader, Observer};
 use quorate::{Client, Error};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::examples::example;
+use crate::common::wait::wait_until;
 use crate::common::{Cluster, signal};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -27,12 +28,8 @@ async fn next(observer: &mut Observer) -> Option<Leader> {
 }
 
 async fn wait_for_candidates(client: &Client, waiting: u64) {
-    let joined = async {
-        while client.lock_status("scheduler").await.expect("the queue is read").waiting < waiting {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(DEADLINE, joined).await.expect("the candidates campaign");
+    let status = async || client.lock_status("scheduler").await.expect("the queue is read");
+    wait_until("the candidates to campaign", async || status().await.waiting >= waiting).await;
 }
 
 #[tokio::test]

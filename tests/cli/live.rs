@@ -7,6 +7,7 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use crate::common::wait::block_until;
 use crate::common::{self, Cluster, Reserved, cluster_id, quorate};
 use quorate::logic::ids::NodeId;
 use quorate::{Client, ClientOptions};
@@ -428,7 +429,9 @@ fn consistency_levels(shell: &Shell<'_>) {
     let stale = || {
         (1..=3).map(|node| shell.run(&["get", "f/k", "--consistency", "stale", "--node", &node.to_string()]))
     };
-    while !stale().all(|run| run.code == Some(0) && run.stdout == b"v") {}
+    block_until("all nodes to apply the put", || {
+        stale().all(|run| run.code == Some(0) && run.stdout == b"v")
+    });
     let run = shell.run(&["get", "f/k", "--consistency", "stale", "--node", "9", "--timeout", "1s"]);
     assert_eq!((run.code, &*run.stderr), (Some(1), "quorate: the cluster has no node n9\n"));
 }
@@ -511,14 +514,15 @@ fn leadership_transfers(shell: &Shell<'_>) {
         &["leader", "transfer", "--to", &to.to_string()],
         &format!("started leadership transfer to n{to}\n"),
     );
-    while shell.run(&["status", "--json"]).code != Some(0) || leader(shell) != Some(to) {}
+    let is_healthy = || shell.run(&["status", "--json"]).code == Some(0);
+    block_until(format!("n{to} to lead"), || is_healthy() && leader(shell) == Some(to));
     shell.fails(&["leader", "transfer", "--to", "9"], 1, "quorate: node 9 is not another voter of shard 1\n");
     shell.error(&["leader", "transfer", "--to", "9"], 1, "refused", "node 9 is not another voter of shard 1");
     // The command can be repeated.
     assert_eq!(shell.run(&["leader", "transfer", "--to", &to.to_string()]).code, Some(0));
     assert_eq!(leader(shell), Some(to));
     shell.prints(&["leader", "transfer"], "started leadership transfer to the most up-to-date node\n");
-    while shell.run(&["status", "--json"]).code != Some(0) || leader(shell) == Some(to) {}
+    block_until(format!("n{to} to hand over"), || is_healthy() && leader(shell) != Some(to));
     let found = shell.json(&["leader", "transfer", "--to", &to.to_string()], 0);
     assert_eq!(found, [json!({"begun": true, "to": to})]);
     // The cluster keeps serving.

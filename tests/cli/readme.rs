@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::examples::{example, has_msgpack};
+use crate::common::wait::{block_until, with_details};
 use crate::common::{Cluster, Reserved, project_file, signal, tail};
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
@@ -150,15 +151,8 @@ impl Stage {
         command.args(line.split(' ').skip(1)).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         self.joined.push(command.spawn().expect("the binary starts"));
         let address = format!("127.0.0.1:710{}", self.cluster.addresses.len() + self.joined.len());
-        let until = Instant::now() + TIMEOUT;
-        while !shell(self, "quorate node list --json").concat().contains(&address) {
-            assert!(
-                Instant::now() < until,
-                "{line}\nthe node did not join\n{}",
-                tail(&self.cluster.log(), 40)
-            );
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let what = with_details(format!("the node to join: {line}"), || tail(&self.cluster.log(), 40));
+        block_until(what, || shell(self, "quorate node list --json").concat().contains(&address));
     }
 
     fn with_real_addresses(&self, line: &str) -> String {

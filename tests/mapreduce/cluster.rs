@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use crate::common::wait::wait_until;
 use crate::embedded::{Embedded, run_system};
 use crate::text;
 use quorate::logic::ids::NodeId;
@@ -130,9 +131,8 @@ fn cancelling_a_job_stops_its_commands() {
         let input = text::files(cluster.path(), 2, 100);
         let client = cluster.client().await;
         let job = cluster.submit(&client, cluster.stream("sleep 1000", "cat", &input, 1)).await;
-        while client.job(job).await.expect("the job exists").status.map.running == 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let is_mapping = async || client.job(job).await.expect("the job exists").status.map.running > 0;
+        wait_until("a running map task", is_mapping).await;
         client.cancel_job(job).await.expect("it runs");
         assert_eq!(cluster.wait_until_ended(&client, job).await, JobState::Cancelled);
         cluster.wait_until_deleted(job).await;
@@ -195,14 +195,12 @@ fn a_reducer_survives_the_loss_of_a_node_with_map_output() {
         );
         let job = cluster.stream(&mapper, "uniq -c | awk '{print $2 \"\\t\" $1}'", &input, 1);
         let job = cluster.submit(&client, job).await;
-        while client.job(job).await.expect("the job exists").status.map.done < 5 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let are_done = async || client.job(job).await.expect("the job exists").status.map.done >= 5;
+        wait_until("five finished map tasks", are_done).await;
         // Another job takes all other slots, so the reducer will run where the last map task runs now.
         let other = cluster.submit(&client, cluster.stream(&wait(&end), "", &input[..5], 0)).await;
-        while client.job(other).await.expect("the job exists").status.map.running < 5 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let are_running = async || client.job(other).await.expect("the job exists").status.map.running >= 5;
+        wait_until("five running tasks of the other job", are_running).await;
 
         let mut workers: BTreeMap<TaskId, WorkerId> = BTreeMap::new();
         let mut unfinished = BTreeSet::new();
@@ -257,9 +255,7 @@ fn many_lost_map_outputs_are_repeated_at_once() {
         let reducer = format!("if mkdir {}; then sleep 2; exit 1; fi; {reducer}", marker.display());
         let job = cluster.stream("tr -cs A-Za-z '\\n' | grep .", &reducer, &input, 1);
         let job = cluster.submit(&client, job).await;
-        while !marker.exists() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait_until("the reducer to start", async || marker.exists()).await;
         (0..45).for_each(|map| cluster.delete_map_output(job, map));
         assert_eq!(cluster.collect(&client, job).await, text::word_counts(&input));
         let status = client.job(job).await.expect("the job exists").status;
@@ -281,9 +277,7 @@ fn many_damaged_map_outputs_are_repeated_at_once() {
             let reducer = format!("if mkdir {}; then sleep 2; exit 1; fi; {reducer}", marker.display());
             let job = cluster.stream("tr -cs A-Za-z '\\n' | grep .", &reducer, &input, 1);
             let job = cluster.submit(&client, job).await;
-            while !marker.exists() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+            wait_until("the reducer to start", async || marker.exists()).await;
             let apply_damage = |bytes: &mut Vec<u8>| match damage {
                 "changed" => bytes[13] ^= 1,
                 _ => bytes.truncate(13),
@@ -352,9 +346,7 @@ fn attempts_continue_when_the_coordinator_fails_repeatedly() {
             format!("mkdir {}; until [ -e {} ]; do sleep 0.05; done", runs.display(), resume.display());
         let job = cluster.stream(&format!("{wait}; cat"), "cat", &input, 1);
         let job = cluster.submit(&client, job).await;
-        while !runs.exists() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait_until("the mapper to start", async || runs.exists()).await;
         let restarts = async || {
             let tree = client.tree(NodeId(1)).await.expect("the node answers");
             let coordinator = tree.children.iter().find(|child| child.name == "mapreduce");

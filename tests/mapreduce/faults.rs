@@ -230,9 +230,7 @@ impl FaultTest<'_> {
         assert!(self.cluster.signal(node, libc::SIGKILL), "{node} is not running");
         tokio::time::sleep(RESTART_DELAY).await;
         // On a busy machine, the process may take some time to exit.
-        while self.cluster.pid(node).is_some() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait_until(format!("{node} to exit"), async || self.cluster.pid(node).is_none()).await;
         // Its command line disappears before its last thread has ended, and only then can it be reaped.
         while self.cluster.pid(node).is_none() {
             self.cluster.restart_exited_nodes();

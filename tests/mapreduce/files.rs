@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use crate::common::skip::skip_without;
+use crate::common::wait::wait_until;
 use crate::embedded::{Embedded, run_system};
 use crate::processes::{FileSystems, JobTest, binary, submit_command, success_report};
 use crate::text;
@@ -178,9 +178,7 @@ fn large_files_are_shipped_in_chunks_and_deleted_with_the_job() {
         let cksum = String::from_utf8(cksum.expect("it runs").stdout).expect("UTF-8");
         assert_eq!(cluster.collect(&client, job).await, format!("{cksum}empty\nlarge lib\n"));
         cluster.wait_until_deleted(job).await;
-        while stored().await > 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait_until("the chunks to be deleted", async || stored().await == 0).await;
         cluster.stop().await;
     });
 }

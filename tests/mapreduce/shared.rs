@@ -91,9 +91,8 @@ fn workers_remove_the_output_of_failed_and_cancelled_jobs() {
         gone().await;
         let cancelled = with_shared_output(cluster.stream("cat", "sleep 1000", &input, 2), &out);
         let cancelled = cluster.submit(&client, cancelled).await;
-        while client.job(cancelled).await.expect("the job exists").status.reduce.running == 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let status = async || client.job(cancelled).await.expect("the job exists").status;
+        wait_until("a running reduce task", async || status().await.reduce.running > 0).await;
         client.cancel_job(cancelled).await.expect("it runs");
         gone().await;
         cluster.stop().await;
