@@ -8,7 +8,7 @@ use serde_json::json;
 use super::client::{Etcd, number, put, range};
 use super::members::{Member, add};
 use super::tools::get;
-use crate::common::wait::{wait_for, wait_until};
+use crate::common::wait::wait_until;
 
 const MIB: u64 = 1 << 20;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -75,15 +75,12 @@ async fn a_store_far_above_its_limit_says_so_and_can_be_emptied() {
         put_megabytes(&restart(&mut member, "").await, 20).await;
         let etcd = restart(&mut member, settings).await;
         assert_eq!(etcd.try_call("kv/put", put("key", "")).await, Err(NO_SPACE.to_owned()), "{settings}");
-        // Both leave out the alarm if the replica does not report within a second.
-        let is_unhealthy = async || get(member.client_address(), "/health").await.0 == 503;
-        wait_until("the check of health fails", is_unhealthy).await;
-        let errors = wait_for("the alarm", async || {
-            let errors = etcd.call("maintenance/status", json!({})).await["errors"].to_string();
-            errors.contains("alarm:NOSPACE").then_some(errors)
-        })
-        .await;
-        assert!(name.is_none_or(|name| errors.contains(name)), "{errors}");
+        assert_eq!(get(member.client_address(), "/health").await.0, 503);
+        let errors = etcd.call("maintenance/status", json!({})).await["errors"].to_string();
+        assert!(
+            errors.contains("alarm:NOSPACE") && name.is_none_or(|name| errors.contains(name)),
+            "{errors}"
+        );
 
         let learner = add(&etcd, &Member::new("two"), true).await;
         etcd.call("cluster/member/remove", json!({"ID": learner})).await;
