@@ -60,7 +60,7 @@ pub(super) async fn open(
     Ok(revisions)
 }
 
-/// Empties and opens those of this many shards that are `wanted`, and returns them.
+/// Empties and opens each shard whose status is `wanted`, and returns these shards. `shards` is the number of all.
 pub(super) async fn open_empty(
     client: &Client,
     shards: u32,
@@ -93,8 +93,8 @@ async fn closed_shards(client: &Client) -> Option<String> {
 
 /// Runs `open`, which makes keys readable, after it has turned logins on if the source `has_logins`.
 ///
-/// That may end the rights of `client`, and it need not know a password of the source. So `open` gets a client for an
-/// administrator that exists only for this time. If this is interrupted, that user stays, but its token is lost.
+/// Turning logins on may end the rights of `client`, whose user need not know a password of the source. So `open` gets
+/// a client for a temporary administrator. If the call is interrupted, that user stays, but its token is lost.
 pub(super) async fn behind_logins<T, E: From<ClerkError>>(
     client: &Client,
     has_logins: bool,
