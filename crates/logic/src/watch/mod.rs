@@ -4,7 +4,7 @@
 //! becomes a read of the history from that change on, which identical polls share. This module sees only the keys of
 //! changes, in the [`Journal`].
 //!
-//! * `scan`: a group of polls that moves through the journal together. `index` and `intervals` find the polls of a key.
+//! * `scan`: a group of polls that moves through the journal together. `index` finds the polls of a key.
 //! * `copies`: the store before its latest compactions.
 //! * `subscriptions`: watchers within the process, whose next poll begins by itself.
 //!
@@ -20,7 +20,6 @@
 
 mod copies;
 mod index;
-mod intervals;
 mod scan;
 mod subscriptions;
 #[cfg(test)]

@@ -19,7 +19,8 @@ impl Claim {
         Claim { start: key, end: None, writes }
     }
 
-    pub(super) fn of_range(start: &Bytes, end: &Bytes, writes: bool) -> Option<Claim> {
+    /// Returns the claim of a range, unless the range has no keys.
+    pub(crate) fn of_range(start: &Bytes, end: &Bytes, writes: bool) -> Option<Claim> {
         let is_key = end.strip_suffix(b"\0") == Some(&start[..]);
         let claim = Claim { start: start.clone(), end: (!is_key).then(|| end.clone()), writes };
         (end.is_empty() || start < end).then_some(claim)

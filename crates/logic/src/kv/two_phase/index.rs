@@ -2,17 +2,19 @@
 //!
 //! It is a treap in the order of the claims. Each node knows the highest end and the oldest owner below it. A search
 //! takes all claims of a request at once, so it visits no node twice.
+//!
+//! Watches keep their ranges in such an index, too, as claims for reading.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
 
+use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::claims::Claim;
 
 /// Claims with their owners, of which the oldest sorts first. A clone is cheap.
 #[derive(Clone)]
-pub(super) struct Claims<T> {
+pub(crate) struct Claims<T> {
     /// Readers never conflict with each other, so they have a tree of their own.
     reads: Tree<T>,
     writes: Tree<T>,
@@ -31,7 +33,7 @@ impl<T: Copy + Ord> Claims<T> {
         if claim.writes { &mut self.writes } else { &mut self.reads }
     }
 
-    pub(super) fn add(&mut self, owner: T, claims: &[Claim]) {
+    pub(crate) fn add(&mut self, owner: T, claims: &[Claim]) {
         for claim in claims {
             self.insertions += 1;
             self.ranges += usize::from(claim.is_range());
@@ -48,7 +50,7 @@ impl<T: Copy + Ord> Claims<T> {
         }
     }
 
-    pub(super) fn remove(&mut self, owner: T, claims: &[Claim]) {
+    pub(crate) fn remove(&mut self, owner: T, claims: &[Claim]) {
         for claim in claims {
             self.ranges -= usize::from(claim.is_range());
             self.tree_of(claim).remove(claim, owner);
@@ -68,6 +70,11 @@ impl<T: Copy + Ord> Claims<T> {
     /// Returns any claim for which a condition holds. It may look at all of them.
     pub(super) fn find(&self, is_wanted: impl Fn(&Claim) -> bool) -> Option<(&Claim, T)> {
         self.writes.find(&is_wanted).or_else(|| self.reads.find(&is_wanted))
+    }
+
+    /// Adds the owners of the claims for reading that contain the key. It takes logarithmic time for each of them.
+    pub(crate) fn readers_of(&self, key: &[u8], found: &mut Vec<T>) {
+        self.reads.owners_of(key, found);
     }
 
     /// Returns a claim that conflicts with one of these, and whose owner is older than `below`, if that is given. Among
@@ -191,6 +198,17 @@ impl<T: Copy + Ord> Tree<T> {
             return Some(root.order());
         }
         root.left.find(is_wanted).or_else(|| root.right.find(is_wanted))
+    }
+
+    fn owners_of(&self, key: &[u8], found: &mut Vec<T>) {
+        let Some(root) = self.0.as_ref().filter(|root| root.farthest.ends_after(key)) else { return };
+        root.left.owners_of(key, found);
+        if *root.claim.start <= *key {
+            if root.claim.ends_after(key) {
+                found.push(root.owner);
+            }
+            root.right.owners_of(key, found);
+        }
     }
 
     fn overlap_with<'a>(

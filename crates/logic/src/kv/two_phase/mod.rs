@@ -45,6 +45,7 @@ mod tests;
 pub use apply::TxnEvent;
 pub use claims::{Blocker, Claim};
 pub use coordinator::Coordinator;
+pub(crate) use index::Claims;
 pub use link::{Delivery, Network, Route, Ticket};
 pub use queue::{Departure, MAX_WAIT, Queue, Want};
 pub use split::Split;
