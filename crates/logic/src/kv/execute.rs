@@ -176,7 +176,7 @@ impl Machine {
             // A key that a transaction has created and deleted was never there.
             let changes =
                 self.changes.drain(..).filter(|change| change.old.head().or(change.new.head()).is_some());
-            changes.enumerate().for_each(|(position, change)| self.history.push(change, position));
+            self.history.extend(changes);
         }
         self.changes.clear();
         self.changes.shrink_to(caps::TXN_OPS as usize);

@@ -111,13 +111,19 @@ impl History {
         self.journal.revision = revision;
     }
 
-    /// Adds a change, which has this position within its revision.
-    pub(super) fn push(&mut self, mut change: Change, position: usize) {
-        self.derive_from(&mut change, position);
-        self.journal.changes.push_back(change);
+    /// Adds the changes of whole revisions.
+    pub(super) fn extend(&mut self, changes: impl IntoIterator<Item = Change>) {
+        let mut revision = None;
+        let mut position = 0;
+        for mut change in changes {
+            position = if revision == Some(change.revision) { position + 1 } else { 0 };
+            revision = Some(change.revision);
+            self.derive_from(&mut change, position);
+            self.journal.changes.push_back(change);
+        }
     }
 
-    /// Adds a change to the digest, the checkpoints and the size.
+    /// Adds a change, which has this position within its revision, to the digest, the checkpoints and the size.
     fn derive_from(&mut self, change: &mut Change, position: usize) {
         self.digest = self.digest.wrapping_add(change.digest(position));
         if let Some(row) = checkpoint(change, position) {
@@ -170,12 +176,8 @@ impl History {
         }
         let empty = History::new(self.journal.floor, self.oldest, self.journal.revision);
         let changes = std::mem::replace(self, empty).journal.changes;
-        let mut position = 0;
-        for Change { revision, old, new, .. } in changes.into_iter().filter(|it| !is_reserved(it.key())) {
-            let is_first = self.journal.changes.back().is_none_or(|last| last.revision != revision);
-            position = if is_first { 0 } else { position + 1 };
-            self.push(Change::new(revision, old, new), position);
-        }
+        let kept = changes.into_iter().filter(|change| !is_reserved(change.key()));
+        self.extend(kept.map(|change| Change::new(change.revision, change.old, change.new)));
     }
 
     /// Forgets the oldest revisions until at most `bytes` are left.

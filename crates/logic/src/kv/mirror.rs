@@ -55,13 +55,11 @@ impl Mirror {
             self.bytes -= bytes;
             self.history.forget_while(|revision, _| revision <= last);
         }
-        for revision in events.chunk_by(|one, next| one.revision() == next.revision()) {
-            for (position, event) in revision.iter().enumerate() {
-                let new = (!event.is_deletion()).then(|| row(&event.record));
-                let old = event.previous.as_ref().map(row);
-                self.history.push(Change::new(event.revision(), old.into(), new.into()), position);
-            }
-        }
+        self.history.extend(events.iter().map(|event| {
+            let new = (!event.is_deletion()).then(|| row(&event.record));
+            let old = event.previous.as_ref().map(row);
+            Change::new(event.revision(), old.into(), new.into())
+        }));
         self.history.reach(upto);
         let bytes = CHANGE_BYTES + events.iter().map(|event| CHANGE_BYTES + event.payload()).sum::<usize>();
         self.batches.push_back((upto, bytes));

@@ -94,13 +94,7 @@ impl Restorer {
             }
             change.new = new;
         }
-        let mut revision = 0;
-        let mut position = 0;
-        for change in std::mem::take(&mut self.changes) {
-            position = if change.revision == revision { position + 1 } else { 0 };
-            revision = change.revision;
-            self.machine.history.push(change, position);
-        }
+        self.machine.history.extend(std::mem::take(&mut self.changes));
         Ok(())
     }
 
