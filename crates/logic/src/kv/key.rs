@@ -1,6 +1,5 @@
 //! Keys in the indices of the store.
 
-use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -48,12 +47,6 @@ pub fn quoted(bytes: &[u8]) -> String {
     const MAX_LENGTH: usize = 64;
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_LENGTH)]);
     format!("{text:?}{}", if bytes.len() > MAX_LENGTH { "..." } else { "" })
-}
-
-impl Borrow<[u8]> for Key {
-    fn borrow(&self) -> &[u8] {
-        self.as_slice()
-    }
 }
 
 impl PartialEq for Key {

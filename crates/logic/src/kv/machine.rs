@@ -1,7 +1,6 @@
 //! The state machine: applies committed commands.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +11,7 @@ use super::lease::{Lease, Leases};
 use super::limits::{Limit, at_most, caps};
 use super::load::LastLoad;
 use super::op::{
-    Command, KvError, LeaseId, Lifetime, LoadStep, LogCommand, Op, OpResult, Outcome, Record, Renewal, Reply,
+    Command, KvError, LeaseId, LoadStep, LogCommand, Op, OpResult, Outcome, Record, Renewal, Reply,
     Restrictions, Revision, Stamp,
 };
 use super::row::RECORD_OVERHEAD;
@@ -334,16 +333,13 @@ impl Machine {
             let Record { created, value, .. } = row.record(self.time_ms, false);
             let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned();
             let held = HeldLock { token: created, lease, owner: text(&value), waiting: 0 };
-            match locks.entry(text(name)) {
-                Entry::Vacant(first) => drop(first.insert(held)),
-                Entry::Occupied(mut known) => {
-                    let known = known.get_mut();
-                    let waiting = known.waiting + 1;
-                    if held.token < known.token {
-                        *known = held;
-                    }
-                    known.waiting = waiting;
-                }
+            let Some(known) = locks.get_mut(&text(name)) else {
+                locks.insert(text(name), held);
+                continue;
+            };
+            known.waiting += 1;
+            if held.token < known.token {
+                *known = HeldLock { waiting: known.waiting, ..held };
             }
         }
         locks
@@ -451,10 +447,8 @@ impl Machine {
         if let Command::Renew { lease } | Command::Revoke { lease } = command {
             self.check_owner(lease)?;
         }
-        for op in command.ops() {
-            if let Some(Lifetime::Lease(lease)) = op.lifetime() {
-                self.check_owner(lease)?;
-            }
+        for lease in command.ops().filter_map(Op::lease) {
+            self.check_owner(lease)?;
         }
         if self.transactions.has_parts() {
             self.check_unreserved(&command)?;

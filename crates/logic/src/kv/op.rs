@@ -335,6 +335,11 @@ impl Op {
         }
     }
 
+    /// Returns the lease that the operation gives its key, if any.
+    pub(super) fn lease(&self) -> Option<LeaseId> {
+        if let Some(Lifetime::Lease(lease)) = self.lifetime() { Some(lease) } else { None }
+    }
+
     /// Returns the maximum number of bytes that the operation adds to a value; `None` if it stores nothing.
     pub(super) fn stored_bytes(&self) -> Option<usize> {
         if matches!(self, Op::Incr { .. }) { Some(NUMBER_BYTES) } else { self.value().map(Bytes::len) }

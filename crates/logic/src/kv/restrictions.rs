@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::{Limit, STORE_SIZE, at_most};
 use super::machine::Machine;
-use super::op::{Command, KvError, LeaseId, Lifetime, Range};
+use super::op::{Command, KvError, LeaseId, Range};
 use super::two_phase::Step;
 use crate::access::{KeyRanges, begins_with_any, lock_in_braces};
 use crate::features::{self, Level};
@@ -90,7 +90,7 @@ impl Command {
     pub fn uses_leases(&self) -> bool {
         self.is_renewal()
             || matches!(self, Command::Revoke { .. })
-            || self.ops().any(|op| matches!(op.lifetime(), Some(Lifetime::Lease(_))))
+            || self.ops().any(|op| op.lease().is_some())
     }
 }
 

@@ -285,6 +285,7 @@ impl Row {
         }
     }
 
+    #[inline]
     pub(super) fn meta(&self) -> Meta {
         Meta {
             version: self.version(),
@@ -324,18 +325,13 @@ impl Row {
             let mut bytes = Bytes::from_owner(Shared(self.clone()));
             (bytes.split_to(self.key().len()), bytes)
         };
-        Record {
-            key,
-            value,
-            version: self.version(),
-            created: self.created(),
-            modified: self.modified(),
-            lifetime: match self.expiry() {
-                Expiry::Never => Lifetime::Forever,
-                Expiry::At(deadline_ms) => Lifetime::Ttl(deadline_ms.saturating_sub(now_ms)),
-                Expiry::Lease(lease) => Lifetime::Lease(lease),
-            },
-        }
+        let Meta { version, created, modified, expiry } = self.meta();
+        let lifetime = match expiry {
+            Expiry::Never => Lifetime::Forever,
+            Expiry::At(deadline_ms) => Lifetime::Ttl(deadline_ms.saturating_sub(now_ms)),
+            Expiry::Lease(lease) => Lifetime::Lease(lease),
+        };
+        Record { key, value, version, created, modified, lifetime }
     }
 
     /// Returns the approximate memory use of the record in bytes.

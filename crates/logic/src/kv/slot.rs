@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::key::quoted;
-use super::op::{Command, Compare, KvError, LeaseId, Lifetime, LoadStep, Op, Txn};
+use super::op::{Command, Compare, KvError, LoadStep, Op, Txn};
 use super::two_phase::Split;
 use crate::ids::ShardId;
 
@@ -97,10 +97,7 @@ impl Sharding {
             Command::Do(op @ Op::DeleteRange { .. }) => return Ok(self.shard_of_read(op)),
             Command::Do(_) | Command::Txn(_) => {}
         }
-        let mut leased = command.ops().filter_map(|op| match op.lifetime() {
-            Some(Lifetime::Lease(LeaseId { shard, .. })) => Some((op.key(), shard)),
-            _ => None,
-        });
+        let mut leased = command.ops().filter_map(|op| op.lease().map(|lease| (op.key(), lease.shard)));
         if !self.is_single()
             && let Some((key, _)) = leased.find(|(key, shard)| self.shard_of(key) != *shard)
         {
@@ -231,7 +228,7 @@ const CRC_TABLE: [u16; 256] = {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::op::Range;
+    use crate::kv::op::{LeaseId, Lifetime, Range};
 
     /// Examples from the Redis specification, and slots that its clients compute.
     #[test]

@@ -255,20 +255,14 @@ impl Coordinator {
         let decision = match vote {
             Vote::Waiting | Vote::Released { .. } => return,
             Vote::Prepared { clock, trial } => {
-                voting.clock = voting.clock.max(clock);
                 voting.trials.insert(shard, trial);
-                voting.asked.remove(&shard);
                 voting.bytes += bytes;
                 self.vote_bytes += bytes;
-                self.cancel(shard, Topic::Prepare(number));
-                return self.count_votes(number);
+                return self.count_vote(number, shard, clock);
             }
             Vote::Conflict { clock } => {
-                voting.clock = voting.clock.max(clock);
                 voting.conflict = Some(voting.conflict.map_or(shard, |other| shard.min(other)));
-                voting.asked.remove(&shard);
-                self.cancel(shard, Topic::Prepare(number));
-                return self.count_votes(number);
+                return self.count_vote(number, shard, clock);
             }
             Vote::Refused(error) => Decision::Fail(error),
             Vote::Stuck(reason) => Decision::GiveUp(reason),
@@ -279,8 +273,12 @@ impl Coordinator {
         self.decide(number, Some(decision));
     }
 
-    fn count_votes(&mut self, number: u64) {
-        let voting = &self.voting[&number];
+    /// Stops asking a participant that has voted with this clock, and takes the next step of the attempt.
+    fn count_vote(&mut self, number: u64, shard: ShardId, clock: u64) {
+        self.cancel(shard, Topic::Prepare(number));
+        let voting = self.voting.get_mut(&number).expect("the attempt votes");
+        voting.clock = voting.clock.max(clock);
+        voting.asked.remove(&shard);
         let what = "size of the results of all shards for both branches of a transaction";
         if let Err(error) = at_most(Limit::TxnReplyBytes, what, MAX_VOTE_BYTES, voting.bytes) {
             self.decide(number, Some(Decision::Fail(error)));

@@ -15,7 +15,7 @@ use crate::ids::ShardId;
 use crate::is_default;
 use crate::kv::Sharding;
 use crate::kv::limits::caps;
-use crate::kv::op::{LeaseId, Lifetime, Txn};
+use crate::kv::op::{LeaseId, Txn};
 use crate::kv::row::RECORD_OVERHEAD;
 use crate::messagepack;
 
@@ -114,10 +114,7 @@ pub(super) fn footprint(txn: &Txn) -> u64 {
 
 /// Returns the leases under which a transaction may put keys, with these keys.
 pub(super) fn leases_of(txn: &Txn) -> impl Iterator<Item = (LeaseId, &Bytes)> {
-    txn.ops().filter_map(|op| match op.lifetime() {
-        Some(Lifetime::Lease(lease)) => Some((lease, op.key())),
-        _ => None,
-    })
+    txn.ops().filter_map(|op| Some((op.lease()?, op.key())))
 }
 
 impl Transactions {
@@ -222,8 +219,8 @@ impl Transactions {
         self.open.insert(number, Arc::new(open));
     }
 
-    pub(super) fn remove_open(&mut self, number: u64) -> Option<Arc<Open>> {
-        let open = self.open.remove(&number)?;
+    pub(super) fn remove_open(&mut self, number: u64) {
+        let Some(open) = self.open.remove(&number) else { return };
         if let Some(request) = &open.request {
             self.undecided -= 1;
             self.open_bytes -= footprint(&request.txn);
@@ -232,7 +229,6 @@ impl Transactions {
             }
             assert!(self.undecided > 0 || self.open_bytes == 0, "only undecided attempts take space");
         }
-        Some(open)
     }
 
     /// Reserves the claims of a part.
