@@ -164,7 +164,7 @@ impl Raft {
         let idle_grace = if self.leader_is_idle { timeouts.idle_grace() } else { Duration::ZERO };
         let timeout = timeouts.leader_contact + idle_grace;
         let recently = |heard_at| self.now.saturating_sub(heard_at) < timeout;
-        self.heard_at.is_some_and(recently)
+        self.heard.at.is_some_and(recently)
     }
 
     pub(super) fn on_request_vote(

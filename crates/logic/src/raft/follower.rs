@@ -15,8 +15,7 @@ impl Raft {
             return false;
         }
         self.become_follower(self.hard_state.term, Some(from));
-        self.heard_at = Some(self.now);
-        self.heard_since_tick = true;
+        self.heard.note(self.now);
         self.leader_is_idle = false;
         self.succession = None;
         self.reset_election_timer();
@@ -53,7 +52,7 @@ impl Raft {
             return;
         }
         if Round::from_id(round).extends_lease.unwrap_or(self.config.lease_reads) {
-            self.promise.give(self.now);
+            self.promised.note(self.now);
         }
         if self.contradicts_commit(prev, &entries) {
             let committed = self.log.position(self.log.commit()).expect("the commit index is in the log");

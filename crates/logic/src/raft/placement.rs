@@ -205,14 +205,14 @@ impl Raft {
     #[doc(hidden)]
     pub fn predecessor(&self) -> Option<(Index, Duration)> {
         let State::Leader(leading) = &self.state else { return None };
-        Some((leading.first - 1, self.now.saturating_sub(self.heard_at?)))
+        Some((leading.first - 1, self.now.saturating_sub(self.heard.at?)))
     }
 
     /// How long this replica has not heard from a leader. Zero on the leader itself.
     pub fn leaderless_for(&self) -> Duration {
         match self.state {
             State::Leader(_) => Duration::ZERO,
-            _ => self.now.saturating_sub(self.heard_at.unwrap_or_default()),
+            _ => self.now.saturating_sub(self.heard.at.unwrap_or_default()),
         }
     }
 }

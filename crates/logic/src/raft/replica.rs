@@ -15,7 +15,7 @@ use super::membership_change::History;
 use super::message::{AppendOutcome, Envelope, Message};
 use super::output::{Output, Refusal, Role, RoleChange};
 use super::snapshot::Incoming;
-use super::succession::{Promise, Succession};
+use super::succession::Succession;
 use crate::ids::{Index, LogPosition, NodeId, Term};
 
 /// The maximum valid term and index in a message. It rules out arithmetic overflow.
@@ -44,11 +44,11 @@ pub struct Raft {
     pub(super) state: State,
     /// The leader of the current term, if known.
     pub(super) leader: Option<NodeId>,
-    /// The time of the first tick after the last message from a leader.
-    pub(super) heard_at: Option<Duration>,
-    /// Whether it has heard from a leader since the last tick.
-    pub(super) heard_since_tick: bool,
-    pub(super) promise: Promise,
+    /// The last message from a leader.
+    pub(super) heard: Arrival,
+    /// The last heartbeat round that can extend a lease. With it, this replica has promised to elect no other leader
+    /// for a while.
+    pub(super) promised: Arrival,
     /// Present from an alarm about the leader until this replica knows a leader again.
     pub(super) succession: Option<Succession>,
     pub(super) election_at: Duration,
@@ -74,6 +74,31 @@ pub struct Raft {
     pub(super) has_stopped: bool,
     pub(super) output: Output,
     pub(super) reported: RoleChange,
+}
+
+/// When the last message of some kind has arrived. It counts from the next tick, because the previous tick may
+/// be older than the message.
+#[derive(Debug)]
+pub(super) struct Arrival {
+    pub at: Option<Duration>,
+    awaits_tick: bool,
+}
+
+impl Arrival {
+    pub fn new(at: Option<Duration>) -> Self {
+        Arrival { at, awaits_tick: false }
+    }
+
+    pub fn note(&mut self, now: Duration) {
+        self.at = Some(now);
+        self.awaits_tick = true;
+    }
+
+    fn tick(&mut self, now: Duration) {
+        if std::mem::take(&mut self.awaits_tick) {
+            self.at = Some(now);
+        }
+    }
 }
 
 /// The role of a replica, with the state that only this role needs.
@@ -171,10 +196,8 @@ impl Raft {
         // An event between two ticks may have happened just now. A leader's lease starts at the tick before it sent
         // the heartbeat, and a follower's promise to it at the tick after it received the heartbeat, so the lease
         // always ends first.
-        if std::mem::take(&mut self.heard_since_tick) {
-            self.heard_at = Some(self.now);
-        }
-        self.promise.tick(self.now);
+        self.heard.tick(self.now);
+        self.promised.tick(self.now);
         if matches!(self.state, State::Leader(_)) {
             return self.leader_tick();
         }

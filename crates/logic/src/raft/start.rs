@@ -10,8 +10,7 @@ use super::input::{Restored, Unread};
 use super::log::Log;
 use super::membership_change::History;
 use super::output::{Output, Role, RoleChange};
-use super::replica::{LIMIT, Raft, State};
-use super::succession::Promise;
+use super::replica::{Arrival, LIMIT, Raft, State};
 use crate::ids::LogPosition;
 
 impl Raft {
@@ -55,13 +54,13 @@ impl Raft {
         // A lease may depend on a reply that this replica sent just before it restarted. That is impossible if no
         // term was durable, or if this replica itself was the leader, because its own lease ended with it.
         let may_have_echoed = config.lease_reads && hard_state.term > 0 && led != Some(hard_state.term);
+        let heard_at = (may_have_echoed && !mutant!(ForgetsLoyalty)).then_some(Duration::ZERO);
         let mut raft = Raft {
             rng: fastrand::Rng::with_seed(config.seed),
             now: Duration::ZERO,
             clock_is_fresh: false,
-            heard_at: (may_have_echoed && !mutant!(ForgetsLoyalty)).then_some(Duration::ZERO),
-            heard_since_tick: false,
-            promise: Promise::default(),
+            heard: Arrival::new(heard_at),
+            promised: Arrival::new(heard_at),
             succession: None,
             hard_state,
             log: Log::new(base, entries, commit.max(applied), applied).after(unread),
@@ -86,9 +85,6 @@ impl Raft {
             reported: RoleChange { role: Role::Follower, term: hard_state.term, leader: None },
             config,
         };
-        if let Some(at) = raft.heard_at {
-            raft.promise = Promise::given_at(at);
-        }
         raft.reset_election_timer();
         // The process may have ended after a snapshot and before the compaction. If the log is full, no other
         // snapshot would trigger it.

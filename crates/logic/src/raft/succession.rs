@@ -2,7 +2,7 @@
 //!
 //! The alarm may be false, so it only ends this replica's own loyalty to the leader. The election is an ordinary one
 //! with a pre-vote: it needs a majority of replicas that have all had the alarm, and none of them takes part before its
-//! [`Promise`] has ended.
+//! [promise](Raft::promise_end) has ended.
 //!
 //! Random timeouts cannot prevent a split vote here, so the replicas agree on an order instead: the most up-to-date log
 //! first, and among equal logs a priority that differs from shard to shard. They do not know each other's logs, so they
@@ -33,32 +33,6 @@ pub(super) struct Succession {
     yielded_to: Option<Claim>,
 }
 
-/// The promise to elect no other leader for a while, on which the lease of a leader relies.
-#[derive(Debug, Default)]
-pub(super) struct Promise {
-    /// The time of the first tick after the last heartbeat round that can extend a lease.
-    given_at: Option<Duration>,
-    is_renewed: bool,
-}
-
-impl Promise {
-    pub fn given_at(time: Duration) -> Self {
-        Promise { given_at: Some(time), is_renewed: false }
-    }
-
-    /// Gives the promise. It counts from the next tick, because `now` may be older than the message that asks for it.
-    pub fn give(&mut self, now: Duration) {
-        self.given_at = Some(now);
-        self.is_renewed = true;
-    }
-
-    pub fn tick(&mut self, now: Duration) {
-        if std::mem::take(&mut self.is_renewed) {
-            self.given_at = Some(now);
-        }
-    }
-}
-
 impl Raft {
     /// Reports that the process of `node` seems to have ended. If it is the leader, an election follows without the
     /// election timeout, as soon as no lease can be valid. If it is a follower, the leader does not hand over to it. A
@@ -83,7 +57,7 @@ impl Raft {
 
     /// Returns the time until which the lease of a leader may rely on this replica.
     pub(super) fn promise_end(&self) -> Duration {
-        match self.promise.given_at {
+        match self.promised.at {
             Some(at) if !mutant!(AlarmEndsLease) => at.saturating_add(self.config.timeouts.leader_contact),
             _ => Duration::ZERO,
         }
