@@ -1,6 +1,7 @@
 //! A connection after its handshake: reads, writes and sends keep-alives, as one future on the current thread.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -134,32 +135,23 @@ impl Connection {
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
         let Connection { peer, stream, buffer, settings, translator, budget, traffic, .. } = self;
-        let translator = translator.as_deref();
-        let traffic = traffic.as_deref();
-        let Stream { reader, writer, .. } = stream;
-        let last_seen = Cell::new(Instant::now());
-        let ping = Cell::new(None);
-        let mut writer = Writer::new(writer, outbound, faults, translator, traffic, &settings);
-        let codec = Codec::new(settings.max_frame);
-        let reader = Reader {
-            reader,
-            buffer,
-            peer,
-            codec,
-            translator,
-            last_seen: &last_seen,
-            ping: &ping,
-            traffic,
+        let shared = &Shared {
+            codec: Codec::new(settings.max_frame),
+            settings,
             outbound,
-            more: false,
-            budget,
-            frame: None,
+            translator,
+            traffic,
+            last_seen: Cell::new(Instant::now()),
+            open_ping: Cell::new(None),
         };
+        let Stream { reader, writer, .. } = stream;
+        let mut writer = Writer::new(writer, shared, faults);
+        let reader = Reader { reader, shared, buffer, peer, more: false, budget, frame: None };
         let end = tokio::select! {
             biased;
-            end = reader.run(&mut sink) => end,
-            end = writer.run() => end,
-            end = keep_alive(&last_seen, &ping, outbound, &settings) => end,
+            Err(end) = reader.run(&mut sink) => end,
+            Err(end) = writer.run() => end,
+            end = keep_alive(shared) => end,
             end = outbound.ended() => end,
         };
         let tell_peer = matches!(end, Disconnect::Codec(_) | Disconnect::NotAllowed(_) | Disconnect::Stopped);
@@ -170,19 +162,23 @@ impl Connection {
     }
 }
 
-/// When the oldest ping that has no answer yet was sent.
-type OpenPing = Cell<Option<Instant>>;
+/// What the reader, the writer and the keep-alives of a running connection share.
+pub(super) struct Shared<'a> {
+    pub(super) codec: Codec,
+    pub(super) settings: NetSettings,
+    pub(super) outbound: &'a Outbound,
+    pub(super) translator: Option<Box<dyn Translator>>,
+    pub(super) traffic: Option<Arc<Traffic>>,
+    last_seen: Cell<Instant>,
+    /// When the oldest ping that has no answer yet was sent.
+    open_ping: Cell<Option<Instant>>,
+}
 
-struct Reader<'a, R> {
-    reader: R,
+struct Reader<'a> {
+    reader: Box<dyn AsyncRead + Send + Unpin>,
+    shared: &'a Shared<'a>,
     buffer: BytesMut,
     peer: Peer,
-    codec: Codec,
-    translator: Option<&'a dyn Translator>,
-    last_seen: &'a Cell<Instant>,
-    ping: &'a OpenPing,
-    traffic: Option<&'a Traffic>,
-    outbound: &'a Outbound,
     /// The last read filled the buffer, so more data may be available.
     more: bool,
     budget: Option<Arc<Budget>>,
@@ -190,8 +186,11 @@ struct Reader<'a, R> {
     frame: Option<(Share, Instant)>,
 }
 
-impl<R: AsyncRead + Unpin> Reader<'_, R> {
-    async fn run(mut self, sink: &mut impl FnMut(Vec<Packet>) -> Result<(), String>) -> Disconnect {
+/// Takes the received packets. It is a trait object, so that the reader is compiled only once.
+type Sink<'a> = &'a mut dyn FnMut(Vec<Packet>) -> Result<(), String>;
+
+impl Reader<'_> {
+    async fn run(mut self, sink: Sink<'_>) -> Result<Infallible, Disconnect> {
         loop {
             let mut batch = Vec::new();
             let before = self.buffer.len();
@@ -201,26 +200,20 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
                 self.end_long_frame(batch.first());
             }
             if any && let Err(reason) = sink(batch) {
-                return Disconnect::NotAllowed(reason);
+                return Err(Disconnect::NotAllowed(reason));
             }
-            let drained = match decoded {
-                Ok(drained) => drained,
-                Err(end) => return end,
-            };
+            let drained = decoded?;
             if any && (self.more || !drained) {
                 // Let the receivers of the batch and the writer run before the next read. When no more data is
                 // available, the next read yields by itself.
                 tokio::task::yield_now().await;
             }
             if drained {
-                if let Err(end) = self.reserve_for_frame().await {
-                    return end;
+                self.reserve_for_frame().await?;
+                if self.read().await? == 0 {
+                    return Err(Disconnect::Closed);
                 }
-                match self.read().await {
-                    Ok(0) => return Disconnect::Closed,
-                    Ok(_) => self.last_seen.set(Instant::now()),
-                    Err(error) => return error.into(),
-                }
+                self.shared.last_seen.set(Instant::now());
             }
         }
     }
@@ -228,7 +221,7 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
     /// Decodes complete frames into `batch`. Returns whether the buffer has no further complete frame.
     fn decode(&mut self, batch: &mut Vec<Packet>) -> Result<bool, Disconnect> {
         while batch.len() < MAX_BATCH {
-            let packet = match self.codec.decode(&mut self.buffer) {
+            let packet = match self.shared.codec.decode(&mut self.buffer) {
                 Ok(packet) => packet,
                 Err(error @ CodecError::TooLong { .. }) => return Err(error.into()),
                 Err(error) => {
@@ -238,9 +231,10 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
             };
             match packet {
                 None => return Ok(true),
-                Some(Packet::Ping(number)) => self.outbound.pong(number),
+                Some(Packet::Ping(number)) => self.shared.outbound.pong(number),
                 Some(Packet::Pong(_)) => {
-                    if let (Some(sent), Some(traffic)) = (self.ping.take(), self.traffic) {
+                    if let (Some(sent), Some(traffic)) = (self.shared.open_ping.take(), &self.shared.traffic)
+                    {
                         traffic.count_round_trip(sent.elapsed());
                     }
                 }
@@ -256,11 +250,11 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
 
     /// Translates the first frame of the buffer, which is complete but not a packet. Returns `None` if it cannot.
     fn translate(&mut self, batch: &mut Vec<Packet>) -> Option<()> {
-        let length = self.buffer.first_chunk().map(|header| u32::from_be_bytes(*header) as usize)?;
-        match self.translator?.decode(&self.buffer[HEADER..HEADER + length])? {
+        let length = self.announced_length();
+        match self.shared.translator.as_ref()?.decode(&self.buffer[HEADER..HEADER + length])? {
             Ok(request) => batch.push(request.into()),
             // If the queue is full of unread responses, the connection closes itself.
-            Err(response) => drop(self.outbound.try_send(response)),
+            Err(response) => drop(self.shared.outbound.try_send(response)),
         }
         self.buffer.advance(HEADER + length);
         Some(())
@@ -298,7 +292,7 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
         self.buffer = BytesMut::from(&self.buffer[..]);
         if let Some(Packet::Request(Request { id, body: RequestBody::Write { .. }, .. })) = packet {
             share.set(share.bytes() / 2);
-            self.outbound.hold(*id, share);
+            self.shared.outbound.hold(*id, share);
         }
     }
 
@@ -320,7 +314,7 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
             read => read?,
         };
         self.more = read == free;
-        if let Some(traffic) = self.traffic {
+        if let Some(traffic) = &self.shared.traffic {
             traffic.received_bytes.fetch_add(read as u64, Ordering::Relaxed);
         }
         Ok(read)
@@ -328,12 +322,7 @@ impl<R: AsyncRead + Unpin> Reader<'_, R> {
 }
 
 /// Sends pings to an idle peer, and returns when it does not respond.
-async fn keep_alive(
-    last_seen: &Cell<Instant>,
-    ping: &OpenPing,
-    outbound: &Outbound,
-    settings: &NetSettings,
-) -> Disconnect {
+async fn keep_alive(Shared { settings, outbound, last_seen, open_ping, .. }: &Shared<'_>) -> Disconnect {
     let mut number = 0;
     loop {
         let silent = last_seen.get().elapsed();
@@ -344,7 +333,7 @@ async fn keep_alive(
         if silent >= settings.ping_after {
             number += 1;
             outbound.ping(number);
-            ping.set(ping.get().or(Some(Instant::now())));
+            open_ping.set(open_ping.get().or(Some(Instant::now())));
             next = next.min(settings.ping_after);
         } else {
             next = next.min(settings.ping_after - silent);

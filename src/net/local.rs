@@ -8,7 +8,7 @@ use super::authentication::{Authentication, identify_within};
 use super::gate::Gate;
 use super::handshake::{HandshakeError, Peer};
 use super::log_limiter::LogLimiter;
-use super::outbound::Outbound;
+use super::outbound::{Closing, Outbound};
 use super::router::Router;
 use super::settings::NetSettings;
 use super::transport::Security;
@@ -46,6 +46,7 @@ impl LocalConnection {
     ) -> String {
         let router = &self.router;
         let responses = &self.responses;
+        let _closing = Closing(responses);
         let log = LogLimiter::default();
         let mut gate =
             Gate::new(router.clone(), Peer::Client, None, responses.clone(), self.max_in_flight, &log)
@@ -67,13 +68,6 @@ impl LocalConnection {
                 return reason;
             }
         }
-    }
-}
-
-/// Actors that still hold the queue get an error.
-impl Drop for LocalConnection {
-    fn drop(&mut self) {
-        self.responses.close();
     }
 }
 

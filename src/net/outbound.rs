@@ -61,9 +61,7 @@ pub struct Outbound {
 }
 
 struct Shared {
-    max_packets: usize,
-    max_bytes: usize,
-    max_frame: usize,
+    settings: NetSettings,
     state: Mutex<State>,
     /// Tells the writer that there are packets to write.
     wake: Notify,
@@ -99,9 +97,7 @@ impl Outbound {
     /// While it is not, Raft packets are refused with [`SendError::Down`], and other packets wait.
     pub fn new(settings: &NetSettings, connected: bool) -> Self {
         let shared = Shared {
-            max_packets: settings.queue_packets,
-            max_bytes: settings.queue_bytes,
-            max_frame: settings.max_frame,
+            settings: settings.clone(),
             state: Mutex::new(State { connected, ..State::default() }),
             wake: Notify::new(),
             ended: Notify::new(),
@@ -153,13 +149,13 @@ impl Outbound {
     pub fn try_send(&self, packet: impl Into<Packet>) -> Result<(), SendError> {
         let mut packet = packet.into();
         let mut cost = packet.cost();
-        if cost > self.shared.max_frame {
+        if cost > self.shared.settings.max_frame {
             let Packet::Response(response) = &packet else { return Err(SendError::TooLarge) };
-            packet = Packet::Response(too_large(response, self.shared.max_frame));
+            packet = Packet::Response(too_large(response, self.shared.settings.max_frame));
             cost = packet.cost();
         }
         let mut state = self.shared.state.lock();
-        let taken = state.push(packet, cost, self.shared.max_packets, self.shared.max_bytes);
+        let taken = state.push(packet, cost, &self.shared.settings);
         let wake = taken.is_ok() && std::mem::take(&mut state.sleeping);
         let overrun = state.overrun;
         drop(state);
@@ -314,14 +310,17 @@ impl Outbound {
     }
 }
 
+/// Closes the queue on drop, so that actors that still hold it get an error. This also covers a dropped future.
+pub(super) struct Closing<'a>(pub(super) &'a Outbound);
+
+impl Drop for Closing<'_> {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
 impl State {
-    fn push(
-        &mut self,
-        mut packet: Packet,
-        mut cost: usize,
-        max_packets: usize,
-        mut max_bytes: usize,
-    ) -> Result<(), SendError> {
+    fn push(&mut self, mut packet: Packet, mut cost: usize, settings: &NetSettings) -> Result<(), SendError> {
         if let Packet::Response(response) = &packet {
             self.held.remove(&response.id);
         }
@@ -332,6 +331,8 @@ impl State {
             self.stats.dropped_disconnected += 1;
             return Err(SendError::Down);
         }
+        let max_packets = settings.queue_packets;
+        let mut max_bytes = settings.queue_bytes;
         let response = matches!(packet, Packet::Response(_));
         let waiting = self.stats.waiting_bytes + cost;
         let mut has_memory =

@@ -17,13 +17,10 @@ use super::handshake::Peer;
 use super::listener::Accepted;
 use super::log_limiter::LogLimiter;
 use super::opening::{OpenError, accept};
-use super::outbound::{Outbound, SendError};
+use super::outbound::{Closing, Outbound, SendError};
 use super::router::{Announcement, Router};
 use super::settings::NetSettings;
 use super::translator::Translator;
-use crate::logic::cluster::Catalog;
-use crate::logic::features::REPLICAS;
-use crate::messages::wire::Packet;
 
 /// How long an announcement waits before the next attempt if the send queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -140,18 +137,7 @@ async fn run(
         loop {
             router.announced(&announcements).await;
             let announcement = announcements.borrow_and_update().clone();
-            // The cluster map may have older addresses: it changes only while the system shard has a leader, and nodes
-            // that have moved must find each other first.
-            let has_map = peer != Peer::Client && matches!(announcement, Announcement::Founded(_));
-            let nodes = has_map.then(|| Packet::Nodes(router.nodes()));
-            let catalog = (has_map && router.level() >= REPLICAS).then(|| router.catalog());
-            let catalog = catalog.map(|catalog| Packet::Catalog(Box::new(Catalog::clone(&catalog))));
-            let update = match router.packet_for(&announcement, peer) {
-                // A map must not arrive without its catalog.
-                Some(_) if has_map && router.catalog().is_awaited => None,
-                update => update,
-            };
-            let mut packets = nodes.into_iter().chain(catalog).chain(update);
+            let mut packets = router.packets_for(&announcement, peer).into_iter();
             if packets.any(|packet| outbound.try_send(packet) == Err(SendError::Full)) {
                 // There may be no further change for a long time, so the peer must get this one.
                 announcements.mark_changed();
@@ -165,14 +151,5 @@ async fn run(
         () = lapse => Disconnect::Stopped,
         end = connection.run(outbound, &faults, |packets| gate.receive(packets)) => end,
         end = announce => end,
-    }
-}
-
-/// Closes the queue on drop, so that actors that still hold it get an error. This also covers a dropped future.
-struct Closing<'a>(&'a Outbound);
-
-impl Drop for Closing<'_> {
-    fn drop(&mut self) {
-        self.0.close();
     }
 }

@@ -1,20 +1,15 @@
 //! The writing half of a connection: encodes all queued packets into one buffer and writes it at once.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::codec::Codec;
-use super::connection::Disconnect;
+use super::connection::{Disconnect, Shared};
 use super::faults::LinkFaults;
-use super::outbound::Outbound;
-use super::settings::NetSettings;
-use super::traffic::Traffic;
-use super::translator::Translator;
 use crate::messages::wire::Packet;
 
 type Sink = Box<dyn AsyncWrite + Send + Unpin>;
@@ -22,13 +17,8 @@ type Sink = Box<dyn AsyncWrite + Send + Unpin>;
 /// Writes the packets of a queue. On drop, packets that were not encoded yet go back into the queue.
 pub(super) struct Writer<'a> {
     sink: Sink,
-    codec: Codec,
-    outbound: &'a Outbound,
+    shared: &'a Shared<'a>,
     faults: &'a LinkFaults,
-    translator: Option<&'a dyn Translator>,
-    traffic: Option<&'a Traffic>,
-    write_batch: usize,
-    write_timeout: Duration,
     /// Packets to be encoded, with their costs.
     batch: VecDeque<(Packet, usize)>,
     /// Packets held back by an injected delay, in the order in which they are due.
@@ -40,23 +30,11 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(
-        sink: Sink,
-        outbound: &'a Outbound,
-        faults: &'a LinkFaults,
-        translator: Option<&'a dyn Translator>,
-        traffic: Option<&'a Traffic>,
-        settings: &NetSettings,
-    ) -> Self {
+    pub(super) fn new(sink: Sink, shared: &'a Shared<'a>, faults: &'a LinkFaults) -> Self {
         Writer {
             sink,
-            codec: Codec::new(settings.max_frame),
-            outbound,
+            shared,
             faults,
-            translator,
-            traffic,
-            write_batch: settings.write_batch,
-            write_timeout: settings.idle_timeout,
             batch: VecDeque::new(),
             delayed: VecDeque::new(),
             buffer: BytesMut::new(),
@@ -65,14 +43,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes packets until an error occurs, and returns it.
-    pub(super) async fn run(&mut self) -> Disconnect {
+    pub(super) async fn run(&mut self) -> Result<Infallible, Disconnect> {
         loop {
             self.next_batch().await;
             while !self.batch.is_empty() {
                 self.encode();
-                if let Err(end) = self.flush().await {
-                    return end;
-                }
+                self.flush().await?;
             }
         }
     }
@@ -93,11 +69,11 @@ impl<'a> Writer<'a> {
                 return;
             }
             match self.delayed.front().map(|(due, _)| *due) {
-                None => self.outbound.next_batch(&mut self.batch).await,
+                None => self.shared.outbound.next_batch(&mut self.batch).await,
                 Some(due) => tokio::select! {
                     biased;
                     () = sleep_until(due) => {}
-                    () = self.outbound.next_batch(&mut self.batch) => {}
+                    () = self.shared.outbound.next_batch(&mut self.batch) => {}
                 },
             }
             if self.faults.any() || !self.delayed.is_empty() {
@@ -112,7 +88,7 @@ impl<'a> Writer<'a> {
             if is_control(cost) {
                 self.batch.push_back((packet, cost));
             } else if self.faults.drops_next() {
-                self.outbound.written(1, cost);
+                self.shared.outbound.written(1, cost);
             } else {
                 if self.faults.duplicates_next() {
                     // The queue counted this packet only once.
@@ -136,11 +112,12 @@ impl<'a> Writer<'a> {
 
     /// Encodes packets until the buffer holds a full batch.
     fn encode(&mut self) {
-        while self.buffer.len() < self.write_batch
+        let Shared { codec, settings, translator, .. } = self.shared;
+        while self.buffer.len() < settings.write_batch
             && let Some((packet, cost)) = self.batch.pop_front()
         {
-            let is_translated = self.translator.is_some_and(|it| it.encode(&packet, &mut self.buffer));
-            if !is_translated && let Err(error) = self.codec.encode(&packet, &mut self.buffer) {
+            let is_translated = translator.as_ref().is_some_and(|it| it.encode(&packet, &mut self.buffer));
+            if !is_translated && let Err(error) = codec.encode(&packet, &mut self.buffer) {
                 // The queue refuses packets whose cost exceeds the maximum frame size, so the cost was too low.
                 tracing::error!(%error, "cannot encode packet; dropping it");
             }
@@ -153,24 +130,25 @@ impl<'a> Writer<'a> {
 
     /// Writes the whole buffer and flushes the sink.
     async fn flush(&mut self) -> Result<(), Disconnect> {
-        if let Some(traffic) = self.traffic {
+        let Shared { settings, traffic, .. } = self.shared;
+        if let Some(traffic) = traffic {
             traffic.sent_bytes.fetch_add(self.buffer.len() as u64, Ordering::Relaxed);
         }
-        let stalled = |_| Disconnect::WriteTimeout(self.write_timeout);
+        let stalled = |_| Disconnect::WriteTimeout(settings.idle_timeout);
         while !self.buffer.is_empty() {
-            match timeout(self.write_timeout, self.sink.write(&self.buffer)).await.map_err(stalled)?? {
+            match timeout(settings.idle_timeout, self.sink.write(&self.buffer)).await.map_err(stalled)?? {
                 0 => return Err(Disconnect::Io(std::io::ErrorKind::WriteZero.into())),
                 written => self.buffer.advance(written),
             }
         }
         // TLS buffers data that the socket did not accept immediately.
-        timeout(self.write_timeout, self.sink.flush()).await.map_err(stalled)??;
+        timeout(settings.idle_timeout, self.sink.flush()).await.map_err(stalled)??;
         let (packets, bytes) = std::mem::take(&mut self.encoded);
-        if bytes > 2 * self.write_batch && self.outbound.is_charged() {
+        if bytes > 2 * settings.write_batch && self.shared.outbound.is_charged() {
             // Each of many clients would keep the memory of its longest frame.
             self.buffer = BytesMut::new();
         }
-        self.outbound.written(packets, bytes);
+        self.shared.outbound.written(packets, bytes);
         Ok(())
     }
 }
@@ -178,10 +156,10 @@ impl<'a> Writer<'a> {
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
         let (packets, bytes) = self.encoded;
-        self.outbound.written(packets, bytes);
+        self.shared.outbound.written(packets, bytes);
         let mut rest: VecDeque<_> = self.delayed.drain(..).map(|(_, packet)| packet).collect();
         rest.append(&mut self.batch);
-        self.outbound.requeue(rest);
+        self.shared.outbound.requeue(rest);
     }
 }
 

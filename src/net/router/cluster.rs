@@ -7,7 +7,7 @@ use tokio::sync::{Notify, watch};
 
 use super::Router;
 use crate::logic::cluster::{Catalog, ClusterMap};
-use crate::logic::features::{FIRST, Level};
+use crate::logic::features::{FIRST, Level, REPLICAS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::wire::{Packet, Welcome};
 use crate::net::handshake::Peer;
@@ -147,15 +147,25 @@ impl Router {
         wait_until(&self.cluster.announced, is_new).await;
     }
 
-    /// Returns the packet that carries an announcement to `peer`; `None` if it is not meant for that peer.
-    pub(in crate::net) fn packet_for(&self, announcement: &Announcement, peer: Peer) -> Option<Packet> {
+    /// Returns the packets that carry an announcement to `peer`; none if it is not meant for that peer.
+    pub(in crate::net) fn packets_for(&self, announcement: &Announcement, peer: Peer) -> Vec<Packet> {
         match (announcement, peer) {
-            (Announcement::Founded(_), Peer::Client) => Some(Packet::Nodes(self.nodes())),
+            (Announcement::Founded(_), Peer::Client) => vec![Packet::Nodes(self.nodes())],
             (Announcement::Founded(map), Peer::Node { .. }) => {
-                Some(Packet::Map(Box::new(ClusterMap::clone(map))))
+                // The cluster map may have older addresses: it changes only while the system shard has a leader, and
+                // nodes that have moved must find each other first.
+                let mut packets = vec![Packet::Nodes(self.nodes())];
+                if self.level() >= REPLICAS {
+                    packets.push(Packet::Catalog(Box::new(Catalog::clone(&self.catalog()))));
+                }
+                // A map must not arrive without its catalog.
+                if !self.catalog().is_awaited {
+                    packets.push(Packet::Map(Box::new(ClusterMap::clone(map))));
+                }
+                packets
             }
-            (Announcement::Founding(digest), Peer::Node { .. }) => Some(Packet::Founding(*digest)),
-            _ => None,
+            (Announcement::Founding(digest), Peer::Node { .. }) => vec![Packet::Founding(*digest)],
+            _ => Vec::new(),
         }
     }
 
