@@ -263,16 +263,13 @@ pub fn authenticate(
 /// The reason to refuse the connection.
 pub fn check_hello(me: &Identity, hello: &Hello) -> Result<Peer, HandshakeError> {
     share_version(hello.version, hello.oldest)?;
+    if hello.node.is_some() || !hello.cluster.is_empty() {
+        same_cluster(&me.cluster, &hello.cluster)?;
+    }
     match hello.node {
-        None if hello.cluster.is_empty() => Ok(Peer::Client),
-        None => same_cluster(&me.cluster, &hello.cluster).map(|()| Peer::Client),
-        Some(node) => {
-            same_cluster(&me.cluster, &hello.cluster)?;
-            if node == me.node {
-                return Err(HandshakeError::SameNode { node });
-            }
-            Ok(Peer::Node { node, store: hello.store, level: hello.level })
-        }
+        None => Ok(Peer::Client),
+        Some(node) if node == me.node => Err(HandshakeError::SameNode { node }),
+        Some(node) => Ok(Peer::Node { node, store: hello.store, level: hello.level }),
     }
 }
 

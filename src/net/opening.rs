@@ -14,7 +14,7 @@ use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::authentication::{Authentication, identify};
+use super::authentication::identify;
 use super::codec::{Codec, CodecError};
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError, MAX_HELLO, MAX_WELCOME, Peer, printable};
@@ -24,7 +24,7 @@ use super::router::Router;
 use super::settings::NetSettings;
 use super::tls::{self, admission};
 use super::transport::{Incoming, Security, Stream, Transport};
-use crate::logic::access::{Login, Token};
+use crate::logic::access::Token;
 use crate::logic::ids::NodeId;
 use crate::messages::wire::{Hello, Packet, Welcome};
 
@@ -238,74 +238,68 @@ pub async fn accept(
     let mut opened = None;
     let mut buffer = BytesMut::new();
     let has_password = AtomicBool::new(false);
-    let outcome: Result<(Peer, Option<Login>, Authentication, String), OpenError> =
-        with_timeout(settings, &has_password, async {
-            let (stream, admission) = admission::open(opening).await.map_err(OpenError::Tls)?;
-            let stream = opened.insert(stream);
-            let hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
-                Packet::Hello(hello) => hello,
-                Packet::EtcdMember { cluster_id, member_id } if stream.security != Security::Client => {
-                    return Err(latecomer::answer(stream, router, cluster_id, member_id).await);
-                }
-                _ => return Err(HandshakeError::Unexpected { expected: "a hello" }.into()),
-            };
-            has_password.store(hello.token.password().is_some(), Ordering::Relaxed);
-            let (login, authentication) = tokio::select! {
-                biased;
-                identified = identify(router, stream.security, admission, &remote, &hello) => identified?,
-                error = hang_up(stream, &mut buffer) => return Err(error),
-            };
-            let peer = handshake::check_hello(router.me(), &hello)?;
-            let recovery = router.map().map_or(0, |map| map.recovery);
-            let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
-            // Clients must not be able to stop a node.
-            if let Peer::Node { node: peer, .. } = peer {
-                router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
-                if let Err(error) = check_recovery(router, peer, &hello, &welcome) {
-                    // If the dialler is the one that must stop, it learns it from the welcome.
-                    send(stream, &Packet::Welcome(welcome)).await?;
-                    return Err(error);
-                }
-                router.introduce(&hello);
+    let outcome = with_timeout(settings, &has_password, async {
+        let (stream, admission) = admission::open(opening).await.map_err(OpenError::Tls)?;
+        let stream = opened.insert(stream);
+        let hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
+            Packet::Hello(hello) => hello,
+            Packet::EtcdMember { cluster_id, member_id } if stream.security != Security::Client => {
+                return Err(latecomer::answer(stream, router, cluster_id, member_id).await);
             }
-            router.check_peer(peer)?;
-            // Other nodes are accepted even so: clients must not be able to lock them out.
-            if let Some(limit) = over_limit
-                && peer == Peer::Client
-            {
-                return Err(HandshakeError::TooManyConnections { limit }.into());
+            _ => return Err(HandshakeError::Unexpected { expected: "a hello" }.into()),
+        };
+        has_password.store(hello.token.password().is_some(), Ordering::Relaxed);
+        let (login, authentication) = tokio::select! {
+            biased;
+            identified = identify(router, stream.security, admission, &remote, &hello) => identified?,
+            error = hang_up(stream, &mut buffer) => return Err(error),
+        };
+        let peer = handshake::check_hello(router.me(), &hello)?;
+        let recovery = router.map().map_or(0, |map| map.recovery);
+        let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
+        // Clients must not be able to stop a node.
+        if let Peer::Node { node: peer, .. } = peer {
+            router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
+            if let Err(error) = check_recovery(router, peer, &hello, &welcome) {
+                // If the dialler is the one that must stop, it learns it from the welcome.
+                send(stream, &Packet::Welcome(welcome)).await?;
+                return Err(error);
             }
-            send(stream, &Packet::Welcome(welcome)).await?;
-            Ok((peer, login, authentication, hello.address))
-        })
-        .await;
-    match (outcome, opened) {
-        (Ok((peer, login, authentication, address)), Some(stream)) => {
-            let mut connection = Connection::new(stream, peer, buffer, settings);
-            connection.login = login;
-            connection.authentication = authentication;
-            connection.address = address;
-            Ok(connection)
+            router.introduce(&hello);
         }
-        (Ok(_), None) => unreachable!("the hello was read from it"),
-        (Err(answered @ OpenError::Goodbye { .. }), _) => Err(answered),
-        (Err(error), opened) => {
-            if let Some(mut stream) = opened {
-                send_refusal(&mut stream, &error).await;
-                // Without TLS, every client first tries without its token.
-                if stream.security == Security::Plain
-                    && matches!(error, OpenError::Refused(HandshakeError::NoToken))
-                {
-                    return Err(error);
-                }
-            }
-            let reason = error.to_string();
-            if let Some(repeats) = log.admit_as(error.kind(), &reason) {
-                tracing::warn!(%remote, %reason, repeats, "rejected connection");
-            }
-            Err(error)
+        router.check_peer(peer)?;
+        // Other nodes are accepted even so: clients must not be able to lock them out.
+        if let Some(limit) = over_limit
+            && peer == Peer::Client
+        {
+            return Err(HandshakeError::TooManyConnections { limit }.into());
+        }
+        send(stream, &Packet::Welcome(welcome)).await?;
+        let stream = opened.take().expect("the hello was read from it");
+        let mut connection = Connection::new(stream, peer, buffer, settings);
+        connection.login = login;
+        connection.authentication = authentication;
+        connection.address = hello.address;
+        Ok(connection)
+    })
+    .await;
+    let error = match outcome {
+        Ok(_) | Err(OpenError::Goodbye { .. }) => return outcome,
+        Err(error) => error,
+    };
+    if let Some(mut stream) = opened {
+        send_refusal(&mut stream, &error).await;
+        // Without TLS, every client first tries without its token.
+        if stream.security == Security::Plain && matches!(error, OpenError::Refused(HandshakeError::NoToken))
+        {
+            return Err(error);
         }
     }
+    let reason = error.to_string();
+    if let Some(repeats) = log.admit_as(error.kind(), &reason) {
+        tracing::warn!(%remote, %reason, repeats, "rejected connection");
+    }
+    Err(error)
 }
 
 /// Checks that the cluster was not recovered without this node or without `peer`.

@@ -80,18 +80,8 @@ struct Attempt {
     reply: oneshot::Sender<Option<PasswordHash>>,
 }
 
-enum Work {
-    /// Without a user, it only takes the time.
-    Check {
-        user: Option<String>,
-        password: Vec<u8>,
-        hash: PasswordHash,
-    },
-    Hash {
-        password: String,
-        cost: u32,
-    },
-}
+/// Checks or hashes a password, which is slow.
+type Work = Box<dyn FnOnce(&Mutex<Queue>) -> Option<PasswordHash> + Send>;
 
 fn sources(remote: &str, name: &str) -> Sources {
     let host = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
@@ -142,10 +132,7 @@ fn run(queue: &Mutex<Queue>) {
         if reply.is_closed() {
             continue;
         }
-        let result = match work {
-            Work::Check { user, password, hash } => check(queue, user, &password, &hash).then_some(hash),
-            Work::Hash { password, cost } => Some(hash_password(&password, cost, &random_secret())),
-        };
+        let result = work(queue);
         if result.is_some() {
             queue.lock().forgive(&sources);
         }
@@ -155,7 +142,7 @@ fn run(queue: &Mutex<Queue>) {
 }
 
 /// A right password is quick from its second time on. That is looked up only here, when it is the turn of the attempt:
-/// before the queue, the lookup would answer guesses at any rate.
+/// before the queue, the lookup would answer guesses at any rate. Without a user, the check only takes the time.
 fn check(queue: &Mutex<Queue>, user: Option<String>, password: &[u8], hash: &PasswordHash) -> bool {
     let quick = digest(&SHA256, &[hash.expose().as_bytes(), password].concat());
     let is_known =
@@ -222,7 +209,8 @@ impl Passwords {
 
     /// Hashes a new password. Returns `None` if too many others are waiting.
     pub(crate) async fn hash(&self, password: String, cost: u32) -> Option<PasswordHash> {
-        self.submit(Sources::default(), Work::Hash { password, cost }).await.ok().flatten()
+        let work: Work = Box::new(move |_| Some(hash_password(&password, cost, &random_secret())));
+        self.submit(Sources::default(), work).await.ok().flatten()
     }
 }
 
@@ -262,8 +250,8 @@ impl Router {
         let hash = usable(secret).or_else(|| stand_in(accounts)).ok_or(refusal)?.clone();
         drop(rights);
         let password = password[..password.len().min(PASSWORD_BYTES)].to_vec();
-        let checked =
-            self.passwords.submit(sources(remote, name), Work::Check { user, password, hash }).await?;
+        let work: Work = Box::new(move |queue| check(queue, user, &password, &hash).then_some(hash));
+        let checked = self.passwords.submit(sources(remote, name), work).await?;
         checked.and(login).ok_or(refusal)
     }
 }
@@ -273,7 +261,7 @@ mod tests {
     use super::*;
 
     fn push(queue: &mut Queue, remote: &str, name: &str) {
-        let work = Work::Hash { password: String::new(), cost: 4 };
+        let work: Work = Box::new(|_| None);
         queue.push(Attempt { sources: sources(remote, name), work, reply: oneshot::channel().0 });
     }
 

@@ -76,8 +76,6 @@ pub struct TlsError(String);
 pub struct TlsTransport {
     inner: Arc<dyn Transport>,
     certificates: Arc<Certificates>,
-    /// The port whose rules also hold for the clients of this transport.
-    client_port: Option<Arc<PortTls>>,
 }
 
 impl TlsTransport {
@@ -88,7 +86,7 @@ impl TlsTransport {
     /// When a file cannot be read, the key does not match the certificate, or other nodes would reject the certificate
     /// at any time.
     pub fn node(inner: Arc<dyn Transport>, directory: &Path) -> Result<Arc<dyn Transport>, TlsError> {
-        TlsTransport::open(inner, Source::Node(directory.to_owned()), None)
+        TlsTransport::open(inner, Source::Node(directory.to_owned()))
     }
 
     /// Creates the transport of a client, which trusts nodes whose certificate was signed by the CA. `authority` is the
@@ -97,7 +95,7 @@ impl TlsTransport {
     /// # Errors
     /// When the file cannot be read or contains no certificate.
     pub fn client(inner: Arc<dyn Transport>, authority: &Path) -> Result<Arc<dyn Transport>, TlsError> {
-        TlsTransport::open(inner, Source::Client(authority.to_owned()), None)
+        TlsTransport::open(inner, Source::Client(authority.to_owned()))
     }
 
     /// Creates the transport of a node with the certificates of a member of etcd.
@@ -106,15 +104,11 @@ impl TlsTransport {
         files: PeerFiles,
         client_port: Option<Arc<PortTls>>,
     ) -> Result<Arc<dyn Transport>, TlsError> {
-        TlsTransport::open(inner, Source::Peer(Box::new(files)), client_port)
+        TlsTransport::open(inner, Source::Peer(Box::new(files), client_port))
     }
 
-    fn open(
-        inner: Arc<dyn Transport>,
-        source: Source,
-        client_port: Option<Arc<PortTls>>,
-    ) -> Result<Arc<dyn Transport>, TlsError> {
-        Ok(Arc::new(TlsTransport { inner, certificates: Arc::new(Certificates::open(source)?), client_port }))
+    fn open(inner: Arc<dyn Transport>, source: Source) -> Result<Arc<dyn Transport>, TlsError> {
+        Ok(Arc::new(TlsTransport { inner, certificates: Arc::new(Certificates::open(source)?) }))
     }
 }
 
@@ -128,7 +122,7 @@ impl Transport for TlsTransport {
             let Stream { reader, writer, remote, .. } = self.inner.dial(via).await?;
             let source = &self.certificates.source;
             let loaded = self.certificates.newest().await;
-            let name = if let Source::Peer(_) = source { peer::server_name(address)? } else { node_name() };
+            let name = if let Source::Peer(..) = source { peer::server_name(address)? } else { node_name() };
             let tls = TlsConnector::from(loaded.client.clone()).connect(name, join(reader, writer)).await;
             let tls = tls.map_err(|error| source.explain(error))?;
             match loaded.nodes.identify(tls.get_ref().1.peer_certificates())? {
@@ -144,8 +138,7 @@ impl Transport for TlsTransport {
         Box::pin(async move {
             let inner = self.inner.bind(address).await?;
             let certificates = self.certificates.clone();
-            Ok(Box::new(TlsListener { inner, certificates, client_port: self.client_port.clone() })
-                as Box<dyn Acceptor>)
+            Ok(Box::new(TlsListener { inner, certificates }) as Box<dyn Acceptor>)
         })
     }
 
@@ -157,7 +150,6 @@ impl Transport for TlsTransport {
 struct TlsListener {
     inner: Box<dyn Acceptor>,
     certificates: Arc<Certificates>,
-    client_port: Option<Arc<PortTls>>,
 }
 
 impl Acceptor for TlsListener {
@@ -177,7 +169,6 @@ impl Acceptor for TlsListener {
                 }
             };
             let certificates = self.certificates.clone();
-            let client_port = self.client_port.clone();
             let open = async move {
                 let loaded = certificates.newest().await;
                 let server = loaded.server.clone().ok_or_else(|| {
@@ -189,12 +180,12 @@ impl Acceptor for TlsListener {
                 certificates.has_accepted.store(true, Ordering::Relaxed);
                 let chain = tls.get_ref().1.peer_certificates().map(<[_]>::to_vec).unwrap_or_default();
                 let security = loaded.nodes.identify(Some(&chain))?;
-                if matches!(&certificates.source, Source::Peer(files) if files.checks_addresses)
+                if matches!(&certificates.source, Source::Peer(files, _) if files.checks_addresses)
                     && let (Some(certificate), Some(own)) = (chain.first(), &loaded.own)
                 {
                     address::check(certificate, &remote, &own.verifiers.dialling(&own.chain)[0]).await?;
                 }
-                if let Some(port) = client_port {
+                if let Source::Peer(_, Some(port)) = &certificates.source {
                     port.admission(&chain).await.report();
                 }
                 Ok(stream(tls, remote, security))
@@ -219,14 +210,14 @@ enum Source {
     Node(PathBuf),
     /// The file with the CA certificate.
     Client(PathBuf),
-    /// The files of a member of etcd.
-    Peer(Box<PeerFiles>),
+    /// The files of a member of etcd, and the port whose rules also hold for the clients of this transport.
+    Peer(Box<PeerFiles>, Option<Arc<PortTls>>),
 }
 
 impl Source {
     /// Like [`explain`], with the remedies for these files.
     fn explain(&self, error: io::Error) -> io::Error {
-        let Source::Peer(_) = self else { return explain(error) };
+        let Source::Peer(..) = self else { return explain(error) };
         let kind = error.kind();
         let text = explain_handshake(&error, peer::AUTHORITY);
         if is_mismatch(&explain(error)) {
@@ -349,7 +340,7 @@ impl Certificates {
             new.check()?;
             let is_relied_on = self.has_accepted.load(Ordering::Relaxed) && old.check().is_ok();
             if is_relied_on && new.verifiers.expiry(&old.chain).is_err() && loaded.nodes == current.nodes {
-                let file = if let Source::Peer(_) = self.source { peer::AUTHORITY } else { CA_FILE };
+                let file = if let Source::Peer(..) = self.source { peer::AUTHORITY } else { CA_FILE };
                 let problem = format!(
                     "all files are from another authority, which nodes and clients may not trust; to change the \
                      authority, keep the old one in {file} until all nodes have the new certificate"
@@ -365,7 +356,7 @@ impl Certificates {
     fn warn_of_expiry(&self) {
         let expires = self.current().expires_s.map(Duration::from_secs);
         let Some(left) = expires.map(|at| at.saturating_sub(now())) else { return };
-        let how = if let Source::Peer(_) = self.source { "" } else { " with `quorate cert`" };
+        let how = if let Source::Peer(..) = self.source { "" } else { " with `quorate cert`" };
         if left.is_zero() {
             if let Some(repeats) = self.log.admit("certificate expired") {
                 tracing::error!(
@@ -407,7 +398,7 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
             (directory.join(CA_FILE), Some(own))
         }
         Source::Client(authority) => (authority.clone(), None),
-        Source::Peer(files) => return peer::load(files),
+        Source::Peer(files, _) => return peer::load(files),
     };
     let mut files = vec![read(&authority)?];
     let roots = roots(&authority, &files[0])?;

@@ -175,21 +175,16 @@ async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
 pub(super) async fn first_to_connect<T>(all: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
     let mut attempts = FuturesUnordered::new();
     let mut failure = io::Error::new(io::ErrorKind::AddrNotAvailable, "the name has no address");
-    for attempt in all {
-        attempts.push(attempt);
+    let mut unstarted = all.into_iter();
+    loop {
+        attempts.extend(unstarted.next());
         match timeout(NEXT_ADDRESS_DELAY, attempts.next()).await {
             Ok(Some(Ok(stream))) => return Ok(stream),
             Ok(Some(Err(error))) => failure = error,
-            Ok(None) | Err(_) => {}
+            Ok(None) => return Err(failure),
+            Err(_) => {}
         }
     }
-    while let Some(attempt) = attempts.next().await {
-        match attempt {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
 }
 
 struct TcpAcceptor {
