@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::backlog::{Backlog, Ticket};
 use super::health::{Check, Unhealthy};
-use super::incoming::{Incoming, SKIP_TIMEOUT};
+use super::incoming::Incoming;
 use super::metrics::{Meter, PortMetrics};
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::framing::{self, Deframer};
@@ -86,7 +86,6 @@ pub(crate) struct Requests {
     body: Incoming,
     deframer: Deframer,
     method: Method,
-    is_json: bool,
     max_bytes: usize,
     /// The length of the last request, which is probably still in use.
     last_bytes: usize,
@@ -116,17 +115,7 @@ impl Requests {
         let max_bytes = if method == Method::Authenticate { max_bytes.min(CALL_BYTES) } else { max_bytes };
         // Base64 adds a third, and the names of the fields add more.
         let deframer = if is_json { Deframer::json(2 * max_bytes) } else { Deframer::grpc(max_bytes) };
-        Ok(Requests {
-            body,
-            deframer,
-            method,
-            is_json,
-            max_bytes,
-            last_bytes: 0,
-            share,
-            _call: call,
-            metrics,
-        })
+        Ok(Requests { body, deframer, method, max_bytes, last_bytes: 0, share, _call: call, metrics })
     }
 
     /// Returns the next request; `None` after the last one. Cancel-safe.
@@ -139,7 +128,8 @@ impl Requests {
             if let Some(message) = self.deframer.pop()? {
                 self.last_bytes = message.len();
                 self.metrics.count_received(message.len());
-                return framing::checked(self.method, self.is_json, self.max_bytes, message).map(Some);
+                return framing::checked(self.method, self.deframer.is_json(), self.max_bytes, message)
+                    .map(Some);
             }
             let bytes = (self.last_bytes + self.deframer.buffered()).saturating_sub(INCLUDED_BYTES);
             self.share.resize(bytes).map_err(|refusal| overloaded(self.method, refusal))?;
@@ -154,17 +144,9 @@ impl Requests {
     /// Reads the body of a call that is refused, and drops it. In HTTP/1, the connection would otherwise be closed, and
     /// a client that is still sending would not learn that it must log in again. In HTTP/2, the connection does this.
     pub(crate) async fn skip(&mut self) {
-        let body = &mut self.body;
-        let mut left = 2 * self.max_bytes;
-        let read = async {
-            while matches!(body, Incoming::Http1(_))
-                && left > 0
-                && let Some(Ok(part)) = body.next().await
-            {
-                left = left.saturating_sub(part.len());
-            }
-        };
-        let _ = timeout(SKIP_TIMEOUT, read).await;
+        if matches!(self.body, Incoming::Http1(_)) {
+            self.body.skip(2 * self.max_bytes).await;
+        }
     }
 
     /// Returns the request of a call that has only one. In JSON, an empty body is an empty request.
@@ -183,7 +165,7 @@ impl Requests {
             let second = self.next_encoded().await?.map(&mut *decode).transpose()?;
             match (first, second) {
                 (Some(()), None) => Ok(()),
-                (None, _) if self.is_json => Ok(()),
+                (None, _) if self.deframer.is_json() => Ok(()),
                 _ => Err(Status::invalid("this call takes exactly one request")),
             }
         });

@@ -99,6 +99,10 @@ fn check(fields: &HeaderMap) -> Result<(), Status> {
 }
 
 impl EtcdClient {
+    fn new(sender: SendRequest<Bytes>, origin: String) -> EtcdClient {
+        EtcdClient { sender, origin, login: None, token: RefCell::default(), timeout: CALL_TIMEOUT }
+    }
+
     /// Connects within `patience`, and authenticates if there is a user.
     pub(crate) async fn connect(
         url: &Uri,
@@ -124,13 +128,8 @@ impl EtcdClient {
                 "no connection to {origin}: {message}; check the URL, its scheme and the certificates"
             ))
         })?;
-        let client = EtcdClient {
-            sender,
-            origin,
-            login,
-            token: RefCell::default(),
-            timeout: patience.max(CALL_TIMEOUT),
-        };
+        let client =
+            EtcdClient { login, timeout: patience.max(CALL_TIMEOUT), ..EtcdClient::new(sender, origin) };
         client.authenticate().await?;
         Ok(client)
     }
@@ -138,13 +137,8 @@ impl EtcdClient {
     /// Connects without TLS and without a user. The caller is responsible for a timeout.
     pub(crate) async fn dial(transport: &dyn Transport, address: &str) -> Result<EtcdClient, Status> {
         let stream = transport.dial(address).await.map_err(unavailable)?;
-        Ok(EtcdClient {
-            sender: handshake(tokio::io::join(stream.reader, stream.writer)).await?,
-            origin: format!("http://{address}"),
-            login: None,
-            token: RefCell::default(),
-            timeout: CALL_TIMEOUT,
-        })
+        let sender = handshake(tokio::io::join(stream.reader, stream.writer)).await?;
+        Ok(EtcdClient::new(sender, format!("http://{address}")))
     }
 
     /// Sends this token with the following calls.

@@ -1,6 +1,5 @@
 //! Serves a connection, and passes each call to its protocol.
 
-use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem::discriminant;
 use std::pin::pin;
@@ -10,9 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use hyper::header::{AUTHORIZATION, HeaderName, ORIGIN};
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
@@ -127,16 +125,6 @@ pub(super) enum Fault {
     Lost(String),
 }
 
-/// Hands futures to their connection. As tasks of their own, they would run outside its supervised actor.
-#[derive(Clone, Default)]
-pub(super) struct Streams(Rc<RefCell<Vec<LocalBoxFuture<'static, ()>>>>);
-
-impl Streams {
-    pub(super) fn spawn(&self, stream: impl Future<Output = ()> + 'static) {
-        self.0.borrow_mut().push(Box::pin(stream));
-    }
-}
-
 impl EtcdPort {
     pub(crate) fn new(
         service: Arc<dyn Service>,
@@ -232,29 +220,19 @@ impl EtcdPort {
     }
 
     async fn run(self: &Arc<Self>, mut reader: Reader, mut writer: Corked, peer: Peer) {
-        let new_streams = Streams::default();
         let respond = |head, body| self.respond(head, body, &peer);
         let is_http2 = reader.is_http2();
         let io = tokio::io::join(&mut reader, writer.clone());
         let mut connection = if is_http2 {
-            http2::serve(io, &new_streams, &respond, &self.stop).boxed_local()
+            http2::serve(io, &respond, &self.stop).boxed_local()
         } else {
             http1::serve(io, &respond, &self.stop).boxed_local()
         };
-        let mut streams = FuturesUnordered::new();
         let mut stalled = pin!(peer.backlog.stalled());
-        // A call gets as far as it can in the turn in which it arrives, and all responses of a turn are sent together.
+        // All responses of a turn are sent together.
         let ended = poll_fn(|cx| {
-            loop {
-                while let Poll::Ready(Some(())) = streams.poll_next_unpin(cx) {}
-                if let Poll::Ready(ended) = connection.as_mut().poll(cx) {
-                    return Poll::Ready(ended);
-                }
-                let mut arrived = new_streams.0.borrow_mut();
-                if arrived.is_empty() {
-                    break;
-                }
-                streams.extend(arrived.drain(..));
+            if let Poll::Ready(ended) = connection.as_mut().poll(cx) {
+                return Poll::Ready(ended);
             }
             match writer.poll_send(cx) {
                 Poll::Ready(Err(error)) => Poll::Ready(Err(Fault::Lost(error.to_string()))),
@@ -262,7 +240,7 @@ impl EtcdPort {
             }
         })
         .await;
-        drop((streams, new_streams.0.take(), connection));
+        drop(connection);
         if let Err(fault) = &ended {
             self.report(&peer.remote, fault, "closed a connection to the etcd port");
         }

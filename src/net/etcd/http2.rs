@@ -6,7 +6,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, Reason};
 use hyper::Response;
@@ -15,7 +17,7 @@ use hyper::header::CONTENT_LENGTH;
 use tokio::time::{sleep, timeout};
 
 use super::body::Body;
-use super::connection::{Fault, Io, Respond, Streams};
+use super::connection::{Fault, Io, Respond};
 use super::grpc;
 use super::incoming::{Inbox, Incoming};
 use super::stop::Stop;
@@ -36,13 +38,10 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// The time between two pings, and the time that a client has for the answer.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Serves a connection until it ends. The calls run in `streams`.
-pub(super) async fn serve(
-    io: Io<'_>,
-    streams: &Streams,
-    respond: Respond<'_>,
-    stop: &Stop,
-) -> Result<(), Fault> {
+/// Serves a connection until it ends.
+pub(super) async fn serve(io: Io<'_>, respond: Respond<'_>, stop: &Stop) -> Result<(), Fault> {
+    // As tasks of their own, the calls would run outside the supervised actor of the connection.
+    let mut calls = FuturesUnordered::new();
     let handshake = Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -66,36 +65,43 @@ pub(super) async fn serve(
     let mut stopping = pin!(stop.begun());
     let mut is_stopping = false;
     poll_fn(|cx| {
-        if !is_stopping && stopping.as_mut().poll(cx).is_ready() {
-            is_stopping = true;
-            // GOAWAY precedes the ends of the streams, so that the client opens them again at another node. Calls are
-            // served until it has confirmed that it sends no more.
-            connection.graceful_shutdown();
-        }
-        if silence.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(Fault::Silent(PING_INTERVAL)));
-        }
-        while let Poll::Ready(accepted) = connection.poll_accept(cx) {
-            let Some(accepted) = accepted else { return Poll::Ready(Ok(())) };
-            let (request, reply) = accepted.map_err(fault)?;
-            let (head, stream) = request.into_parts();
-            let inbox = Inbox::new(stream);
-            let response = respond(head, Incoming::Http2(inbox.clone()));
-            streams.spawn(async move {
-                let mut sending = pin!(async {
-                    send(response, reply, &inbox).await?;
-                    // Dropping a stream that is still open resets it, and some clients then discard its response.
-                    inbox.skip().await;
-                    Some(())
+        // A call gets as far as it can in the turn in which it arrives.
+        loop {
+            while let Poll::Ready(Some(())) = calls.poll_next_unpin(cx) {}
+            if !is_stopping && stopping.as_mut().poll(cx).is_ready() {
+                is_stopping = true;
+                // GOAWAY precedes the ends of the streams, so that the client opens them again at another node. Calls
+                // are served until it has confirmed that it sends no more.
+                connection.graceful_shutdown();
+            }
+            if silence.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(Err(Fault::Silent(PING_INTERVAL)));
+            }
+            let calls_before = calls.len();
+            while let Poll::Ready(accepted) = connection.poll_accept(cx) {
+                let Some(accepted) = accepted else { return Poll::Ready(Ok(())) };
+                let (request, reply) = accepted.map_err(fault)?;
+                let (head, stream) = request.into_parts();
+                let inbox = Inbox::new(stream);
+                let response = respond(head, Incoming::Http2(inbox.clone()));
+                calls.push(async move {
+                    let mut sending = pin!(async {
+                        send(response, reply, &inbox).await?;
+                        // Dropping a stream that is still open resets it, and some clients then discard its response.
+                        inbox.skip().await;
+                        Some(())
+                    });
+                    poll_fn(|cx| {
+                        inbox.fill(cx);
+                        sending.as_mut().poll(cx)
+                    })
+                    .await;
                 });
-                poll_fn(|cx| {
-                    inbox.fill(cx);
-                    sending.as_mut().poll(cx)
-                })
-                .await;
-            });
+            }
+            if calls.len() == calls_before {
+                return Poll::Pending;
+            }
         }
-        Poll::Pending
     })
     .await
 }

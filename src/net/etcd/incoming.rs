@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const PART_BYTES: usize = 64 << 10;
 
 /// How long a refusal waits for the rest of its request.
-pub(super) const SKIP_TIMEOUT: Duration = Duration::from_secs(1);
+const SKIP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The most that it reads meanwhile in HTTP/2. That is enough for the largest request that a port may allow, in JSON.
 const SKIP_BYTES: usize = 16 << 20;
@@ -74,19 +74,10 @@ impl Inbox {
 
     /// Drops what the client still sends, for a limited time and size. The caller must [`fill`](Self::fill) meanwhile.
     pub(super) async fn skip(&self) {
-        if self.0.borrow().end.is_some() {
-            return;
+        if self.0.borrow().end.is_none() {
+            // The timer is boxed, because the future of every call would otherwise have room for it.
+            Box::pin(Incoming::Http2(self.clone()).skip(SKIP_BYTES)).await;
         }
-        let read = async {
-            let mut left = SKIP_BYTES;
-            while left > 0
-                && let Some(Ok(part)) = poll_fn(|cx| self.poll_take(cx)).await
-            {
-                left = left.saturating_sub(part.len());
-            }
-        };
-        // The timer is boxed, because the future of every call would otherwise have room for it.
-        let _ = Box::pin(timeout(SKIP_TIMEOUT, read)).await;
     }
 
     fn poll_take(&self, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Broken>>> {
@@ -117,5 +108,17 @@ impl Incoming {
             }
             Incoming::Http2(inbox) => poll_fn(|cx| inbox.poll_take(cx)).await,
         }
+    }
+
+    /// Drops what the client still sends, for a limited time and up to about this many bytes.
+    pub(super) async fn skip(&mut self, mut bytes: usize) {
+        let read = async {
+            while bytes > 0
+                && let Some(Ok(part)) = self.next().await
+            {
+                bytes = bytes.saturating_sub(part.len());
+            }
+        };
+        let _ = timeout(SKIP_TIMEOUT, read).await;
     }
 }

@@ -75,12 +75,10 @@ impl EtcdMetrics {
 
     pub(crate) fn of_port(&self, port: &str) -> Arc<PortMetrics> {
         let open = self.open.with_label_values(&[port]);
-        let successes = Method::all().map(|_| OnceLock::new());
         Arc::new(PortMetrics {
             all: self.clone(),
             port: port.to_owned(),
             open,
-            successes: successes.collect(),
             methods: Method::all().map(|_| MethodMetrics::default()).collect(),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
@@ -94,10 +92,8 @@ pub(crate) struct PortMetrics {
     all: EtcdMetrics,
     port: String,
     open: IntGauge,
-    /// For each method that has succeeded, so that the common case needs no search by labels.
-    successes: Vec<OnceLock<(IntCounter, Option<Histogram>)>>,
-    /// The rest is for the port's own page, which has etcd's metrics.
     pub(super) methods: Vec<MethodMetrics>,
+    /// The rest is for the port's own page, which has etcd's metrics.
     pub(super) received_bytes: AtomicU64,
     pub(super) sent_bytes: AtomicU64,
     pub(super) failed_changes: AtomicU64,
@@ -110,12 +106,14 @@ pub(super) struct MethodMetrics {
     /// By the number of their status.
     pub(super) handled: [AtomicU64; CODES.len()],
     pub(super) durations: OnceLock<Histogram>,
+    /// The node's metrics for the calls that succeed, so that the common case needs no search by labels.
+    successes: OnceLock<(IntCounter, Option<Histogram>)>,
 }
 
 impl PortMetrics {
     /// Counts a call that was refused before its method had started.
     pub(super) fn refused(&self, path: &str, status: &Status) {
-        self.calls("other", &format!("{:?}", status.code)).inc();
+        self.calls("other", CODES[status.code as usize]).inc();
         if let Ok(method) = Method::of_grpc(path).or_else(|_| Method::of_json(path)) {
             let method = &self.methods[method as usize];
             method.started.fetch_add(1, Ordering::Relaxed);
@@ -172,20 +170,16 @@ impl Drop for Meter {
             let create = || Histogram::with_opts(HistogramOpts::new(name(), name())).expect("a valid name");
             method.durations.get_or_init(create).observe(seconds);
         }
-        match self.outcome {
-            None => metrics.calls(name(), "Canceled").inc(),
-            Some(Err(code)) => metrics.calls(name(), &format!("{code:?}")).inc(),
-            Some(Ok(())) => {
-                let (calls, durations) = metrics.successes[self.method as usize].get_or_init(|| {
-                    let durations =
-                        || metrics.all.durations.with_label_values(&[metrics.port.as_str(), name()]);
-                    (metrics.calls(name(), "OK"), self.method.has_time_limit().then(durations))
-                });
-                calls.inc();
-                if let Some(durations) = durations {
-                    durations.observe(seconds);
-                }
-            }
+        if code != OK {
+            return metrics.calls(name(), CODES[code]).inc();
+        }
+        let (calls, durations) = method.successes.get_or_init(|| {
+            let durations = || metrics.all.durations.with_label_values(&[metrics.port.as_str(), name()]);
+            (metrics.calls(name(), CODES[OK]), self.method.has_time_limit().then(durations))
+        });
+        calls.inc();
+        if let Some(durations) = durations {
+            durations.observe(seconds);
         }
     }
 }

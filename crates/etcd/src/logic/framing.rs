@@ -55,6 +55,10 @@ impl Deframer {
         Deframer { buffer: BytesMut::new(), max_bytes, json: Some(Scan::default()) }
     }
 
+    pub fn is_json(&self) -> bool {
+        self.json.is_some()
+    }
+
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -66,7 +70,7 @@ impl Deframer {
 
     /// Returns the next message, if it is complete.
     pub fn pop(&mut self) -> Result<Option<Bytes>, Status> {
-        let message = if self.json.is_some() { self.pop_json() } else { self.pop_grpc() };
+        let message = if self.is_json() { self.pop_json() } else { self.pop_grpc() };
         if self.buffer.is_empty() {
             // An idle stream must not keep the memory of its largest message.
             self.buffer = BytesMut::new();
