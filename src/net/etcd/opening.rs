@@ -34,7 +34,7 @@ impl Reader {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        let repair = first.starts_with(PREFACE).then(Repair::default);
+        let repair = first.starts_with(PREFACE).then(Repair::before_preface);
         Ok(Reader { reader, first, repair, frames: 0 })
     }
 

@@ -14,8 +14,8 @@ use quorate_logic::kv::op::Relation;
 use super::entries::{EntryError, Header, Request, decode, field};
 use crate::logic::accounts::{Stored, apply_stored, permits};
 use crate::logic::proto::{
-    Compare, DeleteRangeRequest, KeyValue, Lease, LeaseGrantRequest, PutRequest, RequestOp, RevisionRequest,
-    TxnRequest,
+    AlarmMember, Compare, DeleteRangeRequest, KeyValue, Lease, LeaseGrantRequest, PutRequest, RequestOp,
+    RevisionRequest, TxnRequest,
 };
 
 /// The kinds of alarms.
@@ -29,15 +29,6 @@ const DEACTIVATE: i32 = 2;
 /// The limits for the time to live of a lease, in seconds. The lower one is that for etcd's default election timeout.
 const MIN_TTL: i64 = 2;
 const MAX_TTL: i64 = 9_000_000_000;
-
-/// A key of the bucket `alarm`.
-#[derive(Clone, PartialEq, Message)]
-struct StoredAlarm {
-    #[prost(uint64, tag = 1)]
-    member: u64,
-    #[prost(int32, tag = 2)]
-    kind: i32,
-}
 
 #[derive(Clone, PartialEq, Message)]
 struct AlarmChange {
@@ -112,9 +103,10 @@ impl Store {
         }
     }
 
+    /// Adds the alarm in a key of the bucket `alarm`.
     pub fn restore_alarm(&mut self, stored: &Bytes) -> Result<(), EntryError> {
-        let StoredAlarm { member, kind } = decode(stored)?;
-        self.alarms.insert((kind, member));
+        let AlarmMember { member_id, alarm } = decode(stored)?;
+        self.alarms.insert((alarm, member_id));
         Ok(())
     }
 

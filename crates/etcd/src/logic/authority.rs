@@ -23,7 +23,8 @@ const STATIC_INDEX: usize = 1;
 const FIRST_DYNAMIC_INDEX: usize = 62;
 
 /// Follows the frames of a connection. It needs no buffer, and leaves it to h2 to refuse malformed input.
-#[derive(Debug)]
+/// The default is the state between two frames.
+#[derive(Debug, Default)]
 pub struct Repair {
     header: [u8; FRAME_HEADER],
     /// The number of bytes in `header`.
@@ -36,21 +37,12 @@ pub struct Repair {
     fields: Fields,
 }
 
-impl Default for Repair {
-    fn default() -> Self {
-        Repair {
-            header: [0; FRAME_HEADER],
-            filled: 0,
-            has_padding_length: false,
-            skipped: PREFACE.len(),
-            block: 0,
-            padding: 0,
-            fields: Fields::default(),
-        }
-    }
-}
-
 impl Repair {
+    /// Returns the state for a new connection.
+    pub fn before_preface() -> Repair {
+        Repair { skipped: PREFACE.len(), ..Repair::default() }
+    }
+
     /// Repairs the next bytes of the connection. Returns the number of frames with data that begin in them.
     pub fn apply(&mut self, mut bytes: &mut [u8]) -> usize {
         let mut data_frames = 0;

@@ -61,7 +61,7 @@ fn translate(method: Method, name: &str, request: Bytes) -> Result<(), Status> {
 /// If the result depends on the size of the pieces.
 pub fn opening(step: usize, bytes: &[u8]) {
     let repaired = |step| {
-        let mut repair = authority::Repair::default();
+        let mut repair = authority::Repair::before_preface();
         let mut bytes = bytes.to_vec();
         let frames: usize = bytes.chunks_mut(step).map(|piece| repair.apply(piece)).sum();
         (bytes, frames)

@@ -70,6 +70,11 @@ impl Keyspace {
         LeaseId { shard: self.shard, revision: (id as u64).wrapping_sub(LEASE_OFFSET) }
     }
 
+    /// Returns the lifetime of a key with this lease; 0 means no lease.
+    pub(super) fn lifetime(&self, lease: i64) -> Lifetime {
+        if lease == 0 { Lifetime::Forever } else { Lifetime::Lease(self.lease(lease)) }
+    }
+
     pub fn key_value(&self, record: Record) -> KeyValue {
         KeyValue {
             key: if self.tag.is_empty() { record.key } else { self.strip(&record.key).unwrap_or_default() },
@@ -124,6 +129,6 @@ pub fn record(keys: &Keyspace, kv: KeyValue) -> Record {
         version: kv.version as u64,
         created: kv.create_revision as Revision,
         modified: kv.mod_revision as Revision,
-        lifetime: if kv.lease == 0 { Lifetime::Forever } else { Lifetime::Lease(keys.lease(kv.lease)) },
+        lifetime: keys.lifetime(kv.lease),
     }
 }

@@ -3,6 +3,8 @@
 //! Events and pages of lists are most of what a port sends. As messages of prost, each record would be cloned, and
 //! measured again at each level of nesting.
 
+use prost::encoding::{encode_varint, encoded_len_varint};
+
 /// The bytes of a record, and the length of their message.
 pub(super) struct Pair<'a> {
     key: &'a [u8],
@@ -35,39 +37,27 @@ impl<'a> Pair<'a> {
     }
 }
 
-fn varint_len(number: u64) -> usize {
-    (number | 1).ilog2() as usize / 7 + 1
-}
-
 /// Returns the length of a field with an integer, which is omitted if it is zero. Field numbers are below 16.
 pub(super) fn number_len(number: u64) -> usize {
-    if number == 0 { 0 } else { 1 + varint_len(number) }
+    if number == 0 { 0 } else { 1 + encoded_len_varint(number) }
 }
 
 /// Returns the length of a field whose contents have this length.
 pub(super) fn field_len(length: usize) -> usize {
-    1 + varint_len(length as u64) + length
-}
-
-fn put_varint(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+    1 + encoded_len_varint(length as u64) + length
 }
 
 pub(super) fn put_number(field: u8, number: u64, out: &mut Vec<u8>) {
     if number != 0 {
         out.push(field << 3);
-        put_varint(number, out);
+        encode_varint(number, out);
     }
 }
 
 /// Appends what precedes contents of this length.
 pub(super) fn begin_field(field: u8, length: usize, out: &mut Vec<u8>) {
     out.push(field << 3 | 2);
-    put_varint(length as u64, out);
+    encode_varint(length as u64, out);
 }
 
 fn put_bytes(field: u8, bytes: &[u8], out: &mut Vec<u8>) {

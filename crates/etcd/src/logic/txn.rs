@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_logic::cluster::RESERVED_KEYS;
-use quorate_logic::kv::op::{
-    Compare, Lifetime, Op, OpResult, Range, Record, Relation, Revision, Target, Txn,
-};
+use quorate_logic::kv::op::{Compare, Op, OpResult, Range, Record, Relation, Revision, Target, Txn};
 
 use super::keyspace::Keyspace;
 use super::proto::{
@@ -165,12 +163,8 @@ pub fn plain_put(keys: &Keyspace, put: &PutRequest) -> Option<Op> {
     is_plain.then(|| Op::Put {
         key: keys.key(&put.key),
         value: put.value.clone(),
-        lifetime: lifetime(keys, put),
+        lifetime: keys.lifetime(put.lease),
     })
-}
-
-fn lifetime(keys: &Keyspace, put: &PutRequest) -> Lifetime {
-    if put.lease == 0 { Lifetime::Forever } else { Lifetime::Lease(keys.lease(put.lease)) }
 }
 
 fn add_put(keys: &Keyspace, put: &PutRequest, ops: &mut Vec<Op>) -> Result<(), Status> {
@@ -185,7 +179,7 @@ fn add_put(keys: &Keyspace, put: &PutRequest, ops: &mut Vec<Op>) -> Result<(), S
     }
     let key = keys.key(&put.key);
     let value = put.value.clone();
-    let lifetime = lifetime(keys, put);
+    let lifetime = keys.lifetime(put.lease);
     if put.prev_kv {
         ops.push(Op::Get { key: key.clone() });
     }
