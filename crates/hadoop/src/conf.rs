@@ -2,9 +2,10 @@
 
 use crate::Error;
 
-/// A `<property>`.
+/// A `<property>` of a file, or a property of the command line.
 #[derive(Debug, Default)]
 pub(super) struct Setting {
+    /// The name as the user wrote it, for messages.
     pub(super) name: String,
     pub(super) value: String,
     /// Later files cannot change it.

@@ -14,8 +14,9 @@ use crate::Error;
 
 /// Adds the inputs to the job, and checks what Hadoop checks before it starts one.
 pub fn find_paths(translation: &mut Translation) -> Result<(), Error> {
-    let Translation { job, inputs, output, file_system, discards_output, .. } = translation;
-    if *discards_output {
+    let discards_output = translation.discards_output();
+    let Translation { job, options, output, file_system, .. } = translation;
+    if discards_output {
         // The output may exist then.
         let name = format!("_temporary-{:016x}", fastrand::u64(..));
         job.output.directory = utf8(&Path::new(&job.output.directory).join(name))?;
@@ -24,24 +25,23 @@ pub fn find_paths(translation: &mut Translation) -> Result<(), Error> {
             "Output directory {output} already exists; remove it or choose another one"
         )));
     }
-    job.inputs = inputs.iter().map(|list| file_system.inputs(list)).collect::<Result<Vec<_>, _>>()?.concat();
+    job.inputs = file_system.inputs(&options.inputs)?;
     let bytes = find(&job.inputs, &[]).map_err(Error::path)?.files.iter().map(|file| file.version.size).sum();
     translation.divide(bytes);
     Ok(())
 }
 
 /// Removes the files that Hadoop would not have written.
-pub fn remove_unwanted_files(
-    Translation { job, lazy_output, marks_success, discards_output, .. }: &Translation,
-) -> io::Result<()> {
+pub fn remove_unwanted_files(translation: &Translation) -> io::Result<()> {
+    let Translation { job, options, marks_success, .. } = translation;
     let directory = Path::new(&job.output.directory);
-    if *discards_output {
+    if translation.discards_output() {
         if *marks_success {
             fs::rename(directory.join(SUCCESS), directory.with_file_name(SUCCESS))?;
         }
         return fs::remove_dir_all(directory);
     }
-    if *lazy_output {
+    if options.lazy_output {
         let empty = empty_file(job.naming().codec)?;
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();

@@ -37,6 +37,10 @@ pub const NAMES: [&str; 4] = ["hadoop", "hdfs", "yarn", "mapred"];
 const BLOCK_BYTES: u64 = 128 << 20;
 /// The release of Hadoop that `version` names. Libraries choose commands and names of properties by it.
 pub const HADOOP_VERSION: &str = "3.4.0";
+/// Hadoop's exit code for invalid options and for failures.
+pub const FAILED: u8 = 1;
+/// Hadoop's exit code if `jar` or `fs` cannot make sense of its arguments.
+pub const UNKNOWN: u8 = 255;
 
 /// Why a command has failed. Each text is the message for the user.
 #[derive(Debug, thiserror::Error)]

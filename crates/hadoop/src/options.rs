@@ -17,6 +17,7 @@ pub struct Options {
     pub partitioner: Option<String>,
     pub(super) input_format: Option<String>,
     pub(super) output_format: Option<String>,
+    /// Whether output files without lines are removed.
     pub(super) lazy_output: bool,
     pub shipped: Vec<Shipped>,
     pub(super) variables: Vec<(String, String)>,

@@ -231,10 +231,10 @@ impl FileSystem {
         if found.is_empty() && !is_pattern { Ok(vec![self.entry(text)?]) } else { Ok(found) }
     }
 
-    /// Returns the inputs of a job for a list of paths, patterns and URLs of objects.
-    pub(super) fn inputs(&self, list: &str) -> Result<Vec<String>, Error> {
+    /// Returns the inputs of a job for lists of paths, patterns and URLs of objects.
+    pub(super) fn inputs(&self, lists: &[String]) -> Result<Vec<String>, Error> {
         let mut inputs = Vec::new();
-        for text in split_list(list).into_iter().filter(|text| !text.is_empty()) {
+        for text in lists.iter().flat_map(|list| split_list(list)).filter(|text| !text.is_empty()) {
             if is_url(text) && !text.starts_with("hdfs:") && !text.starts_with("file:") {
                 inputs.extend(expand_braces(&text.replacen("s3n://", "s3://", 1))?);
                 continue;

@@ -83,19 +83,10 @@ const NAMESPACES: &[&str] = &["dfs", "fs", "hadoop", "io", "ipc", "mapred", "map
 /// Properties by their new names. It remembers which ones were read.
 #[derive(Debug, Default)]
 pub(super) struct Properties {
-    values: BTreeMap<String, Property>,
+    values: BTreeMap<String, Setting>,
     read: BTreeSet<String>,
     /// Warnings for the user.
     pub(super) notes: Vec<String>,
-}
-
-#[derive(Debug)]
-struct Property {
-    /// The name as the user wrote it, for messages.
-    written: String,
-    value: String,
-    /// Whether a configuration file cannot change it.
-    is_final: bool,
 }
 
 fn new_name(written: &str) -> &str {
@@ -108,9 +99,8 @@ impl Properties {
         let Some((written, value)) = text.split_once('=') else {
             return self.notes.push(format!("as in Hadoop, -D {text:?} has no effect; write NAME=VALUE"));
         };
-        let property =
-            Property { written: written.trim().to_owned(), value: value.to_owned(), is_final: true };
-        self.values.insert(new_name(&property.written).to_owned(), property);
+        let property = Setting { name: written.trim().to_owned(), value: value.to_owned(), is_final: true };
+        self.values.insert(new_name(&property.name).to_owned(), property);
     }
 
     /// Sets the properties of a configuration file, unless the command line sets them.
@@ -128,10 +118,10 @@ impl Properties {
         };
         let settings = settings
             .map_err(|error| Error::Invalid(format!("cannot read the configuration {path}: {error}")))?;
-        for Setting { name: written, value, is_final } in settings {
-            let name = new_name(&written).to_owned();
+        for setting in settings {
+            let name = new_name(&setting.name).to_owned();
             if !self.values.get(&name).is_some_and(|property| property.is_final) {
-                self.values.insert(name, Property { written, value, is_final });
+                self.values.insert(name, setting);
             }
         }
         Ok(())
@@ -164,8 +154,7 @@ impl Properties {
 
     /// Returns a property as the user wrote it.
     pub(super) fn shown(&self, name: &str) -> String {
-        let show =
-            |Property { written, value, .. }: &Property| format!("-D {written}={}", value.escape_debug());
+        let show = |Setting { name, value, .. }: &Setting| format!("-D {name}={}", value.escape_debug());
         self.values.get(name).map_or_else(|| name.to_owned(), show)
     }
 
@@ -197,7 +186,7 @@ impl Properties {
             |name: &str| name.split_once('.').is_some_and(|(first, _)| NAMESPACES.contains(&first));
         let ignored =
             self.values.iter().filter(move |(name, _)| is_hadoops(name) && !self.read.contains(*name));
-        ignored.map(|(_, property)| property.written.escape_debug().to_string())
+        ignored.map(|(_, property)| property.name.escape_debug().to_string())
     }
 
     /// Returns the properties as environment variables, under both names.

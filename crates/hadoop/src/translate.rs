@@ -37,17 +37,13 @@ const CACHES: [(&str, bool); 2] =
 /// A job without its inputs and files, which have yet to be found, and what else its command line asks for.
 pub struct Translation {
     pub job: Job,
-    pub(super) inputs: Vec<String>,
-    pub shipped: Vec<Shipped>,
+    /// The command line without its properties.
+    pub options: Options,
     /// The output as the user wrote it.
     pub output: String,
     pub file_system: FileSystem,
-    /// Whether output files without lines are removed.
-    pub(super) lazy_output: bool,
     /// Whether the output has the file `_SUCCESS`.
     pub(super) marks_success: bool,
-    /// Whether the lines of the output are thrown away.
-    pub(super) discards_output: bool,
     /// Warnings for the user.
     pub notes: Vec<String>,
     /// The number of map tasks that the user would like to have.
@@ -56,6 +52,11 @@ pub struct Translation {
 }
 
 impl Translation {
+    /// Whether the lines of the output are thrown away.
+    pub(super) fn discards_output(&self) -> bool {
+        self.options.output_format.as_deref().map(class) == Some("NullOutputFormat")
+    }
+
     /// Sets the size of the splits, for an input of this size, unless the input format has set it.
     pub(super) fn divide(&mut self, input_bytes: u64) {
         if self.job.limits.lines_per_task.is_none() && self.job.limits.split_bytes.is_none() {
@@ -90,7 +91,7 @@ pub fn translate(
     let rules = lines(&mut properties, id, root)?;
     let mut translator = Translator { options: &options, properties, job, rules, notes: Vec::new() };
     translator.input_format()?;
-    let discards_output = translator.output_format()?;
+    translator.output_format()?;
     translator.functions(on_cluster)?;
     if translator.job.reducers != Some(0) {
         translator.order()?;
@@ -106,25 +107,12 @@ pub fn translate(
     let maps = properties.number("mapreduce.job.maps")?.unwrap_or(1);
     let min_split_bytes = properties.number("mapreduce.input.fileinputformat.split.minsize")?.unwrap_or(0);
     let marks_success = properties.flag("mapreduce.fileoutputcommitter.marksuccessfuljobs").unwrap_or(true);
-    let Options { inputs, shipped, lazy_output, mut ignored, .. } = options;
     notes.append(&mut properties.notes);
-    ignored.extend(properties.ignored());
+    let ignored: Vec<String> = options.ignored.iter().cloned().chain(properties.ignored()).collect();
     if !ignored.is_empty() {
         notes.push(format!("ignored, because they do not change the result: {}", ignored.join(", ")));
     }
-    Ok(Translation {
-        job,
-        inputs,
-        shipped,
-        output,
-        file_system,
-        lazy_output,
-        marks_success,
-        discards_output,
-        notes,
-        maps,
-        min_split_bytes,
-    })
+    Ok(Translation { job, options, output, file_system, marks_success, notes, maps, min_split_bytes })
 }
 
 fn builtin(name: &str) -> Function {
@@ -229,14 +217,14 @@ impl Translator<'_> {
         Ok(())
     }
 
-    /// Translates the format of the output. Returns whether it has no files.
-    fn output_format(&mut self) -> Result<bool, Error> {
+    /// Translates the format of the output.
+    fn output_format(&mut self) -> Result<(), Error> {
         let Self { options, properties, job, .. } = self;
         job.compress = properties.flag("mapreduce.map.output.compress").unwrap_or(false);
         let format = options.output_format.as_deref().unwrap_or("TextOutputFormat");
         match class(format) {
             "TextOutputFormat" => {}
-            "NullOutputFormat" => return Ok(true),
+            "NullOutputFormat" => return Ok(()),
             _ => {
                 return Err(Error::Invalid(format!(
                     "-outputformat {format} is not supported; the formats are TextOutputFormat and NullOutputFormat"
@@ -257,7 +245,7 @@ impl Translator<'_> {
                 }
             });
         }
-        Ok(false)
+        Ok(())
     }
 
     /// Translates the mapper, the combiner, the reducer, and the number of reducers.

@@ -21,7 +21,7 @@ const COMMIT_SHARE: u64 = 10;
 pub(super) fn run_locally(
     job: Job,
     options: &LocalOptions,
-    mut goes_on: impl FnMut(&JobStatus) -> bool,
+    goes_on: &mut dyn FnMut(&JobStatus) -> bool,
 ) -> Result<JobReport, Failure> {
     let cancel = cancel_on_signals()?;
     raise_open_file_limit();

@@ -195,10 +195,10 @@ impl Args {
                 return submit::submit_detached(job, &self.cluster);
             }
             let (finished, report) =
-                submit::run_on_cluster(job, Path::new(&self.output), &self.cluster, |_| ())?;
+                submit::run_on_cluster(job, Path::new(&self.output), &self.cluster, &mut |_| ())?;
             (Some(finished), report)
         } else {
-            let report = local::run_locally(job, &self.local_options(), |_| true)?;
+            let report = local::run_locally(job, &self.local_options(), &mut |_| true)?;
             problems::warn("skipped input files", &report.skipped);
             (None, report)
         };

@@ -62,7 +62,7 @@ pub(super) fn run_on_cluster(
     job: Job,
     output: &Path,
     cluster: &ClusterArgs,
-    on_submit: impl FnOnce(JobId),
+    on_submit: &mut dyn FnMut(JobId),
 ) -> Result<(Finished, JobReport), Failure> {
     let started = Instant::now();
     let submitted = Cell::new(None);
@@ -86,7 +86,7 @@ pub(super) fn run_on_cluster(
 async fn run_with_shared_output(
     client: &Client,
     job: Job,
-    on_submit: impl FnOnce(JobId),
+    on_submit: &mut dyn FnMut(JobId),
 ) -> Result<JobSummary, Failure> {
     let mut signals = Signals::listen()?;
     let output = job.output.clone();

@@ -16,7 +16,7 @@ use super::options::Options;
 use super::paths::{Entry, FileSystem, HDFS};
 use super::properties::Properties;
 use super::site::Site;
-use crate::Error;
+use crate::{Error, FAILED, UNKNOWN};
 
 type Outcome = Result<(), Error>;
 type Run = fn(&mut Shell<'_>, &[&str]) -> Outcome;
@@ -64,35 +64,24 @@ const COMMANDS: [(&str, &str, usize, usize, Run); 33] = [
     ("touchz", "", 1, ANY, change::create_empty),
 ];
 
-/// How a command has ended. The errors have been printed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    Succeeded,
-    /// It has failed for at least one path.
-    Failed,
-    /// The arguments do not fit the command.
-    Misused,
-    /// The caller must print the help.
-    WantsHelp,
-}
-
-/// Runs a command.
-pub fn run(site: &Site, words: &[&str]) -> Result<Ending, Error> {
+/// Runs a command or prints `help`, and returns the exit code. It prints the errors about arguments and paths itself.
+pub fn run(site: &Site, words: &[&str], help: &str) -> Result<u8, Error> {
     let (generic, words) = words.split_at(Options::count_generic(words));
     let word = words.first().copied().unwrap_or_default();
     if ["-help", "-usage"].contains(&word) {
-        return Ok(Ending::WantsHelp);
+        io::stdout().write_all(format!("{help}\n").as_bytes()).map_err(Error::Output)?;
+        return Ok(0);
     }
     match execute(site, generic, word, words.get(1..).unwrap_or_default()) {
         Err(error @ Error::Usage(_)) => {
             print_error(word, &error);
-            Ok(Ending::Misused)
+            Ok(UNKNOWN)
         }
         result => result,
     }
 }
 
-fn execute(site: &Site, generic: &[&str], word: &str, words: &[&str]) -> Result<Ending, Error> {
+fn execute(site: &Site, generic: &[&str], word: &str, words: &[&str]) -> Result<u8, Error> {
     let Some((name, known, min, max, run)) =
         COMMANDS.into_iter().find(|(name, ..)| word.strip_prefix('-') == Some(name))
     else {
@@ -122,7 +111,7 @@ fn execute(site: &Site, generic: &[&str], word: &str, words: &[&str]) -> Result<
     let result = run(&mut shell, arguments);
     shell.report(result)?;
     shell.out.flush()?;
-    Ok(if shell.errors == 0 { Ending::Succeeded } else { Ending::Failed })
+    Ok(if shell.errors == 0 { 0 } else { FAILED })
 }
 
 /// The flags of a command line, each with its value, if it takes one.
@@ -241,29 +230,24 @@ impl<'a> Shell<'a> {
 
     /// Visits the matches of paths and patterns, or else the home directory.
     fn each(&mut self, texts: &[&str], visit: Visit<'_>) -> Outcome {
-        let entries =
-            self.expand(&self.file_system.clone(), if texts.is_empty() { &["."] } else { texts })?;
-        entries.iter().try_for_each(|entry| {
-            let result = visit(self, entry);
-            self.report(result)
-        })
+        self.walk(texts, false, visit)
     }
 
     /// Like [`each`](Self::each). If `is_recursive`, it also visits all below a directory, after the directory.
     fn walk(&mut self, texts: &[&str], is_recursive: bool, visit: Visit<'_>) -> Outcome {
-        self.each(texts, &mut |shell, entry| {
-            let mut pending = vec![entry.clone()];
-            while let Some(entry) = pending.pop() {
-                let result = visit(shell, &entry).and_then(|()| {
-                    if is_recursive && entry.is_plain_directory() {
-                        pending.extend(entry.children().map_err(at(&entry.shown))?.into_iter().rev());
-                    }
-                    Ok(())
-                });
-                shell.report(result)?;
-            }
-            Ok(())
-        })
+        let texts = if texts.is_empty() { &["."] } else { texts };
+        let mut pending = self.expand(&self.file_system.clone(), texts)?;
+        pending.reverse();
+        while let Some(entry) = pending.pop() {
+            let result = visit(self, &entry).and_then(|()| {
+                if is_recursive && entry.is_plain_directory() {
+                    pending.extend(entry.children().map_err(at(&entry.shown))?.into_iter().rev());
+                }
+                Ok(())
+            });
+            self.report(result)?;
+        }
+        Ok(())
     }
 
     /// Visits the matches of patterns, and paths that need not exist, to change them or what they link to.

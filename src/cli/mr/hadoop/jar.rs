@@ -70,7 +70,7 @@ fn run_job(site: &Site, options: Options) -> Result<(), Failure> {
         log_directory: registration.log_directory(),
         ..JobOptions::default()
     });
-    let Translation { shipped, file_system, .. } = &translation;
+    let Translation { options: Options { shipped, .. }, file_system, .. } = &translation;
     let stage = (!shipped.is_empty()).then(|| Stage::create(shipped, file_system, place));
     let stage = stage.transpose()?;
     run_staged(translation, stage.as_ref(), cluster, &mut registration).map_err(|failure| match &stage {
@@ -86,8 +86,8 @@ fn has_combiner_command(translation: &Translation) -> bool {
 /// Asks for the feature level only if the job would use the newest one, but can do without it.
 fn place(translation: &Translation, cluster: Option<&ClusterArgs>) -> Result<Place, Failure> {
     let Some(cluster) = cluster else { return Ok(Place::ThisMachine) };
-    let matters =
-        has_combiner_command(translation) || translation.shipped.iter().any(|shipped| shipped.is_archive);
+    let matters = has_combiner_command(translation)
+        || translation.options.shipped.iter().any(|shipped| shipped.is_archive);
     let is_old = matters && cluster.run(async |client| Ok(client.cluster().await?.level))? < REPLICAS;
     Ok(if is_old { Place::OldCluster } else { Place::Cluster })
 }
@@ -167,13 +167,13 @@ fn execute(
     registration: &mut Registration,
 ) -> Result<JobReport, Failure> {
     let Some(cluster) = cluster else {
-        return local::run_locally(job.clone(), &LocalOptions::default(), |status| {
+        return local::run_locally(job.clone(), &LocalOptions::default(), &mut |status| {
             registration.report(status);
             !registration.is_killed()
         });
     };
     let (finished, report) =
-        submit::run_on_cluster(job.clone(), Path::new(&job.output.directory), cluster, |number| {
+        submit::run_on_cluster(job.clone(), Path::new(&job.output.directory), cluster, &mut |number| {
             registration.submitted(number)
         })?;
     log::info(format_args!("`quorate mr status {}` shows the job on the cluster", finished.job));

@@ -15,18 +15,14 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use quorate_hadoop::site::Site;
-use quorate_hadoop::{Error, HADOOP_VERSION, NAMES, fs, setup};
+use quorate_hadoop::{Error, FAILED, HADOOP_VERSION, NAMES, UNKNOWN, fs, setup};
 
 pub(super) use self::jobs::{attempt_logs, is_id};
 use crate::cli::output::{self, print_text};
-use crate::node::exit::{self, Failure};
+use crate::node::exit::Failure;
 
 /// The name of the command.
 const NAME: &str = "hadoop";
-/// Hadoop's exit code for invalid options and for failures.
-const FAILED: u8 = 1;
-/// Hadoop's exit code if `jar` or `fs` cannot make sense of its arguments.
-const UNKNOWN: u8 = 255;
 
 const HELP: &str = "\
 Commands:
@@ -100,7 +96,7 @@ impl Args {
             ["jar"] => {
                 Err(Failure::new(UNKNOWN, "write `hadoop jar hadoop-streaming.jar` and the options of a job"))
             }
-            ["fs" | "dfs", words @ ..] => run_fs(&site, words),
+            ["fs" | "dfs", words @ ..] => Ok(fs::run(&site, words, HELP)?),
             ["job", words @ ..] => jobs::job(words),
             ["application" | "app", words @ ..] => jobs::application(words),
             ["logs", words @ ..] => jobs::logs(words),
@@ -137,16 +133,6 @@ fn shell_options<'a>(mut words: &'a [&'a str]) -> Result<(Option<&'a str>, &'a [
             _ => return Ok((config, words)),
         };
     }
-}
-
-/// Runs a command for files, and returns its exit code.
-fn run_fs(site: &Site, words: &[&str]) -> Result<u8, Failure> {
-    Ok(match fs::run(site, words)? {
-        fs::Ending::Succeeded => exit::OK,
-        fs::Ending::Failed => FAILED,
-        fs::Ending::Misused => UNKNOWN,
-        fs::Ending::WantsHelp => print_text(HELP)?,
-    })
 }
 
 impl From<Error> for Failure {
