@@ -1,8 +1,8 @@
 //! backup, restore, check: save and restore all keys and users, and check a data directory for damage.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use quorate_etcd::files::snapshot::Snapshot;
@@ -21,6 +21,7 @@ use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT,
 use crate::node::maintenance::check::{self, Checked};
 use crate::node::maintenance::import::{self, Stage};
 use crate::node::maintenance::load::Summary;
+use crate::storage::private_file;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -91,10 +92,7 @@ impl Command {
 fn save(file: &Path, is_stale: bool, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
     let progress = Progress::bar("saving", 0);
-    let report = |keys: u64, all: u64| {
-        progress.set_length(all);
-        progress.set(keys, format!("{keys} keys"));
-    };
+    let report = |keys: u64, all: u64| progress.set_of(keys, all, format!("{keys} keys"));
     if file == Path::new("-") {
         let mut out = Target::Stream(Box::new(BufWriter::new(io::stdout())));
         let saved = cluster.run(async |client| {
@@ -108,7 +106,7 @@ fn save(file: &Path, is_stale: bool, cluster: &ClusterArgs) -> Result<u8, Failur
     let unfinished = Unfinished::beside(&path);
     // A file that a killed backup left may have other permissions.
     let _ = fs::remove_file(&unfinished.0);
-    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished.0);
+    let created = private_file().create_new(true).open(&unfinished.0);
     let mut out = Target::File(BufWriter::new(created.map_err(|error| unwritable(file, &error))?));
     let saved = cluster.run(async |client| {
         let mut signals = Signals::listen()?;
@@ -220,8 +218,7 @@ fn restore_etcd_snapshot(
     let progress = Progress::bar("restoring", 0);
     let report = |stage| {
         if let Stage::Copying(done, all) = stage {
-            progress.set_length(all);
-            progress.set(done, format!("{done} changes"));
+            progress.set_of(done, all, format!("{done} changes"));
         }
     };
     let imported = cluster.run(async |client| {

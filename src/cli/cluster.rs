@@ -69,11 +69,6 @@ pub(super) struct ClusterArgs {
     pub(super) json: bool,
 }
 
-/// Returns the token of the user from the environment, or an empty one.
-pub(super) fn token() -> Token {
-    security::token_of_environment()
-}
-
 /// Parses a node ID such as `2` or `n2`.
 pub(super) fn parse_node(text: &str) -> Result<NodeId, Failure> {
     match text.strip_prefix('n').unwrap_or(text).parse() {
@@ -95,7 +90,7 @@ pub(super) fn each_endpoint(parsed: &[String]) -> Vec<String> {
     parsed.iter().flat_map(|part| part.split_whitespace()).map(str::to_owned).collect()
 }
 
-/// The address of a cluster.
+/// The address of a cluster, and the credentials for it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Target {
     /// The addresses to connect to.
@@ -106,6 +101,8 @@ pub(super) struct Target {
     pub(super) nodes: Vec<(NodeId, String)>,
     /// The certificate of the authority, or the directory with those of a node. `None`: connect without TLS.
     pub(super) certificates: Option<PathBuf>,
+    /// The token of the user, or an empty one.
+    pub(super) token: Token,
 }
 
 impl Target {
@@ -117,6 +114,7 @@ impl Target {
             cluster: config.cluster.id.clone(),
             nodes: nodes.collect(),
             certificates: certificates.cloned(),
+            token: Token::default(),
         }
     }
 
@@ -130,22 +128,12 @@ impl Target {
 
     /// Creates a client on this thread. It connects when the first request is sent.
     pub(super) async fn client(&self, timeout: Duration, stateless: bool) -> Result<Client, Failure> {
-        self.client_with(token(), timeout, stateless).await
-    }
-
-    /// Like [`client`](Self::client), with another token than that of the environment.
-    pub(super) async fn client_with(
-        &self,
-        token: Token,
-        timeout: Duration,
-        stateless: bool,
-    ) -> Result<Client, Failure> {
         let options = ClientOptions {
             cluster: self.cluster.clone(),
             deadline: Some(timeout),
             stateless,
             transport: self.transport()?,
-            token,
+            token: self.token.clone(),
             ..ClientOptions::new(self.endpoints.clone())
         };
         Ok(Client::local(options).await?)
@@ -153,12 +141,13 @@ impl Target {
 }
 
 impl ClusterArgs {
-    /// Returns the addresses and certificates of the cluster.
+    /// Returns the addresses of the cluster, and the certificates and the token for it.
     pub(super) fn target(&self) -> Result<Target, Failure> {
         let mut target = self.locate(std::env::var(ENDPOINTS_VARIABLE).ok())?;
         let environment = std::env::var_os(CERTIFICATES_VARIABLE).filter(|path| !path.is_empty());
         let named = self.certificates.clone().or(target.certificates);
         target.certificates = named.or(environment.map(PathBuf::from));
+        target.token = security::token_of_environment();
         Ok(target)
     }
 
@@ -241,13 +230,13 @@ pub(super) async fn close(client: Client) {
     let _ = client.with_deadline(CLOSE_TIMEOUT).close().await;
 }
 
-/// Waits until a shard answers a linearizable read, which proves that it has a leader and a majority.
+/// Waits until a shard answers a linearizable read in a range, which proves that it has a leader and a majority.
 ///
 /// # Errors
 /// The shard did not answer within the timeout.
-pub(super) async fn probe(client: &Client, shard: ShardId) -> Result<(), Failure> {
+pub(super) async fn probe(client: &Client, shard: ShardId, range: Range) -> Result<(), Failure> {
     // A read of a single key would go to the shard of that key.
-    let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
+    let any = Range { max_keys: 1, keys_only: true, ..range };
     client.with_shard(shard).range(any).await?;
     Ok(())
 }

@@ -161,22 +161,20 @@ impl Args {
         let progress = Progress::bar("importing", 0);
         let has_asked = Cell::new(false);
         let idle = humantime::format_duration(self.idle);
-        move |stage| {
-            let (done, all, text) = match stage {
-                Stage::Copying(done, all) => (done, all, format!("copied {done} of {all}")),
-                Stage::Comparing(done, all) => (done, all, format!("compared {done} of {all} keys")),
-                Stage::Following(revision) => {
-                    if !has_asked.replace(true) {
-                        progress.print(&format!(
-                            "copied all keys; stop the programs that write to etcd. The import finishes after {idle} \
-                             without a write"
-                        ));
-                    }
-                    (1, 1, format!("following etcd at revision {revision}"))
+        move |stage| match stage {
+            Stage::Copying(done, all) => progress.set_of(done, all, format!("copied {done} of {all}")),
+            Stage::Comparing(done, all) => {
+                progress.set_of(done, all, format!("compared {done} of {all} keys"))
+            }
+            Stage::Following(revision) => {
+                if !has_asked.replace(true) {
+                    progress.print(&format!(
+                        "copied all keys; stop the programs that write to etcd. The import finishes after {idle} \
+                         without a write"
+                    ));
                 }
-            };
-            progress.set_length(all);
-            progress.set(done, text);
+                progress.set_of(1, 1, format!("following etcd at revision {revision}"));
+            }
         }
     }
 }

@@ -31,9 +31,10 @@ impl Progress {
         Self(bar)
     }
 
-    /// Sets the number of steps.
-    pub(super) fn set_length(&self, length: u64) {
+    /// Like [`set`](Self::set), for work whose number of steps was not known at its start.
+    pub(super) fn set_of(&self, position: u64, length: u64, message: String) {
         self.0.set_length(length);
+        self.set(position, message);
     }
 
     /// Sets the number of finished steps, and the message.

@@ -100,12 +100,10 @@ impl Args {
             if stage != Stage::Checking && stopped_at.get().is_none() {
                 stopped_at.set(Some(Instant::now()));
             }
-            bar.set_length(all);
-            bar.set(keys, format!("{keys} keys {what}"));
+            bar.set_of(keys, all, format!("{keys} keys {what}"));
         };
         let summary = self.cluster.run_at(&old_target, async |old| {
-            let token = new_token();
-            let new = new_target.client_with(token, self.cluster.timeout, false).await?;
+            let new = new_target.client(self.cluster.timeout, false).await?;
             let port_move = self.port.port_move();
             let reshard =
                 Reshard { old, new: &new, port_move, accepts_losses: self.force, file, progress: &progress };
@@ -154,12 +152,10 @@ impl Args {
         if self.to_certificates.is_some() {
             target.certificates.clone_from(&self.to_certificates);
         }
+        let new_token = std::env::var(NEW_TOKEN_VARIABLE);
+        target.token = new_token.map_or_else(|_| old.token.clone(), |token| Token::from(token.trim()));
         Ok(target)
     }
-}
-
-fn new_token() -> Token {
-    std::env::var(NEW_TOKEN_VARIABLE).map_or_else(|_| cluster::token(), |token| Token::from(token.trim()))
 }
 
 /// Stop or resume all changes of keys and leases.

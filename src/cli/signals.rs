@@ -1,43 +1,27 @@
 //! The signals that stop a command.
 
-use std::future::pending;
-
+use futures_util::future::select_all;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::node::exit::{self, Failure};
 
 /// Receives SIGINT, SIGTERM and SIGHUP.
-pub(super) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    /// `None`: the command was started with `nohup`, so it must survive its terminal.
-    hangup: Option<Signal>,
-}
+pub(super) struct Signals(Vec<Signal>);
 
 impl Signals {
     /// Starts to receive the signals, which then no longer end the process. Panics outside a tokio runtime.
     pub(super) fn listen() -> Result<Self, Failure> {
-        let hangup = if is_ignored(libc::SIGHUP) { None } else { Some(watch(SignalKind::hangup())?) };
-        Ok(Signals {
-            interrupt: watch(SignalKind::interrupt())?,
-            terminate: watch(SignalKind::terminate())?,
-            hangup,
-        })
+        let mut signals = vec![watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?];
+        // A command that was started with `nohup` must survive its terminal.
+        if !is_ignored(libc::SIGHUP) {
+            signals.push(watch(SignalKind::hangup())?);
+        }
+        Ok(Signals(signals))
     }
 
-    /// Waits for the next signal and returns its number.
-    pub(super) async fn any(&mut self) -> i32 {
-        let hangup = async {
-            match &mut self.hangup {
-                Some(hangup) => hangup.recv().await,
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            _ = self.interrupt.recv() => libc::SIGINT,
-            _ = self.terminate.recv() => libc::SIGTERM,
-            _ = hangup => libc::SIGHUP,
-        }
+    /// Waits for the next signal.
+    pub(super) async fn any(&mut self) {
+        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
     }
 
     /// Does some work until the next signal, which makes it fail with the message that `interrupted` returns.
@@ -50,7 +34,7 @@ impl Signals {
             // If the work handles signals itself, its message is more precise.
             biased;
             result = work => result,
-            _ = self.any() => Err(Failure::new(exit::INTERRUPTED, interrupted())),
+            () = self.any() => Err(Failure::new(exit::INTERRUPTED, interrupted())),
         }
     }
 }

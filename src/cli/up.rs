@@ -11,12 +11,11 @@ use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::cluster::Target;
+use super::cluster::{Target, probe};
 use super::migrate;
 use super::node::load;
 use super::output;
 use super::signals::{Signals, watch};
-use crate::client::Client;
 use crate::launcher::{Console, Launcher, Notice, Order, Outcome, Settings, check_addresses};
 use crate::logic::access::Token;
 use crate::logic::cluster::RESERVED_KEYS;
@@ -149,7 +148,7 @@ impl Up {
             tokio::select! {
                 biased;
                 Some(notice) = notices.recv() => self.handle_notice(&notice),
-                _ = signals.any() => self.handle_signal(),
+                () = signals.any() => self.handle_signal(),
                 _ = retry.recv() => {
                     self.console.say("starting the nodes that are down");
                     self.order(Order::Retry);
@@ -329,27 +328,21 @@ impl Up {
 
 /// Waits until every shard answers a linearizable read, which requires a leader and a majority.
 fn wait_until_ready(config: &Config) -> impl Future<Output = Result<(), Failure>> + use<> {
-    let target = Target::of(config);
     let timeout = Duration::from_secs(config.launcher.ready_timeout_s);
     // Logins may be on, so the launcher connects as a part of its nodes. They report a damaged file themselves.
     let store_of =
         |node: NodeId| Some(RealFiles(config.data_dir(node)).read_map().ok()??.nodes.get(&node)?.store);
     let store = config.cluster.nodes.iter().find_map(|node| store_of(node.id).filter(|store| *store != 0));
+    let target = Target { token: Token::default().within_node(store.unwrap_or(0)), ..Target::of(config) };
     async move {
-        let client =
-            target.client_with(Token::default().within_node(store.unwrap_or(0)), timeout, true).await?;
+        let client = target.client(timeout, true).await?;
+        // A shard that is closed for a restore still serves the keys of the cluster itself.
+        let wait_for_leader = |shard| probe(&client, shard, Range::prefix(RESERVED_KEYS));
         // The cluster knows the number of shards better than the configuration, once it has been created.
-        wait_for_leader(&client, ShardId(1)).await?;
+        wait_for_leader(ShardId(1)).await?;
         for shard in client.sharding().await?.all().skip(1) {
-            wait_for_leader(&client, shard).await?;
+            wait_for_leader(shard).await?;
         }
         Ok(())
     }
-}
-
-/// Reads a key of the cluster itself, which also a shard serves that is closed for a restore.
-async fn wait_for_leader(client: &Client, shard: ShardId) -> Result<(), Failure> {
-    let any = Range { max_keys: 1, keys_only: true, ..Range::prefix(RESERVED_KEYS) };
-    client.with_shard(shard).range(any).await?;
-    Ok(())
 }

@@ -2,21 +2,17 @@
 //! `docs/wire.md`, like the benchmarks of other stores. This measures the cluster without the routing and retries of
 //! the library. A client stops at its first error, which is part of the report.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::load::{Load, Recorder};
-use crate::cli::cluster::token;
 use crate::cli::progress::Progress;
 use crate::client::Client;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Command, LeaseId, Op, OpResult, Reply, Stamp};
 use crate::messages::client::{Answer, Consistency, Request, RequestBody, Response};
 use crate::messages::wire::{Hello, Packet};
@@ -36,7 +32,6 @@ const REBALANCE_TIME: Duration = Duration::from_secs(20);
 /// A cluster whose leaders are known.
 pub(super) struct Found {
     client: Client,
-    sharding: Sharding,
     /// The addresses of all leaders, each with its shards.
     leaders: Vec<(String, Vec<ShardId>)>,
 }
@@ -47,22 +42,15 @@ pub(super) async fn start(
     found: Found,
     recorder: &Recorder,
 ) -> Result<Vec<JoinHandle<()>>, Failure> {
-    let Found { client, sharding, leaders } = found;
-    let mut keys: BTreeMap<ShardId, Vec<Bytes>> = BTreeMap::new();
-    load.keys.iter().for_each(|key| keys.entry(sharding.shard_of(key)).or_default().push(key.clone()));
-    if let Some(shard) = sharding.all().find(|shard| !keys.contains_key(shard)) {
-        return Err(Failure::usage(format!("no key belongs to {shard}; use a larger --keys")));
-    }
-    let keys = Rc::new(keys);
+    let Found { client, leaders } = found;
     let mut tasks = Vec::new();
     for number in 0..load.conns {
         // Each connection goes to one leader. Its clients are spread over the shards of this leader.
         let (leader, shards) = &leaders[number as usize % leaders.len()];
-        let clients = shards.iter().cycle().take(share(load.clients, number, load.conns) as usize);
+        let clients = shards.iter().cycle().take(share(load.args.clients, number, load.conns) as usize);
         let clients = join_all(clients.map(|shard| LoadClient::new(&client, load, *shard))).await;
         let client_connection = ClientConnection {
             load: load.clone(),
-            keys: keys.clone(),
             recorder: recorder.clone(),
             outbound: Outbound::new(&NetSettings::default(), true),
             random: fastrand::Rng::new(),
@@ -82,7 +70,7 @@ fn share(clients: u64, number: u64, conns: u64) -> u64 {
 /// Finds the leaders. This may take a while, so it precedes the measurement: it waits up to the timeout for elections,
 /// and for leaders that are about to move.
 pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
-    let client = load.target.client(load.timeout, true).await?;
+    let client = load.target.client(load.args.cluster.timeout, true).await?;
     let sharding = client.sharding().await?;
     let map = client.cluster().await?;
     let started = Instant::now();
@@ -95,7 +83,7 @@ pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
         let will_move =
             |shard| map.preferred_leader(shard).is_some_and(|node| node != found[&shard].0 && is_up(node));
         match sharding.all().find(|shard| !found.contains_key(shard)) {
-            Some(shard) if last_led.elapsed() >= load.timeout => {
+            Some(shard) if last_led.elapsed() >= load.args.cluster.timeout => {
                 return Err(Failure::new(exit::UNAVAILABLE, format!("{shard} has no leader; try again")));
             }
             Some(_) => {}
@@ -106,6 +94,9 @@ pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
         }
         sleep(ELECTION_INTERVAL).await;
     };
+    if let Some(shard) = sharding.all().find(|shard| !load.by_shard.contains_key(shard)) {
+        return Err(Failure::usage(format!("no key belongs to {shard}; use a larger --keys")));
+    }
     let found = cluster_status::leaders(&asked);
     let mut leaders = Vec::new();
     for (node, address) in addresses(&map) {
@@ -114,11 +105,11 @@ pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
             leaders.push((address, led));
         }
     }
-    Ok(Found { client, sharding, leaders })
+    Ok(Found { client, leaders })
 }
 
 async fn connect(load: &Load, address: &str) -> Result<Connection, Failure> {
-    let hello = Hello { token: token(), ..client_hello(&load.target.cluster) };
+    let hello = Hello { token: load.target.token.clone(), ..client_hello(&load.target.cluster) };
     let transport = load.target.transport()?;
     let settings = NetSettings::default();
     let opened = dial(&*transport, address, &hello, None, &settings).await;
@@ -130,7 +121,6 @@ async fn connect(load: &Load, address: &str) -> Result<Connection, Failure> {
 /// A connection and the clients that share it. The ID of a request is the index of its client.
 struct ClientConnection {
     load: Rc<Load>,
-    keys: Rc<BTreeMap<ShardId, Vec<Bytes>>>,
     recorder: Recorder,
     outbound: Outbound,
     random: fastrand::Rng,
@@ -151,7 +141,7 @@ impl LoadClient {
     /// Creates a client, with a session if it needs one.
     async fn new(client: &Client, load: &Load, shard: ShardId) -> Result<Self, Failure> {
         let mut session = None;
-        if load.read_percent < 100 && !load.stateless {
+        if load.read_percent < 100 && !load.args.cluster.stateless {
             let open = Command::Grant { ttl_ms: 0, window: 1 };
             let OpResult::Lease { lease, .. } = client.with_shard(shard).write(open).await?.result else {
                 return Err(Failure::internal("the node did not open a session"));
@@ -205,25 +195,20 @@ impl ClientConnection {
     }
 
     fn send_next(&mut self, number: usize) {
-        let keys = &self.keys[&self.clients[number].shard];
+        let client = &mut self.clients[number];
+        let keys = &self.load.by_shard[&client.shard];
         let key = keys[self.random.usize(..keys.len())].clone();
-        if self.random.u8(..100) < self.load.read_percent {
-            let consistency = Consistency::Linearizable;
-            let body = RequestBody::Read { op: Op::Get { key }, consistency, wait_ms: 0 };
-            return self.send(number, true, body);
-        }
-        let client = &mut self.clients[number];
-        client.seq += 1;
-        // All requests with a lower number have been answered.
-        let seq = client.seq;
-        let stamp = client.session.map(|session| Stamp { session, seq, acked_below: seq });
-        let command = Command::Do(Op::put(key, self.load.value.clone()));
-        self.send(number, false, RequestBody::Write { stamp, command });
-    }
-
-    fn send(&mut self, number: usize, is_read: bool, body: RequestBody) {
-        let client = &mut self.clients[number];
-        client.is_read = is_read;
+        client.is_read = self.random.u8(..100) < self.load.read_percent;
+        let body = if client.is_read {
+            RequestBody::Read { op: Op::Get { key }, consistency: Consistency::Linearizable, wait_ms: 0 }
+        } else {
+            client.seq += 1;
+            // All requests with a lower number have been answered.
+            let seq = client.seq;
+            let stamp = client.session.map(|session| Stamp { session, seq, acked_below: seq });
+            let command = Command::Do(Op::put(key, self.load.value.clone()));
+            RequestBody::Write { stamp, command }
+        };
         client.sent = Instant::now();
         let request = Request { id: number as u64, shard: client.shard, body };
         if let Err(error) = self.outbound.try_send(request) {

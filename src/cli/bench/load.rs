@@ -10,13 +10,13 @@ use futures_util::future::join_all;
 use hdrhistogram::Histogram;
 use tokio::task::JoinHandle;
 
-use super::direct;
-use crate::cli::cluster::{Target, close};
+use super::{Args, Workload, direct};
+use crate::cli::cluster::{Target, close, probe};
 use crate::cli::progress::Progress;
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
-use crate::logic::kv::Sharding;
-use crate::logic::kv::op::Op;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Op, Range};
 use crate::node::exit::Failure;
 
 /// The highest latency of the histograms. Higher ones are counted as this one.
@@ -29,59 +29,69 @@ const FILL_BATCH: usize = 128;
 const FILL_WIDTH: usize = 16;
 
 /// The parameters of a measurement.
-#[derive(Default)]
 pub(super) struct Load {
+    pub(super) args: Args,
     pub(super) target: Target,
-    pub(super) timeout: Duration,
-    pub(super) stateless: bool,
-    /// Bypass the client library.
-    pub(super) direct: bool,
-    pub(super) clients: u64,
     pub(super) conns: u64,
     pub(super) read_percent: u8,
     pub(super) keys: Vec<Bytes>,
-    /// If present, the writes are transactions.
-    pub(super) spread: Option<Spread>,
-    /// If present, the writes are transfers to this account.
-    pub(super) hot_key: Option<Bytes>,
+    /// The keys of each shard that has any. Empty unless the clients choose their keys by shard.
+    pub(super) by_shard: BTreeMap<ShardId, Vec<Bytes>>,
+    /// The account that receives all transfers.
+    hot_key: Bytes,
     pub(super) value: Bytes,
-    pub(super) warmup: Duration,
-    pub(super) measured: Duration,
 }
 
-/// How the keys of a transaction are chosen.
-pub(super) struct Spread {
-    /// The number of keys in a transaction, and of their shards.
-    keys: usize,
-    shards: usize,
-    /// The keys of each shard that has any.
-    by_shard: Vec<Vec<Bytes>>,
-}
+impl Load {
+    pub(super) fn new(target: Target, args: Args) -> Self {
+        let conns = args.conns.unwrap_or(args.clients.min(64)).min(args.clients);
+        let read_percent = match args.workload {
+            Workload::Put | Workload::Txn | Workload::Transfer => 0,
+            Workload::Get => 100,
+            Workload::Mixed => args.read_percent,
+        };
+        let keys = keys(&args.key_prefix, args.keys);
+        let hot_key = format!("{}hot", args.key_prefix).into();
+        let value = value(args.value_size);
+        Load { args, target, conns, read_percent, keys, by_shard: BTreeMap::new(), hot_key, value }
+    }
 
-impl Spread {
-    pub(super) fn new(
-        keys: usize,
-        shards: usize,
-        all: &[Bytes],
-        sharding: Sharding,
-    ) -> Result<Self, Failure> {
-        let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        all.iter().for_each(|key| by_shard.entry(sharding.shard_of(key)).or_default().push(key.clone()));
-        let most = by_shard.len().min(keys);
-        if shards > most {
+    async fn client(&self) -> Result<Client, Failure> {
+        self.target.client(self.args.cluster.timeout, self.args.cluster.stateless).await
+    }
+
+    /// Checks that every shard serves, and prepares the keys.
+    pub(super) async fn prepare(&mut self) -> Result<(), Failure> {
+        let client = self.client().await?;
+        let sharding = client.sharding().await?;
+        for shard in sharding.all() {
+            probe(&client, shard, Range::default()).await?;
+        }
+        if self.args.workload == Workload::Txn || self.args.direct {
+            for key in &self.keys {
+                self.by_shard.entry(sharding.shard_of(key)).or_default().push(key.clone());
+            }
+        }
+        let most = self.by_shard.len().min(self.args.txn_keys.into());
+        if self.args.workload == Workload::Txn && usize::from(self.args.txn_shards) > most {
             return Err(Failure::usage(format!(
                 "--txn-shards can be at most {most}: it is limited by --txn-keys, and by the shards that have keys"
             )));
         }
-        Ok(Spread { keys, shards, by_shard: by_shard.into_values().collect() })
+        if self.read_percent > 0 && !self.args.no_fill {
+            fill(&client, self).await?;
+        }
+        close(client).await;
+        Ok(())
     }
 
-    /// Returns puts of random keys in random shards.
-    fn puts(&self, value: &Bytes, random: &mut fastrand::Rng) -> Vec<Op> {
-        let mut shards: Vec<_> = self.by_shard.iter().collect();
+    /// Returns the operations of a transaction: puts of random keys in random shards.
+    fn puts(&self, random: &mut fastrand::Rng) -> Vec<Op> {
+        let mut shards: Vec<_> = self.by_shard.values().collect();
         random.shuffle(&mut shards);
-        let put = |keys: &&Vec<Bytes>| Op::put(keys[random.usize(..keys.len())].clone(), value.clone());
-        shards[..self.shards].iter().cycle().take(self.keys).map(put).collect()
+        shards.truncate(self.args.txn_shards.into());
+        let put = |keys: &&Vec<Bytes>| Op::put(keys[random.usize(..keys.len())].clone(), self.value.clone());
+        shards.iter().cycle().take(self.args.txn_keys.into()).map(put).collect()
     }
 }
 
@@ -201,7 +211,7 @@ impl Recorder {
 }
 
 /// Returns `n` keys of the same length, in a single allocation.
-pub(super) fn keys(prefix: &str, n: u64) -> Vec<Bytes> {
+fn keys(prefix: &str, n: u64) -> Vec<Bytes> {
     let digits = n.to_string().len();
     let length = prefix.len() + digits;
     let mut all = BytesMut::new();
@@ -213,12 +223,13 @@ pub(super) fn keys(prefix: &str, n: u64) -> Vec<Bytes> {
 }
 
 /// Returns random bytes, which cannot be compressed.
-pub(super) fn value(size: u32) -> Bytes {
+fn value(size: u32) -> Bytes {
     std::iter::repeat_with(|| fastrand::u8(..)).take(size as usize).collect()
 }
 
 /// Writes every key.
-pub(super) async fn fill(client: &Client, load: &Load, progress: impl Fn(u64)) -> Result<(), Failure> {
+async fn fill(client: &Client, load: &Load) -> Result<(), Failure> {
+    let progress = Progress::bar("writing the keys", load.keys.len() as u64);
     // A batch stays below half of the default limits.max_txn_bytes. With several shards it would span them all, and
     // single puts are faster.
     let is_single = client.sharding().await?.is_single();
@@ -231,26 +242,28 @@ pub(super) async fn fill(client: &Client, load: &Load, progress: impl Fn(u64)) -
         let writes = round.chunks(batch).map(|keys| client.batch(keys.iter().map(put).collect()));
         join_all(writes).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         done += round.len() as u64;
-        progress(done);
+        progress.set(done, format!("{done} keys"));
     }
     Ok(())
 }
 
 /// Runs the clients for the length of the measurement.
 pub(super) async fn measure(load: &Rc<Load>) -> Result<Measured, Failure> {
-    let found = if load.direct { Some(direct::find(load).await?) } else { None };
+    let found = if load.args.direct { Some(direct::find(load).await?) } else { None };
     let measured = Rc::new(RefCell::new(Measured::new()));
-    let recorder = Recorder { measured, start: Instant::now() + load.warmup, length: load.measured };
+    let warmup = Duration::from_secs(load.args.warmup);
+    let length = Duration::from_secs(load.args.seconds);
+    let recorder = Recorder { measured, start: Instant::now() + warmup, length };
     let mut connections = Vec::new();
     let tasks = if let Some(found) = found {
         direct::start(load, found, &recorder).await?
     } else {
         for _ in 0..load.conns {
-            connections.push(load.target.client(load.timeout, load.stateless).await?);
+            connections.push(load.client().await?);
         }
         start_clients(load, &recorder, &connections)
     };
-    recorder.show_progress(load.warmup).await;
+    recorder.show_progress(warmup).await;
     // Requests in flight are abandoned, and the sessions of direct clients expire.
     tasks.iter().for_each(JoinHandle::abort);
     let measured = recorder.finish();
@@ -260,7 +273,7 @@ pub(super) async fn measure(load: &Rc<Load>) -> Result<Measured, Failure> {
 
 /// Starts all clients. Each has its own task, so that an answer wakes only that client.
 fn start_clients(load: &Rc<Load>, recorder: &Recorder, connections: &[Client]) -> Vec<JoinHandle<()>> {
-    let clients = connections.iter().cycle().take(load.clients as usize);
+    let clients = connections.iter().cycle().take(load.args.clients as usize);
     let runs = clients.map(|client| run_client(client.clone(), load.clone(), recorder.clone()));
     runs.map(tokio::task::spawn_local).collect()
 }
@@ -276,12 +289,13 @@ async fn run_client(client: Client, load: Rc<Load>, recorder: Recorder) {
             // Every key was written before, so a missing key is an error.
             let found = client.get(key.clone()).await;
             found.and_then(|found| found.map(drop).ok_or(ClerkError::NotFound { key }))
-        } else if let Some(spread) = &load.spread {
-            client.batch(spread.puts(&load.value, &mut random)).await.map(drop)
-        } else if let Some(hot) = &load.hot_key {
+        } else if load.args.workload == Workload::Txn {
+            client.batch(load.puts(&mut random)).await.map(drop)
+        } else if load.args.workload == Workload::Transfer {
             // The other workloads leave values that are not numbers.
             let account = [&key[..], b":account"].concat().into();
-            let transfer = vec![Op::Incr { key: account, by: -1 }, Op::Incr { key: hot.clone(), by: 1 }];
+            let transfer =
+                vec![Op::Incr { key: account, by: -1 }, Op::Incr { key: load.hot_key.clone(), by: 1 }];
             client.batch(transfer).await.map(drop)
         } else {
             client.put(key, load.value.clone()).await.map(drop)

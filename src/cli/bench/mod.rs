@@ -10,16 +10,14 @@ mod load;
 mod report;
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 
-use super::cluster::{ClusterArgs, Target, close, probe};
+use super::cluster::ClusterArgs;
 use super::output;
-use super::progress::Progress;
 use super::text::parse_size;
 use crate::node::exit::Failure;
-use load::{Load, Spread};
+use load::Load;
 use report::Report;
 
 /// Measure the throughput and latency of the cluster.
@@ -109,57 +107,14 @@ impl Args {
         if self.direct && matches!(self.workload, Workload::Txn | Workload::Transfer) {
             return Err(Failure::usage("--direct cannot measure transactions"));
         }
-        let mut load = self.load(self.cluster.target()?);
+        let mut load = Load::new(self.cluster.target()?, self);
         // All clients run on this thread, which saves switches between threads.
         let report = actix::System::new().block_on(async {
-            self.prepare(&mut load).await?;
+            load.prepare().await?;
             let load = Rc::new(load);
             load::measure(&load).await.map(|measured| Report { load, measured })
         })?;
-        output::print(self.cluster.json, report.text(), &report.json())?;
+        output::print(report.load.args.cluster.json, report.text(), &report.json())?;
         report.exit_code()
-    }
-
-    fn load(&self, target: Target) -> Load {
-        let conns = self.conns.unwrap_or(self.clients.min(64)).min(self.clients);
-        let read_percent = match self.workload {
-            Workload::Put | Workload::Txn | Workload::Transfer => 0,
-            Workload::Get => 100,
-            Workload::Mixed => self.read_percent,
-        };
-        Load {
-            target,
-            timeout: self.cluster.timeout,
-            stateless: self.cluster.stateless,
-            direct: self.direct,
-            clients: self.clients,
-            conns,
-            read_percent,
-            keys: load::keys(&self.key_prefix, self.keys),
-            spread: None,
-            hot_key: (self.workload == Workload::Transfer).then(|| format!("{}hot", self.key_prefix).into()),
-            value: load::value(self.value_size),
-            warmup: Duration::from_secs(self.warmup),
-            measured: Duration::from_secs(self.seconds),
-        }
-    }
-
-    /// Checks that every shard serves, and prepares the keys.
-    async fn prepare(&self, load: &mut Load) -> Result<(), Failure> {
-        let client = load.target.client(load.timeout, load.stateless).await?;
-        let sharding = client.sharding().await?;
-        for shard in sharding.all() {
-            probe(&client, shard).await?;
-        }
-        if self.workload == Workload::Txn {
-            load.spread =
-                Some(Spread::new(self.txn_keys.into(), self.txn_shards.into(), &load.keys, sharding)?);
-        }
-        if load.read_percent > 0 && !self.no_fill {
-            let progress = Progress::bar("writing the keys", load.keys.len() as u64);
-            load::fill(&client, load, |done| progress.set(done, format!("{done} keys"))).await?;
-        }
-        close(client).await;
-        Ok(())
     }
 }

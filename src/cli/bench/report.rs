@@ -6,6 +6,7 @@ use std::rc::Rc;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
+use super::Workload;
 use super::load::{Load, Measured, PARTS, Successes};
 use crate::cli::text::counted;
 use crate::node::exit::{self, Failure};
@@ -19,7 +20,8 @@ pub(super) struct Report {
 impl Report {
     /// Returns each kind of operation that was measured.
     fn kinds(&self) -> impl Iterator<Item = (&'static str, &Successes)> {
-        let write = if self.load.spread.is_some() || self.load.hot_key.is_some() { "txn" } else { "put" };
+        let write =
+            if matches!(self.load.args.workload, Workload::Txn | Workload::Transfer) { "txn" } else { "put" };
         let kinds = [(write, &self.measured.writes), ("get", &self.measured.reads)];
         kinds.into_iter().filter(|(_, successes)| !successes.latencies.is_empty())
     }
@@ -29,7 +31,7 @@ impl Report {
     }
 
     fn rate(&self, operations: u64) -> f64 {
-        operations as f64 / self.load.measured.as_secs_f64()
+        operations as f64 / self.load.args.seconds as f64
     }
 
     fn part_rate(&self, part: &Histogram<u64>) -> f64 {
@@ -38,14 +40,14 @@ impl Report {
 
     /// Formats the report as text.
     pub(super) fn text(&self) -> String {
-        let Load { clients, conns, keys, value, measured, .. } = &*self.load;
+        let Load { args, conns, keys, value, .. } = &*self.load;
         let mut text = format!(
             "{}, {}; values of {} bytes, {}; {} s\n",
-            counted(*clients, "client"),
+            counted(args.clients, "client"),
             counted(*conns, "connection"),
             value.len(),
             counted(keys.len() as u64, "key"),
-            measured.as_secs()
+            args.seconds
         );
         for (kind, Successes { latencies, longest_pause: pause, .. }) in self.kinds() {
             let rate = self.rate(latencies.len());
@@ -74,10 +76,10 @@ impl Report {
 
     /// Formats the report as JSON. Latencies are in microseconds.
     pub(super) fn json(&self) -> Value {
-        let Load { clients, conns, keys, value, measured, .. } = &*self.load;
+        let Load { args, conns, keys, value, .. } = &*self.load;
         let mut report = json!({
-            "clients": clients, "connections": conns, "keys": keys.len(),
-            "value_bytes": value.len(), "seconds": measured.as_secs_f64(),
+            "clients": args.clients, "connections": conns, "keys": keys.len(),
+            "value_bytes": value.len(), "seconds": args.seconds as f64,
             "operations": self.operations(), "operations_per_s": self.rate(self.operations()),
             "errors": self.measured.errors, "first_error": self.measured.first_error,
         });
@@ -106,7 +108,7 @@ impl Report {
             }
             None if operations > 0 => return Ok(exit::OK),
             None => {
-                let seconds = self.load.measured.as_secs();
+                let seconds = self.load.args.seconds;
                 format!("no operation was answered within {seconds} s; try a larger --seconds")
             }
         };
@@ -133,8 +135,12 @@ fn latency(histogram: &Histogram<u64>) -> serde_json::Map<String, Value> {
 mod tests {
     use std::time::Duration;
 
+    use clap::{Args as _, FromArgMatches};
+
     use super::*;
+    use crate::cli::bench::Args;
     use crate::cli::bench::load::Pause;
+    use crate::cli::cluster::Target;
 
     fn report(errors: u64, latencies: &[u64]) -> Report {
         let mut measured = Measured::new();
@@ -142,7 +148,10 @@ mod tests {
         latencies.iter().for_each(|&micros| measured.parts[PARTS - 1].saturating_record(micros));
         measured.errors = errors;
         measured.first_error = (errors > 0).then(|| "no leader".into());
-        let load = Rc::new(Load { measured: Duration::from_secs(2), ..Load::default() });
+        let parser = Args::augment_args(clap::Command::new("bench"));
+        let matches = parser.get_matches_from(["bench", "put", "--seconds", "2", "--keys", "1"]);
+        let args = Args::from_arg_matches(&matches).expect("valid arguments");
+        let load = Rc::new(Load::new(Target::default(), args));
         measured.writes.longest_pause =
             Pause { from: Duration::from_millis(500), to: Duration::from_millis(750) };
         Report { load, measured }
