@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::future::pending;
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, ExitStatus};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -83,16 +83,6 @@ pub(super) struct Args {
     status: bool,
     #[command(flatten)]
     pub(super) cluster: ClusterArgs,
-}
-
-/// Why the wait for the command is over.
-enum Ending {
-    /// It has exited by itself. A server that it has started keeps running.
-    Finished(ExitStatus),
-    /// It has ended by or after a signal, or after the loss of the lock.
-    Interrupted(ExitStatus),
-    /// The lock is lost, or about to be.
-    LockLost,
 }
 
 impl Args {
@@ -193,14 +183,7 @@ impl Args {
         }
         let stops = relay.catch_stops();
         let mut processes = self.start(guard, target)?;
-        let ending = self.supervise(&mut processes, guard, relay, &stops).await;
-        if !matches!(ending, Ending::Finished(_)) {
-            self.terminate(&mut processes, guard).await;
-        }
-        match ending {
-            Ending::Finished(status) | Ending::Interrupted(status) => Ok(exit_code(status)),
-            Ending::LockLost => Err(self.lost("while the command ran, so the command was terminated")),
-        }
+        self.supervise(&mut processes, guard, relay, &stops).await
     }
 
     /// Returns how long before the end of a lease that cannot be renewed the command gets SIGTERM.
@@ -225,25 +208,29 @@ impl Args {
         processes.map_err(|error| Failure::usage(format!("cannot run {program:?}: {error}")))
     }
 
-    /// Passes signals on to the command until it exits or the lock is lost.
+    /// Passes signals on to the command until it exits or the lock is lost. Returns its exit code.
     async fn supervise(
         &self,
         processes: &mut ProcessTree,
         guard: &LockGuard,
         relay: &mut Relay,
         stops: &CaughtStops,
-    ) -> Ending {
+    ) -> Result<u8, Failure> {
         let mut is_interrupted = false;
         let mut stop = None;
         loop {
             if let Some(status) = processes.status() {
                 // Ctrl-C may have ended the command before it was received here.
                 is_interrupted |= relay.is_interrupted() || status.signal().is_some() || !guard.is_held();
-                return if is_interrupted { Ending::Interrupted(status) } else { Ending::Finished(status) };
+                // If the command has exited by itself, a server that it has started keeps running.
+                if is_interrupted {
+                    self.terminate(processes, guard).await;
+                }
+                return Ok(exit_code(status));
             }
             tokio::select! {
                 biased;
-                () = guard.ends_within(self.margin()) => return Ending::LockLost,
+                () = guard.ends_within(self.margin()) => break,
                 signal = relay.next() => {
                     match signal.number {
                         libc::SIGCHLD => continue,
@@ -264,6 +251,8 @@ impl Args {
                 }
             }
         }
+        self.terminate(processes, guard).await;
+        Err(self.lost("while the command ran, so the command was terminated"))
     }
 
     /// Ends all processes: with SIGTERM, and with SIGKILL after the grace period or just before the lease ends.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -204,7 +203,8 @@ impl Args {
 
     /// Runs all seeds. Each thread runs one at a time.
     fn run_all(&self, seeds: Range<u64>) -> Totals {
-        let next = AtomicU64::new(seeds.start);
+        let remaining = Mutex::new(seeds.clone());
+        let next_seed = || remaining.lock().next();
         let totals = Mutex::new(Totals::default());
         let progress = Progress::bar("seeds", seeds.end - seeds.start);
         let available = thread::available_parallelism().map_or(1, |count| count.get() as u64);
@@ -212,11 +212,7 @@ impl Args {
         thread::scope(|scope| {
             for _ in 0..threads {
                 scope.spawn(|| {
-                    loop {
-                        let seed = next.fetch_add(1, Ordering::Relaxed);
-                        if seed >= seeds.end {
-                            return;
-                        }
+                    while let Some(seed) = next_seed() {
                         let plan = self.plan(seed, false);
                         let outcome = self.scenario.run(&plan);
                         let failure = self.failure(&plan, &outcome);
