@@ -129,8 +129,9 @@ pub(super) fn read_block(
     Ok((HEADER + stored) as u64)
 }
 
-pub(super) fn corrupt(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+/// Returns the error for invalid data in a file.
+pub(super) fn corrupt(what: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
 /// Appends a pair in the format of a block.

@@ -11,6 +11,7 @@
 
 use std::io::{self, BufRead, Read};
 
+use super::block::corrupt;
 use crate::logic::split::{Format, MAX_CHUNK_BYTES};
 
 /// No byte of Snappy or LZ4 stands for more uncompressed bytes than this.
@@ -66,26 +67,23 @@ impl<R: BufRead> Blocks<R> {
 
     /// Returns the uncompressed length of the chunk, which may be at most `most`.
     fn decompress(&mut self, most: usize) -> io::Result<usize> {
-        let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
         if self.format == Format::Lz4 {
             self.chunk.resize(most, 0);
             let length = lz4_flex::block::decompress_into(&self.compressed, &mut self.chunk);
-            return length.map_err(|error| invalid(format!("invalid LZ4 block: {error}")));
+            return length.map_err(|error| corrupt(format!("invalid LZ4 block: {error}")));
         }
-        let length =
-            snap::raw::decompress_len(&self.compressed).map_err(|error| invalid(error.to_string()))?;
+        let length = snap::raw::decompress_len(&self.compressed).map_err(corrupt)?;
         if length > most {
             return Err(too_large(length));
         }
         self.chunk.resize(length, 0);
         let length = snap::raw::Decoder::new().decompress(&self.compressed, &mut self.chunk);
-        length.map_err(|error| invalid(error.to_string()))
+        length.map_err(corrupt)
     }
 }
 
 fn too_large(length: usize) -> io::Error {
-    let text = format!("a chunk claims {length} bytes, more than its block or {} MiB", MAX_CHUNK_BYTES >> 20);
-    io::Error::new(io::ErrorKind::InvalidData, text)
+    corrupt(format!("a chunk claims {length} bytes, more than its block or {} MiB", MAX_CHUNK_BYTES >> 20))
 }
 
 impl<R: BufRead> Read for Blocks<R> {

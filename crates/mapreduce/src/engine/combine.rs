@@ -94,11 +94,7 @@ impl<'a, P: Pairs> Unambiguous<'a, P> {
     fn push_others(self, task: &RunningTask<'_>, out: &mut dyn Sink) -> Result<(), TaskFailure> {
         let Some((writer, _)) = self.others else { return Ok(()) };
         let mut others = Merge::open(&[writer.into_source()?], &task.order, task.control)?;
-        while let Some((key, value)) = others.peek() {
-            out.push(key, value)?;
-            others.advance()?;
-        }
-        Ok(())
+        others.drain(|key, value| out.push(key, value))
     }
 }
 
@@ -151,9 +147,7 @@ impl Sink for CombinerOutput<'_, '_> {
         if let Some(sort) = &mut self.sort {
             return sort.push(key, value);
         }
-        let last_key = self.last_key.get_or_insert_default();
-        last_key.clear();
-        last_key.extend_from_slice(key);
+        key.clone_into(self.last_key.get_or_insert_default());
         self.writer.push(key, value)
     }
 

@@ -32,25 +32,14 @@ impl<W: Write> Encoder<W> {
         })
     }
 
-    /// Returns the destination.
-    pub(super) fn get_ref(&self) -> &W {
+    /// Writes the rest of the compressed data, and returns the destination. Nothing may be written afterwards.
+    pub(super) fn finish(&mut self) -> io::Result<&W> {
         match self {
-            Self::Plain(to) => to,
-            Self::Gzip(encoder) => encoder.get_ref(),
-            Self::Deflate(encoder) => encoder.get_ref(),
-            Self::Bzip2(encoder) => encoder.get_ref(),
-            Self::Zstd(encoder) => encoder.get_ref(),
-        }
-    }
-
-    /// Writes the rest of the compressed data. Nothing may be written afterwards.
-    pub(super) fn finish(&mut self) -> io::Result<()> {
-        match self {
-            Self::Plain(_) => Ok(()),
-            Self::Gzip(encoder) => encoder.try_finish(),
-            Self::Deflate(encoder) => encoder.try_finish(),
-            Self::Bzip2(encoder) => encoder.try_finish(),
-            Self::Zstd(encoder) => encoder.do_finish(),
+            Self::Plain(to) => Ok(to),
+            Self::Gzip(encoder) => encoder.try_finish().map(|()| encoder.get_ref()),
+            Self::Deflate(encoder) => encoder.try_finish().map(|()| encoder.get_ref()),
+            Self::Bzip2(encoder) => encoder.try_finish().map(|()| encoder.get_ref()),
+            Self::Zstd(encoder) => encoder.do_finish().map(|()| encoder.get_ref()),
         }
     }
 }
@@ -75,6 +64,5 @@ impl<W: Write> Write for Encoder<W> {
 /// Returns the contents of an output file without lines.
 pub fn empty_file(codec: Option<Codec>) -> io::Result<Vec<u8>> {
     let mut encoder = Encoder::new(Vec::new(), codec)?;
-    encoder.finish()?;
-    Ok(encoder.get_ref().clone())
+    encoder.finish().cloned()
 }

@@ -10,6 +10,18 @@ pub(super) trait Pairs {
 
     /// Moves on to the next pair. There must be a current one.
     fn advance(&mut self) -> Result<(), TaskFailure>;
+
+    /// Calls `each` for all remaining pairs.
+    fn drain(
+        &mut self,
+        mut each: impl FnMut(&[u8], &[u8]) -> Result<(), TaskFailure>,
+    ) -> Result<(), TaskFailure> {
+        while let Some((key, value)) = self.peek() {
+            each(key, value)?;
+            self.advance()?;
+        }
+        Ok(())
+    }
 }
 
 /// The values of the current key.

@@ -116,12 +116,7 @@ pub(super) fn unreadable_sources(sources: &[Source], control: &Control) -> Resul
     let mut lost = Vec::new();
     for source in sources.iter().filter(|source| source.extent.pairs > 0) {
         let opened = Merge::open(std::slice::from_ref(source), &Order::Bytes, control);
-        let read = opened.and_then(|mut merge| {
-            while merge.peek().is_some() {
-                merge.advance()?;
-            }
-            Ok(())
-        });
+        let read = opened.and_then(|mut merge| merge.drain(|_, _| Ok(())));
         match read {
             Err(TaskFailure { cause: Cause::Lost { maps }, .. }) => lost.extend(maps),
             other => other?,

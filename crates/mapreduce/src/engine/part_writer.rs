@@ -80,31 +80,31 @@ impl PartWriter {
 
     /// Syncs and closes the file.
     pub(super) fn finish(mut self, control: &Control) -> Result<TaskOutput, TaskFailure> {
-        self.sync(control)?;
+        let checksum = self.sync(control)?;
         self.counters.count(counters::OUTPUT_RECORDS, self.lines);
         self.counters.count(counters::OUTPUT_BYTES, self.bytes);
         self.finished = true;
-        let checksum = self.file.get_ref().get_ref().checksum();
         let counters = std::mem::take(&mut self.counters);
         let result = TaskResult { bytes: self.bytes, checksum, counters, ..TaskResult::default() };
         Ok(TaskOutput { path: self.path.clone(), index: Index::default(), result })
     }
 
     /// Waits until the whole file is on disk, one range after the other. So the task shows progress and can be
-    /// cancelled, even if the disk needs minutes.
-    fn sync(&mut self, control: &Control) -> Result<(), TaskFailure> {
+    /// cancelled, even if the disk needs minutes. Returns the checksum of the file.
+    fn sync(&mut self, control: &Control) -> Result<u64, TaskFailure> {
         control.check()?;
         let failure = |error| cannot_write(&self.path, &error);
         self.file.flush().map_err(failure)?;
-        self.file.get_mut().finish().map_err(failure)?;
-        let file = &self.file.get_ref().get_ref().inner;
+        let written = self.file.get_mut().finish().map_err(failure)?;
+        let file = &written.inner;
         self.bytes = file.metadata().map_err(failure)?.len();
         for start in (0..self.bytes).step_by(WRITEBACK_BYTES as usize) {
             write_back(file, start, WRITEBACK_BYTES, true).map_err(failure)?;
             control.step();
             control.check()?;
         }
-        file.sync_all().map_err(failure)
+        file.sync_all().map_err(failure)?;
+        Ok(written.checksum())
     }
 }
 

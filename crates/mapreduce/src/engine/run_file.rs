@@ -7,7 +7,8 @@
 //! ```
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::block::{BLOCK, BlockBuilder, HEADER, MAX_BLOCK, corrupt};
@@ -41,24 +42,18 @@ impl Index {
     /// # Errors
     /// If the file cannot be read, or is incomplete or damaged.
     pub fn read(path: &Path) -> io::Result<Self> {
-        let mut file = File::open(path)?;
+        let file = File::open(path)?;
         let length = file.metadata()?.len();
+        let from_end = |bytes| length.checked_sub(bytes).ok_or_else(|| corrupt("the file is too short"));
         let mut trailer = [0; TRAILER_BYTES];
-        file.seek(SeekFrom::Start(
-            length.checked_sub(TRAILER_BYTES as u64).ok_or_else(|| corrupt("the file is too short"))?,
-        ))?;
-        file.read_exact(&mut trailer)?;
+        file.read_exact_at(&mut trailer, from_end(TRAILER_BYTES as u64)?)?;
         let partitions = u32::from_le_bytes(trailer[4..8].try_into().expect("four bytes"));
         if &trailer[8..] != MAGIC || partitions > MAX_REDUCERS {
             return Err(corrupt("the file has no valid trailer"));
         }
         let size = partitions as usize * ENTRY_BYTES;
-        let start = length
-            .checked_sub((TRAILER_BYTES + size) as u64)
-            .ok_or_else(|| corrupt("the file is too short"))?;
-        file.seek(SeekFrom::Start(start))?;
         let mut bytes = vec![0; size];
-        file.read_exact(&mut bytes)?;
+        file.read_exact_at(&mut bytes, from_end((TRAILER_BYTES + size) as u64)?)?;
         if crc32fast::hash(&bytes).to_le_bytes() != trailer[..4] {
             return Err(corrupt("the checksum of the index does not match"));
         }
@@ -154,11 +149,7 @@ impl RunWriter {
 
     /// Writes all remaining pairs of a sequence.
     pub(super) fn push_all(&mut self, pairs: &mut impl Pairs) -> Result<(), TaskFailure> {
-        while let Some((key, value)) = pairs.peek() {
-            self.push(key, value)?;
-            pairs.advance()?;
-        }
-        Ok(())
+        pairs.drain(|key, value| self.push(key, value))
     }
 
     fn close_block(&mut self) -> Result<(), TaskFailure> {

@@ -105,15 +105,13 @@ fn heads(
     let wanted: Vec<usize> = (first..files.len()).filter(|at| is_wanted(&files[*at])).collect();
     let mut heads = Vec::new();
     for positions in wanted.chunks(REQUESTS) {
-        std::thread::scope(|threads| {
+        let responses: Vec<_> = std::thread::scope(|threads| {
             let requests: Vec<_> = positions.iter().map(|at| threads.spawn(|| read(*at))).collect();
-            heads.extend(
-                requests.into_iter().map(|request| request.join().expect("a request does not panic")),
-            );
+            requests.into_iter().map(|request| request.join().expect("a request does not panic")).collect()
         });
-        if heads.iter().rev().take(REQUESTS).any(Result::is_err) {
-            break;
+        for response in responses {
+            heads.push(response?);
         }
     }
-    heads.into_iter().collect()
+    Ok(heads)
 }

@@ -12,6 +12,8 @@ use std::process::Child;
 
 use parking_lot::RwLock;
 
+use crate::logic::text::UTF8_MARK;
+
 /// The shell, with a path, because a shipped file may have its name.
 pub(super) const SHELL: &str = "/bin/sh";
 /// Where programs are searched if there is no `PATH`.
@@ -24,7 +26,6 @@ const BUILT_IN: [&str; 14] = [
 /// Words before the program of a command.
 const PREFIXES: [&str; 12] =
     ["if", "then", "else", "elif", "while", "until", "do", "{", "!", "exec", "env", "nice"];
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The part of a file that is searched for the end of its first line, in bytes.
 const HEAD_BYTES: u64 = 512;
 /// A larger script in an archive keeps its line ends, because it is converted in memory.
@@ -48,9 +49,8 @@ pub(crate) fn wait_for_starts() {
 /// What the beginning of a file tells about it.
 struct Head {
     is_executable: bool,
-    /// It has a `#!` line.
-    is_script: bool,
-    is_binary_program: bool,
+    /// It has a `#!` line, or is a binary program.
+    is_program: bool,
     /// It has a byte order mark, or its first line ends with CRLF.
     is_from_windows: bool,
 }
@@ -61,12 +61,11 @@ impl Head {
         let mut bytes = Vec::new();
         let is_executable = file.metadata()?.permissions().mode() & 0o111 != 0;
         file.take(HEAD_BYTES).read_to_end(&mut bytes)?;
-        let text = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes);
+        let text = bytes.strip_prefix(UTF8_MARK).unwrap_or(&bytes);
         let line = text.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         Ok(Self {
             is_executable,
-            is_script: text.starts_with(b"#!"),
-            is_binary_program: bytes.starts_with(b"\x7fELF"),
+            is_program: text.starts_with(b"#!") || bytes.starts_with(b"\x7fELF"),
             is_from_windows: !line.contains(&0) && (text.len() < bytes.len() || line.ends_with(b"\r\n")),
         })
     }
@@ -79,7 +78,7 @@ impl Head {
 /// Puts a shipped file into a working directory. A script or a program can then be executed. Data stays as it is.
 pub(crate) fn add_file(source: &Path, target: &Path) -> io::Result<()> {
     let head = Head::read(source)?;
-    if (head.is_script || head.is_binary_program) && !head.runs() {
+    if head.is_program && !head.runs() {
         return copy_program(source, target, &head);
     }
     // The file may be on another file system, or belong to another user.
@@ -89,7 +88,7 @@ pub(crate) fn add_file(source: &Path, target: &Path) -> io::Result<()> {
 /// Like [`add_file`], for a file that was unpacked from an archive, and so may be changed.
 pub(crate) fn make_runnable(path: &Path) -> io::Result<()> {
     let head = Head::read(path)?;
-    if !(head.is_script || head.is_binary_program) || head.runs() {
+    if !head.is_program || head.runs() {
         return Ok(());
     }
     let metadata = fs::metadata(path)?;
@@ -141,7 +140,7 @@ fn copy_program(source: &Path, target: &Path, head: &Head) -> io::Result<()> {
 /// Removes the byte order mark of a script, and the CR of its line ends, which shells take for a part of the last word.
 /// If an archive follows the first line, as in a Python application, it stays as it is.
 fn for_unix(script: &[u8]) -> Vec<u8> {
-    let script = script.strip_prefix(BYTE_ORDER_MARK).unwrap_or(script);
+    let script = script.strip_prefix(UTF8_MARK).unwrap_or(script);
     let is_text = !script.contains(&0);
     let mut converted = Vec::with_capacity(script.len());
     for (number, line) in script.split_inclusive(|byte| *byte == b'\n').enumerate() {

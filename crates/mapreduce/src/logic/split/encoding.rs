@@ -10,6 +10,8 @@
 //! flags   bits 0 and 1: compression; PART; 0; bits 4 to 7: length of the end shared with the previous path
 //! ```
 
+use bytes::Buf as _;
+
 use super::{Compression, FileRange, FileVersion};
 
 const PART: u8 = 1 << 2;
@@ -85,7 +87,7 @@ impl<'a> FileRanges<'a> {
 
     /// Returns `None` if the bytes are invalid.
     fn decode(&mut self) -> Option<FileRange> {
-        let flags = self.byte()?;
+        let flags = self.rest.try_get_u8().ok()?;
         let compression = match flags & 0x0f & !PART {
             0 => Compression::Plain,
             1 => Compression::Gzip,
@@ -94,7 +96,7 @@ impl<'a> FileRanges<'a> {
         };
         let file = self.decode_path(usize::from(flags >> 4))?;
         let length = self.varint()?;
-        let fingerprint = u16::from_le_bytes(self.array()?);
+        let fingerprint = self.rest.try_get_u16_le().ok()?;
         let (offset, size) = if flags & PART != 0 { (self.varint()?, self.varint()?) } else { (0, length) };
         // So that the end of the range can be computed without an overflow.
         offset.checked_add(length)?;
@@ -105,7 +107,7 @@ impl<'a> FileRanges<'a> {
     fn decode_path(&mut self, shared_end: usize) -> Option<String> {
         let shared_start = usize::try_from(self.varint()?).ok()?;
         let middle_length = usize::try_from(self.varint()?).ok()?;
-        let middle = self.take(middle_length)?;
+        let middle = self.rest.split_off(..middle_length)?;
         let end_at = self.path.len().checked_sub(shared_end)?;
         if shared_start > end_at || shared_start + middle.len() + shared_end > MAX_PATH {
             return None;
@@ -117,7 +119,7 @@ impl<'a> FileRanges<'a> {
     fn varint(&mut self) -> Option<u64> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
-            let byte = self.byte()?;
+            let byte = self.rest.try_get_u8().ok()?;
             let bits = u64::from(byte & 0x7f);
             if bits << shift >> shift != bits {
                 return None;
@@ -128,20 +130,6 @@ impl<'a> FileRanges<'a> {
             }
         }
         None
-    }
-
-    fn byte(&mut self) -> Option<u8> {
-        self.array().map(|[byte]| byte)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.take(N)?.try_into().ok()
-    }
-
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.rest.split_at_checked(length)?;
-        self.rest = rest;
-        Some(taken)
     }
 }
 
