@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use super::input::{Found, find};
-use super::line_reader::LineReader;
+use super::line_reader::{LineReader, LineRules};
 use super::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Limits;
@@ -51,7 +51,7 @@ pub fn cat_with<E>(
         found.inspect_objects(0, &control).map_err(failed)?;
     }
     let Found { files, skipped, has_new_formats } = found;
-    let reading = Reading { has_new_formats, ..reading };
+    let rules = LineRules::new(Reading { has_new_formats, ..reading }, *Limits::RECORD_BYTES.end());
     let bytes = bytes.unwrap_or(0..u64::MAX);
     for file in files {
         let mut range = FileRange::from(file);
@@ -62,11 +62,8 @@ pub fn cat_with<E>(
         if range.length == 0 {
             continue;
         }
-        let mut records =
-            LineReader::open(&range, reading, *Limits::RECORD_BYTES.end(), &control).map_err(failed)?;
-        if reading.header {
-            records.repeat_header(reading).map_err(failed)?;
-        }
+        let mut records = LineReader::open(&range, rules, &control).map_err(failed)?;
+        records.repeat_header().map_err(failed)?;
         while let Some((at, text)) = records.next().map_err(failed)? {
             if at >= bytes.end {
                 break;

@@ -167,7 +167,7 @@ impl JobFiles {
             control.step();
         }
         wait_for_starts();
-        control.set_directory(path);
+        let _ = control.directory.set(path);
         Ok(())
     }
 }
@@ -193,7 +193,7 @@ mod tests {
         let found = JobFiles::find(&[path("src/m.py"), path("src/lib/"), path("link")]).expect("they exist");
         let control = Control::default();
         found.create_directory(&dir.path().join("work"), &control).expect("created");
-        assert_eq!(control.directory(), Some(&*dir.path().join("work")));
+        assert_eq!(control.directory.get(), Some(&dir.path().join("work")));
         for (name, text) in [("m.py", "main"), ("lib/a.py", "a"), ("link", "main")] {
             assert_eq!(fs::read_to_string(path(&format!("work/{name}"))).expect("readable"), text);
         }

@@ -15,6 +15,23 @@ use crate::logic::text::{Encoding, looks_like_utf16};
 /// The size of a read request in bytes.
 const READ_BYTES: usize = 256 << 10;
 
+/// How a file is divided into lines.
+#[derive(Clone, Copy)]
+pub(super) struct LineRules<'a> {
+    pub(super) reading: Reading,
+    /// Ends lines instead of LF and CR, unless it is empty. If two occurrences of it can overlap, only whole files can
+    /// be read.
+    pub(super) delimiter: &'a [u8],
+    pub(super) max_line: usize,
+}
+
+impl LineRules<'_> {
+    /// Returns rules without a delimiter.
+    pub(super) fn new(reading: Reading, max_line: u32) -> Self {
+        Self { reading, delimiter: &[], max_line: max_line as usize }
+    }
+}
+
 /// Reads the lines that begin in a range, and updates the progress of the task. Call [`finish`](Self::finish) after the
 /// last line.
 pub(super) struct LineReader<'a> {
@@ -31,7 +48,7 @@ pub(super) struct LineReader<'a> {
     end: u64,
     /// The number of lines that were returned.
     lines: u64,
-    max_line: usize,
+    rules: LineRules<'a>,
     at_end_of_file: bool,
     /// Why a compressed file cannot be read to its end.
     damage: Option<String>,
@@ -40,9 +57,6 @@ pub(super) struct LineReader<'a> {
     done_before: u64,
     is_compressed: bool,
     encoding: Encoding,
-    cr_ends_lines: bool,
-    /// Ends lines instead of LF and CR, unless it is empty.
-    delimiter: &'a [u8],
     /// Whether the next line needs nothing but the search for its LF. It keeps everything below out of the loop over
     /// ordinary lines.
     is_simple: bool,
@@ -68,23 +82,10 @@ impl<'a> LineReader<'a> {
     /// after the task is cancelled.
     pub(super) fn open(
         range: &'a FileRange,
-        reading: Reading,
-        max_line: u32,
+        rules: LineRules<'a>,
         control: &'a Control,
     ) -> Result<Self, TaskFailure> {
-        Self::open_delimited(range, reading, &[], max_line, control)
-    }
-
-    /// Like [`open`](Self::open), for records that end with a delimiter. If two occurrences of it can overlap, the
-    /// range must be a whole file.
-    pub(super) fn open_delimited(
-        range: &'a FileRange,
-        reading: Reading,
-        delimiter: &'a [u8],
-        max_line: u32,
-        control: &'a Control,
-    ) -> Result<Self, TaskFailure> {
-        let mut records = Self::open_file(range, reading, delimiter, max_line, control)
+        let mut records = Self::open_file(range, rules, control)
             .map_err(|error| cannot_read(&range.file, range.offset, &error))?;
         if range.offset == 0 {
             records.inspect_start()?;
@@ -97,13 +98,8 @@ impl<'a> LineReader<'a> {
 
     /// Opens a file at its start, or at the last code unit that begins before the range, or the length of the delimiter
     /// before the range.
-    fn open_file(
-        range: &'a FileRange,
-        reading: Reading,
-        delimiter: &'a [u8],
-        max_line: u32,
-        control: &'a Control,
-    ) -> io::Result<Self> {
+    fn open_file(range: &'a FileRange, rules: LineRules<'a>, control: &'a Control) -> io::Result<Self> {
+        let LineRules { reading, delimiter, .. } = rules;
         let end = range.offset.saturating_add(range.length);
         let (from, changes, format, encoding, offset) = if range.offset == 0 {
             let OpenInput { reader, changes } = input::open(range, control)?;
@@ -138,15 +134,13 @@ impl<'a> LineReader<'a> {
             offset,
             end,
             lines: 0,
-            max_line: max_line as usize,
+            rules,
             at_end_of_file: false,
             damage: None,
             control,
             done_before: control.progress().bytes,
             is_compressed: format != Format::Plain,
             encoding,
-            cr_ends_lines: reading.cr_ends_lines,
-            delimiter,
             is_simple: false,
             mark: 0,
             header: None,
@@ -168,19 +162,20 @@ impl<'a> LineReader<'a> {
             )));
         }
         match Encoding::of_mark(head) {
-            Some((encoding, _)) if encoding != Encoding::Utf8 && !self.delimiter.is_empty() => {}
+            Some((encoding, _)) if encoding != Encoding::Utf8 && !self.rules.delimiter.is_empty() => {}
             Some(found) => (self.encoding, self.mark) = found,
             None => self.doubts.looks_like_utf16 = self.encoding.width() == 1 && looks_like_utf16(head),
         }
         Ok(())
     }
 
-    /// Returns the first line of the file before the lines of the range, unless it is one of them. It is not counted.
-    pub(super) fn repeat_header(&mut self, reading: Reading) -> Result<(), TaskFailure> {
-        if self.range.offset > 0 {
+    /// If the rules ask for it, returns the first line of the file before the lines of the range, unless it is one of
+    /// them. It is not counted.
+    pub(super) fn repeat_header(&mut self) -> Result<(), TaskFailure> {
+        if self.rules.reading.header && self.range.offset > 0 {
             let start = FileRange { offset: 0, length: 1, ..self.range.clone() };
-            let max_line = u32::try_from(self.max_line).expect("it was given as u32");
-            let mut first = LineReader::open(&start, reading, max_line, self.control)?;
+            let rules = LineRules { delimiter: &[], ..self.rules };
+            let mut first = LineReader::open(&start, rules, self.control)?;
             self.header = first.next()?.map(|(_, line)| line.to_vec());
         }
         Ok(())
@@ -210,12 +205,12 @@ impl<'a> LineReader<'a> {
                 }
                 break searched;
             }
-            if searched > self.max_line {
+            if searched > self.rules.max_line {
                 return Err(self.too_long());
             }
             self.fill()?;
         };
-        if length > self.max_line {
+        if length > self.rules.max_line {
             return Err(self.too_long());
         }
         let line = self.start..self.start + length;
@@ -244,10 +239,10 @@ impl<'a> LineReader<'a> {
         self.advance(ending.end);
         self.lines += 1;
         self.control.step();
-        if !self.delimiter.is_empty() {
+        if !self.rules.delimiter.is_empty() {
             return Ok(Some((offset, &self.buffer[line])));
         }
-        self.is_simple = self.encoding == Encoding::Utf8 && !self.cr_ends_lines;
+        self.is_simple = self.encoding == Encoding::Utf8 && !self.rules.reading.cr_ends_lines;
         let mut line = &self.buffer[line];
         if self.encoding != Encoding::Utf8 {
             self.decoded.clear();
@@ -274,23 +269,24 @@ impl<'a> LineReader<'a> {
                 }
                 break unread.len()..unread.len();
             }
-            if searched > self.max_line {
+            if searched > self.rules.max_line {
                 return Err(self.too_long());
             }
             self.fill()?;
         };
-        if ending.start > self.max_line { Err(self.too_long()) } else { Ok(Some(ending)) }
+        if ending.start > self.rules.max_line { Err(self.too_long()) } else { Ok(Some(ending)) }
     }
 
     /// Returns the first line ending at or after `from`, or else where the search must continue with more bytes.
     #[inline]
     fn search(&self, unread: &[u8], from: usize) -> Result<Range<usize>, usize> {
-        if self.delimiter.is_empty() {
-            return self.encoding.find_line_end(unread, from, self.cr_ends_lines, self.at_end_of_file);
+        let LineRules { reading, delimiter, .. } = self.rules;
+        if delimiter.is_empty() {
+            return self.encoding.find_line_end(unread, from, reading.cr_ends_lines, self.at_end_of_file);
         }
-        match memchr::memmem::find(&unread[from..], self.delimiter) {
-            Some(at) => Ok(from + at..from + at + self.delimiter.len()),
-            None => Err(unread.len().saturating_sub(self.delimiter.len() - 1).max(from)),
+        match memchr::memmem::find(&unread[from..], delimiter) {
+            Some(at) => Ok(from + at..from + at + delimiter.len()),
+            None => Err(unread.len().saturating_sub(delimiter.len() - 1).max(from)),
         }
     }
 
@@ -361,7 +357,8 @@ impl<'a> LineReader<'a> {
         self.filled -= self.start;
         self.start = 0;
         if self.filled == self.buffer.len() {
-            self.buffer.resize((2 * self.filled).min(self.max_line + self.delimiter.len() + READ_BYTES), 0);
+            let max_buffer = self.rules.max_line + self.rules.delimiter.len() + READ_BYTES;
+            self.buffer.resize((2 * self.filled).min(max_buffer), 0);
         }
         let read = loop {
             match self.from.read(&mut self.buffer[self.filled..]) {
@@ -383,15 +380,15 @@ impl<'a> LineReader<'a> {
     }
 
     fn too_long(&self) -> TaskFailure {
-        let line = &self.buffer[self.start..self.filled.min(self.start + self.max_line)];
-        let has_cr = !self.cr_ends_lines && self.encoding.find_line_end(line, 0, true, false).is_ok();
+        let LineRules { reading, max_line, .. } = self.rules;
+        let line = &self.buffer[self.start..self.filled.min(self.start + max_line)];
+        let has_cr = !reading.cr_ends_lines && self.encoding.find_line_end(line, 0, true, false).is_ok();
         let hint = if has_cr { "if CR is the line end of the file, use --cr-ends-lines; " } else { "" };
         TaskFailure::permanent(format!(
-            "{}: the line at byte {} is longer than {} bytes; {hint}{}",
+            "{}: the line at byte {} is longer than {max_line} bytes; {hint}{}",
             self.range.file,
             self.offset,
-            self.max_line,
-            Limits::record_remedy(self.max_line)
+            Limits::record_remedy(max_line)
         ))
     }
 }
@@ -437,7 +434,7 @@ mod tests {
         max_line: u32,
     ) -> Result<Vec<(u64, Vec<u8>)>, TaskFailure> {
         let control = Control::default();
-        let mut records = LineReader::open(range, reading, max_line, &control)?;
+        let mut records = LineReader::open(range, LineRules::new(reading, max_line), &control)?;
         let mut found = Vec::new();
         while let Some((offset, line)) = records.next()? {
             found.push((offset, line.to_vec()));
@@ -529,8 +526,8 @@ mod tests {
         let range = ranges(file.path(), u64::MAX).remove(0);
         let control = Control::default();
         let read = |change: &dyn Fn()| {
-            let mut records =
-                LineReader::open(&range, Reading::default(), 1024, &control).expect("it is unchanged");
+            let mut records = LineReader::open(&range, LineRules::new(Reading::default(), 1024), &control)
+                .expect("it is unchanged");
             change();
             while records.next().expect("readable").is_some() {}
             records.finish()
@@ -563,7 +560,8 @@ mod tests {
             let file = tempfile::Builder::new().suffix(".zst").tempfile().expect("a file");
             std::fs::write(file.path(), bytes).expect("written");
             let (range, control) = (ranges(file.path(), u64::MAX).remove(0), Control::default());
-            let mut records = LineReader::open(&range, Reading::default(), 1024, &control).expect("readable");
+            let mut records = LineReader::open(&range, LineRules::new(Reading::default(), 1024), &control)
+                .expect("readable");
             while records.next().expect("damage is not an error here").is_some() {}
             let damage = records.finish().expect("unchanged").expect("it is damaged");
             assert!(damage.contains(expected), "{damage}");

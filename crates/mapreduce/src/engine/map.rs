@@ -1,5 +1,6 @@
 //! Runs map tasks.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
@@ -7,7 +8,7 @@ use std::sync::atomic::Ordering;
 use super::collector::Collector;
 use super::function::{Mapper, Record, TaskContext};
 use super::input;
-use super::line_reader::LineReader;
+use super::line_reader::{LineReader, LineRules};
 use super::part_writer::PartWriter;
 use super::sink::{Emitter, Sink};
 use super::stream::Command;
@@ -41,7 +42,7 @@ pub fn run_map(task: &Task, split: &Split, env: &Env, control: &Control) -> Resu
     };
     control.set_done(split.length);
     output.result.damaged = damaged;
-    control.remarks().add_to(&mut output.result);
+    control.remarks.lock().add_to(&mut output.result);
     Ok(output)
 }
 
@@ -89,109 +90,102 @@ pub(super) fn run_mapper(
     out: &mut impl Sink,
     max_bytes: u64,
 ) -> Result<FileProblems, TaskFailure> {
-    let mut input = SplitReader {
-        task,
-        split,
-        max_bytes,
-        counters: Counters::default(),
-        damaged: FileProblems::default(),
-    };
-    match &task.setup.job.mapper {
-        Function::Builtin { name, args } => input.read(&mut |range, records| {
+    let (counters, damaged) = match &task.setup.job.mapper {
+        Function::Builtin { name, args } => read_split(task, split, max_bytes, &mut |range, records| {
             let mapper = task.functions.make_mapper(name, args)?;
             run_function(mapper, task, range, records, out)
         })?,
         Function::Command { line } if task.options.combines_files => {
             let first = split.ranges().flatten().next();
             let command = Command { role: Role::Mapper, line, task, range: first.as_ref(), position: 0 };
+            let mut summary = Summary::default();
             let mut feed = |stdin: &mut dyn Write| {
-                let read = input.read(&mut |_, records| {
+                let read = read_split(task, split, max_bytes, &mut |_, records| {
                     // Any other error means that the command has stopped reading.
                     let error = command.write_records(records, stdin).err();
                     error.as_ref().and_then(input::task_failure_in).cloned().map_or(Ok(()), Err)
                 });
-                read.map_err(io::Error::other)
+                summary = read.map_err(io::Error::other)?;
+                Ok(())
             };
             command.run(&mut feed, out).map_err(|failure| locate(task, split, failure))?;
+            summary
         }
         Function::Command { line } => {
             let mut position = 0;
-            input.read(&mut |range, records| {
+            read_split(task, split, max_bytes, &mut |range, records| {
                 let command = Command { role: Role::Mapper, line, task, range: Some(range), position };
                 position += 1;
                 command.run(&mut |stdin| command.write_records(records, stdin), out)
-            })?;
+            })?
         }
-    }
-    input.counters.iter().for_each(|(group, name, amount)| out.counter(group, name, amount));
-    Ok(input.damaged)
+    };
+    counters.iter().for_each(|(group, name, amount)| out.counter(group, name, amount));
+    Ok(damaged)
 }
 
-/// Reads the files of a split one after the other.
-struct SplitReader<'a> {
-    task: &'a RunningTask<'a>,
-    split: &'a Split,
-    max_bytes: u64,
-    counters: Counters,
-    damaged: FileProblems,
-}
+/// The counters of what was read, and the damaged files.
+type Summary = (Counters, FileProblems);
 
 /// Takes the lines of a file or a part of it.
 type Consumer<'a> = &'a mut dyn FnMut(&FileRange, &mut LineReader<'_>) -> Result<(), TaskFailure>;
 
-impl SplitReader<'_> {
-    fn read(&mut self, consume: Consumer<'_>) -> Result<(), TaskFailure> {
-        let &mut Self { task, split, max_bytes, .. } = self;
-        let mut lines = 0;
-        let mut bytes = 0;
-        // The bytes of the split before this file.
-        let mut done = 0;
-        for range in split.ranges() {
-            let range = range.map_err(|error| TaskFailure::permanent(error.to_string()))?;
-            if bytes >= max_bytes {
-                break;
-            }
-            let mut records = open(task, &range)?;
-            records.limit_bytes(max_bytes - bytes);
-            let start = records.offset();
-            consume(&range, &mut records)?;
-            records.doubts().for_each(|(name, amount)| self.counters.add(TASK, name, amount));
-            lines += records.lines();
-            bytes += records.offset() - start;
-            done += range.length;
-            task.control.set_done(done);
-            match records.finish()? {
-                Some(damage) if task.setup.job.allow_damaged => self.damaged.add(damage),
-                Some(damage) => {
-                    let remedy = task
-                        .options
-                        .wording("--allow-damaged uses the lines before the damage", "repair or remove it");
-                    return Err(TaskFailure::permanent(format!("{damage}; {remedy}")));
-                }
-                None => {}
-            }
+/// Reads the files of a split one after the other.
+fn read_split(
+    task: &RunningTask<'_>,
+    split: &Split,
+    max_bytes: u64,
+    consume: Consumer<'_>,
+) -> Result<Summary, TaskFailure> {
+    let mut counters = Counters::default();
+    let mut damaged = FileProblems::default();
+    let mut lines = 0;
+    let mut bytes = 0;
+    // The bytes of the split before this file.
+    let mut done = 0;
+    for range in split.ranges() {
+        let range = range.map_err(|error| TaskFailure::permanent(error.to_string()))?;
+        if bytes >= max_bytes {
+            break;
         }
-        self.counters.add(TASK, MAP_INPUT_RECORDS, lines);
-        self.counters.add(TASK, MAP_INPUT_BYTES, bytes);
-        Ok(())
+        let mut records = open(task, &range)?;
+        records.limit_bytes(max_bytes - bytes);
+        let start = records.offset();
+        consume(&range, &mut records)?;
+        records.doubts().for_each(|(name, amount)| counters.add(TASK, name, amount));
+        lines += records.lines();
+        bytes += records.offset() - start;
+        done += range.length;
+        task.control.set_done(done);
+        match records.finish()? {
+            Some(damage) if task.setup.job.allow_damaged => damaged.add(damage),
+            Some(damage) => {
+                let remedy = task
+                    .options
+                    .wording("--allow-damaged uses the lines before the damage", "repair or remove it");
+                return Err(TaskFailure::permanent(format!("{damage}; {remedy}")));
+            }
+            None => {}
+        }
     }
+    counters.add(TASK, MAP_INPUT_RECORDS, lines);
+    counters.add(TASK, MAP_INPUT_BYTES, bytes);
+    Ok((counters, damaged))
 }
 
 /// Opens an input. If this worker cannot open it, another worker may.
 fn open<'a>(task: &'a RunningTask<'a>, range: &'a FileRange) -> Result<LineReader<'a>, TaskFailure> {
     let reading = task.options.reading();
     let delimiter = task.options.record_delimiter.as_deref().unwrap_or_default().as_bytes();
-    let max_line = task.setup.job.limits.max_record_bytes;
-    let records = LineReader::open_delimited(range, reading, delimiter, max_line, task.control);
+    let max_line = task.setup.job.limits.max_record_bytes as usize;
+    let records = LineReader::open(range, LineRules { reading, delimiter, max_line }, task.control);
     let mut records = records.map_err(|failure| match task.worker {
         Some(worker) if failure.cause != Cause::Cancelled => {
             TaskFailure::machine(format!("worker {worker} cannot open an input: {}", failure.message))
         }
         _ => failure,
     })?;
-    if reading.header {
-        records.repeat_header(reading)?;
-    }
+    records.repeat_header()?;
     Ok(records)
 }
 
@@ -205,36 +199,29 @@ fn run_function(
     let control = task.control;
     let mut out = Emitter::new(out);
     let mut at = None;
+    let function = &task.setup.job.mapper;
+    let mapper_failure = |at: Option<u64>, error: &dyn Display| {
+        let input = match at {
+            Some(at) => format!("{}, the line at byte {at}", range.file),
+            None => range.to_string(),
+        };
+        TaskFailure::function(format!("the mapper {function} failed: {error}\n  input: {input}"))
+    };
     // After a panic, the mapper is dropped and not called again.
     let result = catch_unwind(AssertUnwindSafe(|| {
         let context = TaskContext { setup: &task.setup, attempt: task.attempt, range: Some(range) };
-        mapper.begin(&context).map_err(|error| mapper_failure(task, range, None, &error))?;
+        mapper.begin(&context).map_err(|error| mapper_failure(None, &error))?;
         while let Some((offset, line)) = records.next()? {
             control.check()?;
             at = Some(offset);
             let record = Record { file: &range.file, offset, line };
-            mapper.map(&record, &mut out).map_err(|error| mapper_failure(task, range, at, &error))?;
+            mapper.map(&record, &mut out).map_err(|error| mapper_failure(at, &error))?;
             out.check()?;
         }
         // An error in `finish` is not caused by the last line.
         at = None;
-        mapper.finish(&mut out).map_err(|error| mapper_failure(task, range, at, &error))?;
+        mapper.finish(&mut out).map_err(|error| mapper_failure(at, &error))?;
         out.check()
     }));
-    result.unwrap_or_else(|panic| {
-        Err(mapper_failure(task, range, at, &format!("panicked: {}", panic_text(&*panic))))
-    })
-}
-
-fn mapper_failure(
-    task: &RunningTask<'_>,
-    range: &FileRange,
-    at: Option<u64>,
-    error: &impl std::fmt::Display,
-) -> TaskFailure {
-    let input = match at {
-        Some(at) => format!("{}, the line at byte {at}", range.file),
-        None => range.to_string(),
-    };
-    TaskFailure::function(format!("the mapper {} failed: {error}\n  input: {input}", task.setup.job.mapper))
+    result.unwrap_or_else(|panic| Err(mapper_failure(at, &format!("panicked: {}", panic_text(&*panic)))))
 }

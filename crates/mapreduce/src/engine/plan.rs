@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::function::Functions;
 use super::input::{Found, find};
 use super::job_files::JobFiles;
-use super::line_reader::LineReader;
+use super::line_reader::{LineReader, LineRules};
 use super::map::run_mapper;
 use super::sink::Sink;
 use super::task::{Control, RunningTask, Task};
@@ -69,13 +69,12 @@ pub fn plan(
         Some(_) => slots.max(MIN_STREAMING_SLOTS),
         None => slots,
     };
+    let range_bytes = if options.whole_files { u64::MAX } else { split_bytes };
     let splits = match (job.limits.lines_per_task, options.whole_files) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
         (Some(lines), false) => cut_by_lines(&files, lines, &options, job.limits.max_record_bytes, control)?,
-        (None, true) if options.combines_files => split::combine(&files, u64::MAX, split_bytes),
-        (None, false) if options.combines_files => split::combine(&files, split_bytes, split_bytes),
-        (None, true) => split::cut_between_files(&files, split_bytes, for_slots),
-        (None, false) => split::cut(&files, split_bytes, for_slots),
+        (None, _) if options.combines_files => split::combine(&files, range_bytes, split_bytes),
+        (None, _) => split::group(&files, range_bytes, split_bytes, for_slots),
     };
     if splits.len() > MAX_SPLITS {
         return Err(format!(
@@ -189,7 +188,7 @@ fn cut_by_lines(
         let add = |splits: &mut Vec<Split>, offset: u64, end: u64| {
             splits.push(Split::new(&[FileRange { offset, length: end - offset, ..file.clone() }]));
         };
-        let mut records = LineReader::open(&file, reading, max_line, control)?;
+        let mut records = LineReader::open(&file, LineRules::new(reading, max_line), control)?;
         let mut start = 0;
         let mut count = 0;
         while let Some((offset, _)) = records.next()? {
@@ -232,18 +231,21 @@ fn sample_with_files(
     functions: &Functions,
     control: &Control,
 ) -> Result<Vec<Vec<u8>>, TaskFailure> {
-    let is_isolated = setup.job.options().map_err(TaskFailure::permanent)?.isolated;
+    let attempt = Attempt { task: TaskId::map(0), number: 1 };
+    let task = Task { setup: Arc::new(setup.clone()), attempt, worker: None };
+    let task = RunningTask::new(&task, functions, control)?;
+    let is_isolated = task.options.isolated;
     if setup.job.files.is_empty() && !is_isolated {
-        return sample(setup, splits, functions, control);
+        return sample(task, splits);
     }
     let files = JobFiles::find(&setup.job.files).map_err(TaskFailure::permanent)?;
     let directory = std::env::temp_dir().join(format!("quorate-sample-{:016x}", fastrand::u64(..)));
     let keys = if is_isolated {
         let layout =
             if setup.job.files.is_empty() { Layout::of_caller(&setup.job) } else { Layout::of_files(&files) };
-        Workspaces::new(layout, &directory).run(control, || sample(setup, splits, functions, control))
+        Workspaces::new(layout, &directory).run(control, || sample(task, splits))
     } else {
-        files.create_directory(&directory, control).and_then(|()| sample(setup, splits, functions, control))
+        files.create_directory(&directory, control).and_then(|()| sample(task, splits))
     };
     // A command that was killed may still write there.
     let _ = std::fs::remove_dir_all(directory);
@@ -251,20 +253,14 @@ fn sample_with_files(
 }
 
 /// Returns the keys that the mapper emits for a sample of the input.
-fn sample(
-    setup: &Setup,
-    splits: &[Split],
-    functions: &Functions,
-    control: &Control,
-) -> Result<Vec<Vec<u8>>, TaskFailure> {
-    let limit = Duration::from_millis(setup.job.limits.task_timeout_ms);
-    let mut sample = KeySample::default();
-    cancel_after(limit, control, || collect_samples(setup, splits, functions, control, &mut sample))??;
-    if sample.keys.is_empty() && control.is_cancelled() {
+fn sample(mut task: RunningTask<'_>, splits: &[Split]) -> Result<Vec<Vec<u8>>, TaskFailure> {
+    let limit = Duration::from_millis(task.setup.job.limits.task_timeout_ms);
+    let sample = cancel_after(limit, task.control, || collect_samples(&mut task, splits))??;
+    if sample.keys.is_empty() && task.control.is_cancelled() {
         return Err(TaskFailure::permanent(format!(
             "the mapper {} emitted no key within {limit:?} when the input was sampled for range partitioning; \
              increase --task-timeout, or use one reducer",
-            setup.job.mapper
+            task.setup.job.mapper
         )));
     }
     Ok(sample.keys)
@@ -287,15 +283,11 @@ fn cancel_after<T>(limit: Duration, control: &Control, work: impl FnOnce() -> T)
     })
 }
 
-fn collect_samples(
-    setup: &Setup,
-    splits: &[Split],
-    functions: &Functions,
-    control: &Control,
-    sample: &mut KeySample,
-) -> Result<(), TaskFailure> {
+/// Lets `task` stand for the map task of each sampled split in turn.
+fn collect_samples(task: &mut RunningTask<'_>, splits: &[Split]) -> Result<KeySample, TaskFailure> {
+    let max_attempts = task.setup.job.limits.attempts;
+    let mut sample = KeySample::default();
     let step = splits.len().div_ceil(MAX_SAMPLES).max(1);
-    let setup = Arc::new(setup.clone());
     let mut samples: Vec<_> = splits.iter().enumerate().step_by(step).zip(0u32..).collect();
     // Halves, then quarters, then eighths: the samples are spread over the whole input even if time runs out.
     samples.sort_by_key(|(_, order)| order.reverse_bits());
@@ -303,26 +295,24 @@ fn collect_samples(
         let index = u32::try_from(number).expect("at most MAX_SPLITS");
         let earlier_keys = sample.keys.len();
         for number in 1.. {
-            let attempt = Attempt { task: TaskId::map(index), number };
-            let task =
-                RunningTask::new(&Task { setup: setup.clone(), attempt, worker: None }, functions, control)?;
+            task.attempt = Attempt { task: TaskId::map(index), number };
             sample.keys.truncate(earlier_keys);
             sample.remaining_bytes = SAMPLE_KEY_BYTES;
-            match run_mapper(&task, split, sample, SAMPLE_BYTES) {
+            match run_mapper(task, split, &mut sample, SAMPLE_BYTES) {
                 // The time is up, or there are enough keys from this split.
                 Err(failure) if failure.cause == Cause::Cancelled => break,
-                Err(failure) if failure.cause != Cause::Permanent && number < setup.job.limits.attempts => {}
+                Err(failure) if failure.cause != Cause::Permanent && number < max_attempts => {}
                 result => {
                     result?;
                     break;
                 }
             }
         }
-        if control.is_cancelled() {
+        if task.control.is_cancelled() {
             break;
         }
     }
-    Ok(())
+    Ok(sample)
 }
 
 #[derive(Default)]

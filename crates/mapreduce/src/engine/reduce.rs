@@ -63,7 +63,7 @@ fn reduce(task: &RunningTask<'_>, sources: &[Source], env: &Env) -> Result<TaskO
             .run(&mut |_| Ok(()), &mut out)?;
     }
     let mut output = out.finish(control)?;
-    control.remarks().add_to(&mut output.result);
+    control.remarks.lock().add_to(&mut output.result);
     Ok(output)
 }
 

@@ -2,11 +2,11 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getrlimit, kill_process, kill_process_group, setrlimit,
 };
@@ -163,12 +163,13 @@ pub struct Control {
     groups: Mutex<Vec<i32>>,
     /// See [`process_mark`](Self::process_mark).
     process_mark: OnceLock<String>,
-    /// The working directory of the task's commands. By default, it is that of this process.
-    directory: OnceLock<PathBuf>,
+    /// The working directory of the task's commands, set before any of them runs. By default, it is that of this
+    /// process.
+    pub(super) directory: OnceLock<PathBuf>,
     /// Takes the place of `directory` in an isolated job.
-    workspace: Mutex<Option<Workspace>>,
+    pub(super) workspace: Mutex<Option<Workspace>>,
     /// What the commands that have succeeded wrote to standard error.
-    remarks: Mutex<Remarks>,
+    pub(super) remarks: Mutex<Remarks>,
 }
 
 impl Control {
@@ -194,23 +195,6 @@ impl Control {
             permille: u16::try_from(permille.unwrap_or(0).min(1000)).expect("at most 1000"),
             bytes,
         }
-    }
-
-    /// Sets the working directory of the task's commands, before any of them runs.
-    pub(super) fn set_directory(&self, path: PathBuf) {
-        let _ = self.directory.set(path);
-    }
-
-    pub(super) fn directory(&self) -> Option<&Path> {
-        self.directory.get().map(PathBuf::as_path)
-    }
-
-    pub(super) fn workspace(&self) -> MutexGuard<'_, Option<Workspace>> {
-        self.workspace.lock()
-    }
-
-    pub(super) fn remarks(&self) -> MutexGuard<'_, Remarks> {
-        self.remarks.lock()
     }
 
     /// Returns an error if the task was asked to stop.

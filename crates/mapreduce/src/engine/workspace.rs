@@ -272,9 +272,9 @@ impl Workspaces {
             layout: self.layout.clone(),
             changes: None,
         });
-        *control.workspace() = Some(workspace);
+        *control.workspace.lock() = Some(workspace);
         let result = attempt();
-        let workspace = control.workspace().take();
+        let workspace = control.workspace.lock().take();
         // After a failure, processes that are being killed may still write there.
         if result.is_ok() {
             self.free.lock().extend(workspace);

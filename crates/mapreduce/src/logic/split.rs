@@ -57,7 +57,7 @@ impl Compression {
 
     /// Returns whether a file name suggests an unsupported format.
     pub fn is_unsupported(path: &str) -> bool {
-        Format::is_unsupported(path)
+        format::UNSUPPORTED.iter().any(|end| path.ends_with(end))
     }
 
     /// The number of bytes at the start of a file that identify its format.
@@ -191,47 +191,39 @@ pub fn reducers(input_bytes: u64, slots: u32) -> u32 {
 ///
 /// Small files that follow each other share a split, but only as many that there are still enough tasks for all slots.
 pub fn cut(files: &[InputFile], split_bytes: u64, slots: u32) -> Vec<Split> {
-    group(files, split_bytes.max(1), split_bytes.max(1), slots)
+    group(files, split_bytes, split_bytes, slots)
 }
 
-/// Like [`cut`], but a large file becomes one large split.
-pub(crate) fn cut_between_files(files: &[InputFile], split_bytes: u64, slots: u32) -> Vec<Split> {
-    group(files, u64::MAX, split_bytes.max(1), slots)
+/// Like [`cut`], but large files are divided into ranges of about `range_bytes`.
+pub(crate) fn group(files: &[InputFile], range_bytes: u64, split_bytes: u64, slots: u32) -> Vec<Split> {
+    let tasks = u64::from(slots.max(1)) * TASKS_PER_SLOT;
+    let max_files = (files.len() as u64).div_ceil(tasks);
+    join(files, range_bytes, &|ranges, bytes, next| {
+        ranges.len() as u64 >= max_files || next.length > split_bytes.saturating_sub(bytes)
+    })
 }
 
 /// Divides files into ranges of about `range_bytes`, and joins these as Hadoop's `CombineTextInputFormat` does: a split
 /// ends when it has at least `split_bytes`.
 pub(crate) fn combine(files: &[InputFile], range_bytes: u64, split_bytes: u64) -> Vec<Split> {
-    let mut splits = Vec::new();
-    let mut pending = Vec::new();
-    let mut pending_bytes = 0;
-    for range in files.iter().flat_map(|file| ranges(file, range_bytes.max(1))) {
-        pending_bytes += range.length;
-        pending.push(range);
-        if pending_bytes >= split_bytes {
-            splits.push(Split::new(&std::mem::take(&mut pending)));
-            pending_bytes = 0;
-        }
-    }
-    splits.extend((!pending.is_empty()).then(|| Split::new(&pending)));
-    splits
+    join(files, range_bytes, &|_, bytes, _| bytes >= split_bytes)
 }
 
+/// Returns whether a split with these ranges and this length ends before the next range.
+type IsFull<'a> = &'a dyn Fn(&[FileRange], u64, &FileRange) -> bool;
+
 /// Divides files into ranges of about `range_bytes`, and joins these to splits.
-fn group(files: &[InputFile], range_bytes: u64, split_bytes: u64, slots: u32) -> Vec<Split> {
-    let tasks = u64::from(slots.max(1)) * TASKS_PER_SLOT;
-    let max_files = (files.len() as u64).div_ceil(tasks);
+fn join(files: &[InputFile], range_bytes: u64, is_full: IsFull<'_>) -> Vec<Split> {
     let mut splits = Vec::new();
     let mut pending: Vec<FileRange> = Vec::new();
-    let mut pending_bytes = 0;
-    for range in files.iter().flat_map(|file| ranges(file, range_bytes)) {
-        let is_full = pending.len() as u64 >= max_files || range.length > split_bytes - pending_bytes;
-        if is_full && !pending.is_empty() {
+    let mut pending_bytes: u64 = 0;
+    for range in files.iter().flat_map(|file| ranges(file, range_bytes.max(1))) {
+        if !pending.is_empty() && is_full(&pending, pending_bytes, &range) {
             splits.push(Split::new(&pending));
             pending.clear();
             pending_bytes = 0;
         }
-        pending_bytes = split_bytes.min(pending_bytes + range.length);
+        pending_bytes = pending_bytes.saturating_add(range.length);
         pending.push(range);
     }
     if !pending.is_empty() {

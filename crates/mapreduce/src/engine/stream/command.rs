@@ -143,7 +143,7 @@ impl Command<'_> {
         let options = &self.task.options;
         let is_hadoop_combiner = options.hadoop_combiner && self.role == Role::Combiner;
         let mut is_first = true;
-        let add_line = |line: &[u8]| {
+        let mut add_line = |line: &[u8]| {
             if is_hadoop_combiner && let Some(rules) = &options.streaming {
                 let (key, value) = rules.cut_combined(line);
                 return out.push(key, value);
@@ -156,7 +156,7 @@ impl Command<'_> {
             };
             out.push(key, value)
         };
-        let counters = process::run(self, feed, add_line)?;
+        let counters = process::run(self, feed, &mut |pipe| process::read_lines(pipe, self, &mut add_line))?;
         for (group, name, amount) in counters.iter() {
             out.counter(group, name, amount);
         }

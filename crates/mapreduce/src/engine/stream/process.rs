@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, ChildStdout, ExitStatus, Stdio};
 
 use super::command::{Command, Feed};
 use super::explain::explain;
@@ -21,12 +21,11 @@ use crate::logic::job::{Function, Limits, Role};
 
 const BUFFER: usize = 64 << 10;
 
-/// Runs a command to its end. `feed` writes its input on a separate thread, `line` receives each output line.
-pub(super) fn run(
-    command: &Command<'_>,
-    feed: Feed<'_>,
-    line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
-) -> Result<Counters, TaskFailure> {
+/// Reads the output of a command. It is called once.
+type Drain<'a> = &'a mut dyn FnMut(ChildStdout) -> Result<(), TaskFailure>;
+
+/// Runs a command to its end. `feed` writes its input on a separate thread, `drain` reads its output.
+pub(super) fn run(command: &Command<'_>, feed: Feed<'_>, drain: Drain<'_>) -> Result<Counters, TaskFailure> {
     let control = command.task.control;
     let place = prepare_place(command)?;
     let _marked = Guarded::mark(control.process_mark());
@@ -35,7 +34,7 @@ pub(super) fn run(
     let group = i32::try_from(child.id()).expect("a process id is positive");
     let guarded = Guarded::group(group);
     control.add_group(group);
-    let outcome = communicate(&mut child, group, command, feed, line);
+    let outcome = communicate(&mut child, group, command, feed, drain);
     control.remove_group(group);
     if outcome.is_err() || control.is_cancelled() {
         // Some processes may have closed their pipes and still run.
@@ -53,7 +52,7 @@ pub(super) fn run(
     let (counters, remarks) = outcome?;
     control.check()?;
     if status.success() {
-        control.remarks().append(&remarks);
+        control.remarks.lock().append(&remarks);
         return Ok(counters);
     }
     let mut reason = exit_text(status, command.line);
@@ -70,9 +69,9 @@ pub(super) fn run(
 /// Returns where a command runs, and puts back what earlier commands have changed there.
 fn prepare_place(command: &Command<'_>) -> Result<Place, TaskFailure> {
     let control = command.task.control;
-    let mut workspace = control.workspace();
+    let mut workspace = control.workspace.lock();
     let Some(workspace) = workspace.as_mut() else {
-        let directory = control.directory().map(Path::to_owned);
+        let directory = control.directory.get().cloned();
         return Ok(Place { is_shipped: directory.is_some(), directory, temporary: None });
     };
     // A combiner shares the directory of its mapper, which may be running.
@@ -141,7 +140,7 @@ fn communicate(
     group: i32,
     command: &Command<'_>,
     feed: Feed<'_>,
-    line: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
+    drain: Drain<'_>,
 ) -> Result<(Counters, Remarks), TaskFailure> {
     let control = command.task.control;
     let stdin = child.stdin.take().expect("it is piped");
@@ -160,7 +159,7 @@ fn communicate(
             failure
         });
         let stderr_reader = threads.spawn(move || read_stderr(stderr, Log::of(command), control));
-        let read = read_lines(stdout, command, line);
+        let read = drain(stdout);
         if read.is_err() {
             control.kill_commands();
         }
@@ -171,8 +170,9 @@ fn communicate(
     })
 }
 
-fn read_lines(
-    stdout: impl Read,
+/// Calls `each` for each output line of a command.
+pub(super) fn read_lines(
+    stdout: ChildStdout,
     command: &Command<'_>,
     mut each: impl FnMut(&[u8]) -> Result<(), TaskFailure>,
 ) -> Result<(), TaskFailure> {

@@ -3,7 +3,7 @@
 use super::Compression;
 
 /// File name suffixes of formats that are not supported.
-const UNSUPPORTED: [&str; 16] = [
+pub(super) const UNSUPPORTED: [&str; 16] = [
     ".lzma",
     ".lzo",
     ".lzo_deflate",
@@ -57,7 +57,7 @@ impl Format {
     /// supported. A file that is named like a compressed one is never plain: it may be damaged.
     pub(crate) fn of(path: &str, head: &[u8]) -> Option<Self> {
         match (Self::of_name(path), Self::of_head(head)) {
-            _ if Self::is_unsupported(path) => None,
+            _ if Compression::is_unsupported(path) => None,
             (Self::Plain, found) => found,
             (_, Some(found)) if found != Self::Plain => Some(found),
             (named @ (Self::Snappy | Self::Lz4), _) => begins_with_block(head).then_some(named),
@@ -82,10 +82,6 @@ impl Format {
     /// Returns whether a file is named like the blocks of Hadoop, which workers below feature level 7 cannot read.
     pub(crate) fn is_named_as_blocks(path: &str) -> bool {
         matches!(Self::of_name(path), Self::Snappy | Self::Lz4)
-    }
-
-    pub(super) fn is_unsupported(path: &str) -> bool {
-        UNSUPPORTED.iter().any(|end| path.ends_with(end))
     }
 
     pub(crate) fn of_head(head: &[u8]) -> Option<Self> {
