@@ -5,7 +5,7 @@
 
 mod handover;
 pub(super) mod server;
-mod shard;
+pub(super) mod shard;
 pub(super) mod shared;
 
 use std::any::Any;
@@ -299,21 +299,20 @@ async fn assemble(
 ) -> Result<(Tree, Vec<ShardPorts>, Vec<OpenPort>), Failure> {
     let config = &shared.config;
     let policy = settings::restart_policy(config);
-    let shards: BTreeMap<ShardId, Shard> = all_shards(config.cluster.shards)
+    let shards: BTreeMap<ShardId, Arc<Shard>> = all_shards(config.cluster.shards)
         .map(|shard| {
             let place = shared.threads.shards[shard.0 as usize % shared.threads.shards.len()].clone();
-            (shard, Shard::new(shared, shard, place, environment.random()))
+            (shard, Arc::new(Shard::new(shared, shard, place, environment.random())))
         })
         .collect();
-    let ports: Vec<ShardPorts> = shards.values().map(Shard::ports).collect();
-    let local: BTreeMap<_, _> = shards.iter().map(|(id, shard)| (*id, shard.local_replica())).collect();
-    let alarms: Arc<[Port<Suspect>]> = shards.values().map(Shard::alarms).collect();
-    let system = system_shard(config.cluster.shards);
-    let system = ports.iter().find(|ports| ports.shard == system).expect("every node knows all shards");
+    let ports: Vec<ShardPorts> = shards.values().map(|shard| shard.ports()).collect();
+    let alarms: Arc<[Port<Suspect>]> = shards.values().map(|shard| shard.peer.port()).collect();
+    let system = &shards[&system_shard(config.cluster.shards)].ports();
 
     shared.router.set_replaying(shared.host_state.presence(system.shard) == Presence::Here);
 
-    let replica = Arc::new(move |shard: ShardId, state| AnyChild::from(shards[&shard].replica(state)));
+    let hosted = shards.clone();
+    let replica = Arc::new(move |shard: ShardId, state| AnyChild::from(hosted[&shard].replica(state)));
     let timeout = settings::progress_timeout(settings::hang_timeout(config));
     let mut root = Tree::new(ROOT).policy(policy.clone()).start_timeout(timeout).hang_timeout(timeout);
     for shard in all_shards(config.cluster.shards) {
@@ -387,7 +386,7 @@ async fn assemble(
     let mut etcd_ports = Vec::new();
     for port in config.etcd_ports(shared.node) {
         let (etcd, open) =
-            etcd::supervisor(shared, environment.plain_transport(), port, &local, environment.random())?;
+            etcd::supervisor(shared, environment.plain_transport(), port, &shards, environment.random())?;
         root = root.child(etcd.unlimited_restarts());
         etcd_ports.push(open);
     }

@@ -11,7 +11,8 @@ use actix_supervision::{ActorSlot, Child, FutureActor, Place, Strategy, Tree, Tr
 
 use self::clerks::UserClerks;
 use super::assembly::server::server_name;
-use super::assembly::shared::{LocalReplica, Shared};
+use super::assembly::shard::Shard;
+use super::assembly::shared::Shared;
 use super::config::{
     Config, EtcdConfig, EtcdPortConfig, HOST_PLACEHOLDER, SnapshotFormat, settings, with_id,
 };
@@ -173,7 +174,7 @@ pub(super) fn supervisor(
     shared: &Arc<Shared>,
     transport: Arc<dyn Transport>,
     port: EtcdPortConfig,
-    replicas: &BTreeMap<ShardId, LocalReplica>,
+    shards: &BTreeMap<ShardId, Arc<Shard>>,
     seed: u64,
 ) -> Result<(Tree, OpenPort), Failure> {
     let config = &shared.config;
@@ -195,17 +196,18 @@ pub(super) fn supervisor(
     let monitor = ActorSlot::new("monitor");
     let feed = ActorSlot::new("feed");
     let mirror = ActorSlot::new("mirror");
-    let LocalReplica { peer, server: replica, watches, freeze } = replicas[&keys.shard].clone();
+    // Its actors run only if the node has a replica.
+    let shard = &shards[&keys.shard];
     let renewer = ActorSlot::<Renewer>::new("renewer");
     let metrics = shared.etcd_metrics.of_port(&label);
     let gateway = Gateway::new(GatewaySpec {
         memory: shared.memory.clone(),
         monitor: monitor.port(),
         revisions: monitor.port(),
-        peer,
-        replica,
-        watches,
-        freeze,
+        peer: shard.peer.port(),
+        replica: shard.server.port(),
+        watches: shard.watches.port(),
+        freeze: shard.applier.port(),
         saves_etcd_format: config.etcd.snapshot_format == SnapshotFormat::Etcd,
         mirror: mirror.port(),
         keys,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use actix_supervision::{ActorSlot, Child, Place, Port, Strategy, Tree};
+use actix_supervision::{ActorSlot, Child, Place, Strategy, Tree};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::shared::{LocalReplica, Shared};
+use super::shared::Shared;
 use crate::actors::cluster::admin::ShardPorts;
 use crate::actors::cluster::host::{UnknownReplicas, replica_name};
 use crate::actors::cluster::host_state::Presence;
@@ -18,7 +18,7 @@ use crate::actors::shard::applier::Applier;
 use crate::actors::shard::kv_server::{KvServer, KvServerSpec};
 use crate::actors::shard::log_space::LogSpace;
 use crate::actors::shard::observer::Observation;
-use crate::actors::shard::raft_peer::{RaftPeer, RaftPeerSpec, Suspect};
+use crate::actors::shard::raft_peer::{RaftPeer, RaftPeerSpec};
 use crate::actors::shard::replica::Replica;
 use crate::actors::shard::restore::{RestoreError, restore};
 use crate::actors::shard::snapshot_schedule::Schedule;
@@ -38,7 +38,7 @@ use crate::messages::shard::{PeerMessage, ShardState};
 use crate::net::router::{Ask, Service};
 use crate::node::config::settings;
 use crate::node::exit::DAMAGED;
-use crate::storage::{REPLACE_NODE, RecoveredShard, WalHandle};
+use crate::storage::{REPLACE_NODE, RecoveredShard};
 
 /// The delay before a shard retries to write to a full disk. It retries until there is space. The supervisor does not
 /// count this as a failure, because the Raft peer stops by itself.
@@ -51,44 +51,15 @@ const MAX_PENDING_REQUESTS: usize = 64 * 1024;
 /// The maximum size of these requests: from one to 16 of the largest transactions, depending on the memory.
 const PENDING_BYTES: RangeInclusive<usize> = 16 << 20..=256 << 20;
 
-/// The state of a shard on disk, read once per start. The applier starts first and takes the snapshot; the Raft peer
-/// starts next and takes the log.
-struct ShardDisk {
-    shard: ShardId,
-    wal: WalHandle,
-    state: Mutex<Option<RecoveredShard>>,
-    /// The size of the state that the applier restored.
-    state_bytes: AtomicU64,
-}
-
-impl ShardDisk {
-    /// Returns the state on disk. The first start uses the result of opening the log. Later starts read it again,
-    /// after all writes of the previous incarnation.
-    async fn read(&self) -> Result<RecoveredShard, String> {
-        if let Some(state) = self.state.lock().take() {
-            return Ok(state);
-        }
-        if self.wal.is_full() {
-            // An immediate start would only fail again. Other nodes lead in the meantime.
-            tokio::time::sleep(FULL_DISK_RETRY_DELAY).await;
-        }
-        let (reply, answer) = oneshot::channel();
-        let done = move |result| drop(reply.send(result));
-        self.wal.reload(self.shard, Box::new(done));
-        let state = answer.await.map_err(|_| "the log has stopped".to_owned())?;
-        state.map_err(|error| error.to_string())
-    }
-}
-
 /// A shard on this node. It is known to the router and has slots for its actors whether or not this node has a replica.
-pub(super) struct Shard {
+pub(crate) struct Shard {
     shared: Arc<Shared>,
     config: raft::Config,
     place: Place,
-    applier: ActorSlot<Applier>,
-    peer: ActorSlot<RaftPeer>,
-    server: ActorSlot<KvServer>,
-    watches: ActorSlot<WatchServer>,
+    pub applier: ActorSlot<Applier>,
+    pub peer: ActorSlot<RaftPeer>,
+    pub server: ActorSlot<KvServer>,
+    pub watches: ActorSlot<WatchServer>,
     log_space: Arc<LogSpace>,
 }
 
@@ -115,20 +86,6 @@ impl Shard {
         let transfer = self.peer.port();
         let freeze = self.applier.port();
         ShardPorts { shard: self.config.shard, peer, applier, transfer, freeze }
-    }
-
-    pub(super) fn local_replica(&self) -> LocalReplica {
-        LocalReplica {
-            peer: self.peer.port(),
-            server: self.server.port(),
-            watches: self.watches.port(),
-            freeze: self.applier.port(),
-        }
-    }
-
-    /// Returns the port for alarms about other nodes.
-    pub(super) fn alarms(&self) -> Port<Suspect> {
-        self.peer.port()
     }
 
     /// Registers the actors with the router. `Incoming` itself answers requests that they do not take.
@@ -177,13 +134,7 @@ impl Shard {
     }
 
     /// Assembles a replica. `recovered` is its state in the log.
-    pub(super) fn replica(&self, recovered: RecoveredShard) -> Tree {
-        let disk = Arc::new(ShardDisk {
-            shard: self.config.shard,
-            wal: self.shared.storage.wal.clone(),
-            state: Mutex::new(Some(recovered)),
-            state_bytes: AtomicU64::new(0),
-        });
+    pub(super) fn replica(self: &Arc<Self>, recovered: RecoveredShard) -> Tree {
         let shared = self.shared.clone();
         let replica = Replica {
             shard: self.config.shard,
@@ -202,13 +153,19 @@ impl Shard {
             observer: shared.observer.clone(),
             stop_node: Arc::new(move |reason| shared.fail(DAMAGED, reason)),
         };
+        let factory = Arc::new(Factory {
+            shard: self.clone(),
+            replica,
+            state: Mutex::new(Some(recovered)),
+            state_bytes: AtomicU64::new(0),
+        });
         Tree::new(replica_name(self.config.shard))
             .strategy(Strategy::OneForAll)
             .policy(settings::restart_policy(&self.shared.config))
             .place(self.place.clone())
-            .child(self.applier_child(replica.clone(), disk.clone()))
-            .child(self.peer_child(replica.clone(), disk))
-            .child(self.server_child(replica.clone()))
+            .child(self.applier_child(factory.clone()))
+            .child(self.peer_child(factory.clone()))
+            .child(self.server_child(factory))
             .child(self.watch_child())
     }
 
@@ -227,66 +184,27 @@ impl Shard {
             .child(server.slot(&self.watches).unlimited_restarts())
     }
 
-    fn applier_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> Child<Applier> {
-        let watches = self.watches.port();
-        let server = self.server.port();
-        let resident = self.shared.resident.clone();
+    fn applier_child(&self, factory: Arc<Factory>) -> Child<Applier> {
         let timeout = settings::applier_timeout(&self.shared.config);
-        let has_map = self.config.shard == system_shard(self.shared.config.cluster.shards);
-        Child::prepared("applier", move |_| {
-            let replica = replica.clone();
-            let disk = disk.clone();
-            let watches = watches.clone();
-            let resident = StoreSize::new(resident.clone());
-            let server = server.clone();
-            async move {
-                let state = disk.read().await?;
-                let restored = restore_newest(&replica, &state).await?;
-                let stats = restored.machine.stats();
-                disk.state_bytes.store(stats.bytes + stats.history_bytes, Ordering::Relaxed);
-                let last = state.last().index;
-                *disk.state.lock() = Some(state);
-                let applier =
-                    Applier::new(replica, restored).with_watches(watches, resident).with_transactions(server);
-                Ok::<_, String>(if has_map { applier.following_map(last) } else { applier })
-            }
-        })
-        .start_timeout(timeout)
-        .hang_timeout(timeout)
-        .slot(&self.applier)
+        Child::prepared("applier", move |_| factory.clone().applier())
+            .start_timeout(timeout)
+            .hang_timeout(timeout)
+            .slot(&self.applier)
     }
 
-    fn peer_child(&self, replica: Replica, disk: Arc<ShardDisk>) -> Child<RaftPeer> {
-        let shared = self.shared.clone();
-        let config = self.config.clone();
-        let Replica { snapshots, background, peer, .. } = replica.clone();
+    fn peer_child(&self, factory: Arc<Factory>) -> Child<RaftPeer> {
+        let Replica { snapshots, background, peer, .. } = factory.replica.clone();
         let spec = RaftPeerSpec {
-            removed: shared.host.port(),
+            removed: self.shared.host.port(),
             snapshots: SnapshotIo::new(snapshots, background, peer),
-            allowance: shared.allowance.clone(),
+            allowance: self.shared.allowance.clone(),
             led: Arc::default(),
         };
-        Child::fallible("raft", move |context| {
-            let state = disk.state.lock().take().ok_or("the applier has not read the log yet")?;
-            // A quarter of the log is for entries before the snapshot, which slow followers need, a quarter for those
-            // until the next snapshot starts, and half for those that arrive while it is written.
-            let at_most = (config.max_log_bytes / 4) as u64;
-            let wanted = shared.config.storage.snapshot_after_log_bytes;
-            let state_bytes = disk.state_bytes.load(Ordering::Relaxed);
-            let schedule = Schedule::new(config.shard, wanted, at_most, state_bytes, disk.wal.entry_bytes());
-            let config = raft::Config {
-                birth: state.incarnation.birth,
-                // Each incarnation has its own sequence of election timeouts.
-                seed: config.seed ^ context.generation.rotate_left(32),
-                keep_bytes: usize::try_from(schedule.worth()).unwrap_or(usize::MAX),
-                ..config.clone()
-            };
-            build_peer((replica.clone(), spec.clone()), context.generation, config, state, schedule)
-        })
-        .slot(&self.peer)
+        Child::fallible("raft", move |context| factory.peer(spec.clone(), context.generation))
+            .slot(&self.peer)
     }
 
-    fn server_child(&self, replica: Replica) -> Child<KvServer> {
+    fn server_child(&self, factory: Arc<Factory>) -> Child<KvServer> {
         let config = &self.shared.config;
         let memory =
             self.shared.memory.requests.limit() / u64::from(config.cluster.shards).min(BUSY_SHARDS) as usize;
@@ -299,22 +217,111 @@ impl Shard {
             max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
             timings: self.shared.timings.clone(),
         };
-        let watches = self.watches.port();
-        let closed = config.restore.start_closed;
-        let has_port = crate::node::etcd::has_port(config, self.config.shard);
-        let scans = self.applier.port();
-        let commits = self.peer.port();
-        let status = self.shared.host_state.transactions(self.config.shard);
+        Child::new("kv", move |_| factory.server(spec.clone())).slot(&self.server)
+    }
+}
+
+/// Builds the actors of a replica at each of its starts.
+struct Factory {
+    shard: Arc<Shard>,
+    replica: Replica,
+    /// The state on disk, read once per start. The applier starts first and takes the snapshot; the Raft peer starts
+    /// next and takes the log.
+    state: Mutex<Option<RecoveredShard>>,
+    /// The size of the state that the applier restored.
+    state_bytes: AtomicU64,
+}
+
+impl Factory {
+    /// Returns the state on disk. The first start uses the result of opening the log. Later starts read it again,
+    /// after all writes of the previous incarnation.
+    async fn read(&self) -> Result<RecoveredShard, String> {
+        if let Some(state) = self.state.lock().take() {
+            return Ok(state);
+        }
+        if self.replica.wal.is_full() {
+            // An immediate start would only fail again. Other nodes lead in the meantime.
+            tokio::time::sleep(FULL_DISK_RETRY_DELAY).await;
+        }
+        let (reply, answer) = oneshot::channel();
+        let done = move |result| drop(reply.send(result));
+        self.replica.wal.reload(self.replica.shard, Box::new(done));
+        let state = answer.await.map_err(|_| "the log has stopped".to_owned())?;
+        state.map_err(|error| error.to_string())
+    }
+
+    async fn applier(self: Arc<Self>) -> Result<Applier, String> {
+        let Shard { shared, server, watches, .. } = &*self.shard;
+        let state = self.read().await?;
+        let restored = restore_newest(&self.replica, &state).await?;
+        let stats = restored.machine.stats();
+        self.state_bytes.store(stats.bytes + stats.history_bytes, Ordering::Relaxed);
+        let last = state.last().index;
+        *self.state.lock() = Some(state);
+        let applier = Applier::new(self.replica.clone(), restored)
+            .with_watches(watches.port(), StoreSize::new(shared.resident.clone()))
+            .with_transactions(server.port());
+        let has_map = self.replica.shard == system_shard(shared.config.cluster.shards);
+        Ok(if has_map { applier.following_map(last) } else { applier })
+    }
+
+    fn peer(&self, spec: RaftPeerSpec, generation: u64) -> Result<RaftPeer, String> {
+        let Shard { shared, config, .. } = &*self.shard;
+        let state = self.state.lock().take().ok_or("the applier has not read the log yet")?;
+        // A quarter of the log is for entries before the snapshot, which slow followers need, a quarter for those
+        // until the next snapshot starts, and half for those that arrive while it is written.
+        let at_most = (config.max_log_bytes / 4) as u64;
+        let wanted = shared.config.storage.snapshot_after_log_bytes;
+        let state_bytes = self.state_bytes.load(Ordering::Relaxed);
+        let schedule =
+            Schedule::new(config.shard, wanted, at_most, state_bytes, self.replica.wal.entry_bytes());
+        let config = raft::Config {
+            birth: state.incarnation.birth,
+            // Each incarnation has its own sequence of election timeouts.
+            seed: config.seed ^ generation.rotate_left(32),
+            keep_bytes: usize::try_from(schedule.worth()).unwrap_or(usize::MAX),
+            ..config.clone()
+        };
+
+        let RecoveredShard { incarnation, hard_state, snapshot, commit, compacted: _, entries, unread } =
+            state;
+        let last = snapshot.as_ref().map_or(0, |mark| mark.meta.last.index);
+        let me = config.id;
+        let restored = raft::Restored {
+            hard_state,
+            snapshot: snapshot.as_ref().map(|mark| mark.meta.clone()),
+            entries,
+            unread,
+            commit,
+            applied: last,
+            bootstrap: bootstrap(&self.replica, incarnation),
+            led: Some(spec.led.load(Ordering::Relaxed)).filter(|term| *term > 0),
+        };
+        self.replica.observer.observe(config.shard, || Observation::PeerStarts {
+            generation,
+            birth: config.birth,
+            restored: &restored,
+        });
+        let mut core = Raft::new(config, restored).map_err(|error| error.to_string())?;
+        if hard_state.vote == Some(me) {
+            // This node was the leader or a candidate before it stopped. It may campaign immediately: the pre-vote
+            // makes this harmless if there is another leader, and the core respects the leases of others.
+            core.step(Input::Campaign);
+        }
+        Ok(RaftPeer::new(self.replica.clone(), spec, generation, core, snapshot, schedule))
+    }
+
+    fn server(&self, spec: KvServerSpec) -> KvServer {
+        let Shard { shared, applier, peer, watches, .. } = &*self.shard;
+        let shard = self.replica.shard;
+        let config = &shared.config;
         let max_reply_bytes = config.net.queue_bytes / 2;
-        Child::new("kv", move |_| {
-            KvServer::new(replica.clone(), spec.clone())
-                .with_watches(watches.clone())
-                .with_reads(scans.clone(), commits.clone())
-                .with_transactions(status.clone(), max_reply_bytes)
-                .starting_closed(closed)
-                .gathering(has_port)
-        })
-        .slot(&self.server)
+        KvServer::new(self.replica.clone(), spec)
+            .with_watches(watches.port())
+            .with_reads(applier.port(), peer.port())
+            .with_transactions(shared.host_state.transactions(shard), max_reply_bytes)
+            .starting_closed(config.restore.start_closed)
+            .gathering(crate::node::etcd::has_port(config, shard))
     }
 }
 
@@ -365,38 +372,4 @@ fn permanent_error(shard: ShardId, error: &RestoreError) -> Option<String> {
         )),
         RestoreError::Failed(_) => None,
     }
-}
-
-fn build_peer(
-    (replica, spec): (Replica, RaftPeerSpec),
-    generation: u64,
-    config: raft::Config,
-    state: RecoveredShard,
-    schedule: Schedule,
-) -> Result<RaftPeer, String> {
-    let RecoveredShard { incarnation, hard_state, snapshot, commit, compacted: _, entries, unread } = state;
-    let last = snapshot.as_ref().map_or(0, |mark| mark.meta.last.index);
-    let me = config.id;
-    let restored = raft::Restored {
-        hard_state,
-        snapshot: snapshot.as_ref().map(|mark| mark.meta.clone()),
-        entries,
-        unread,
-        commit,
-        applied: last,
-        bootstrap: bootstrap(&replica, incarnation),
-        led: Some(spec.led.load(Ordering::Relaxed)).filter(|term| *term > 0),
-    };
-    replica.observer.observe(replica.shard, || Observation::PeerStarts {
-        generation,
-        birth: config.birth,
-        restored: &restored,
-    });
-    let mut core = Raft::new(config, restored).map_err(|error| error.to_string())?;
-    if hard_state.vote == Some(me) {
-        // This node was the leader or a candidate before it stopped. It may campaign immediately: the pre-vote makes
-        // this harmless if there is another leader, and the core respects the leases of others.
-        core.step(Input::Campaign);
-    }
-    Ok(RaftPeer::new(replica, spec, generation, core, snapshot, schedule))
 }

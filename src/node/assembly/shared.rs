@@ -14,10 +14,9 @@ use crate::actors::common::clock::NodeClock;
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::observer::ObserverHandle;
 use crate::actors::shard::watch_server::WatchServerSpec;
-use crate::actors::shard::watching::{FeedMessage, FollowLeader, WatchMessage};
+use crate::actors::shard::watching::FeedMessage;
 use crate::logic::capacity::{Allowance, Stored};
 use crate::logic::ids::NodeId;
-use crate::messages::shard::{Freeze, ObservePeer};
 use crate::net::budget::Memory;
 use crate::net::etcd::EtcdMetrics;
 use crate::net::router::Router;
@@ -64,15 +63,6 @@ pub(crate) struct Shared {
     pub observer: ObserverHandle,
     pub timings: Timings,
     pub etcd_metrics: EtcdMetrics,
-}
-
-/// The actors of a shard that an etcd port uses directly. They run only if the node has a replica.
-#[derive(Clone)]
-pub(crate) struct LocalReplica {
-    pub peer: Port<ObservePeer>,
-    pub server: Port<FollowLeader>,
-    pub watches: Port<WatchMessage>,
-    pub freeze: Port<Freeze>,
 }
 
 impl Shared {
