@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_legacy::types::{Command, KvError, Reply, Stamp};
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::logic::ids::{Index, NodeId, ShardId, Term};
 use crate::messages::admin::{self, ActorStatus, Chaos, ShardStatus};
@@ -96,37 +96,36 @@ pub(super) enum ServerError {
 
 #[derive(Serialize)]
 pub(super) enum AdminReply {
-    Status(NodeStatus),
+    Status(#[serde(with = "NodeStatus")] admin::NodeStatus),
     Tree(ActorStatus),
     Done,
 }
 
+/// The fields of today's status that the first release had.
 #[derive(Serialize)]
-pub(super) struct NodeStatus {
+#[serde(remote = "admin::NodeStatus")]
+struct NodeStatus {
     node: NodeId,
     version: String,
     uptime_ms: u64,
     restarts: u64,
     disk_bytes: u64,
-    groups: Vec<GroupStatus>,
+    #[serde(rename = "groups", serialize_with = "groups")]
+    shards: Vec<ShardStatus>,
 }
 
-impl From<&admin::NodeStatus> for NodeStatus {
-    fn from(status: &admin::NodeStatus) -> NodeStatus {
-        NodeStatus {
-            node: status.node,
-            version: status.version.clone(),
-            uptime_ms: status.uptime_ms,
-            restarts: status.restarts,
-            disk_bytes: status.disk_bytes,
-            groups: status.shards.iter().map(GroupStatus::from).collect(),
-        }
-    }
+fn groups<S: Serializer>(shards: &[ShardStatus], serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Group<'a>(#[serde(with = "GroupStatus")] &'a ShardStatus);
+
+    serializer.collect_seq(shards.iter().map(Group))
 }
 
 #[derive(Serialize)]
+#[serde(remote = "ShardStatus")]
 struct GroupStatus {
-    group: ShardId,
+    #[serde(rename = "group")]
+    shard: ShardId,
     role: String,
     leader: Option<NodeId>,
     term: Term,
@@ -137,29 +136,9 @@ struct GroupStatus {
     keys: u64,
     bytes: u64,
     /// Also counts other leases.
-    sessions: u64,
+    #[serde(rename = "sessions")]
+    leases: u64,
     time_ms: u64,
     hash: String,
     peers: Vec<(NodeId, Index)>,
-}
-
-impl From<&ShardStatus> for GroupStatus {
-    fn from(shard: &ShardStatus) -> GroupStatus {
-        GroupStatus {
-            group: shard.shard,
-            role: shard.role.clone(),
-            leader: shard.leader,
-            term: shard.term,
-            last: shard.last,
-            commit: shard.commit,
-            applied: shard.applied,
-            snapshot: shard.snapshot,
-            keys: shard.keys,
-            bytes: shard.bytes,
-            sessions: shard.leases,
-            time_ms: shard.time_ms,
-            hash: shard.hash.clone(),
-            peers: shard.peers.clone(),
-        }
-    }
 }

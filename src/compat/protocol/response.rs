@@ -119,7 +119,7 @@ fn page(group: Group, records: &[Record], cursor: Option<&Bytes>) -> Reply {
 
 fn admin_reply(reply: &admin::AdminReply) -> Option<AdminReply> {
     match reply {
-        admin::AdminReply::Status(status) => Some(AdminReply::Status(status.into())),
+        admin::AdminReply::Status(status) => Some(AdminReply::Status(status.clone())),
         admin::AdminReply::Tree(tree) => Some(AdminReply::Tree(tree.clone())),
         admin::AdminReply::Done => Some(AdminReply::Done),
         _ => None,
