@@ -1,10 +1,9 @@
 //! Certificates and tokens: builds transports from the configuration, and keeps the first administrator's token.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,6 +16,7 @@ use crate::net::peer_urls::OtherScheme;
 use crate::net::tls::{CA_FILE, KEY_FILE, PeerFiles, TlsTransport, random_secret};
 use crate::net::transport::Transport;
 use crate::net::unix;
+use crate::storage::private_file;
 
 /// The file in the data directory that holds the token of the first administrator.
 const TOKEN_FILE: &str = "admin-token";
@@ -152,8 +152,7 @@ impl FirstToken for TokenFile {
             return Ok(token);
         }
         let token = Token::new(random_secret());
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&self.0)?;
+        let mut file = private_file().create(true).truncate(true).open(&self.0)?;
         writeln!(file, "{}", token.expose())?;
         file.sync_all()?;
         Ok(token)

@@ -12,7 +12,7 @@ use actix_supervision::{Registry, Watchdog};
 use tokio::sync::oneshot;
 
 use super::disk::{bytes_below, closer};
-use super::identity::DataDir;
+use super::identity::{DataDir, make_private};
 use super::resources::{Resources, memory_of_one, neighbours};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::{NodeClock, WallClock};
@@ -253,7 +253,7 @@ impl Environment for OperatingSystem {
             }
         }
         let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
-        data.make_private();
+        make_private(&config.data_dir(id));
         // A node that has joined takes the number from the cluster.
         let configured = config.cluster.shards;
         let is_founder = config.cluster_node(id).is_some();

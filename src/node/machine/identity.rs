@@ -28,6 +28,7 @@ use crate::storage::{create_durably, private_file, replace_file, temporary_name}
 
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE};
+pub(super) use self::modes::make_private;
 
 /// Version of the layout of a data directory.
 pub const FORMAT: u32 = 2;
@@ -88,9 +89,13 @@ struct Identity {
 
 impl Identity {
     fn crc(&self) -> String {
-        let text = format!("{} {} {} {}", self.format, self.cluster, self.node, self.store);
-        format!("{:08x}", crc32fast::hash(text.as_bytes()))
+        checksum(&format!("{} {} {} {}", self.format, self.cluster, self.node, self.store))
     }
+}
+
+/// Returns the CRC-32 of a text, as the small files of a data directory store it.
+pub(crate) fn checksum(text: &str) -> String {
+    format!("{:08x}", crc32fast::hash(text.as_bytes()))
 }
 
 impl DataDir {
@@ -252,11 +257,6 @@ impl DataDir {
             }
         }
         Ok(())
-    }
-
-    /// Takes all permissions on the files of the node from other users. Earlier releases left them to the umask.
-    pub(crate) fn make_private(&self) {
-        modes::make_private(&self.path);
     }
 
     /// The files of the node besides its log and snapshots.

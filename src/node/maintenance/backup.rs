@@ -34,12 +34,12 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Lifetime, LoadStatus, Op, Range, Revision};
 use crate::logic::kv::{Sharding, quoted};
 use crate::logic::messagepack;
-use crate::messages::admin::{NodeStatus, ReplicaRole};
+use crate::messages::admin::ReplicaRole;
 use crate::messages::backup::{
     ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, Part, SavedKey, ShardSaver, head,
 };
 use crate::messages::client::Consistency;
-use crate::node::monitoring::cluster_status::{self, NodeResponse};
+use crate::node::monitoring::cluster_status;
 
 /// How a snapshot of etcd begins: the header of the first page of bbolt, and the first byte of its magic number.
 pub(crate) const ETCD_FORMAT: &[u8; FORMAT_1.len()] = b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed";
@@ -255,17 +255,6 @@ fn suggest_stale(mut error: ClerkError) -> ClerkError {
     error
 }
 
-/// Asks all nodes for their status, except those that are `down`.
-async fn statuses(
-    client: &Client,
-    map: &ClusterMap,
-    down: &BTreeSet<NodeId>,
-) -> Vec<NodeResponse<NodeStatus>> {
-    let nodes = map.members().filter(|(node, _)| !down.contains(node));
-    let nodes: Vec<_> = nodes.map(|(node, member)| (node, member.address.clone())).collect();
-    cluster_status::ask_all(client, &nodes, |client, node| async move { client.status(node).await }).await
-}
-
 /// Returns the best replica to read from, with its number of keys. Prefers replicas that were not tried yet, and
 /// followers, or for a stale backup the newest replica.
 /// `down` has the nodes that did not answer before: waiting for them again would delay every shard.
@@ -277,7 +266,10 @@ async fn replica(
     tried: &mut BTreeSet<NodeId>,
 ) -> Option<(NodeId, u64)> {
     loop {
-        let asked = statuses(client, map, down).await;
+        let mut nodes = cluster_status::addresses(map);
+        nodes.retain(|(node, _)| !down.contains(node));
+        let asked =
+            cluster_status::ask_all(client, &nodes, async |client, node| client.status(node).await).await;
         let replicas = cluster_status::shards(&asked).into_iter().filter(|(_, status)| status.shard == shard);
         let best = replicas.min_by_key(|(node, status)| {
             (
@@ -382,10 +374,8 @@ impl<'a> Reader<'a> {
     fn part(&mut self) -> Result<Part, BackupError> {
         let mut length = [0; 4];
         let mut sum = [0; 8];
-        self.from
-            .read_exact(&mut length)
-            .and_then(|()| self.from.read_exact(&mut sum))
-            .map_err(unreadable)?;
+        self.from.read_exact(&mut length).map_err(unreadable)?;
+        self.from.read_exact(&mut sum).map_err(unreadable)?;
         let length = u32::from_le_bytes(length);
         if length > MAX_PART {
             return Err(BackupError::Damaged(format!("a part has the invalid length {length}")));
@@ -506,26 +496,24 @@ pub(crate) async fn restore_with_summary(
     }
     prepare(client, reader.id).await?;
     let mut summary = Summary::default();
-    if !reader.roster.accounts.is_enabled {
-        put_keys(client, &mut reader, &mut summary, progress, true).await?;
-        return Ok(summary);
+    let has_logins = reader.roster.accounts.is_enabled;
+    if has_logins {
+        // Each put can be read at once.
+        users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
     }
-    // Each put can be read at once.
-    users::restore(client, &reader.users, &reader.roster, &mut summary).await?;
     let mut warnings = Vec::new();
-    let put = async |client: &Client| put_keys(client, &mut reader, &mut summary, progress, false).await;
-    load::behind_logins(client, true, &mut warnings, put).await?;
+    let put = async |client: &Client| put_keys(client, &mut reader, &mut summary, progress).await;
+    load::behind_logins(client, has_logins, &mut warnings, put).await?;
     summary.warnings.extend(warnings);
     Ok(summary)
 }
 
-/// Restores the keys with ordinary puts, and then the users if `adds_users`.
+/// Restores the keys with ordinary puts, and then the users if the backup has logins off.
 async fn put_keys(
     client: &Client,
     reader: &mut Reader<'_>,
     summary: &mut Summary,
     progress: &dyn Fn(u64),
-    adds_users: bool,
 ) -> Result<(), BackupError> {
     let put = |SavedKey(key, value, ttl_ms)| {
         client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
@@ -549,7 +537,7 @@ async fn put_keys(
         progress(reader.keys);
     }
     // Without logins the users come last, so that their clients cannot connect while some keys are missing.
-    if adds_users {
+    if !reader.roster.accounts.is_enabled {
         users::restore(client, &reader.users, &reader.roster, summary).await?;
     }
     client.delete(MARKER).await?;

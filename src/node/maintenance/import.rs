@@ -51,9 +51,9 @@ pub(crate) struct Imported {
 type Leases = BTreeMap<i64, i64>;
 
 /// The shard that is being filled.
-struct Destination {
-    client: Client,
-    keys: Keyspace,
+struct Destination<'a> {
+    client: &'a Client,
+    keys: &'a Keyspace,
     loader: Loader,
 }
 
@@ -98,17 +98,13 @@ fn unfinished(Failure { message, code }: Failure) -> Failure {
     Failure::new(code, format!("{message}. {advice}"))
 }
 
-impl Destination {
-    async fn begin(client: &Client, keys: &Keyspace) -> Result<Destination, Failure> {
-        Ok(Destination {
-            client: client.clone(),
-            keys: keys.clone(),
-            loader: client.begin_load(keys.shard, 0).await?,
-        })
+impl<'a> Destination<'a> {
+    async fn begin(client: &'a Client, keys: &'a Keyspace) -> Result<Self, Failure> {
+        Ok(Destination { client, keys, loader: client.begin_load(keys.shard, 0).await? })
     }
 
     async fn add(&mut self, kv: KeyValue) -> Result<(), Failure> {
-        Ok(self.loader.add_record(record(&self.keys, kv)).await?)
+        Ok(self.loader.add_record(record(self.keys, kv)).await?)
     }
 
     /// Adds the leases, and opens the shard at the revision after `after`.
@@ -140,7 +136,7 @@ impl Destination {
         }
         self.loader.flush().await?;
         let revisions =
-            load::open(&self.client, vec![self.loader], after, added.has_logins, &mut warnings).await?;
+            load::open(self.client, vec![self.loader], after, added.has_logins, &mut warnings).await?;
         let summary = Summary { keys, users: 0, warnings };
         Ok(Imported { summary, leases: count, source_revision, revision: revisions[0] })
     }

@@ -20,7 +20,6 @@ mod participant;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 
 use self::directory::Directory;
@@ -30,10 +29,10 @@ pub(crate) use self::forecast::Forecast;
 use crate::logic::cluster::address_of;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
-use crate::node::exit::{Failure, INTERRUPTED, no_thread};
+use crate::node::exit::{Failure, no_thread};
 use crate::node::machine::sizing::Sizing;
 use crate::node::process::member::Bootstrap;
-use crate::node::process::run::stop_signal;
+use crate::node::process::run::unless_stopped;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::takeover";
@@ -47,7 +46,7 @@ pub(crate) const FORCED_TOO_EARLY: &str = "--force-new-cluster needs a directory
 ///
 /// # Errors
 /// If etcd's files are in use, cannot be converted, or have changed since they were taken over. After SIGTERM or
-/// SIGINT, the code is [`INTERRUPTED`], and the process must end, because a thread may still be working.
+/// SIGINT, the code is `INTERRUPTED`, and the process must end, because a thread may still be working.
 pub(crate) fn prepare(
     config: &Config,
     bootstrap: &Bootstrap,
@@ -64,14 +63,8 @@ pub(crate) fn prepare(
     }
     let _lock = files.lock()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(no_thread)?;
-    let outcome = runtime.block_on(async {
-        let mut stop = pin!(stop_signal()?);
-        tokio::select! {
-            biased;
-            () = &mut stop => Err(Failure::new(INTERRUPTED, "the node was stopped before it had taken over from etcd")),
-            done = take_over(config, bootstrap, files, transport) => done,
-        }
-    });
+    let taking_over = take_over(config, bootstrap, files, transport);
+    let outcome = runtime.block_on(unless_stopped("taken over from etcd", taking_over));
     // This closes the listener, whose address the node needs.
     runtime.shutdown_background();
     outcome

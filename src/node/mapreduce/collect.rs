@@ -96,7 +96,8 @@ pub async fn collect(
     let root = root.child(child).start_in(&Registry::new(fastrand::u64(..)));
     let fetcher = Fetcher { port: slot.port(), retry_timeout: FETCH_TIMEOUT };
     let cancel = CancelOnDrop(Arc::default());
-    let result = collect_with(&fetcher, client, job, output, &cancel.0).await;
+    let collector = Collector { fetcher, job, output: output.clone(), control: cancel.0.clone() };
+    let result = collect_with(client, Arc::new(collector)).await;
     root.shutdown().await;
     result
 }
@@ -133,13 +134,16 @@ pub fn shared_output(job: &JobSummary) -> Option<String> {
     })
 }
 
-async fn collect_with(
-    fetcher: &Fetcher,
-    client: &Client,
+/// What the thread that fetches the parts of a job needs.
+struct Collector {
+    fetcher: Fetcher,
     job: JobId,
-    output: &OutputDirectory,
-    control: &Arc<Control>,
-) -> Result<Collected, CollectError> {
+    output: OutputDirectory,
+    control: Arc<Control>,
+}
+
+async fn collect_with(client: &Client, collector: Arc<Collector>) -> Result<Collected, CollectError> {
+    let job = collector.job;
     // Not a thread of the runtime: an interrupted command would have to wait for it, however long the disk hangs.
     let disk = Background::start("collect")
         .map_err(|error| CollectError::Failed(format!("cannot start a thread: {error}")))?;
@@ -167,15 +171,9 @@ async fn collect_with(
         }
         while let Some(part) = parts.get(files.len()) {
             let (reply, fetched) = oneshot::channel();
-            {
-                let fetcher = fetcher.clone();
-                let part = part.clone();
-                let output = output.clone();
-                let control = control.clone();
-                disk.run(move || {
-                    drop(reply.send(fetch_part(&fetcher, job, &part, naming, &output, &control)))
-                });
-            }
+            let collector = collector.clone();
+            let wanted = part.clone();
+            disk.run(move || drop(reply.send(fetch_part(&collector, &wanted, naming))));
             let panicked = |_| Err(TaskFailure::machine("the thread that fetches has panicked").into());
             match fetched.await.unwrap_or_else(panicked) {
                 Ok(file) => {
@@ -208,7 +206,7 @@ async fn collect_with(
             }
         }
         if files.len() == parts.len() {
-            output.succeed().map_err(|failure| CollectError::Failed(local_text(job, &failure)))?;
+            collector.output.succeed().map_err(|failure| CollectError::Failed(local_text(job, &failure)))?;
             // From here on the output must be kept: the cluster may have received the notification and deleted its
             // copy.
             let notify_error = client.job_collected(job).await.err();
@@ -226,17 +224,12 @@ fn local_text(job: JobId, failure: &TaskFailure) -> String {
 }
 
 /// Fetches one part and moves it to its final path.
-fn fetch_part(
-    fetcher: &Fetcher,
-    job: JobId,
-    OutputPart { location, bytes, checksum }: &OutputPart,
-    naming: Naming,
-    output: &OutputDirectory,
-    control: &Control,
-) -> Result<PathBuf, FetchError> {
+fn fetch_part(collector: &Collector, part: &OutputPart, naming: Naming) -> Result<PathBuf, FetchError> {
+    let Collector { fetcher, job, output, control } = collector;
+    let OutputPart { location, bytes, checksum } = part;
     let path = output.attempts().join(location.attempt.to_string());
     let wanted = Wanted {
-        job,
+        job: *job,
         partition: None,
         workers: vec![Outputs { address: &location.address, attempts: vec![location.attempt] }],
         seed: 0,

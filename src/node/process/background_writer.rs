@@ -12,10 +12,10 @@ const MAX_QUEUED: usize = 4096;
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A message to the thread.
-enum Message {
-    Bytes(Vec<u8>),
-    /// Answered once everything before it is written.
-    Flush(SyncSender<()>),
+struct Message {
+    bytes: Vec<u8>,
+    /// Answered once everything up to here is written.
+    flush: Option<SyncSender<()>>,
 }
 
 /// Queues bytes for the thread. If the stream is stalled and the queue is full, chunks are dropped and counted.
@@ -47,7 +47,7 @@ impl BackgroundWriter {
 
     /// Queues bytes, or drops them if the queue is full.
     pub fn put(&self, bytes: Vec<u8>) {
-        if self.queue.try_send(Message::Bytes(bytes)).is_err() {
+        if self.queue.try_send(Message { bytes, flush: None }).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -56,7 +56,7 @@ impl BackgroundWriter {
     pub fn flush(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let (written, seen) = sync_channel(1);
-        let mut flush = Message::Flush(written);
+        let mut flush = Message { bytes: Vec::new(), flush: Some(written) };
         while let Err(refused) = self.queue.try_send(flush) {
             match refused {
                 TrySendError::Full(back) if Instant::now() < deadline => flush = back,
@@ -74,16 +74,10 @@ fn write(
     inbox: &Receiver<Message>,
     dropped: &AtomicU64,
 ) {
-    while let Ok(message) = inbox.recv() {
+    for Message { bytes, flush } in inbox {
         let missing = dropped.swap(0, Ordering::Relaxed);
         let mut batch = if missing > 0 { describe_dropped(missing) } else { Vec::new() };
-        let flush = match message {
-            Message::Bytes(bytes) => {
-                batch.extend_from_slice(&bytes);
-                None
-            }
-            Message::Flush(flush) => Some(flush),
-        };
+        batch.extend_from_slice(&bytes);
         // The stream may be closed; callers must not notice.
         let _ = out.write_all(&batch).and_then(|()| out.flush());
         if let Some(flush) = flush {

@@ -46,14 +46,8 @@ pub fn join_and_run(mut config: Config, replace: Option<NodeId>) -> Result<(), F
             ));
         }
     }
-    let (cluster, id) = System::new().block_on(async {
-        let mut stop = pin!(stop_signal()?);
-        tokio::select! {
-            biased;
-            () = &mut stop => Err(Failure::new(INTERRUPTED, "the node was stopped before it had joined the cluster")),
-            joined = join(&config, &endpoints, replace) => joined,
-        }
-    })?;
+    let joining = unless_stopped("joined the cluster", join(&config, &endpoints, replace));
+    let (cluster, id) = System::new().block_on(joining)?;
     config.cluster.id = cluster;
     run(&config, id)
 }
@@ -147,6 +141,18 @@ fn report_periodically(every: Duration, report: impl Fn() + Send + 'static) -> O
     };
     // If no thread can be started, nothing is reported.
     std::thread::Builder::new().name("starting".to_owned()).spawn(calls).ok().map(|_| end)
+}
+
+/// Runs a step that precedes the start of a node, until SIGTERM or SIGINT. `done` says what the node has then done.
+pub(crate) async fn unless_stopped<T>(
+    done: &str,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        () = stop_signal()? => Err(Failure::new(INTERRUPTED, format!("the node was stopped before it had {done}"))),
+        result = step => result,
+    }
 }
 
 /// Starts to listen for SIGTERM and SIGINT. The returned future completes when one arrives.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
 
-use super::{damage, io_error, read_text, write_durably};
+use super::{checksum, damage, io_error, read_text, write_durably};
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
@@ -94,10 +94,6 @@ impl NodeFiles for RealFiles {
             written => written.map_err(io_error("write", &self.0.join(LOG_NOTE_FILE))),
         }
     }
-}
-
-fn checksum(json: &str) -> String {
-    format!("{:08x}", crc32fast::hash(json.as_bytes()))
 }
 
 #[cfg(test)]

@@ -20,8 +20,9 @@ const MAX_DEPTH: usize = 2;
 /// The permissions of the group and of all other users.
 const OF_OTHERS: u32 = 0o077;
 
+/// Takes all permissions on the files of the node from other users. Earlier releases left them to the umask.
 /// Leaves alone what an operator has put into the directory.
-pub(super) fn make_private(dir: &Path) {
+pub(crate) fn make_private(dir: &Path) {
     let names = NODE_FILES.into_iter().chain([IDENTITY_FILE, JOINING_FILE, LOCK_FILE]).chain(FURTHER_FILES);
     for name in names.flat_map(|name| [name.to_owned(), temporary_name(name)]) {
         restrict(&dir.join(name), MAX_DEPTH);

@@ -18,10 +18,9 @@ use crate::logic::kv::op::{Lifetime, Range, Record};
 use crate::messages::admin::ShardStatus;
 use crate::messages::backup::Part;
 use crate::node::maintenance::load::{self, Summary};
-use crate::node::monitoring::cluster_status::shards;
+use crate::node::monitoring::cluster_status::{ask_statuses, shards};
 
 /// How to restore a backup.
-#[derive(Default)]
 pub(crate) struct Options {
     pub port_move: Option<PortMove>,
     /// Whether the backup is the copy of a read-only cluster. All keys are then read back and compared before any shard
@@ -103,7 +102,7 @@ pub(super) async fn restore(
 
 /// Returns the replicas of all nodes that answer.
 pub(super) async fn replicas(client: &Client, map: &ClusterMap) -> Vec<ShardStatus> {
-    let asked = super::statuses(&client.failing_fast(), map, &BTreeSet::new()).await;
+    let asked = ask_statuses(&client.failing_fast(), map).await;
     shards(&asked).into_iter().map(|(_, status)| status.clone()).collect()
 }
 

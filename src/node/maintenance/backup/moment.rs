@@ -10,14 +10,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::{BackupError, MAX_ATTEMPTS, Target, statuses, suggest_stale};
+use super::{BackupError, MAX_ATTEMPTS, Target, suggest_stale};
 use crate::client::{Client, unexpected_response};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Revision;
 use crate::messages::admin::{AdminReply, AdminRequest, ReplicaRole};
 use crate::messages::backup::ShardSaver;
-use crate::node::monitoring::cluster_status::shards;
+use crate::node::monitoring::cluster_status::{ask_statuses, shards};
 
 /// How often the nodes are told to keep the copies. They drop a copy after a minute without that.
 const HOLD_INTERVAL: Duration = Duration::from_secs(10);
@@ -72,7 +72,7 @@ impl Copies {
         // Waiting for a node that is down would let the other replicas forget the revision.
         let client = client.failing_fast();
         let map = client.cluster().await?;
-        let asked = statuses(&client, &map, &BTreeSet::new()).await;
+        let asked = ask_statuses(&client, &map).await;
         let mut replicas = shards(&asked);
         // Copies take memory, so they are spread over the followers.
         fastrand::shuffle(&mut replicas);

@@ -111,7 +111,7 @@ pub(crate) async fn from_running(
 }
 
 async fn attempt(
-    mut destination: Destination,
+    mut destination: Destination<'_>,
     etcd: &EtcdClient,
     added: &accounts::Added,
     idle: Duration,
@@ -142,18 +142,15 @@ async fn attempt(
     loop {
         follower.wait_for_writers().await?;
         let written_at = follower.written_at;
-        let compared = follower.revision;
-        compare(&mut follower.destination, Pages::at(etcd, compared), progress).await?;
+        follower.compare().await?;
         // Until the leases are those of the keys.
         while follower.written_at == written_at {
             let revision = follower.revision;
             let leases = read_leases(etcd).await?;
             follower.catch_up().await?;
             if follower.revision == revision {
-                return Ok(follower
-                    .destination
-                    .finish(leases, revision as Revision, revision as Revision, added)
-                    .await?);
+                let revision = revision as Revision;
+                return Ok(follower.destination.finish(leases, revision, revision, added).await?);
             }
         }
     }
@@ -219,39 +216,9 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// Checks that the shard has exactly the keys of etcd, with their values, versions, revisions and leases.
-async fn compare(
-    destination: &mut Destination,
-    mut pages: Pages<'_>,
-    progress: &dyn Fn(Stage),
-) -> Result<(), Stop> {
-    let mut wanted = VecDeque::new();
-    let mut found = VecDeque::new();
-    let mut rest = Some(Range::default());
-    loop {
-        while wanted.is_empty()
-            && let Some(page) = pages.next().await?
-        {
-            wanted.extend(page.into_iter().map(|kv| record(&destination.keys, kv)));
-            progress(Stage::Comparing(pages.read, pages.count));
-        }
-        while found.is_empty()
-            && let Some(page) = destination.loader.read(&mut rest).await.map_err(Failure::from)?
-        {
-            found.extend(page);
-        }
-        let wanted = wanted.pop_front();
-        let found = found.pop_front();
-        let Some(key) = wanted.iter().chain(&found).map(|record| &record.key).min() else { return Ok(()) };
-        if wanted != found {
-            return Err(Stop::Again(format!("the key {} differs from that in etcd", quoted(key))));
-        }
-    }
-}
-
 /// Applies the changes of etcd to the shard.
 struct Follower<'a> {
-    destination: Destination,
+    destination: Destination<'a>,
     etcd: &'a EtcdClient,
     watch: Answers,
     /// The revision up to which it has all changes.
@@ -272,6 +239,35 @@ impl Follower<'_> {
                 if self.written_at == written_at {
                     return Ok(());
                 }
+            }
+        }
+    }
+
+    /// Checks that the shard has exactly the keys of etcd, with their values, versions, revisions and leases.
+    async fn compare(&mut self) -> Result<(), Stop> {
+        let mut pages = Pages::at(self.etcd, self.revision);
+        let mut wanted = VecDeque::new();
+        let mut found = VecDeque::new();
+        let mut rest = Some(Range::default());
+        loop {
+            while wanted.is_empty()
+                && let Some(page) = pages.next().await?
+            {
+                wanted.extend(page.into_iter().map(|kv| record(self.destination.keys, kv)));
+                (self.progress)(Stage::Comparing(pages.read, pages.count));
+            }
+            while found.is_empty()
+                && let Some(page) = self.destination.loader.read(&mut rest).await.map_err(Failure::from)?
+            {
+                found.extend(page);
+            }
+            let wanted = wanted.pop_front();
+            let found = found.pop_front();
+            let Some(key) = wanted.iter().chain(&found).map(|record| &record.key).min() else {
+                return Ok(());
+            };
+            if wanted != found {
+                return Err(Stop::Again(format!("the key {} differs from that in etcd", quoted(key))));
             }
         }
     }

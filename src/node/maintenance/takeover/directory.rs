@@ -19,7 +19,7 @@ use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
 use crate::node::machine::disk::storage_failure;
-use crate::node::machine::identity::{DataDir, check_unused, lock};
+use crate::node::machine::identity::{DataDir, check_unused, checksum, lock};
 use crate::storage::{
     RealDisk, SnapshotStore, create_durably, replace_file, temporary_name, write_first_log,
 };
@@ -39,10 +39,6 @@ pub(super) struct State {
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::new(UNAVAILABLE, format!("cannot write to {}: {error}", path.display()))
-}
-
-fn checksum(json: &str) -> String {
-    format!("{:08x}", crc32fast::hash(json.as_bytes()))
 }
 
 impl State {
