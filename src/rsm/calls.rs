@@ -17,9 +17,11 @@ const ENTRY_BYTES: usize = 256 << 10;
 const COMMAND_OVERHEAD_BYTES: usize = 5;
 
 /// Takes the outcome of a call.
-pub(super) trait Caller<T> {
+pub(super) trait Caller {
+    type Reply;
+
     fn has_gone(&self) -> bool;
-    fn answer(self, outcome: Result<T, Error>);
+    fn answer(self, outcome: Result<Self::Reply, Error>);
 }
 
 /// A command, or an upgrade if it has no bytes.
@@ -30,11 +32,8 @@ pub(super) struct Submission<C> {
     pub caller: Option<C>,
 }
 
-impl<C> Submission<C> {
-    fn fail<T>(&mut self, error: &Error)
-    where
-        C: Caller<T>,
-    {
+impl<C: Caller> Submission<C> {
+    fn fail(&mut self, error: &Error) {
         if let Some(caller) = self.caller.take() {
             caller.answer(Err(error.clone()));
         }
@@ -65,7 +64,7 @@ pub(super) struct Batch {
     pub deadline: Duration,
 }
 
-impl<C> Commands<C> {
+impl<C: Caller> Commands<C> {
     pub fn new(writer: u64) -> Commands<C> {
         let last_id = EntryId { writer, number: 0 };
         Commands { queued: VecDeque::new(), written: BTreeMap::new(), last_id, entry_bytes: ENTRY_BYTES }
@@ -80,10 +79,7 @@ impl<C> Commands<C> {
     }
 
     /// Takes the commands for one entry, if any wait. Those whose callers have gone are dropped.
-    pub fn next_batch<T>(&mut self) -> Option<Batch>
-    where
-        C: Caller<T>,
-    {
+    pub fn next_batch(&mut self) -> Option<Batch> {
         let mut submissions = VecDeque::new();
         let mut bytes = 0;
         while let Some(next) = self.queued.pop_front() {
@@ -117,10 +113,7 @@ impl<C> Commands<C> {
 
     /// Handles that the store has refused an entry of this size as too large. Its commands are written again in smaller
     /// entries, so that only one that is too large by itself fails.
-    pub fn too_large<T>(&mut self, id: EntryId, bytes: usize, error: ClerkError)
-    where
-        C: Caller<T>,
-    {
+    pub fn too_large(&mut self, id: EntryId, bytes: usize, error: ClerkError) {
         if self.written.get(&id).is_none_or(|written| written.submissions.len() == 1) {
             return self.failed(id, error);
         }
@@ -134,10 +127,7 @@ impl<C> Commands<C> {
     }
 
     /// Handles that a write has failed. If its outcome is unknown, writing it again could apply its commands twice.
-    pub fn failed<T>(&mut self, id: EntryId, error: ClerkError)
-    where
-        C: Caller<T>,
-    {
+    pub fn failed(&mut self, id: EntryId, error: ClerkError) {
         if mutant!(SubmitsAgain) && error.is_maybe() {
             return self.write_again(id);
         }
@@ -148,10 +138,7 @@ impl<C> Commands<C> {
     }
 
     /// Passes on the reply to the next command of an entry, if this copy has written it.
-    pub fn applied<T>(&mut self, id: EntryId, reply: T)
-    where
-        C: Caller<T>,
-    {
+    pub fn applied(&mut self, id: EntryId, reply: C::Reply) {
         let Some(written) = self.written.get_mut(&id) else { return };
         let submission = written.submissions.pop_front().expect("an entry has a submission for each command");
         if written.submissions.is_empty() {
@@ -163,24 +150,15 @@ impl<C> Commands<C> {
     }
 
     /// Fails the commands of the entries that the copy has passed without applying them, by means of a snapshot.
-    pub fn passed<T>(&mut self, entries: u64)
-    where
-        C: Caller<T>,
-    {
-        self.written.retain(|_, written| {
-            let is_passed = written.index.is_some_and(|index| index <= entries);
-            if is_passed {
-                written.submissions.iter_mut().for_each(|submission| submission.fail(&Error::ReplyLost));
-            }
-            !is_passed
-        });
+    pub fn passed(&mut self, entries: u64) {
+        let passed = self.written.extract_if(.., |_, written| written.index.is_some_and(|at| at <= entries));
+        for (_, mut written) in passed {
+            written.submissions.iter_mut().for_each(|submission| submission.fail(&Error::ReplyLost));
+        }
     }
 
     /// Fails the commands whose deadline is at most `until`. `error` learns whether the command may be in the log.
-    pub fn expire<T>(&mut self, until: Duration, error: impl Fn(bool) -> Error)
-    where
-        C: Caller<T>,
-    {
+    pub fn expire(&mut self, until: Duration, error: impl Fn(bool) -> Error) {
         let expire = |submission: &mut Submission<C>, maybe| {
             if submission.deadline <= until {
                 submission.fail(&error(maybe));

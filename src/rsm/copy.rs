@@ -33,7 +33,9 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Gets the reply to a command, or `None` for an upgrade.
 pub(super) type ReplyTo<M> = oneshot::Sender<Result<Option<<M as StateMachine>::Reply>, Error>>;
 
-impl<T> Caller<T> for oneshot::Sender<Result<T, Error>> {
+impl<T> Caller for oneshot::Sender<Result<T, Error>> {
+    type Reply = T;
+
     fn has_gone(&self) -> bool {
         self.is_closed()
     }
