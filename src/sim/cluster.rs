@@ -68,7 +68,7 @@ pub struct Cluster {
 }
 
 struct Shared {
-    config: Rc<Config>,
+    config: Config,
     network: MemoryNetwork,
     watch: Watch,
     servers: BTreeMap<NodeId, Server>,
@@ -95,18 +95,12 @@ struct Process {
 }
 
 /// The state of a process.
+#[derive(Clone)]
 enum ProcessState {
     Starting,
-    Up(Handles),
+    Up(Arc<Registry>, PeerLinkFaults),
     /// The process could not start, or ended by itself.
     Ended(Failure),
-}
-
-/// Access to a running node.
-#[derive(Clone)]
-struct Handles {
-    registry: Arc<Registry>,
-    links: PeerLinkFaults,
 }
 
 impl Cluster {
@@ -143,7 +137,6 @@ impl Cluster {
         };
         let servers = (1..=nodes + spares).map(NodeId).map(server).collect();
         let random = RefCell::new(random);
-        let config = Rc::new(config);
         let ended = Rc::default();
         let joining = Cell::new(false);
         let shared = Shared { config, network, watch, servers, random, ended, joining };
@@ -161,6 +154,11 @@ impl Cluster {
     /// The number of machines on which a node can still join.
     pub(super) fn spares(&self) -> usize {
         self.shared.servers.values().filter(|server| !server.is_node.get()).count()
+    }
+
+    /// The configuration of the nodes.
+    pub(super) fn config(&self) -> &Config {
+        &self.shared.config
     }
 
     /// The shortest election timeout of the nodes.
@@ -237,6 +235,16 @@ impl Cluster {
         Ok(client)
     }
 
+    /// Like [`client`](Self::client), for options that are valid. Such a client starts even if all nodes are down.
+    pub(super) async fn start_client(&self, host: &str, adjust: impl FnOnce(&mut ClientOptions)) -> Client {
+        self.client(host, adjust).await.expect("a client with valid options starts")
+    }
+
+    /// Starts a client whose calls have this deadline.
+    pub(super) async fn client_with_deadline(&self, host: &str, deadline: Duration) -> Client {
+        self.start_client(host, |options| options.deadline = Some(deadline)).await
+    }
+
     /// Waits for this virtual time.
     pub async fn run_for(&self, time: Duration) {
         tokio::time::sleep(time).await;
@@ -289,7 +297,7 @@ impl Cluster {
         // The task must not hold the cluster, which owns the process: neither would ever be dropped.
         let watch = self.watch().clone();
         let ended = self.shared.ended.clone();
-        let mut config = Config::clone(&self.shared.config);
+        let mut config = self.shared.config.clone();
         adjust(&mut config);
         let machine = server.machine.clone();
         let state = process_state.clone();
@@ -297,11 +305,8 @@ impl Cluster {
             let failure = match Node::start_in(&*machine, &config, node).await {
                 Err(failure) => failure,
                 Ok(mut running) => {
-                    let handles = Handles {
-                        registry: running.registry().inner().clone(),
-                        links: running.link_faults(),
-                    };
-                    *state.borrow_mut() = ProcessState::Up(handles);
+                    let registry = running.registry().inner().clone();
+                    *state.borrow_mut() = ProcessState::Up(registry, running.link_faults());
                     tokio::select! {
                         biased;
                         Ok(done) = stopped => {
@@ -368,16 +373,13 @@ impl Cluster {
 
     /// Whether the process is running or starting.
     pub fn is_up(&self, node: NodeId) -> bool {
-        let process = self.server(node).process.borrow();
-        process.as_ref().is_some_and(|process| !matches!(*process.state.borrow(), ProcessState::Ended(_)))
+        matches!(self.state(node), Some(ProcessState::Starting | ProcessState::Up(..)))
     }
 
     /// Why the process ended by itself, if it did.
     pub fn failure(&self, node: NodeId) -> Option<Failure> {
-        match &*self.server(node).process.borrow().as_ref()?.state.borrow() {
-            ProcessState::Ended(failure) => Some(failure.clone()),
-            _ => None,
-        }
+        let ProcessState::Ended(failure) = self.state(node)? else { return None };
+        Some(failure)
     }
 
     /// Waits until any process ends by itself.
@@ -385,11 +387,9 @@ impl Cluster {
         self.shared.ended.notified().await;
     }
 
-    fn handles(&self, node: NodeId) -> Option<Handles> {
-        match &*self.server(node).process.borrow().as_ref()?.state.borrow() {
-            ProcessState::Up(handles) => Some(handles.clone()),
-            _ => None,
-        }
+    /// The state of the process of a node; `None` if there is no process.
+    fn state(&self, node: NodeId) -> Option<ProcessState> {
+        Some(self.server(node).process.borrow().as_ref()?.state.borrow().clone())
     }
 
     /// The actor registry of a node, to inject panics and stalls; `None` while the node is not up.
@@ -399,13 +399,14 @@ impl Cluster {
 
     /// Like [`registry`](Self::registry), with the type of the supervision crate.
     pub(super) fn actors(&self, node: NodeId) -> Option<Arc<Registry>> {
-        self.handles(node).map(|handles| handles.registry)
+        let ProcessState::Up(registry, _) = self.state(node)? else { return None };
+        Some(registry)
     }
 
     /// The faults of Raft messages from one node to another; `None` while the sender is not up. They are reset when
     /// the sender restarts.
     pub fn link_faults(&self, from: NodeId, to: NodeId) -> Option<Arc<LinkFaults>> {
-        let links = self.handles(from)?.links;
+        let ProcessState::Up(_, links) = self.state(from)? else { return None };
         links.lock().unwrap_or_else(PoisonError::into_inner).get(&to).cloned()
     }
 

@@ -69,7 +69,8 @@ struct Shared {
     cluster: Cluster,
     keys: Keyspace,
     faults: Vec<Fault>,
-    is_stopped: Cell<bool>,
+    /// Whether the faults have ended.
+    is_stopped: Rc<Cell<bool>>,
     /// The highest revision that a linearizable read has returned.
     read: Cell<Revision>,
     /// The client that was last told that it holds the lock, until it begins to release it.
@@ -81,12 +82,12 @@ struct Shared {
 }
 
 impl EtcdClients {
-    pub(super) fn new(cluster: &Cluster, keys: Keyspace, faults: &[Fault]) -> EtcdClients {
+    pub(super) fn new(cluster: &Cluster, faults: &[Fault], is_stopped: Rc<Cell<bool>>) -> EtcdClients {
         EtcdClients(Rc::new(Shared {
             cluster: cluster.clone(),
-            keys,
+            keys: keyspace(cluster.config()),
             faults: faults.to_vec(),
-            is_stopped: Cell::new(false),
+            is_stopped,
             read: Cell::new(0),
             holder: RefCell::default(),
             leases: RefCell::default(),
@@ -94,7 +95,7 @@ impl EtcdClients {
         }))
     }
 
-    /// Starts a client. After [`stop`](Self::stop), the future ends when the client has read a key and held the lock
+    /// Starts a client. After the last fault, the future ends when the client has read a key and held the lock
     /// once more. Its streams go on.
     pub(super) fn run(&self, number: u32, think: Duration) -> impl Future<Output = ()> + use<> {
         let caller = || Caller::new(self.0.clone(), number);
@@ -107,11 +108,6 @@ impl EtcdClients {
         async move {
             futures_util::future::join(keys, locks).await;
         }
-    }
-
-    /// Tells the clients that the faults have ended.
-    pub(super) fn stop(&self) {
-        self.0.is_stopped.set(true);
     }
 
     /// Checks that the leases end, which no client renews any more, and that the watchers get all events.

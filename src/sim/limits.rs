@@ -18,13 +18,9 @@ use self::room::Room;
 use self::writes::{NOTICING, Writes};
 use super::cluster::{Cluster, ClusterOptions};
 use super::faults::{Fault, Faults};
-use super::panics::PanicCollector;
-use super::run::{Broken, LIVENESS, Outcome, RunPlan};
+use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
 use super::trace::{Kind, Who};
 use crate::logic::ids::NodeId;
-
-/// How long a cluster may take to elect its leaders.
-const RECOVERY: Duration = Duration::from_secs(60);
 
 /// The faults of this scenario.
 const FAULTS: [Fault; 3] = [Fault::Crash, Fault::Power, Fault::FullDisk];
@@ -40,7 +36,7 @@ struct Operator {
     writes: Writes,
 }
 
-pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     let mut kinds = plan.faults.draw(&mut random);
     kinds.retain(|kind| FAULTS.contains(kind));
     if plan.faults == Faults::All {
@@ -52,7 +48,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &Pani
     let mut operator = Operator { cluster, random, kinds, rooms, noticed_at: Instant::now(), writes };
     let result = operator.run(plan.duration).await;
     operator.cluster.watch().check(result);
-    Outcome::finish(&operator.cluster, operator.kinds, panics)
+    Outcome::finish(&operator.cluster, operator.kinds)
 }
 
 /// All sizes are small, so that a run can fill them.

@@ -44,12 +44,12 @@ pub(super) async fn check_service(cluster: &Cluster) -> Result<(), Broken> {
     let known = live.get(cluster.random() as usize % live.len().max(1));
     let known = *known.ok_or_else(|| (LIVENESS, "no node is running".to_owned()))?;
     let limit = cluster.election_timeout() * ELECTION_TIMEOUTS + FIXED_DELAYS;
-    let client = cluster.client("newcomer", |options| {
+    let client = cluster.start_client("newcomer", |options| {
         options.endpoints = vec![address(known)];
         options.stateless = true;
         options.deadline = Some(limit);
     });
-    let client = client.await.map_err(|error| (LIVENESS, format!("cannot start a client: {error}")))?;
+    let client = client.await;
     let began = Instant::now();
     let request = async |shard: ShardId| {
         let served = match shard {

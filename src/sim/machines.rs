@@ -17,7 +17,6 @@ use super::chain::{self, Answer, Call, Chain, Request};
 use super::cluster::{Cluster, ClusterOptions, address};
 use super::faults::Fault;
 use super::nemesis::Nemesis;
-use super::panics::PanicCollector;
 use super::process::ProcessTasks;
 use super::run::{Broken, LIVENESS, Outcome, RunPlan};
 use super::trace::{Kind, Who};
@@ -53,7 +52,7 @@ struct Process {
     copy: Option<Replicated<Chain>>,
 }
 
-pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     let kinds = plan.faults.draw(&mut random);
     let cluster = Cluster::start(options(plan, &mut random));
     let world = Rc::new(World {
@@ -67,7 +66,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &Pani
     });
     let nemesis = Nemesis::new(&cluster, kinds.clone());
     cluster.watch().check(world.run(&nemesis, plan.duration).await);
-    let outcome = Outcome::finish(&cluster, kinds, panics);
+    let outcome = Outcome::finish(&cluster, kinds);
     (0..PROCESSES).for_each(|number| world.kill(number));
     outcome
 }
@@ -102,7 +101,7 @@ impl World {
         if self.cluster.watch().is_violated() {
             return Ok(());
         }
-        let client = self.cluster.client("c0", |_| {}).await.expect("a simulated client starts");
+        let client = self.cluster.start_client("c0", |_| {}).await;
         let states = timeout(RECOVERY, self.final_states(&client)).await;
         let states =
             states.map_err(|_| (LIVENESS, format!("a copy does not serve {RECOVERY:?} after the faults")))?;
@@ -147,8 +146,7 @@ impl World {
                 options.deadline = deadline;
                 options.endpoints = (1..=machines).map(NodeId).map(address).collect();
             };
-            let client = world.cluster.client(&host(number), adjust).await;
-            let client = client.expect("a simulated client starts");
+            let client = world.cluster.start_client(&host(number), adjust).await;
             match persist(async || client.replicate::<Chain>(NAME).await).await {
                 Ok(copy) => {
                     for _ in 0..world.callers {

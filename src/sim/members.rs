@@ -26,8 +26,7 @@ use self::site::Site;
 use self::writes::Ledger;
 use super::cluster::ClusterOptions;
 use super::faults::{Fault, Faults};
-use super::panics::PanicCollector;
-use super::run::{Broken, LIVENESS, Outcome, RunPlan};
+use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
 use super::trace::{Kind, Who};
 use super::watch::Watch;
 use crate::logic::etcd::method::Method;
@@ -36,9 +35,6 @@ use crate::net::etcd::EtcdClient;
 use crate::net::memory::MemoryNetwork;
 use crate::node::config::Config;
 use crate::node::process::member::Bootstrap;
-
-/// How long a cluster that should work may take until it does.
-const RECOVERY: Duration = Duration::from_secs(60);
 
 /// How long a call waits for its answer. A probe of a member that lags takes three seconds.
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -112,7 +108,7 @@ async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) 
     Err((LIVENESS, format!("{what} after {RECOVERY:?}")))
 }
 
-pub(super) async fn run(plan: &RunPlan, random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+pub(super) async fn run(plan: &RunPlan, random: fastrand::Rng) -> Outcome {
     fastrand::seed(plan.seed);
     let shared = Rc::new(prepare(plan, random));
     let watch = &shared.watch;
@@ -121,7 +117,7 @@ pub(super) async fn run(plan: &RunPlan, random: fastrand::Rng, panics: &PanicCol
     {
         watch.violation(rule, what);
     }
-    let outcome = Outcome::collect(watch, shared.kinds.clone(), panics);
+    let outcome = Outcome::collect(watch, shared.kinds.clone());
     shared.sites.iter().for_each(Site::crash);
     outcome
 }

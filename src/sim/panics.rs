@@ -42,8 +42,13 @@ impl PanicCollector {
 
     /// Removes and returns the unexpected panics so far.
     pub fn take(&self) -> Vec<String> {
-        UNEXPECTED.with_borrow_mut(|list| list.as_mut().map(std::mem::take).unwrap_or_default())
+        take_unexpected()
     }
+}
+
+/// Removes and returns the panics that the collector of this thread has so far.
+pub(super) fn take_unexpected() -> Vec<String> {
+    UNEXPECTED.with_borrow_mut(|list| list.as_mut().map(std::mem::take).unwrap_or_default())
 }
 
 impl Drop for PanicCollector {

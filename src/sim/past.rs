@@ -26,11 +26,11 @@ pub(super) struct PastClient {
 }
 
 impl PastClient {
-    pub(super) async fn new(cluster: &Cluster) -> Result<PastClient, ClerkError> {
-        let client = cluster.client("past", |_| {}).await?;
+    pub(super) async fn new(cluster: &Cluster) -> PastClient {
+        let client = cluster.start_client("past", |_| {}).await;
         let shards = cluster.shards().filter(|shard| *shard != ShardId::SYSTEM).count() as u32;
         let random = fastrand::Rng::with_seed(cluster.random());
-        Ok(PastClient { client, monitor: cluster.watch().clone(), shards, random })
+        PastClient { client, monitor: cluster.watch().clone(), shards, random }
     }
 
     /// Makes calls until `stopped` is set. The oracle learns from the log what the writes have done.

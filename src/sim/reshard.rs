@@ -16,10 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cluster::{Cluster, ClusterOptions};
 use super::faults::Fault;
 use super::nemesis::Nemesis;
-use super::panics::PanicCollector;
-use super::run::{Broken, Outcome, PROGRESS, RunPlan};
+use super::run::{Broken, Outcome, PROGRESS, RECOVERY, RunPlan};
 use super::trace::{Kind, Who};
-use crate::client::{Client, LockGuard};
+use crate::client::LockGuard;
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Command, Op, Range, Record, Revision, Txn};
 use crate::node::maintenance::backup::reshard::Reshard;
@@ -34,9 +33,6 @@ const FAULTS: [Fault; 7] = [
     Fault::SlowDisk,
     Fault::Reset,
 ];
-
-/// How long the command and the checks may take when all faults are healed.
-const RECOVERY: Duration = Duration::from_secs(60);
 
 /// How long a client waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -70,7 +66,7 @@ struct Run {
     tried_increments: Cell<i64>,
 }
 
-pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     let mut kinds = plan.faults.draw(&mut random);
     kinds.retain(|kind| FAULTS.contains(kind));
     let run = Run::start(plan, random);
@@ -81,14 +77,9 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &Pani
         watch.violation(&violation.rule, format!("in the old cluster: {}", violation.what));
     }
     let faults = nemeses.iter().map(Nemesis::injected).sum();
-    let outcome = Outcome { faults, ..Outcome::finish(&run.new, kinds, panics) };
+    let outcome = Outcome { faults, ..Outcome::finish(&run.new, kinds) };
     run.old.crash_all();
     outcome
-}
-
-async fn client(cluster: &Cluster, host: &str, deadline: Duration) -> Client {
-    let client = cluster.client(host, |options| options.deadline = Some(deadline)).await;
-    client.expect("the client has endpoints")
 }
 
 fn increment() -> Op {
@@ -157,8 +148,8 @@ impl Run {
     /// Runs the command until it succeeds. Some attempts are killed, and some follow a success.
     async fn copy(&self, deadline: Instant) -> Result<(), Broken> {
         loop {
-            let old = client(&self.old, "operator", PATIENCE).await;
-            let new = client(&self.new, "operator", PATIENCE).await;
+            let old = self.old.client_with_deadline("operator", PATIENCE).await;
+            let new = self.new.client_with_deadline("operator", PATIENCE).await;
             let file = temporary_file(&std::env::temp_dir(), "reshard");
             let file =
                 file.map_err(|error| (PROGRESS, format!("cannot create a temporary file: {error}")))?;
@@ -192,7 +183,7 @@ impl Run {
 
     /// Writes new keys and the counter in transactions, and single keys.
     async fn write_to_old(&self, number: u32) {
-        let client = client(&self.old, &format!("c{number}"), PATIENCE).await;
+        let client = self.old.client_with_deadline(&format!("c{number}"), PATIENCE).await;
         let mut round = 0;
         while !self.is_copied.get() {
             round += 1;
@@ -214,7 +205,7 @@ impl Run {
 
     /// Increments the counter as soon as its shard opens, which a repeated command must not undo.
     async fn write_to_new(&self) {
-        let client = client(&self.new, "early", PATIENCE).await;
+        let client = self.new.client_with_deadline("early", PATIENCE).await;
         while !self.is_copied.get() {
             self.tried_increments.set(self.tried_increments.get() + 1);
             if client.write(Command::Do(increment())).await.is_ok() {
@@ -226,7 +217,7 @@ impl Run {
 
     /// Takes the lock in the old cluster, and again whenever it is lost. Ends only if a rule is broken.
     async fn lock_in_old(&self) -> Broken {
-        let client = client(&self.old, "holder", PATIENCE).await;
+        let client = self.old.client_with_deadline("holder", PATIENCE).await;
         let lock =
             client.lock(LOCK).with_ttl(Duration::from_secs(3) + self.time_below(Duration::from_secs(5)));
         loop {
@@ -250,7 +241,7 @@ impl Run {
 
     /// Asks the new cluster for the lock until it is granted.
     async fn lock_in_new(&self) -> Result<(), Broken> {
-        let client = client(&self.new, "contender", PATIENCE).await;
+        let client = self.new.client_with_deadline("contender", PATIENCE).await;
         let mut copied_at = None;
         let guard = loop {
             if let Ok(Some(guard)) = client.lock(LOCK).try_acquire().await {
@@ -295,7 +286,7 @@ impl Run {
 
 /// Returns the keys of the writers, and the value of the counter.
 async fn contents(cluster: &Cluster) -> Result<(Vec<Record>, i64), ClerkError> {
-    let client = client(cluster, "checker", RECOVERY).await;
+    let client = cluster.client_with_deadline("checker", RECOVERY).await;
     let keys = client.pages(Range::prefix(KEYS)).all().await?;
     let counter = client.get(COUNTER).await?;
     // Each increment is a new version.

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use tokio::sync::Semaphore;
+use tokio::sync::SetOnce;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -38,8 +38,7 @@ use super::cluster::{Cluster, ClusterOptions};
 use super::etcd;
 use super::faults::{Fault, Faults};
 use super::nemesis::Nemesis;
-use super::panics::PanicCollector;
-use super::run::{Broken, LIVENESS, Outcome, RunPlan};
+use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
 use crate::logic::access::{PASSWORD_COSTS, Token};
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::ids::GroupId;
@@ -47,9 +46,6 @@ use crate::logic::kv::Sharding;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 
 const RULE: &str = "rights";
-
-/// How long a cluster without faults may take until it serves requests.
-const RECOVERY: Duration = Duration::from_secs(60);
 
 /// The faults that are aimed at the changes. The nemesis injects the others at random times.
 const AIMED: [Fault; 3] = [Fault::Crash, Fault::Power, Fault::Partition];
@@ -81,38 +77,15 @@ struct Shared {
 }
 
 /// Tells the tasks of a round that its change has ended.
-#[derive(Clone)]
-struct Signal(Rc<Semaphore>);
-
-impl Signal {
-    fn new() -> Signal {
-        Signal(Rc::new(Semaphore::new(0)))
-    }
-
-    fn give(&self) {
-        self.0.close();
-    }
-
-    fn is_given(&self) -> bool {
-        self.0.is_closed()
-    }
-
-    async fn wait(&self) {
-        // There are no permits, so this ends when the semaphore is closed.
-        let _ = self.0.acquire().await;
-    }
-}
+type Signal = Rc<SetOnce<()>>;
 
 impl Shared {
     fn start(options: ClusterOptions, aimed: Vec<Fault>, has_other_faults: bool) -> Rc<Shared> {
-        let keys = etcd::keyspace(&options.config);
-        let sharding = Sharding::new(options.config.cluster.shards);
-        let has_http = !options.config.http.address.is_empty();
         let cluster = Cluster::start(options);
         Rc::new(Shared {
-            keys,
-            sharding,
-            has_http,
+            keys: etcd::keyspace(cluster.config()),
+            sharding: Sharding::new(cluster.config().cluster.shards),
+            has_http: !cluster.config().http.address.is_empty(),
             random: RefCell::new(fastrand::Rng::with_seed(cluster.random())),
             history: RefCell::default(),
             outages: Outages::new(aimed, has_other_faults),
@@ -145,7 +118,7 @@ impl Shared {
     }
 }
 
-pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     // Backups, restores and the HTTP port draw their IDs from the generator of the thread.
     fastrand::seed(plan.seed);
     let mut options = options(plan, &mut random);
@@ -160,7 +133,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &Pani
     let shared = Shared::start(options, aimed, !others.is_empty());
     let nemesis = Nemesis::new(&shared.cluster, others);
     shared.cluster.watch().check(execute(plan, &shared, &nemesis, backup).await);
-    Outcome { transactions: shared.transactions.get(), ..Outcome::finish(&shared.cluster, kinds, panics) }
+    Outcome { transactions: shared.transactions.get(), ..Outcome::finish(&shared.cluster, kinds) }
 }
 
 fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
@@ -232,7 +205,7 @@ async fn round(shared: &Rc<Shared>, clients: u32) -> Vec<JoinHandle<()>> {
     let change = operator::draw(shared);
     let losses = change.map(|change| callers::losses(shared, change)).unwrap_or_default();
     let victim = shared.choose(&shared.cluster.nodes());
-    let changed = Signal::new();
+    let changed = Signal::default();
     let mut tasks = Vec::new();
     for number in 1..=clients {
         let (caller, request) = Caller::draw(shared, number, &losses, victim);
@@ -247,7 +220,7 @@ async fn round(shared: &Rc<Shared>, clients: u32) -> Vec<JoinHandle<()>> {
         // After an error, the history allows both outcomes.
         let _ = operator::make(shared, &client, change).await;
     }
-    changed.give();
+    changed.set(()).expect("a round has one change");
     let publisher = shared.clone();
     tasks.push(spawn_local(async move {
         operator::publish(&publisher, &client).await;

@@ -13,7 +13,7 @@ use super::etcd::{self, EtcdClients};
 use super::faults::{Fault, Faults};
 use super::liveness::{check_service, check_under_commands};
 use super::nemesis::{LONGEST_HANG, Nemesis};
-use super::panics::PanicCollector;
+use super::panics;
 use super::past::PastClient;
 use super::scenario::Scenario;
 use super::shard_view::Replica;
@@ -27,7 +27,7 @@ use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::kv::Sharding;
 
 /// How long a cluster may take after the last fault until it serves requests and all replicas are equal.
-const RECOVERY: Duration = Duration::from_secs(60);
+pub(super) const RECOVERY: Duration = Duration::from_secs(60);
 
 /// Without faults, replicas must have moved after this many election timeouts.
 const MOVE_ELECTION_TIMEOUTS: u32 = 60;
@@ -121,8 +121,8 @@ pub struct Outcome {
 
 impl Outcome {
     /// Returns what the monitor knows at the end of a run. Panics are violations.
-    pub(super) fn collect(watch: &Watch, kinds: Vec<Fault>, panics: &PanicCollector) -> Outcome {
-        for text in panics.take() {
+    pub(super) fn collect(watch: &Watch, kinds: Vec<Fault>) -> Outcome {
+        for text in panics::take_unexpected() {
             watch.violation("no unexpected panics", text);
         }
         let Counts { calls, acknowledged, faults } = *watch.counts();
@@ -141,8 +141,8 @@ impl Outcome {
     }
 
     /// Collects the outcome of a run, and then ends the nodes of its cluster.
-    pub(super) fn finish(cluster: &Cluster, kinds: Vec<Fault>, panics: &PanicCollector) -> Outcome {
-        let outcome = Outcome::collect(cluster.watch(), kinds, panics);
+    pub(super) fn finish(cluster: &Cluster, kinds: Vec<Fault>) -> Outcome {
+        let outcome = Outcome::collect(cluster.watch(), kinds);
         cluster.crash_all();
         outcome
     }
@@ -162,18 +162,14 @@ pub fn run(plan: &RunPlan) -> Outcome {
     Scenario::Store.run(plan)
 }
 
-pub(super) async fn run_store(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+pub(super) async fn run_store(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     let kinds = plan.faults.draw(&mut random);
     let workload = workload(&kinds, &mut random);
-    let options = options(plan, &workload, &mut random);
-    let port = etcd::keyspace(&options.config);
-    let cluster = Cluster::start(options);
+    let cluster = Cluster::start(options(plan, &workload, &mut random));
     cluster.watch().start_oracle();
-    let nemesis = Nemesis::new(&cluster, kinds.clone());
-    let etcd = EtcdClients::new(&cluster, port, &kinds);
-    execute(plan, &cluster, &nemesis, workload, &etcd).await;
+    execute(plan, &cluster, &kinds, workload).await;
     let transactions = cluster.watch().oracle(|oracle| oracle.ledger.committed);
-    Outcome { transactions, ..Outcome::finish(&cluster, kinds, panics) }
+    Outcome { transactions, ..Outcome::finish(&cluster, kinds) }
 }
 
 /// Leases rely on the monotonic clocks of the nodes, so clients use none if these jump.
@@ -213,15 +209,11 @@ fn options(plan: &RunPlan, workload: &WorkloadOptions, random: &mut fastrand::Rn
     options
 }
 
-async fn execute(
-    plan: &RunPlan,
-    cluster: &Cluster,
-    nemesis: &Nemesis,
-    workload: WorkloadOptions,
-    etcd: &EtcdClients,
-) {
+async fn execute(plan: &RunPlan, cluster: &Cluster, kinds: &[Fault], workload: WorkloadOptions) {
+    let nemesis = &Nemesis::new(cluster, kinds.to_vec());
     let watch = cluster.watch();
     let stopped = Rc::new(Cell::new(false));
+    let etcd = EtcdClients::new(cluster, kinds, stopped.clone());
     let mut clients = Vec::new();
     let native = plan.clients - plan.etcd_clients();
     for number in 1..=native {
@@ -236,26 +228,17 @@ async fn execute(
     let shards = cluster.shards().filter(|shard| *shard != ShardId::SYSTEM).count() as u32;
     let transactors = if shards > 1 { TRANSACTORS } else { 0 };
     for number in (1..=transactors).map(|number| plan.clients + number) {
-        match Transactor::new(cluster, number, Sharding::new(shards), workload).await {
-            Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
-            Err(error) => watch.violation("clients", format!("client {number} cannot start: {error}")),
-        }
+        let transactor = Transactor::new(cluster, number, workload).await;
+        clients.push(spawn_local(transactor.run(stopped.clone())));
     }
-    match PastClient::new(cluster).await {
-        Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
-        Err(error) => watch.violation("clients", format!("the reader of the past cannot start: {error}")),
-    }
+    clients.push(spawn_local(PastClient::new(cluster).await.run(stopped.clone())));
     let mut watchers = Vec::new();
     for number in 1..=WATCHERS {
-        match Watcher::start(cluster, number, stopped.clone()).await {
-            Ok(watcher) => watchers.push(watcher),
-            Err(error) => watch.violation("clients", format!("watcher {number} cannot start: {error}")),
-        }
+        watchers.push(Watcher::start(cluster, number, stopped.clone()).await);
     }
     nemesis.run(plan.duration).await;
     let healed = Instant::now();
     stopped.set(true);
-    etcd.stop();
     if watch.is_violated() {
         return;
     }
@@ -360,8 +343,7 @@ fn unsettled(cluster: &Cluster, shard: ShardId, lost: &BTreeSet<NodeId>) -> Opti
 
 /// Waits after the last fault until all keys can be read and all replicas are equal.
 pub(super) async fn recover(cluster: &Cluster, nemesis: &Nemesis, limit: Duration) -> Result<(), Broken> {
-    let client = cluster.client("c0", |options| options.deadline = Some(limit)).await;
-    let client = client.map_err(|error| (PROGRESS, format!("cannot start a client: {error}")))?;
+    let client = cluster.client_with_deadline("c0", limit).await;
     read_all(cluster.watch(), &client).await.map_err(|what| (PROGRESS, what))?;
     let deadline = Instant::now() + limit;
     loop {

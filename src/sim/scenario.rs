@@ -45,16 +45,16 @@ impl Scenario {
     }
 
     fn simulate(self, plan: &RunPlan) -> Outcome {
-        let panics = &PanicCollector::start();
+        let _collector = PanicCollector::start();
         let random = fastrand::Rng::with_seed(plan.seed);
         simulate(|| match self {
-            Scenario::Store => run_store(plan, random, panics).boxed_local(),
-            Scenario::Shards => shards::run(plan, random, panics).boxed_local(),
-            Scenario::Rights => rights::run(plan, random, panics).boxed_local(),
-            Scenario::Members => members::run(plan, random, panics).boxed_local(),
-            Scenario::Limits => limits::run(plan, random, panics).boxed_local(),
-            Scenario::Machines => machines::run(plan, random, panics).boxed_local(),
-            Scenario::Reshard => reshard::run(plan, random, panics).boxed_local(),
+            Scenario::Store => run_store(plan, random).boxed_local(),
+            Scenario::Shards => shards::run(plan, random).boxed_local(),
+            Scenario::Rights => rights::run(plan, random).boxed_local(),
+            Scenario::Members => members::run(plan, random).boxed_local(),
+            Scenario::Limits => limits::run(plan, random).boxed_local(),
+            Scenario::Machines => machines::run(plan, random).boxed_local(),
+            Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })
     }
 

@@ -17,8 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::cluster::{Cluster, ClusterOptions};
 use super::faults::Fault;
 use super::nemesis::Nemesis;
-use super::panics::PanicCollector;
-use super::run::{Broken, Outcome, PROGRESS, RunPlan, check_calls, recover};
+use super::run::{Broken, Outcome, PROGRESS, RECOVERY, RunPlan, check_calls, recover};
 use super::transactors::{ACCOUNTS, Transactor};
 use super::workload::{WorkloadOptions, call};
 use crate::client::{Client, Settlement};
@@ -32,9 +31,6 @@ const READ_ONLY: &str = "a read-only cluster does not change";
 /// The ordinary faults of this scenario.
 const FAULTS: [Fault; 6] =
     [Fault::Crash, Fault::Freeze, Fault::Partition, Fault::SlowLink, Fault::SlowDisk, Fault::Reset];
-
-/// How long a cluster may take to recover when all faults are healed.
-const RECOVERY: Duration = Duration::from_secs(60);
 
 /// How long a transaction may take while a fault lasts.
 const TRANSACTION_TIME: Duration = Duration::from_secs(15);
@@ -53,21 +49,19 @@ struct Run {
     random: fastrand::Rng,
 }
 
-pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng, panics: &PanicCollector) -> Outcome {
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     let mut kinds = plan.faults.draw(&mut random);
     kinds.retain(|kind| FAULTS.contains(kind));
-    let options = options(plan, &mut random);
-    let sharding = Sharding::new(options.config.cluster.shards);
-    let cluster = Cluster::start(options);
+    let cluster = Cluster::start(options(plan, &mut random));
+    let sharding = Sharding::new(cluster.config().cluster.shards);
     let watch = cluster.watch();
     watch.start_oracle();
     let nemesis = Nemesis::new(&cluster, kinds.clone());
-    let client = cluster.client("checker", |options| options.deadline = Some(TRANSACTION_TIME)).await;
-    let client = client.expect("the client has endpoints");
+    let client = cluster.client_with_deadline("checker", TRANSACTION_TIME).await;
     let mut run = Run { cluster: cluster.clone(), sharding, client, random };
     watch.check(run.execute(&nemesis, plan.duration / 5).await);
     let transactions = watch.oracle(|oracle| oracle.ledger.committed);
-    Outcome { transactions, ..Outcome::finish(&cluster, kinds, panics) }
+    Outcome { transactions, ..Outcome::finish(&cluster, kinds) }
 }
 
 /// Chooses one group of three nodes, two such groups, or three groups of one node.
@@ -92,7 +86,7 @@ fn moment() -> Op {
 impl Run {
     async fn execute(&mut self, nemesis: &Nemesis, faulty_time: Duration) -> Result<(), Broken> {
         let stopped = Rc::new(Cell::new(false));
-        let clients = self.start_clients(&stopped).await.map_err(|error| ("clients", error.to_string()))?;
+        let clients = self.start_clients(&stopped).await;
         nemesis.run(faulty_time).await;
         nemesis.retire();
         self.cluster.wait_for_leader(RECOVERY).await.map_err(|what| (PROGRESS, what))?;
@@ -118,15 +112,15 @@ impl Run {
         check_calls(watch, self.sharding.all().count() as u32)
     }
 
-    async fn start_clients(&mut self, stopped: &Rc<Cell<bool>>) -> Result<Vec<JoinHandle<()>>, ClerkError> {
+    async fn start_clients(&mut self, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>> {
         let workload =
             WorkloadOptions { think: Duration::from_secs(1), leases: true, lease_reads: false, padding: 0 };
         let mut clients = Vec::new();
         for number in 1..=TRANSACTORS {
-            let transactor = Transactor::new(&self.cluster, number, self.sharding, workload).await?;
+            let transactor = Transactor::new(&self.cluster, number, workload).await;
             clients.push(spawn_local(transactor.run(stopped.clone())));
         }
-        let reader = self.cluster.client("reader", |options| options.deadline = Some(WRITE_TIME)).await?;
+        let reader = self.cluster.client_with_deadline("reader", WRITE_TIME).await;
         let watch = self.cluster.watch().clone();
         let stopped = stopped.clone();
         let mut random = self.random.fork();
@@ -140,7 +134,7 @@ impl Run {
                 let _ = call(&watch, TRANSACTORS + 1, &reader, accounts).await;
             }
         }));
-        Ok(clients)
+        clients
     }
 
     fn shards(&self) -> Vec<ShardId> {

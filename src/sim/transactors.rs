@@ -53,19 +53,15 @@ pub(super) struct Transactor {
 }
 
 impl Transactor {
-    pub(super) async fn new(
-        cluster: &Cluster,
-        number: u32,
-        sharding: Sharding,
-        options: WorkloadOptions,
-    ) -> Result<Transactor, ClerkError> {
+    pub(super) async fn new(cluster: &Cluster, number: u32, options: WorkloadOptions) -> Transactor {
+        let sharding = Sharding::new(cluster.config().cluster.shards);
         let host = format!("c{number}");
-        let client = cluster.client(&host, |options| options.deadline = Some(DEADLINE)).await?;
-        let stateless = cluster.client(&host, |options| options.stateless = true).await?;
+        let client = cluster.client_with_deadline(&host, DEADLINE).await;
+        let stateless = cluster.start_client(&host, |options| options.stateless = true).await;
         let watch = cluster.watch().clone();
         let random = fastrand::Rng::with_seed(cluster.random());
         let seen = Record { key: format!("{KEYS}0").into(), ..Record::default() };
-        Ok(Transactor { number, client, stateless, watch, sharding, options, random, count: 0, seen })
+        Transactor { number, client, stateless, watch, sharding, options, random, count: 0, seen }
     }
 
     /// Makes calls until `stopped` is set.

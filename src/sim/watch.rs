@@ -153,7 +153,7 @@ impl Watch {
 
     /// Reports a violation that was detected elsewhere.
     pub fn violation(&self, rule: &str, what: String) {
-        self.state().report(vec![(rule.to_owned(), what)]);
+        self.state().report(vec![(rule, what)]);
     }
 
     /// Reports the result of a check, if it is a violation.
@@ -216,11 +216,8 @@ impl Watch {
 fn check_all(
     rules: &mut [Rule],
     mut check: impl FnMut(&mut dyn Invariant) -> Result<(), String>,
-) -> Vec<(String, String)> {
-    rules
-        .iter_mut()
-        .filter_map(|(name, rule)| Some(((*name).to_owned(), check(&mut **rule).err()?)))
-        .collect()
+) -> Vec<Broken> {
+    rules.iter_mut().filter_map(|(name, rule)| Some((*name, check(&mut **rule).err()?))).collect()
 }
 
 impl State {
@@ -230,10 +227,10 @@ impl State {
         }
     }
 
-    fn report(&mut self, broken: Vec<(String, String)>) {
+    fn report(&mut self, broken: Vec<(&str, String)>) {
         for (rule, what) in broken {
             self.write(Who::World, Kind::Violation, || format!("{rule} violated: {what}"));
-            self.violations.push(Violation { at: self.start.elapsed(), rule, what });
+            self.violations.push(Violation { at: self.start.elapsed(), rule: rule.to_owned(), what });
         }
     }
 
@@ -249,9 +246,8 @@ impl State {
             shard_view.note_committed(&output.committed);
         }
         self.report(broken.into_iter().map(|(rule, what)| (rule, format!("{shard}: {what}"))).collect());
-        if let Some(Err((rule, what))) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, node, seen))
-        {
-            self.report(vec![(rule.to_owned(), what)]);
+        if let Some(Err(broken)) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, node, seen)) {
+            self.report(vec![broken]);
         }
         if self.timeline.is_some()
             && let Some((kind, text)) = describe(seen)

@@ -40,13 +40,9 @@ struct Checker {
 
 impl Watcher {
     /// Starts a watcher with a random range. Until `stopped` is set, it sometimes stops reading for seconds.
-    pub(super) async fn start(
-        cluster: &Cluster,
-        number: u32,
-        stopped: Rc<Cell<bool>>,
-    ) -> Result<Self, ClerkError> {
+    pub(super) async fn start(cluster: &Cluster, number: u32, stopped: Rc<Cell<bool>>) -> Watcher {
         let mut random = fastrand::Rng::with_seed(cluster.random());
-        let client = cluster.client(&format!("w{number}"), |_| {}).await?;
+        let client = cluster.start_client(&format!("w{number}"), |_| {}).await;
         // Any replica answers these, also one that lags.
         let client = if random.u8(0..3) == 0 { client.with_consistency(Consistency::Stale) } else { client };
         let mut range = Range::prefix(["", "", "{h}", "key1", "lo"][random.usize(0..5)]);
@@ -63,7 +59,7 @@ impl Watcher {
                 own.monitor.violation(rule, format!("watcher {number}: {what}"));
             }
         });
-        Ok(Watcher { checker, task })
+        Watcher { checker, task }
     }
 
     /// Waits until the watcher has all changes that are committed now.

@@ -29,12 +29,11 @@ impl Rig {
     async fn start() -> Rig {
         let mut options = ClusterOptions::new(1, 3);
         open_port(&mut options.config);
-        let keys = keyspace(&options.config);
         let cluster = Cluster::start(options);
         cluster.watch().start_oracle();
         let leader = cluster.wait_for_leader(Duration::from_secs(10)).await.expect("a leader");
-        let rig =
-            Rig { shared: EtcdClients::new(&cluster, keys, &[]).0, leader, slow: NodeId(leader.0 % 3 + 1) };
+        let shared = EtcdClients::new(&cluster, &[], Rc::default()).0;
+        let rig = Rig { shared, leader, slow: NodeId(leader.0 % 3 + 1) };
         // This also opens the session of the slow node.
         for id in [FIRST, SECOND, THIRD] {
             let request = LeaseGrantRequest { ttl: 3600, id };

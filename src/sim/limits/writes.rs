@@ -48,9 +48,8 @@ pub(super) struct Writes {
 
 impl Writes {
     pub(super) async fn start(cluster: &Cluster, parallel: u32, random: fastrand::Rng) -> Writes {
-        let client = cluster.client("client", |options| options.deadline = Some(DEADLINE)).await;
         Writes {
-            client: client.expect("a client starts without its cluster"),
+            client: cluster.client_with_deadline("client", DEADLINE).await,
             watch: cluster.watch().clone(),
             parallel,
             random,

@@ -337,10 +337,9 @@ impl Nemesis {
     pub(super) async fn transfer(&self) {
         let to = self.random_node();
         self.note(Kind::Fault, format!("leadership transfer to {to} requested"));
-        if let Ok(client) = self.cluster().client("operator", |_| {}).await {
-            let client = client.with_shard(self.random_shard()).with_deadline(2 * SECOND);
-            let _ = client.transfer_leader(to).await;
-        }
+        let client = self.cluster().start_client("operator", |_| {}).await;
+        let client = client.with_shard(self.random_shard()).with_deadline(2 * SECOND);
+        let _ = client.transfer_leader(to).await;
     }
 }
 

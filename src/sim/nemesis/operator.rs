@@ -48,7 +48,7 @@ impl Nemesis {
     }
 
     async fn run_command(self) {
-        let Ok(client) = self.cluster().client("operator", |_| {}).await else { return };
+        let client = self.cluster().start_client("operator", |_| {}).await;
         let client = client.with_deadline(COMMAND_TIMEOUT);
         self.0.commands.set(self.0.commands.get() + 1);
         let change = match client.cluster().await {

@@ -7,11 +7,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::history::Epoch;
 use super::model::{Change, Credential, DIRECTORIES, Request, Secret};
-use super::ports::{CallError, Connection, Port, token_of};
+use super::ports::{CallError, GIVEN_UP, Port, token_of};
 use super::{RULE, Shared, Signal};
+use crate::client::Client;
 use crate::logic::access::Token;
 use crate::logic::ids::NodeId;
 use crate::messages::client::Consistency;
+use crate::net::etcd::EtcdClient;
 use crate::sim::trace::{Kind, Who};
 
 /// The longest time for which a call waits or a watch lasts, after one of these is chosen.
@@ -96,12 +98,17 @@ fn vary(shared: &Shared, request: Request) -> Request {
     }
 }
 
-/// A client with one credential, at one port of one node.
+/// A client with one credential, at one port of one node. Its connection stays open between calls, so that it
+/// outlives changes.
 pub(super) struct Caller {
-    shared: Rc<Shared>,
-    number: u32,
+    pub(super) shared: Rc<Shared>,
+    pub(super) number: u32,
     credential: Option<Credential>,
-    connection: Connection,
+    pub(super) port: Port,
+    pub(super) node: NodeId,
+    pub(super) token: Token,
+    pub(super) native: Option<Client>,
+    pub(super) etcd: Option<EtcdClient>,
 }
 
 impl Caller {
@@ -120,8 +127,7 @@ impl Caller {
                 _ => token_of(credential),
             }
         });
-        let connection = Connection::new(shared.clone(), format!("c{number}"), port, node, token);
-        Caller { shared: shared.clone(), number, credential, connection }
+        Caller { shared: shared.clone(), number, credential, port, node, token, native: None, etcd: None }
     }
 
     /// Returns a random client and its request. Most of them have one of the `preferred` wishes, and call `victim`.
@@ -157,17 +163,17 @@ impl Caller {
     /// Makes a request, after a login if the port needs one. A watch lasts as long as `patience`.
     pub(super) async fn call(&mut self, request: Request, patience: Duration) -> Result<(), CallError> {
         if let Some(credential @ Credential { secret: Secret::Password(_), .. }) = self.credential
-            && self.connection.needs_login()
+            && self.needs_login()
         {
-            self.send(Request::LogIn, patience).await?;
-            if !self.connection.needs_login() {
-                self.shared.tokens.borrow_mut().entry(credential).or_insert(self.connection.token.clone());
+            self.send_checked(Request::LogIn, patience).await?;
+            if !self.needs_login() {
+                self.shared.tokens.borrow_mut().entry(credential).or_insert(self.token.clone());
             }
         }
-        self.send(request, patience).await
+        self.send_checked(request, patience).await
     }
 
-    async fn send(&mut self, request: Request, patience: Duration) -> Result<(), CallError> {
+    async fn send_checked(&mut self, request: Request, patience: Duration) -> Result<(), CallError> {
         let shared = self.shared.clone();
         let watch = shared.cluster.watch();
         let id = watch.counts().calls;
@@ -193,8 +199,8 @@ impl Caller {
             note(Kind::Call, &newest.map_or("served".to_owned(), |epoch| format!("data of epoch {epoch}")));
             claim.check(&shared, newest, "was served");
         };
-        let outcome = timeout(patience, self.connection.send(request, id, &mut served)).await;
-        let outcome = outcome.unwrap_or(Err(CallError::GivenUp));
+        let outcome = timeout(patience, self.send(request, id, &mut served)).await;
+        let outcome = outcome.unwrap_or_else(|_| Err(GIVEN_UP.into()));
         if let Err(error) = &outcome {
             note(Kind::Failed, &error.to_string());
         }
@@ -206,7 +212,7 @@ impl Caller {
     }
 
     fn claim(&self, request: Request) -> Claim {
-        let Connection { port, node, .. } = self.connection;
+        let Caller { credential, port, node, .. } = *self;
         let history = self.shared.history.borrow();
         let began = history.now();
         let oldest = match request {
@@ -218,6 +224,6 @@ impl Caller {
             _ if history.is_restoring => 0,
             _ => began,
         };
-        Claim { credential: self.credential, request, port, node, began, oldest }
+        Claim { credential, request, port, node, began, oldest }
     }
 }

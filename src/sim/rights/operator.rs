@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::history::Epoch;
 use super::model::{Access, Change, Credential, DIRECTORIES, Name, ROOT, SPREAD, Secret};
-use super::ports::{self, CallError, password_of, token_of};
+use super::ports::{self, CallError, GIVEN_UP, password_of, token_of};
 use super::{Shared, callers};
 use crate::client::Client;
 use crate::logic::access::{self, AccountChange, PASSWORD_COSTS, Permission, Token, User};
@@ -45,13 +45,13 @@ pub(super) fn token() -> Token {
 }
 
 pub(super) async fn client(shared: &Shared) -> Client {
-    let client = shared.cluster.client("operator", |options| {
+    let client = shared.cluster.start_client("operator", |options| {
         options.token = token();
         options.stateless = true;
         options.deadline = Some(PATIENCE);
         options.attempt_timeout = Duration::from_secs(1);
     });
-    client.await.expect("a client with addresses starts")
+    client.await
 }
 
 /// Adds the first users, roles and keys.
@@ -136,7 +136,7 @@ pub(super) async fn make(shared: &Shared, client: &Client, change: Change) -> Re
             connection.set_token(token().expose());
             let call = async {
                 let answer = timeout(PATIENCE, call_etcd(&connection, change)).await;
-                answer.map_err(|_| CallError::GivenUp)?.map_err(CallError::Etcd)
+                answer.map_err(|_| GIVEN_UP)?.map_err(|status| status.message.into())
             };
             if record(shared, change, &format!("the etcd port of {node}"), call).await.is_ok() {
                 return Ok(());

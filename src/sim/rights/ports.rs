@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::rc::Rc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -15,11 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::sleep;
 
 use super::Shared;
+use super::callers::Caller;
 use super::history::Epoch;
 use super::model::{Credential, Directory, Request, SPREAD, Secret};
 use crate::client::{Client, Consistency, Op, OpResult, Range, Txn, WatchOptions};
 use crate::logic::access::{AccountChange, Token};
-use crate::logic::clerk::ClerkError;
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
     AuthenticateRequest, AuthenticateResponse, Done, KeyValue, PutRequest, RangeRequest, RangeResponse,
@@ -99,39 +98,23 @@ pub(super) async fn dial_etcd(shared: &Shared, host: &str, node: NodeId) -> Resu
     EtcdClient::dial(&*shared.cluster.network().host(host), &etcd::address(node)).await
 }
 
-/// Why a call has no successful answer.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum CallError {
-    #[error("given up")]
-    GivenUp,
-    #[error(transparent)]
-    Native(#[from] ClerkError),
-    #[error("{}", .0.message)]
-    Etcd(Status),
-    #[error(transparent)]
-    Other(Box<dyn Error>),
+/// Why a call has no successful answer. It is only shown: the checks treat all errors alike.
+pub(super) type CallError = Box<dyn Error>;
+pub(super) const GIVEN_UP: &str = "given up";
+
+/// Repeats an attempt to connect until it succeeds.
+async fn redial<T, E>(dial: impl AsyncFn() -> Result<T, E>) -> T {
+    loop {
+        if let Ok(connection) = dial().await {
+            return connection;
+        }
+        sleep(REDIAL).await;
+    }
 }
 
-/// The connection of a client. It stays open between calls, so that it outlives changes.
-pub(super) struct Connection {
-    shared: Rc<Shared>,
-    host: String,
-    pub(super) port: Port,
-    pub(super) node: NodeId,
-    pub(super) token: Token,
-    native: Option<Client>,
-    etcd: Option<EtcdClient>,
-}
-
-impl Connection {
-    pub(super) fn new(
-        shared: Rc<Shared>,
-        host: String,
-        port: Port,
-        node: NodeId,
-        token: Token,
-    ) -> Connection {
-        Connection { shared, host, port, node, token, native: None, etcd: None }
+impl Caller {
+    fn host(&self) -> String {
+        format!("c{}", self.number)
     }
 
     /// Whether the client has a password that this port takes only in a login.
@@ -148,23 +131,24 @@ impl Connection {
     ) -> Result<(), CallError> {
         let name = format!("{WRITE}{id}");
         match self.port {
-            Port::Native => self.send_native(request, name, served).await.map_err(CallError::Other),
-            Port::Etcd => self.send_etcd(request, name, served).await.map_err(CallError::Etcd),
-            Port::Http => self.send_http(request, served).await.map_err(CallError::Other),
+            Port::Native => self.send_native(request, name, served).await,
+            Port::Etcd => self.send_etcd(request, name, served).await.map_err(|status| status.message.into()),
+            Port::Http => self.send_http(request, served).await,
         }
     }
 
-    async fn native(&mut self) -> Result<Client, Box<dyn Error>> {
+    async fn native(&mut self) -> Client {
         if let Some(client) = &self.native {
-            return Ok(client.clone());
+            return client.clone();
         }
-        let client = self.shared.cluster.client(&self.host, |options| {
+        let host = self.host();
+        let client = self.shared.cluster.start_client(&host, |options| {
             options.endpoints = vec![cluster::address(self.node)];
             options.token = self.token.clone();
             options.stateless = self.shared.chance(0.5);
         });
-        let client = client.await?;
-        Ok(self.native.insert(client).clone())
+        let client = client.await;
+        self.native.insert(client).clone()
     }
 
     async fn send_native(
@@ -172,8 +156,8 @@ impl Connection {
         request: Request,
         name: String,
         served: Served<'_>,
-    ) -> Result<(), Box<dyn Error>> {
-        let client = self.native().await?;
+    ) -> Result<(), CallError> {
+        let client = self.native().await;
         let shared = &self.shared;
         let reader = |consistency| match consistency {
             Consistency::Stale => client.reading_from(self.node),
@@ -219,14 +203,9 @@ impl Connection {
     async fn send_etcd(&mut self, request: Request, name: String, served: Served<'_>) -> Result<(), Status> {
         // A call that fails or is given up closes the connection. If it only reset its stream, the run would depend on
         // the real time, by which the HTTP/2 library forgets such streams.
-        let etcd = loop {
-            match self.etcd.take() {
-                Some(etcd) => break etcd,
-                None => self.etcd = dial_etcd(&self.shared, &self.host, self.node).await.ok(),
-            }
-            if self.etcd.is_none() {
-                sleep(REDIAL).await;
-            }
+        let etcd = match self.etcd.take() {
+            Some(etcd) => etcd,
+            None => redial(async || dial_etcd(&self.shared, &self.host(), self.node).await).await,
         };
         if !self.needs_login() {
             etcd.set_token(self.token.expose());
@@ -255,7 +234,7 @@ impl Connection {
         }
     }
 
-    async fn send_http(&self, request: Request, served: Served<'_>) -> Result<(), Box<dyn Error>> {
+    async fn send_http(&self, request: Request, served: Served<'_>) -> Result<(), CallError> {
         let Request::Read(directory, _) = request else { unreachable!("the HTTP port only lists keys") };
         let authorization = match self.token.password() {
             Some((name, password)) => {
@@ -269,13 +248,8 @@ impl Connection {
         let head = format!(
             "GET /keys?prefix={prefix} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{authorization}\r\n"
         );
-        let transport = self.shared.cluster.network().host(&self.host);
-        let mut stream = loop {
-            if let Ok(stream) = transport.dial(&format!("{}:{HTTP_PORT}", self.node)).await {
-                break stream;
-            }
-            sleep(REDIAL).await;
-        };
+        let transport = self.shared.cluster.network().host(&self.host());
+        let mut stream = redial(async || transport.dial(&format!("{}:{HTTP_PORT}", self.node)).await).await;
         stream.writer.write_all(head.as_bytes()).await?;
         let mut response = String::new();
         stream.reader.read_to_string(&mut response).await?;

@@ -72,12 +72,12 @@ impl Backup {
             }
         };
         set_latency(step_ms);
-        let restored = Signal::new();
+        let restored = Signal::default();
         let victim = shared.choose(&cluster.nodes());
         let mut unwanted: Vec<Wish> = wishes(shared);
         unwanted.retain(|(credential, request)| credential.is_none() && *request != Request::AddUser);
         let wait_for_keys = async |number| {
-            for _ in (0..MAX_CALLS).take_while(|_| !restored.is_given()) {
+            for _ in (0..MAX_CALLS).take_while(|_| !restored.initialized()) {
                 let (mut caller, request) = Caller::draw(shared, number, &unwanted, victim);
                 let _ = caller.call(request, shared.time(&[4 * step_ms, 20 * step_ms])).await;
                 sleep(shared.time(&[step_ms])).await;
@@ -92,7 +92,7 @@ impl Backup {
         let restore = async {
             let outcome = load(shared, &self.bytes).await;
             set_latency(2);
-            restored.give();
+            restored.set(()).expect("a run has one restore");
             outcome
         };
         join3(restore, outage, join_all((1..=clients).map(wait_for_keys))).await.0
@@ -109,11 +109,10 @@ async fn load(shared: &Shared, bytes: &[u8]) -> Result<(), Broken> {
     let mut is_repeated = false;
     loop {
         let client = if is_anonymous {
-            cluster.client("operator", |_| {}).await
+            cluster.start_client("operator", |_| {}).await
         } else {
-            cluster.client("operator", |options| options.token = operator::token()).await
+            cluster.start_client("operator", |options| options.token = operator::token()).await
         };
-        let client = client.map_err(|error| (LIVENESS, error.to_string()))?;
         match backup::restore(&client, bytes, &|_| {}).await {
             Ok(_) => break,
             // The last attempt has opened all shards, and has only missed the answer.
