@@ -7,7 +7,7 @@ use actix::{Actor, Context, Handler, Message, Recipient};
 use tokio::sync::oneshot;
 
 use super::event::Events;
-use super::mailbox::{AnyMailbox, Mailbox, MailboxMetrics};
+use super::mailbox::{Mailbox, MailboxMetrics};
 use super::port::Gone;
 use super::relay::Relay;
 

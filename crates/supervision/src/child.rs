@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use actix::{Actor, ArbiterHandle, Context};
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{FutureExt, LocalBoxFuture};
 
 use super::address::Address;
 use super::current::ActorId;
-use super::delivery::Delivery;
+use super::delivery::{Delivery, Pump};
 use super::future::FutureActor;
-use super::incarnation::{Incarnation, SupervisorLink};
+use super::incarnation::{Building, Incarnation, SupervisorLink, start_actor};
 use super::mailbox::{AnyMailbox, Mailbox};
 use super::port::ActorSlot;
 use super::tree::Tree;
@@ -64,7 +64,7 @@ pub struct AnyChild {
     pub(crate) name: Arc<str>,
     pub(crate) options: ChildOptions,
     /// The mailbox of an actor that has an [`Address`].
-    pub(crate) mailbox: Option<Arc<dyn AnyMailbox>>,
+    pub(crate) mailbox: Option<Arc<AnyMailbox>>,
     /// The static children of a supervisor.
     pub(crate) below: Arc<[AnyChild]>,
     /// Returns the future that runs an incarnation.
@@ -72,20 +72,6 @@ pub struct AnyChild {
 }
 
 impl AnyChild {
-    pub(crate) fn new<F: Future<Output = ()> + 'static>(
-        name: Arc<str>,
-        options: ChildOptions,
-        run: impl Fn(SupervisorLink) -> F + Send + Sync + 'static,
-    ) -> Self {
-        Self {
-            name,
-            options,
-            mailbox: None,
-            below: Arc::new([]),
-            run: Arc::new(move |link| Box::pin(run(link))),
-        }
-    }
-
     /// Lets the mailboxes of this child and of all below it accept messages.
     pub(crate) fn open_mailboxes(&self) {
         self.mailbox.iter().for_each(|mailbox| mailbox.open());
@@ -115,12 +101,9 @@ struct MailboxOwner<A: Actor>(Arc<Mailbox<A>>);
 
 impl<A: Actor> Drop for MailboxOwner<A> {
     fn drop(&mut self) {
-        self.0.close();
+        AnyMailbox::close(&*self.0);
     }
 }
-
-/// The future that builds an actor.
-pub(crate) type Building<A> = LocalBoxFuture<'static, Result<A, String>>;
 
 /// How to build an actor and how to supervise it. Every incarnation starts with a new actor from the factory.
 #[must_use = "a child runs only as part of a tree"]
@@ -332,13 +315,16 @@ impl<A: Actor<Context = Context<A>>> From<Child<A>> for AnyChild {
         let Child { name, build, options, slot, mailbox, drain } = child;
         // No address can be taken from here on, so an actor without one need not look at its mailbox.
         let owner = (Arc::strong_count(&mailbox.0) > 1).then_some(mailbox);
-        let mailbox = owner.as_ref().map(|owner| owner.0.clone() as Arc<dyn AnyMailbox>);
+        let mailbox = owner.as_ref().map(|owner| owner.0.clone() as Arc<AnyMailbox>);
         let drain_for = drain.then(|| options.shutdown.map_or(Duration::MAX, |timeout| timeout / 10 * 9));
         let run = move |link: SupervisorLink| {
-            let delivery =
-                owner.as_ref().map(|owner| Delivery::new(owner.0.clone(), drain_for, link.signals.clone()));
-            Incarnation::new(build(link.actor.clone()), slot.clone(), delivery, link)
+            let pump = owner.as_ref().map(|MailboxOwner(mailbox)| {
+                Pump(mailbox.clone(), Delivery::new(mailbox.clone(), drain_for, link.signals.clone()))
+            });
+            let delivery = pump.as_ref().map(|Pump(_, delivery)| delivery.clone());
+            let starting = start_actor(build(link.actor.clone()), slot.clone(), pump);
+            Incarnation::new(Box::pin(starting), delivery, link).boxed_local()
         };
-        AnyChild { mailbox, ..AnyChild::new(name, options, run) }
+        AnyChild { name, options, mailbox, below: Arc::new([]), run: Arc::new(run) }
     }
 }

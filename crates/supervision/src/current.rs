@@ -32,7 +32,7 @@ thread_local! {
 /// Reports that the current actor, factory or supervised future is getting on with a long wait. Its start timeout or
 /// hang timeout begins again. This does nothing in other tasks and threads.
 pub fn progress() {
-    if is_in_actor() {
+    if current_actor().is_some() {
         PROGRESS.set(true);
     }
 }
@@ -50,7 +50,7 @@ pub trait Fail {
 
 impl<A: Actor<Context = Context<A>>> Fail for Context<A> {
     fn fail(&mut self, error: impl Display) {
-        if is_in_actor() {
+        if current_actor().is_some() {
             // The first error is the cause.
             FAILURE.set(FAILURE.take().or_else(|| Some(error.to_string())));
             // If `stopping` returns `Continue`, this keeps messages away until the incarnation sees the error.
@@ -65,13 +65,6 @@ impl<A: Actor<Context = Context<A>>> Fail for Context<A> {
 
 pub(crate) fn take_failure() -> Option<String> {
     FAILURE.try_with(Cell::take).unwrap_or(None)
-}
-
-fn is_in_actor() -> bool {
-    let actor = swap_current(None);
-    let is_some = actor.is_some();
-    swap_current(actor);
-    is_some
 }
 
 /// Panics on request. [`is_injected`] recognizes such a panic by this file.

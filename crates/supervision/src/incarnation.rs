@@ -14,10 +14,10 @@ use std::task::{Context as TaskContext, Poll, Waker, ready};
 use actix::dev::ContextFut;
 use actix::fut::wrap_future;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context};
+use futures_util::future::LocalBoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
 
-use super::child::Building;
 use super::core::ChildId;
 use super::current::{self, ActorId};
 use super::delivery::{Delivery, Pump};
@@ -49,15 +49,11 @@ impl SupervisorLink {
         timeouts: Timeouts,
     ) -> Self {
         let signals = Arc::<Signals>::default();
-        let registry = registry.clone();
-        let record = record.clone();
-        {
-            let mut inner = record.inner();
-            inner.generation = generation;
-            inner.signals = Some(signals.clone());
-        }
+        let mut inner = record.inner();
+        inner.generation = generation;
+        inner.signals = Some(signals.clone());
         let actor = Arc::new(ActorId { path: record.path.clone(), generation });
-        Self { actor, registry, record, signals, report, timeouts }
+        Self { actor, registry: registry.clone(), record: record.clone(), signals, report, timeouts }
     }
 }
 
@@ -102,30 +98,87 @@ impl Drop for Report {
     }
 }
 
-enum ActorState<A: Actor<Context = Context<A>>> {
-    Building(Building<A>),
+/// An actor in its context, with its type erased, so that [`Incarnation`] is compiled once for all actors.
+pub(crate) trait AnyActor {
+    fn poll(&mut self, cx: &mut TaskContext<'_>) -> Poll<()>;
+    fn stop(&mut self);
+    /// Returns whether the actor has been outside of `ctx.wait` since the last probe. If so, it must be polled.
+    fn probe(&mut self) -> bool;
+    /// Removes the actor from its slot, and keeps its hooks from running when it is dropped.
+    fn terminate(&mut self);
+}
+
+struct Running<A: Actor<Context = Context<A>>> {
+    future: ContextFut<A, Context<A>>,
     /// Keeping the address keeps the mailbox connected: actix would stop an actor that has no more addresses.
-    Running {
-        future: Box<ContextFut<A, Context<A>>>,
-        address: Addr<A>,
-    },
+    address: Addr<A>,
+    slot: Option<ActorSlot<A>>,
+}
+
+/// Waits until an actor is built, gives it a context, and puts it into its slot.
+pub(crate) async fn start_actor<A: Actor<Context = Context<A>>>(
+    building: Building<A>,
+    slot: Option<ActorSlot<A>>,
+    pump: Option<Pump<A>>,
+) -> Built<Box<dyn AnyActor>> {
+    let actor = building.await?;
+    let mut context = Context::new();
+    // Unbounded: actix's default of 16 costs most of the throughput of pipelined requests.
+    context.set_mailbox_capacity(0);
+    let address = context.address();
+    if let Some(pump) = pump {
+        context.spawn(pump);
+    }
+    let future = context.into_future(actor);
+    if let Some(slot) = &slot {
+        slot.set(address.clone());
+    }
+    Ok(Box::new(Running { future, address, slot }))
+}
+
+impl<A: Actor<Context = Context<A>>> AnyActor for Running<A> {
+    fn poll(&mut self, cx: &mut TaskContext<'_>) -> Poll<()> {
+        Pin::new(&mut self.future).poll(cx)
+    }
+
+    fn stop(&mut self) {
+        self.future.ctx().stop();
+    }
+
+    fn probe(&mut self) -> bool {
+        // actix does not tell whether an actor is in `ctx.wait`. But it takes a new wait out of the context only when
+        // the current one is over, and `waiting` shows one that it has not taken. So an empty wait serves as a probe.
+        let was_taken = !self.future.ctx().waiting();
+        if was_taken {
+            self.future.ctx().wait(wrap_future(future::ready(())));
+        }
+        was_taken
+    }
+
+    fn terminate(&mut self) {
+        if let Some(slot) = &self.slot {
+            slot.clear(&self.address);
+        }
+        self.future.ctx().terminate();
+    }
+}
+
+/// An actor, or the error of its factory.
+type Built<A> = Result<A, String>;
+/// The future that builds an actor.
+pub(crate) type Building<A> = LocalBoxFuture<'static, Built<A>>;
+
+enum ActorState {
+    Building(Building<Box<dyn AnyActor>>),
+    Running(Box<dyn AnyActor>),
     Ended,
 }
 
-/// What is known once an actor is dropped.
-struct Ending {
-    /// The error that it passed to `fail`.
-    failure: Option<String>,
-    /// The message of a panic in a destructor.
-    panic: Option<String>,
-}
-
 /// See the module documentation.
-pub(crate) struct Incarnation<A: Actor<Context = Context<A>>> {
-    state: ActorState<A>,
-    slot: Option<ActorSlot<A>>,
+pub(crate) struct Incarnation {
+    state: ActorState,
     /// `None`: the actor has no address.
-    delivery: Option<Rc<Delivery<A>>>,
+    delivery: Option<Rc<Delivery>>,
     link: SupervisorLink,
     /// The actor, for [`current::catch_panic`].
     identity: Option<Arc<ActorId>>,
@@ -139,16 +192,14 @@ pub(crate) struct Incarnation<A: Actor<Context = Context<A>>> {
     timer: Option<HangTimer>,
 }
 
-impl<A: Actor<Context = Context<A>>> Incarnation<A> {
+impl Incarnation {
     pub fn new(
-        building: Building<A>,
-        slot: Option<ActorSlot<A>>,
-        delivery: Option<Rc<Delivery<A>>>,
+        building: Building<Box<dyn AnyActor>>,
+        delivery: Option<Rc<Delivery>>,
         link: SupervisorLink,
     ) -> Self {
         Self {
             state: ActorState::Building(building),
-            slot,
             delivery,
             timer: HangTimer::for_start(link.timeouts.start),
             identity: Some(link.actor.clone()),
@@ -175,12 +226,12 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
             match signal {
                 Signal::Kill => return Some(Exit::Killed),
                 Signal::Stop | Signal::Drain => match &mut self.state {
-                    ActorState::Running { future, .. } => {
+                    ActorState::Running(actor) => {
                         self.stop_requested = true;
                         let drains =
                             signal == Signal::Drain && self.delivery.as_deref().is_some_and(Delivery::drain);
                         if !drains {
-                            future.ctx().stop();
+                            actor.stop();
                         }
                     }
                     _ => return Some(Exit::Stopped),
@@ -204,56 +255,23 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
         }
         loop {
             match &mut self.state {
-                ActorState::Running { future, .. } => {
+                ActorState::Running(actor) => {
                     if let Some(delivery) = &self.delivery {
                         delivery.begin_turn();
                     }
-                    ready!(Pin::new(&mut **future).poll(cx));
+                    ready!(actor.poll(cx));
                     return Poll::Ready(if self.stop_requested { Exit::Stopped } else { Exit::Normal });
                 }
                 ActorState::Building(building) => match ready!(building.as_mut().poll(cx)) {
-                    Ok(actor) => self.run_actor(actor),
+                    Ok(actor) => {
+                        self.timer = HangTimer::for_waits(self.link.timeouts.hang);
+                        self.state = ActorState::Running(actor);
+                    }
                     Err(text) => return Poll::Ready(Exit::StartFailed(text)),
                 },
                 ActorState::Ended => unreachable!("polled after it ended"),
             }
         }
-    }
-
-    fn run_actor(&mut self, actor: A) {
-        let mut context = Context::new();
-        // Unbounded: actix's default of 16 costs most of the throughput of pipelined requests.
-        context.set_mailbox_capacity(0);
-        let address = context.address();
-        if let Some(delivery) = &self.delivery {
-            context.spawn(Pump(delivery.clone()));
-        }
-        self.timer = HangTimer::for_waits(self.link.timeouts.hang);
-        let future = Box::new(context.into_future(actor));
-        if let Some(slot) = &self.slot {
-            slot.set(address.clone());
-        }
-        self.state = ActorState::Running { future, address };
-    }
-
-    /// Removes the actor from its slot and drops it without running its hooks.
-    fn drop_actor(&mut self) -> Ending {
-        let mut state = mem::replace(&mut self.state, ActorState::Ended);
-        let dropped = self.catch_panic(|this| {
-            if let ActorState::Running { future, address } = &mut state {
-                if let Some(slot) = &this.slot {
-                    slot.clear(address);
-                }
-                if let Some(delivery) = &this.delivery {
-                    delivery.set_up(false);
-                }
-                future.ctx().terminate();
-            }
-            drop(state);
-        });
-        // The next actor of this thread must not find these reports.
-        current::take_progress();
-        Ending { failure: current::take_failure(), panic: dropped.err() }
     }
 
     fn poll_once(&mut self, cx: &mut TaskContext<'_>) -> Poll<()> {
@@ -278,7 +296,7 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
                 if let Some(text) = current::take_failure() {
                     return self.end(Exit::Failed(text));
                 }
-                if !self.reported_up && matches!(self.state, ActorState::Running { .. }) {
+                if !self.reported_up && matches!(self.state, ActorState::Running(_)) {
                     self.reported_up = true;
                     if let Some(delivery) = &self.delivery {
                         delivery.set_up(true);
@@ -303,28 +321,36 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
     fn check_progress(&mut self, cx: &mut TaskContext<'_>) -> Poll<()> {
         let Some(timer) = &mut self.timer else { return Poll::Pending };
         ready!(timer.poll_tick(cx));
-        // actix does not tell whether an actor is in `ctx.wait`. But it takes a new wait out of the context only when
-        // the current one is over, and `waiting` shows one that it has not taken. So an empty wait serves as a probe.
-        if let ActorState::Running { future, .. } = &mut self.state
+        if let ActorState::Running(actor) = &mut self.state
             && self.stall.is_none()
-            && !future.ctx().waiting()
+            && actor.probe()
         {
             timer.note_progress();
-            future.ctx().wait(wrap_future(future::ready(())));
             cx.waker().wake_by_ref();
         }
         let Some(limit) = timer.count_tick() else { return Poll::Pending };
         self.end(match self.state {
-            ActorState::Running { .. } => Exit::Hung(limit),
+            ActorState::Running(_) => Exit::Hung(limit),
             _ => Exit::StartFailed(format!("the factory made no progress for {limit:?}")),
         })
     }
 
-    /// The exit is reported last, so that locks, files and ports are free before the next incarnation starts.
+    /// Drops the actor without running its hooks. The exit is reported last, so that locks, files and ports are free
+    /// before the next incarnation starts.
     fn end(&mut self, exit: Exit) -> Poll<()> {
-        let exit = match self.drop_actor() {
-            Ending { failure: Some(text), .. } if !exit.is_failure() => Exit::Failed(text),
-            Ending { panic: Some(text), .. } if !exit.is_failure() => Exit::Panicked(text),
+        let dropped = self.catch_panic(|this| {
+            if let ActorState::Running(mut actor) = mem::replace(&mut this.state, ActorState::Ended) {
+                actor.terminate();
+                if let Some(delivery) = &this.delivery {
+                    delivery.set_up(false);
+                }
+            }
+        });
+        // The next actor of this thread must not find these reports.
+        current::take_progress();
+        let exit = match (current::take_failure(), dropped) {
+            (Some(text), _) if !exit.is_failure() => Exit::Failed(text),
+            (_, Err(text)) if !exit.is_failure() => Exit::Panicked(text),
             _ => exit,
         };
         self.link.report.exit(exit);
@@ -332,7 +358,7 @@ impl<A: Actor<Context = Context<A>>> Incarnation<A> {
     }
 }
 
-impl<A: Actor<Context = Context<A>>> Future for Incarnation<A> {
+impl Future for Incarnation {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<()> {
@@ -345,10 +371,10 @@ impl<A: Actor<Context = Context<A>>> Future for Incarnation<A> {
 }
 
 /// If the runtime is dropped, the actor is dropped as if killed, and its report says `Lost`.
-impl<A: Actor<Context = Context<A>>> Drop for Incarnation<A> {
+impl Drop for Incarnation {
     fn drop(&mut self) {
         if !matches!(self.state, ActorState::Ended) {
-            self.drop_actor();
+            let _ = self.end(Exit::Lost);
         }
     }
 }

@@ -14,8 +14,8 @@ use actix::{Actor, Context, Handler, Message};
 use tokio::sync::Notify;
 
 use super::address::TellError;
-use super::current::{self, ActorId};
-use super::event::{self, EventKind, Events, Subscribers};
+use super::current;
+use super::event::{self, Events, Subscribers};
 use super::letter::{Letter, ReplyTo};
 use super::port::Gone;
 
@@ -42,30 +42,43 @@ pub struct MailboxMetrics {
     pub dropped: u64,
 }
 
-/// A mailbox as its supervisor sees it, with the actor's type erased.
-pub(crate) trait AnyMailbox: Send + Sync {
-    /// Accepts messages again.
-    fn open(&self);
-    /// Refuses further messages, and drops the waiting ones.
-    fn close(&self);
-    fn metrics(&self) -> MailboxMetrics;
-    /// Counts a message whose handler was dropped.
-    fn count_dropped(&self);
-    /// Tells the monitors of the address.
-    fn publish(&self, actor: &ActorId, kind: &EventKind);
+/// A mailbox as its senders and its actor see it.
+pub(crate) type Mailbox<A> = Shared<Letters<A>>;
+/// A mailbox with the actor's type erased. Code that uses only this is compiled once for all actors.
+pub(crate) type AnyMailbox = Shared<dyn Queue>;
+
+type Locked<'a, Q> = MutexGuard<'a, Inner<Q>>;
+type Letters<A> = VecDeque<Box<dyn Letter<A>>>;
+
+/// The waiting messages of any actor.
+pub(crate) trait Queue: Send {
+    fn count(&self) -> usize;
+    /// Removes all messages, so that they can be dropped.
+    fn take_all(&mut self) -> Vec<Box<dyn Send>>;
 }
 
-pub(crate) struct Mailbox<A: Actor> {
-    inner: Mutex<Inner<A>>,
+impl<A: Actor> Queue for Letters<A> {
+    fn count(&self) -> usize {
+        self.len()
+    }
+
+    fn take_all(&mut self) -> Vec<Box<dyn Send>> {
+        mem::take(self).into_iter().map(|letter| letter as Box<dyn Send>).collect()
+    }
+}
+
+pub(crate) struct Shared<Q: ?Sized> {
     /// Senders wait for room in the order in which they get this lock, so that a fast one cannot starve the others.
     line: tokio::sync::Mutex<()>,
     /// Notified when the actor is up, and when the mailbox is closed.
     changes: Notify,
-    monitors: Subscribers,
+    /// The monitors of the address.
+    pub monitors: Subscribers,
+    inner: Mutex<Inner<Q>>,
 }
 
-struct Inner<A: Actor> {
-    queue: VecDeque<Box<dyn Letter<A>>>,
+#[derive(Default)]
+struct Inner<Q: ?Sized> {
     /// All figures but `queued`.
     metrics: MailboxMetrics,
     closed: bool,
@@ -79,23 +92,14 @@ struct Inner<A: Actor> {
     other_receivers: Vec<Waker>,
     /// The first sender in the line, if it waits for room.
     sender: Option<Waker>,
+    queue: Q,
 }
 
 impl<A: Actor> Default for Mailbox<A> {
     fn default() -> Self {
         let metrics = MailboxMetrics { capacity: DEFAULT_CAPACITY, ..MailboxMetrics::default() };
-        let inner = Inner {
-            queue: VecDeque::new(),
-            metrics,
-            closed: false,
-            ended: false,
-            up: 0,
-            receiver: None,
-            other_receivers: Vec::new(),
-            sender: None,
-        };
         Self {
-            inner: Mutex::new(inner),
+            inner: Mutex::new(Inner { metrics, ..Inner::default() }),
             line: tokio::sync::Mutex::new(()),
             changes: Notify::new(),
             monitors: Subscribers::default(),
@@ -104,17 +108,17 @@ impl<A: Actor> Default for Mailbox<A> {
 }
 
 /// Counts a waiting sender until it is dropped.
-struct InLine<'a, A: Actor>(&'a Mailbox<A>);
+struct InLine<'a>(&'a AnyMailbox);
 
-impl<A: Actor> Drop for InLine<'_, A> {
+impl Drop for InLine<'_> {
     fn drop(&mut self) {
         self.0.inner().metrics.waiting_senders -= 1;
     }
 }
 
-impl<A: Actor> Inner<A> {
+impl<Q: Queue + ?Sized> Inner<Q> {
     fn is_full(&self) -> bool {
-        self.queue.len() >= self.metrics.capacity
+        self.queue.count() >= self.metrics.capacity
     }
 
     /// Whether a new sender has to wait: for room, or behind those who wait already.
@@ -130,18 +134,25 @@ impl<A: Actor> Inner<A> {
             self.other_receivers.push(receiver.clone());
         }
     }
+}
 
-    /// Wakes all actors of a pool, because any one of them may be busy, or may have ended.
-    fn wake_other_receivers(&mut self) {
-        if !self.other_receivers.is_empty() {
-            self.other_receivers.drain(..).for_each(Waker::wake);
-        }
+/// Releases the lock, and wakes the actor. In a pool it wakes all actors, because any one of them may be busy, or may
+/// have ended.
+fn wake_receivers<Q: ?Sized>(mut inner: Locked<'_, Q>) {
+    if !inner.other_receivers.is_empty() {
+        inner.other_receivers.drain(..).for_each(Waker::wake);
+    }
+    if let Some(receiver) = inner.receiver.take() {
+        drop(inner);
+        receiver.wake();
     }
 }
 
-fn wake(waker: Option<Waker>) {
-    if let Some(waker) = waker {
-        waker.wake();
+/// Releases the lock, and wakes the first sender in the line.
+fn wake_sender<Q: ?Sized>(mut inner: Locked<'_, Q>) {
+    if let Some(sender) = inner.sender.take() {
+        drop(inner);
+        sender.wake();
     }
 }
 
@@ -187,7 +198,7 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         .await
     }
 
-    fn enqueue<M>(mut inner: MutexGuard<'_, Inner<A>>, message: M, reply: ReplyTo<M>) -> Result<(), M>
+    fn enqueue<M>(mut inner: Locked<'_, Letters<A>>, message: M, reply: ReplyTo<M>) -> Result<(), M>
     where
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
@@ -198,17 +209,8 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         }
         inner.queue.push_back(Box::new((message, reply)));
         inner.metrics.peak = inner.metrics.peak.max(inner.queue.len());
-        inner.wake_other_receivers();
-        let receiver = inner.receiver.take();
-        drop(inner);
-        wake(receiver);
+        wake_receivers(inner);
         Ok(())
-    }
-}
-
-impl<A: Actor> Mailbox<A> {
-    fn inner(&self) -> MutexGuard<'_, Inner<A>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the next message, and whether more are waiting. If none are, the next one wakes `receiver`.
@@ -221,27 +223,27 @@ impl<A: Actor> Mailbox<A> {
         }
         let letter = letter?;
         inner.metrics.delivered += 1;
-        let sender = inner.sender.take();
-        drop(inner);
-        wake(sender);
+        wake_sender(inner);
         Some((letter, more))
+    }
+}
+
+impl<Q: Queue + ?Sized> Shared<Q> {
+    fn inner(&self) -> Locked<'_, Q> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn set_capacity(&self, capacity: usize) {
         let mut inner = self.inner();
         inner.metrics.capacity = capacity;
-        let sender = inner.sender.take();
-        drop(inner);
-        wake(sender);
+        wake_sender(inner);
     }
 
     /// Refuses further messages, but keeps the waiting ones.
     pub fn seal(&self) {
         let mut inner = self.inner();
         inner.closed = true;
-        let sender = inner.sender.take();
-        drop(inner);
-        wake(sender);
+        wake_sender(inner);
         self.changes.notify_waiters();
     }
 
@@ -255,10 +257,7 @@ impl<A: Actor> Mailbox<A> {
         let mut inner = self.inner();
         inner.up -= 1;
         // The wakers of ended actors must not pile up. The actors that still run add theirs again.
-        inner.wake_other_receivers();
-        let receiver = inner.receiver.take();
-        drop(inner);
-        wake(receiver);
+        wake_receivers(inner);
     }
 
     pub fn monitor(&self) -> Events {
@@ -285,22 +284,22 @@ impl<A: Actor> Mailbox<A> {
             change.await;
         }
     }
-}
 
-impl<A: Actor> AnyMailbox for Mailbox<A> {
-    fn open(&self) {
+    /// Accepts messages again.
+    pub fn open(&self) {
         let mut inner = self.inner();
         inner.closed = false;
         inner.ended = false;
     }
 
-    fn close(&self) {
+    /// Refuses further messages, and drops the waiting ones.
+    pub fn close(&self) {
         self.seal();
         let waiting = {
             let mut inner = self.inner();
             inner.ended = true;
-            inner.metrics.dropped += inner.queue.len() as u64;
-            mem::take(&mut inner.queue)
+            inner.metrics.dropped += inner.queue.count() as u64;
+            inner.queue.take_all()
         };
         self.monitors.clear();
         for letter in waiting {
@@ -311,16 +310,13 @@ impl<A: Actor> AnyMailbox for Mailbox<A> {
         }
     }
 
-    fn metrics(&self) -> MailboxMetrics {
+    pub fn metrics(&self) -> MailboxMetrics {
         let inner = self.inner();
-        MailboxMetrics { queued: inner.queue.len(), ..inner.metrics }
+        MailboxMetrics { queued: inner.queue.count(), ..inner.metrics }
     }
 
-    fn count_dropped(&self) {
+    /// Counts a message whose handler was dropped.
+    pub fn count_dropped(&self) {
         self.inner().metrics.dropped += 1;
-    }
-
-    fn publish(&self, actor: &ActorId, kind: &EventKind) {
-        self.monitors.publish(actor, kind);
     }
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use actix::dev::ToEnvelope;
 use actix::{Actor, Addr, Context, Handler, MailboxError, Message};
 use tokio::sync::Notify;
 
@@ -105,15 +104,12 @@ impl<A: Actor> SlotState<A> {
         let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
         current.as_ref().filter(|address| address.connected()).map(read).ok_or(Gone)
     }
+}
 
-    #[cold]
-    fn report_if_forgotten(&self) {
-        if self.forgotten.swap(false, Ordering::Relaxed) {
-            tracing::error!(
-                slot = &*self.name,
-                "no child has this slot; pass it to the child with `.slot(&slot)`"
-            );
-        }
+#[cold]
+fn report_if_forgotten(slot: &str, forgotten: &AtomicBool) {
+    if forgotten.swap(false, Ordering::Relaxed) {
+        tracing::error!(slot, "no child has this slot; pass it to the child with `.slot(&slot)`");
     }
 }
 
@@ -131,17 +127,17 @@ trait Target<M: Message>: Send + Sync {
 impl<A, M> Target<M> for SlotState<A>
 where
     A: Actor<Context = Context<A>> + Handler<M>,
-    A::Context: ToEnvelope<A, M>,
     M: Message + Send + 'static,
     M::Result: Send,
 {
     fn tell(&self, message: M) -> Result<(), Gone> {
-        self.with(|address| address.do_send(message)).inspect_err(|Gone| self.report_if_forgotten())
+        self.with(|address| address.do_send(message))
+            .inspect_err(|Gone| report_if_forgotten(&self.name, &self.forgotten))
     }
 
     fn ask(&self, message: M) -> Result<Answer<M::Result>, Gone> {
         self.with(|address| Box::pin(address.send(message)) as Answer<M::Result>)
-            .inspect_err(|Gone| self.report_if_forgotten())
+            .inspect_err(|Gone| report_if_forgotten(&self.name, &self.forgotten))
     }
 
     fn is_up(&self) -> bool {

@@ -132,10 +132,12 @@ impl Registry {
         record
     }
 
-    /// Removes a child and everything below it.
-    pub(crate) fn forget(&self, parent: &Record, id: ChildId) {
-        let record = parent.inner().children.remove(&id);
-        if let Some(record) = record {
+    /// Removes a child and everything below it. Later dynamic children continue after its `generation`.
+    pub(crate) fn forget(&self, parent: &Record, id: ChildId, generation: u64) {
+        let mut parent = parent.inner();
+        parent.generation_floor = parent.generation_floor.max(generation);
+        if let Some(record) = parent.children.remove(&id) {
+            drop(parent);
             self.forget_tree(&record);
         }
     }
@@ -179,7 +181,7 @@ pub(crate) struct Inner {
     pub generation: u64,
     pub restarts: u64,
     pub last_exit: Option<Exit>,
-    pub mailbox: Option<Arc<dyn AnyMailbox>>,
+    pub mailbox: Option<Arc<AnyMailbox>>,
     /// Signals to the current incarnation, if there is one.
     pub signals: Option<Arc<Signals>>,
     pub supervisor: bool,
@@ -195,6 +197,14 @@ impl Record {
 
     pub fn set_state(&self, state: State) {
         self.inner().state = state;
+    }
+
+    /// Notes that the current incarnation has ended, and why, if that is known.
+    pub fn note_exit(&self, state: State, exit: Option<&Exit>) {
+        let mut inner = self.inner();
+        inner.state = state;
+        inner.signals = None;
+        inner.last_exit = exit.cloned().or(inner.last_exit.take());
     }
 
     fn status(&self) -> Status {

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use actix::System;
+use futures_util::future::LocalBoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -23,8 +24,6 @@ use super::registry::{Record, Registry};
 use super::signals::{Signal, Signals};
 use super::status::State;
 use super::tree::TreeSpec;
-
-pub(crate) use task::run;
 
 mod events;
 mod task;
@@ -67,14 +66,12 @@ pub(crate) fn start_root(spec: Arc<TreeSpec>, options: &ChildOptions, registry: 
 
 /// Starts a task in its place. If that is an arbiter that has stopped, or if no thread can be started, `task` is
 /// dropped with the link in it, which reports `Lost`.
-fn spawn<F>(
+fn spawn(
     options: &ChildOptions,
     registry: &Registry,
     signals: Arc<Signals>,
-    task: impl FnOnce() -> F + Send + 'static,
-) where
-    F: Future<Output = ()> + 'static,
-{
+    task: impl FnOnce() -> LocalBoxFuture<'static, ()> + Send + 'static,
+) {
     let has_own_thread = options.has_own_thread && !registry.single_thread;
     if has_own_thread {
         signals.allow_blocking();
@@ -112,7 +109,7 @@ struct ChildEntry {
     dynamic: bool,
 }
 
-struct Runner {
+pub(crate) struct Runner {
     spec: Arc<TreeSpec>,
     link: SupervisorLink,
     core: Core,
@@ -129,7 +126,7 @@ struct Runner {
 }
 
 impl Runner {
-    fn new(spec: Arc<TreeSpec>, link: SupervisorLink) -> Self {
+    pub fn new(spec: Arc<TreeSpec>, link: SupervisorLink) -> Self {
         let (sender, inbox) = mpsc::unbounded_channel();
         let core = Core::new(spec.strategy, &spec.policy, link.registry.seed_for(&link.actor.path));
         {
@@ -168,12 +165,8 @@ impl Runner {
         let id = self.next_id;
         self.next_id += 1;
         let record = self.link.registry.enter(&self.link.record, id, &child.name);
-        let generation = if dynamic {
-            let floor = self.link.record.inner().generation_floor;
-            floor.max(record.inner().generation)
-        } else {
-            record.inner().generation
-        };
+        let floor = if dynamic { self.link.record.inner().generation_floor } else { 0 };
+        let generation = record.inner().generation.max(floor);
         record.set_state(State::Starting);
         record.inner().mailbox = child.mailbox.clone();
         child.open_mailboxes();
@@ -320,11 +313,7 @@ impl Runner {
             let entry = self.entries.remove(&child).expect("the core refers to known children only");
             self.names.remove(&entry.child.name);
             entry.child.close_mailboxes();
-            {
-                let mut inner = self.link.record.inner();
-                inner.generation_floor = inner.generation_floor.max(entry.actor.generation);
-            }
-            self.link.registry.forget(&self.link.record, child);
+            self.link.registry.forget(&self.link.record, child, entry.actor.generation);
         }
     }
 
@@ -344,12 +333,7 @@ impl Runner {
         self.ended = true;
         let path = &*self.link.actor.path;
         let is_root = !self.link.report.has_supervisor();
-        {
-            let mut inner = self.link.record.inner();
-            inner.state = State::Stopped;
-            inner.signals = None;
-            inner.last_exit = Some(exit.clone());
-        }
+        self.link.record.note_exit(State::Stopped, Some(&exit));
         self.close_mailboxes(is_root);
         if is_root {
             self.link.registry.subscribers.publish(&self.link.actor, &EventKind::Exited(exit.clone()));
@@ -390,11 +374,7 @@ impl Drop for Runner {
             return;
         }
         // The task set was dropped.
-        {
-            let mut inner = self.link.record.inner();
-            inner.state = State::Stopped;
-            inner.signals = None;
-        }
+        self.link.record.note_exit(State::Stopped, None);
         self.close_mailboxes(!self.link.report.has_supervisor());
         self.spec.handle.detach(Exit::Lost);
     }

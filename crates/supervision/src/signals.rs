@@ -58,18 +58,14 @@ impl Signals {
         if signal == Signal::Kill {
             self.may_block.store(false, Ordering::Relaxed);
         }
-        let waker = {
-            let mut inner = self.inner();
-            inner.queue.push_back(signal);
-            self.pending.store(true, Ordering::Release);
-            inner.waker.clone()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        let mut inner = self.inner();
+        inner.queue.push_back(signal);
+        self.pending.store(true, Ordering::Release);
+        drop(inner);
+        self.request_poll();
     }
 
-    /// Causes a poll, so that [`Signals::polls`] shows whether the thread is blocked.
+    /// Causes a poll, which takes the signals, and lets [`Signals::polls`] show whether the thread is blocked.
     pub fn request_poll(&self) {
         let waker = self.inner().waker.clone();
         if let Some(waker) = waker {

@@ -11,7 +11,7 @@ use super::exit::Exit;
 use super::handle::TreeRef;
 use super::registry::Registry;
 use super::restart::RestartPolicy;
-use super::runner;
+use super::runner::{self, Runner};
 use super::watchdog::Watchdog;
 
 /// Which children restart when one of them fails.
@@ -200,6 +200,7 @@ impl From<Tree> for AnyChild {
         let below = tree.spec.children.as_slice().into();
         let spec = Arc::new(tree.spec);
         let name = spec.name.clone();
-        AnyChild { below, ..AnyChild::new(name, tree.options, move |link| runner::run(spec.clone(), link)) }
+        let run = Arc::new(move |link| Runner::new(spec.clone(), link).run());
+        AnyChild { name, options: tree.options, mailbox: None, below, run }
     }
 }

@@ -27,25 +27,21 @@ impl Runner {
 
     pub(super) fn child_exited(&mut self, child: ChildId, generation: u64, exit: Exit) {
         let now = self.now();
-        if self.entries.get(&child).is_some_and(|entry| entry.signals.has_taken_message()) {
+        let Some(entry) = self.entries.get_mut(&child) else { return };
+        if entry.signals.has_taken_message() {
             self.core.took_message(child, generation);
         }
         let outcome = self.core.exited(child, generation, &exit, now);
         if outcome == Outcome::Stale {
             return;
         }
-        let entry = self.entries.get_mut(&child).expect("the core refers to known children only");
         let done = self.core.phase(child) == Phase::Done;
-        {
-            let mut inner = entry.record.inner();
-            inner.signals = None;
-            inner.last_exit = Some(exit.clone());
-            inner.state = match &outcome {
-                _ if done => State::Stopped,
-                Outcome::Restart(_) => State::BackingOff,
-                _ => State::Starting,
-            };
-        }
+        let state = match &outcome {
+            _ if done => State::Stopped,
+            Outcome::Restart(_) => State::BackingOff,
+            _ => State::Starting,
+        };
+        entry.record.note_exit(state, Some(&exit));
         log_exit(&entry.actor, &exit, &outcome);
         entry.publish(&self.link.registry, EventKind::Exited(exit.clone()));
         if let Outcome::Restart(delay) = outcome {
@@ -99,7 +95,7 @@ impl Runner {
 impl ChildEntry {
     fn publish(&self, registry: &Registry, kind: EventKind) {
         if let Some(mailbox) = &self.child.mailbox {
-            mailbox.publish(&self.actor, &kind);
+            mailbox.monitors.publish(&self.actor, &kind);
         }
         registry.subscribers.publish(&self.actor, &kind);
     }

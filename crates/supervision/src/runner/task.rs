@@ -5,17 +5,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use futures_util::future::LocalBoxFuture;
+
 use super::Runner;
 use crate::current::{self, ActorId};
 use crate::exit::Exit;
-use crate::incarnation::SupervisorLink;
 use crate::signals::Signals;
-use crate::tree::TreeSpec;
-
-/// Returns the future of one incarnation of a supervisor. Signals can be sent to it before its first poll.
-pub(crate) fn run(spec: Arc<TreeSpec>, link: SupervisorLink) -> impl Future<Output = ()> {
-    Runner::new(spec, link).run()
-}
 
 /// Counts the polls of `work`, so that the watchdog notices one that does not end.
 async fn counted(signals: Arc<Signals>, work: impl Future<Output = ()>) {
@@ -41,11 +36,12 @@ async fn catch_panic<T>(actor: Arc<ActorId>, work: impl Future<Output = T>) -> R
 }
 
 impl Runner {
-    pub(super) fn run(mut self) -> impl Future<Output = ()> {
-        counted(self.link.signals.clone(), async move {
+    /// Returns the future of one incarnation of a supervisor. Signals can be sent to it before its first poll.
+    pub(crate) fn run(mut self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(counted(self.link.signals.clone(), async move {
             let exit = self.supervise().await;
             self.finish(exit);
-        })
+        }))
     }
 
     /// Runs until all children have ended. A panic in this task ends the supervisor, as it would an actor.
