@@ -61,9 +61,7 @@ impl Log {
     /// # Errors
     /// `Failed`, or `Damaged` if a checksum does not match. Both are fatal.
     pub fn reload(&self, shard: ShardId) -> Result<RecoveredShard, StorageError> {
-        if self.stopped {
-            return Err(StorageError::Stopped);
-        }
+        self.check_running()?;
         let mut shards = self.read_shards([shard], self.load)?;
         Ok(shards.remove(&shard).unwrap_or_default())
     }
@@ -104,9 +102,7 @@ impl Log {
     /// # Errors
     /// As [`Log::reload`].
     pub(super) fn read(&self, reads: &[ReadRange]) -> Result<Vec<Option<Vec<Entry>>>, StorageError> {
-        if self.stopped {
-            return Err(StorageError::Stopped);
-        }
+        self.check_running()?;
         let positions: Vec<_> = reads.iter().map(|read| self.positions(read.shard, read.first)).collect();
         let starts = positions.iter().filter_map(|positions| positions.clone().next());
         let (segment, frame) = starts.map(|start| (start.segment, start.frame)).min().unwrap_or_default();
@@ -226,9 +222,7 @@ impl Log {
 
     /// Like [`Log::maintain`], but without the file tasks that another thread can do.
     pub(super) fn collect(&mut self) -> Result<(), StorageError> {
-        if self.stopped {
-            return Err(StorageError::Stopped);
-        }
+        self.check_running()?;
         self.leave_large_segment()?;
         loop {
             while self.segments.len() > 1 && self.blockers().next().is_none() {

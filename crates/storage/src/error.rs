@@ -82,6 +82,11 @@ impl StorageError {
         !matches!(self, StorageError::Full { .. } | StorageError::Gone { .. } | StorageError::Refused(_))
     }
 
+    /// Returns the error if the process must end, for callers that continue after any other.
+    pub(crate) fn ignore_unless_fatal(self) -> Result<(), Self> {
+        if self.is_fatal() { Err(self) } else { Ok(()) }
+    }
+
     /// Converts an error of a write: a full disk is not fatal, because no existing data was touched.
     pub(crate) fn of_write(call: &'static str, file: &str, needed: u64, error: &io::Error) -> Self {
         if is_full(error) {

@@ -13,7 +13,7 @@ use super::error::StorageError;
 use super::frame::{self, FRAME_HEADER, SegmentHeader};
 use super::record::{self, Change};
 use super::segment::Spares;
-use super::shard::{Position, ShardLog};
+use super::shard::ShardLog;
 use quorate_logic::ids::{Index, NodeId, ShardId};
 use quorate_logic::raft::entry::HardState;
 
@@ -150,9 +150,7 @@ impl Log {
     /// # Panics
     /// If a batch is inconsistent with the state of its shard (see [`Batch`]).
     pub fn append(&mut self, batches: &[Batch]) -> Result<(), StorageError> {
-        if self.stopped {
-            return Err(StorageError::Stopped);
-        }
+        self.check_running()?;
         self.append_within(batches, Reserve::Keep)
     }
 
@@ -169,7 +167,11 @@ impl Log {
 
     /// Writes the batches as one frame.
     fn write_frame(&mut self, batches: &[Batch], durably: bool) -> Result<(), StorageError> {
-        self.encode(batches);
+        self.buffer.clear();
+        self.buffer.resize(FRAME_HEADER, 0);
+        for batch in batches {
+            self.encode(batch);
+        }
         if self.buffer.len() == FRAME_HEADER {
             return Ok(());
         }
@@ -226,19 +228,10 @@ impl Log {
         Ok(())
     }
 
-    /// Encodes the batches into the buffer and applies them to the state in memory. If the frame cannot be written, the
+    /// Encodes a batch into the buffer and applies it to the state in memory. If the frame cannot be written, the
     /// log stops, so no caller can observe state that is not on disk.
-    fn encode(&mut self, batches: &[Batch]) {
-        let mut out = std::mem::take(&mut self.buffer);
-        out.clear();
-        out.resize(FRAME_HEADER, 0);
-        for batch in batches {
-            self.encode_batch(&mut out, batch);
-        }
-        self.buffer = out;
-    }
-
-    fn encode_batch(&mut self, out: &mut Vec<u8>, batch: &Batch) {
+    fn encode(&mut self, batch: &Batch) {
+        let out = &mut self.buffer;
         let id = batch.shard;
         let shard = self.shards.entry(id).or_default();
         let write = |out: &mut Vec<u8>, shard: &mut ShardLog, change: Change| {
@@ -277,14 +270,8 @@ impl Log {
             shard.cut(first.index);
             let segment = self.segments.back().expect("an open log has a segment").id;
             let frame = u32::try_from(self.offset).expect("segments are shorter than 4 GiB");
-            let mut index = first.index;
-            record::encode_entries(out, id, &batch.entries, |span| {
-                let at = frame + span.at;
-                let position = Position { term: span.term, segment, frame, at, length: span.length };
-                shard.push(index, position);
-                index += 1;
-            });
-            let consecutive = batch.entries.last().map(|entry| entry.index + 1) == Some(index);
+            record::encode_entries(out, id, &batch.entries, |span| shard.push(segment, frame, span));
+            let consecutive = batch.entries.last().map(|entry| entry.index) == Some(shard.meta.last.index);
             assert!(consecutive, "{id}: the entries of a batch are not consecutive");
         }
         if let Some(to) = batch.compact_to
@@ -296,6 +283,10 @@ impl Log {
             }
             write(out, shard, Change::Compact { to, keep_tail: true });
         }
+    }
+
+    pub(super) fn check_running(&self) -> Result<(), StorageError> {
+        if self.stopped { Err(StorageError::Stopped) } else { Ok(()) }
     }
 
     /// Stops the log after a fatal error.

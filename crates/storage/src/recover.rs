@@ -14,19 +14,15 @@ use super::disk::Disk;
 use super::error::{REPLACE_NODE, StorageError};
 use super::frame::{self, FRAME_HEADER, FrameHeader, SegmentHeader};
 use super::log::{Log, LogOptions, Reserve};
-use super::record::{Change, Reader, Record};
+use super::record::{Change, EntrySpan, Reader, Record};
 use super::segment::{FileKind, Spares, discard, file_kind, segment_name};
-use super::shard::{Position, ShardLog};
+use super::shard::ShardLog;
 use quorate_logic::ids::ShardId;
 
 /// State while the segments are read in order.
-struct Replay<'a> {
-    options: &'a LogOptions,
-    shards: BTreeMap<ShardId, ShardLog>,
-    /// Sequence number of the next frame; `None` before the first segment.
-    seq: Option<u64>,
-    /// Where the frames of the last segment read end.
-    end: u64,
+struct Replay {
+    /// The log up to the end of the last segment read.
+    log: Log,
     /// Whether the last segment read notes that another one follows.
     is_followed: bool,
     notes: Vec<String>,
@@ -56,60 +52,43 @@ pub(super) fn open(
              lost, {REPLACE_NODE}"
         )));
     }
-    let mut replay = Replay {
-        options: &options,
-        shards: BTreeMap::new(),
-        seq: None,
-        end: 0,
-        is_followed: false,
-        notes: Vec::new(),
-    };
-    let mut segments = VecDeque::new();
-    // New memory for each segment would take longer to touch than the segment takes to check.
-    let mut buffer = Vec::new();
-    let mut without_note = Vec::new();
-    for id in ids {
-        if !segments.is_empty() && !replay.is_followed {
-            without_note.push(id - 1);
-        }
-        let mut image = load(&*disk, id, buffer)?;
-        segments.push_back(replay.segment(&mut image)?);
-        buffer = image.bytes;
-    }
-    drop(buffer);
-    if let Some(last) = segments.back()
-        && replay.is_followed
-    {
-        return Err(missing_behind(last.id));
-    }
-    let lowest = segments.front().map_or_else(String::new, |segment| segment_name(segment.id));
-    replay.check_complete(&lowest)?;
-    let Replay { shards, seq, end, notes, .. } = replay;
-    let last = segments.back().copied();
-    let mut log = Log {
+    let log = Log {
         disk,
-        shards,
-        segments,
-        active: last.map_or_else(String::new, |last| segment_name(last.id)),
-        offset: end,
-        is_reopened: last.is_some(),
-        without_note,
-        seq: seq.unwrap_or(1),
+        options,
+        load: entries,
+        shards: BTreeMap::new(),
+        segments: VecDeque::new(),
+        active: String::new(),
+        offset: 0,
+        is_reopened: !ids.is_empty(),
+        without_note: Vec::new(),
+        seq: 1,
         spares,
         buffer: Vec::new(),
         pinning: Vec::new(),
         rounds: ROUNDS,
         considered: Vec::new(),
         stopped: false,
-        options,
-        load: entries,
     };
-    match last {
-        Some(_) => log.check_free_space()?,
-        None => log.start_segment(0, Reserve::Use)?,
+    let mut replay = Replay { log, is_followed: false, notes: Vec::new() };
+    // New memory for each segment would take longer to touch than the segment takes to check.
+    let mut buffer = Vec::new();
+    for id in ids {
+        let mut image = load(&*replay.log.disk, id, buffer)?;
+        replay.segment(&mut image)?;
+        buffer = image.bytes;
     }
-    let ids: Vec<ShardId> = log.shards.keys().copied().collect();
-    let shards = log.read_shards(ids, entries)?;
+    drop(buffer);
+    let Replay { mut log, is_followed, notes } = replay;
+    match log.segments.back() {
+        None => log.start_segment(0, Reserve::Use)?,
+        Some(last) if is_followed => return Err(missing_behind(last.id)),
+        Some(_) => {
+            check_complete(&log)?;
+            log.check_free_space()?;
+        }
+    }
+    let shards = log.read_shards(log.shards.keys().copied(), entries)?;
     Ok((log, Recovered { shards, notes }))
 }
 
@@ -173,9 +152,12 @@ fn load(disk: &dyn Disk, id: u32, mut bytes: Vec<u8>) -> Result<Image, StorageEr
     Ok(Image { id, name, bytes })
 }
 
-impl Replay<'_> {
+impl Replay {
     /// Replays a segment.
-    fn segment(&mut self, image: &mut Image) -> Result<SegmentHeader, StorageError> {
+    fn segment(&mut self, image: &mut Image) -> Result<(), StorageError> {
+        if !self.log.segments.is_empty() && !self.is_followed {
+            self.log.without_note.push(image.id - 1);
+        }
         let header = self.header(image)?;
         self.check_length(image, &header)?;
         let last_block = image.bytes.split_off(header.end() as usize);
@@ -199,9 +181,11 @@ impl Replay<'_> {
             return Err(StorageError::damaged(&image.name, offset as u64, found));
         }
         self.check_tail(image, &header, offset, seq)?;
-        self.seq = Some(seq);
-        self.end = offset as u64;
-        Ok(header)
+        self.log.segments.push_back(header);
+        self.log.active.clone_from(&image.name);
+        self.log.offset = offset as u64;
+        self.log.seq = seq;
+        Ok(())
     }
 
     /// Checks that the file is at least as long as when it became a segment. Ignores data that were appended to it by
@@ -229,9 +213,9 @@ impl Replay<'_> {
     fn header(&self, image: &Image) -> Result<SegmentHeader, StorageError> {
         let name = &image.name;
         let header = SegmentHeader::decode(name, &image.bytes)?;
-        if header.node != self.options.node {
+        if header.node != self.log.options.node {
             let found = header.node.0;
-            let expected = self.options.node.0;
+            let expected = self.log.options.node.0;
             return Err(StorageError::Unusable(format!(
                 "{name} belongs to node {found}, but this is node {expected}. Check the node id and the data directory"
             )));
@@ -240,18 +224,17 @@ impl Replay<'_> {
             let found = format!("the header belongs to {}", segment_name(header.id));
             return Err(StorageError::damaged(name, 0, found));
         }
-        match self.seq {
-            Some(seq) if seq != header.first_seq && !mutant!(FramesFitAnywhere) => {
-                let first = header.first_seq;
-                let before = segment_name(image.id - 1);
-                let found = format!(
-                    "the segment begins with frame {first}, but {before} ends before frame {seq}: \
-                     acknowledged frames at its end are lost"
-                );
-                Err(StorageError::damaged(name, 0, found))
-            }
-            _ => Ok(header),
+        let seq = self.log.seq;
+        let first = header.first_seq;
+        if !self.log.segments.is_empty() && seq != first && !mutant!(FramesFitAnywhere) {
+            let before = segment_name(image.id - 1);
+            let found = format!(
+                "the segment begins with frame {first}, but {before} ends before frame {seq}: \
+                 acknowledged frames at its end are lost"
+            );
+            return Err(StorageError::damaged(name, 0, found));
         }
+        Ok(header)
     }
 
     /// Checks that nothing but a torn write follows the last valid frame. Data from earlier uses of the file have
@@ -286,6 +269,7 @@ impl Replay<'_> {
         let bad = |reason: &str| {
             StorageError::damaged(&image.name, at.into(), format!("a valid frame contains {reason}"))
         };
+        let frame = at - FRAME_HEADER as u32;
         let mut reader = Reader::new(payload);
         let mut announced = None;
         let mut described = 0;
@@ -295,36 +279,30 @@ impl Replay<'_> {
                 Record::Begin if first && announced.is_none() => announced = Some(shard.0),
                 Record::Meta(meta) if announced.is_some() => {
                     described += 1;
-                    let known = match self.shards.get(&shard) {
+                    let known = match self.log.shards.get(&shard) {
                         Some(shard) => shard.meta == meta,
-                        None => self.seq.is_none(),
+                        None => self.log.segments.is_empty(),
                     };
                     if !known {
                         return Err(bad(&format!(
                             "a state of {shard} that contradicts the previous segments"
                         )));
                     }
-                    self.shards.entry(shard).or_insert_with(|| ShardLog::new(meta));
+                    self.log.shards.entry(shard).or_insert_with(|| ShardLog::new(meta));
                 }
-                record if !first => self.record(image, at, shard, record).map_err(|reason| bad(&reason))?,
+                record if !first => self.record(image, frame, shard, record).map_err(|why| bad(&why))?,
                 _ => return Err(bad("an unexpected record at the start of a segment")),
             }
         }
-        if first && (announced != Some(described) || self.shards.len() != described as usize) {
+        if first && (announced != Some(described) || self.log.shards.len() != described as usize) {
             return Err(bad("the state of only some of the shards"));
         }
         Ok(())
     }
 
-    /// Replays a record.
-    fn record(
-        &mut self,
-        image: &Image,
-        payload_at: u32,
-        shard: ShardId,
-        record: Record,
-    ) -> Result<(), String> {
-        let shard = self.shards.entry(shard).or_default();
+    /// Replays a record of the frame at this offset of the segment.
+    fn record(&mut self, image: &Image, frame: u32, shard: ShardId, record: Record) -> Result<(), String> {
+        let shard = self.log.shards.entry(shard).or_default();
         match record {
             Record::Change(change) => {
                 if let Change::Compact { to, keep_tail: true } = change {
@@ -338,12 +316,8 @@ impl Replay<'_> {
                     return Err("entries after a gap".to_owned());
                 }
                 shard.cut(first);
-                for (index, span) in (first..).zip(spans) {
-                    let frame = payload_at - FRAME_HEADER as u32;
-                    let at = payload_at + span.at;
-                    let position =
-                        Position { term: span.term, segment: image.id, frame, at, length: span.length };
-                    shard.push(index, position);
+                for span in spans {
+                    shard.push(image.id, frame, EntrySpan { at: FRAME_HEADER as u32 + span.at, ..span });
                 }
             }
             Record::Begin | Record::Meta(_) => {
@@ -352,19 +326,15 @@ impl Replay<'_> {
         }
         Ok(())
     }
+}
 
-    /// Checks that no shard lacks entries.
-    fn check_complete(&self, lowest: &str) -> Result<(), StorageError> {
-        for (id, shard) in &self.shards {
-            if shard.has_gap() {
-                let from = shard.meta.compacted.index + 1;
-                let to = shard.meta.last.index;
-                let found = format!("no segment contains entries {from} to {to} of {id}");
-                return Err(StorageError::damaged(lowest, 0, found));
-            }
-        }
-        Ok(())
-    }
+/// Checks that no shard lacks entries.
+fn check_complete(log: &Log) -> Result<(), StorageError> {
+    let Some((id, shard)) = log.shards.iter().find(|(_, shard)| shard.has_gap()) else { return Ok(()) };
+    let from = shard.meta.compacted.index + 1;
+    let to = shard.meta.last.index;
+    let found = format!("no segment contains entries {from} to {to} of {id}");
+    Err(StorageError::damaged(&segment_name(log.segments[0].id), 0, found))
 }
 
 #[cfg(test)]

@@ -255,18 +255,17 @@ impl Log {
 
     /// Encodes the state of every shard as the first frame of a segment, after space for the header.
     fn encode_state(&mut self) {
-        let mut out = std::mem::take(&mut self.buffer);
+        let out = &mut self.buffer;
         out.clear();
         out.resize(self.options.block as usize + FRAME_HEADER, 0);
-        record::encode_begin(&mut out, self.shards.len());
+        record::encode_begin(out, self.shards.len());
         for (shard, log) in &self.shards {
             let mut meta = log.meta.clone();
             if mutant!(HardStateOnlyOnce) {
                 meta.hard_state = HardState::default();
             }
-            record::encode_meta(&mut out, *shard, &meta);
+            record::encode_meta(out, *shard, &meta);
         }
-        self.buffer = out;
     }
 
     /// Adds the notes that were missing when the log was opened.
@@ -369,10 +368,7 @@ impl Log {
             return Ok(());
         }
         self.add_missing_notes()?;
-        match self.start_segment(0, Reserve::Keep) {
-            Err(error) if error.is_fatal() => Err(error),
-            _ => Ok(()),
-        }
+        self.start_segment(0, Reserve::Keep).or_else(StorageError::ignore_unless_fatal)
     }
 
     pub(super) fn lacks_spares(&self) -> bool {
@@ -424,13 +420,7 @@ impl Log {
                 Err(_) => self.spares.disk_is_full = true,
             }
         }
-        match result {
-            Err(error) if error.is_fatal() => {
-                self.stopped = true;
-                Err(error)
-            }
-            _ => Ok(()),
-        }
+        result.or_else(StorageError::ignore_unless_fatal).inspect_err(|_| self.stopped = true)
     }
 }
 

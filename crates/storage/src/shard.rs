@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::record::{Change, ENTRY_HEADER, ShardMeta};
+use super::record::{Change, ENTRY_HEADER, EntrySpan, ShardMeta};
 use quorate_logic::ids::{Index, LogPosition, Term};
 use quorate_logic::raft::Unread;
 use quorate_logic::raft::entry::{Entry, Payload};
@@ -120,14 +120,11 @@ impl ShardLog {
         }
     }
 
-    /// Adds an entry after the last one.
-    pub fn push(&mut self, index: Index, position: Position) {
-        if self.positions.is_empty() {
-            self.first = index;
-        }
-        self.meta.last = LogPosition { index, term: position.term };
-        self.bytes += u64::from(position.length);
-        self.positions.push_back(position);
+    /// Adds an entry after the last one. Its span is relative to the frame at this offset of the segment.
+    pub fn push(&mut self, segment: u32, frame: u32, EntrySpan { term, at, length }: EntrySpan) {
+        self.meta.last = LogPosition { index: self.first + self.positions.len() as u64, term };
+        self.bytes += u64::from(length);
+        self.positions.push_back(Position { term, segment, frame, at: frame + at, length });
     }
 
     /// Checks that the log can be compacted to this position without losing later entries.

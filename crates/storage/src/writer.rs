@@ -71,6 +71,15 @@ struct Shared {
 }
 
 impl Shared {
+    /// Shows the current figures of the log to the handles.
+    fn publish(&self, log: &Log) {
+        self.disk_bytes.store(log.disk_bytes(), Ordering::Relaxed);
+        self.room_in_files.store(log.room_in_files(), Ordering::Relaxed);
+        self.lacks_space.store(log.spares.disk_is_full, Ordering::Relaxed);
+        self.is_mostly_live.store(log.is_mostly_live(), Ordering::Relaxed);
+        *self.pinning.lock() = log.shards_pinning_segments().to_vec();
+    }
+
     /// Queues an item. If the log has stopped, refuses it and returns false.
     fn push(&self, item: Item) -> bool {
         let mut queue = self.queue.lock();
@@ -284,14 +293,9 @@ impl Writer {
         fatal: Fatal,
     ) -> Result<(Writer, mpsc::Receiver<FileTask>, Recovered), StorageError> {
         let (log, recovered) = Log::open_with(disk, options, load)?;
-        let shared = Arc::new(Shared {
-            disk_bytes: AtomicU64::new(log.disk_bytes()),
-            room_in_files: AtomicU64::new(log.room_in_files()),
-            file_bytes: AtomicU64::new(log.segments.back().expect("an open log has a segment").bytes),
-            lacks_space: AtomicBool::new(log.spares.disk_is_full),
-            is_mostly_live: AtomicBool::new(log.is_mostly_live()),
-            ..Shared::default()
-        });
+        let file_bytes = AtomicU64::new(log.segments.back().expect("an open log has a segment").bytes);
+        let shared = Arc::new(Shared { file_bytes, ..Shared::default() });
+        shared.publish(&log);
         let (file_tasks, receiver) = mpsc::channel();
         let writer =
             Writer { log, shared, file_tasks, fatal: Some(fatal), work: Work::default(), later: None };
@@ -368,25 +372,20 @@ impl Writer {
     /// Answers some of the reads, and queues the others again. So writes that arrive in the meantime do not wait for
     /// all of them.
     fn read(&mut self, reads: Vec<(ReadRange, Done<Vec<Entry>>)>) -> Result<(), StorageError> {
-        let (ranges, done): (Vec<ReadRange>, Vec<_>) = reads.into_iter().unzip();
-        let found = match self.log.read(&ranges) {
-            Ok(found) => found,
-            Err(error) => {
-                for done in done {
-                    let error = error.clone();
-                    self.complete(move || done(Err(error)));
-                }
-                return Err(error);
-            }
-        };
-        for ((range, done), entries) in ranges.into_iter().zip(done).zip(found) {
-            match entries {
-                Some(entries) => self.complete(move || done(Ok(entries))),
+        let ranges: Vec<ReadRange> = reads.iter().map(|(range, _)| *range).collect();
+        let mut found = self.log.read(&ranges);
+        for (at, (range, done)) in reads.into_iter().enumerate() {
+            let answer = match &mut found {
+                Ok(found) => found[at].take().map(Ok),
+                Err(error) => Some(Err(error.clone())),
+            };
+            match answer {
+                Some(result) => self.complete(move || done(result)),
                 // Not refused while the log is being closed.
                 None => self.shared.queue.lock().items.push(Item::Read(range, done)),
             }
         }
-        Ok(())
+        found.map(drop)
     }
 
     fn add(&mut self, batch: Batch, cost: usize, done: Done<()>) {
@@ -423,10 +422,7 @@ impl Writer {
             let result = result.clone();
             self.complete(move || done(result));
         }
-        match result {
-            Err(error) if error.is_fatal() => Err(error),
-            _ => Ok(()),
-        }
+        result.or_else(StorageError::ignore_unless_fatal)
     }
 
     fn maintain(&mut self) -> Result<(), StorageError> {
@@ -438,12 +434,7 @@ impl Writer {
                 self.log.finish(task, result)?;
             }
         }
-        self.shared.disk_bytes.store(self.log.disk_bytes(), Ordering::Relaxed);
-        self.shared.room_in_files.store(self.log.room_in_files(), Ordering::Relaxed);
-        self.shared.lacks_space.store(self.log.spares.disk_is_full, Ordering::Relaxed);
-        self.shared.is_mostly_live.store(self.log.is_mostly_live(), Ordering::Relaxed);
-        let mut pinning = self.shared.pinning.lock();
-        *pinning = self.log.shards_pinning_segments().to_vec();
+        self.shared.publish(&self.log);
         Ok(())
     }
 

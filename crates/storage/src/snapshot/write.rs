@@ -32,9 +32,8 @@ pub struct SnapshotWriter {
     summary: Summary,
     /// Factor by which the configured write rate may be exceeded.
     urgency: f64,
-    /// The minimum time that writing must have taken so far.
-    due: Duration,
-    started: Instant,
+    /// The earliest time at which the rate permits the bytes written so far.
+    due: Instant,
     /// When the last pause ended.
     resumed: Instant,
 }
@@ -67,8 +66,7 @@ impl SnapshotWriter {
             stays_cached: is_received,
             summary: Summary::new(&header),
             urgency: 1.0,
-            due: Duration::ZERO,
-            started: Instant::now(),
+            due: Instant::now(),
             resumed: Instant::now(),
         };
         disk.write(&name, 0, &header).map_err(of_write)?;
@@ -132,7 +130,7 @@ impl SnapshotWriter {
             self.due += Duration::from_secs_f64(written as f64 / allowed);
             let least =
                 (PAUSE_PER_WORK * self.resumed.elapsed()).min(MAX_PAUSE).div_f64(self.urgency.powi(2));
-            std::thread::sleep(self.due.saturating_sub(self.started.elapsed()).max(least));
+            std::thread::sleep(self.due.saturating_duration_since(Instant::now()).max(least));
             self.resumed = Instant::now();
         }
     }
