@@ -8,7 +8,7 @@ use crate::logic::features::RIGHTS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Range, Reply, Revision};
 use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, Latencies, NodeStatus};
-use crate::messages::client::{Answer, Consistency};
+use crate::messages::client::Answer;
 
 impl Client {
     /// Returns the status of a node and its shards; `None` for any node.
@@ -111,7 +111,7 @@ impl Client {
     /// Returns the users and roles. With a client that makes stale reads, the latest changes may be missing.
     #[doc(hidden)]
     pub async fn roster(&self, hashes: bool) -> Result<Roster, ClerkError> {
-        let stale = self.consistency == Consistency::Stale;
+        let stale = self.reads_stale();
         match self.admin(None, AdminRequest::Roster { hashes, stale }).await? {
             AdminReply::Roster(roster) => Ok(*roster),
             _ => Err(unexpected_response()),

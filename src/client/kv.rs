@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::{Client, IntoBytes, reply, unexpected_response};
+use super::errors::detailed_reply;
+use super::{Client, IntoBytes, unexpected_response};
 use crate::actors::clerk::renewer::Renew;
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::op::{
@@ -268,7 +269,7 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn write(&self, command: Command) -> Result<Reply, ClerkError> {
-        self.call(Action::Write(command)).await.and_then(reply)
+        Ok(detailed_reply(self.call(Action::Write(command)).await?)?)
     }
 
     /// Executes a read with the consistency of this client, and returns the whole reply.
@@ -276,7 +277,7 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the operation is not a read.
     pub async fn read(&self, op: Op) -> Result<Reply, ClerkError> {
-        self.call(self.read_action(op, 0)).await.and_then(reply)
+        Ok(detailed_reply(self.call(self.read_action(op, 0)).await?)?)
     }
 }
 

@@ -420,10 +420,6 @@ impl Client {
     }
 }
 
-fn reply(answer: Answer) -> Result<Reply, ClerkError> {
-    Ok(errors::detailed_reply(answer)?)
-}
-
 /// The error for a response of the wrong type.
 pub(crate) fn unexpected_response() -> ClerkError {
     ClerkError::Invalid("the server sent an unexpected response".to_owned())

@@ -10,7 +10,6 @@ use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Op, OpResult, Range, Record, Revision, Select};
-use crate::messages::client::Consistency;
 
 /// One page of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -102,9 +101,8 @@ impl Client {
     }
 
     async fn past_page(&self, range: Range, at: Revision) -> Result<Page, RequestError> {
-        let Selected { records, more, .. } = self.select_once(Select { at, ..range.into() }).await?;
-        let next = if more { records.last().map(|last| key_after(&last.key)) } else { None };
-        Ok(Page { records, next })
+        let Selected { records, rest, .. } = self.select_once(&Select { at, ..range.into() }).await?;
+        Ok(Page { records, next: rest.map(|rest| rest.range.start) })
     }
 }
 
@@ -211,7 +209,7 @@ impl Pages {
             .filter(|key| may_cut && *key > self.range.start && self.reaches(key));
         let range = Range { end: boundary.as_ref().unwrap_or(&self.range.end).clone(), ..self.range.clone() };
         // The next stale read may go to a replica that has not reached the revision.
-        let reads_past = !is_reserved && self.client.consistency != Consistency::Stale;
+        let reads_past = !is_reserved && !self.client.reads_stale();
         let none = Moment::new();
         let (page, current) =
             self.client.range_at(range, if reads_past { &self.revisions } else { &none }).await?;

@@ -119,17 +119,14 @@ impl ClerkRuntime {
             root.child(child.slot(&slot)).child(Child::new("renewer", |_| Renewer::new()).slot(&renewer));
         let (tasks, inbox) = mpsc::unbounded_channel();
         let (started, ready) = oneshot::channel();
-        let run = {
-            let slot = slot.clone();
-            move || run(clerk, seed, slot, inbox, started)
-        };
+        let running = run(clerk, seed, slot.clone(), inbox, started);
         if own_thread {
             let thread = std::thread::Builder::new().name("quorate-client".to_owned());
-            let spawned = thread.spawn(move || actix::System::new().block_on(run()));
+            let spawned = thread.spawn(move || actix::System::new().block_on(running));
             spawned
                 .map_err(|error| unavailable(format!("the client's thread could not be started: {error}")))?;
         } else {
-            tokio::task::spawn_local(run());
+            tokio::task::spawn_local(running);
         }
         match ready.await {
             Ok(Ok(())) => {}

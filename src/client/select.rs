@@ -12,7 +12,7 @@ use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{Op, OpResult, Order, Range, Record, Revision, Revisions, Select};
+use crate::logic::kv::op::{Op, OpResult, Order, Range, Record, Reply, Revision, Revisions, Select};
 
 impl Client {
     /// Returns a key as it was at a revision of its shard, or `None` if it did not exist then. Revision 0 means now.
@@ -26,7 +26,7 @@ impl Client {
     ) -> Result<Option<Record>, RequestError> {
         let select = key_at(key.into().into(), at);
         self.shards_of_select(&select).await?;
-        Ok(self.select_once(select).await?.records.pop())
+        Ok(self.select_once(&select).await?.records.pop())
     }
 
     /// Returns the number of keys in a range at a revision; 0 means now. Keys of the cluster itself are not counted.
@@ -39,7 +39,7 @@ impl Client {
         let shards = self.shards_of_select(select).await?;
         let moment = &self.moment_of(&select.range).await?;
         let count = |shard| async move {
-            let count = self.with_shard(shard).select_once(at_moment(select, moment, shard)).await?.count;
+            let count = self.with_shard(shard).select_once(&at_moment(select, moment, shard)).await?.count;
             count.ok_or_else(|| RequestError::from(unexpected_response()))
         };
         join_all(shards.into_iter().map(count)).await.into_iter().sum()
@@ -96,15 +96,27 @@ impl Client {
     }
 
     /// Sends a selection to one shard.
-    pub(super) async fn select_once(&self, select: Select) -> Result<Selected, RequestError> {
-        let reply = self.try_read(Op::Select(Box::new(select))).await?;
-        match reply.result {
-            OpResult::Selected { records, more, count } => {
-                Ok(Selected { records, more, count, revision: reply.revision })
-            }
-            _ => Err(unexpected_response().into()),
-        }
+    pub(super) async fn select_once(&self, select: &Select) -> Result<Selected, RequestError> {
+        let Reply { revision, result } = self.try_read(Op::Select(Box::new(select.clone()))).await?;
+        let OpResult::Selected { records, more, count } = result else {
+            return Err(unexpected_response().into());
+        };
+        let at = if select.at == 0 { revision } else { select.at };
+        let rest = if more { rest_after(Select { at, ..select.clone() }, &records) } else { None };
+        Ok(Selected { records, rest, count, at, revision })
     }
+}
+
+/// Returns the selection that continues after a page; `None` if the page is empty.
+fn rest_after(mut rest: Select, page: &[Record]) -> Option<Select> {
+    let last = page.last()?;
+    // A smaller range is cheaper for the server than a larger offset.
+    match (rest.order, rest.reverse) {
+        (Order::Key, false) => (rest.range.start, rest.offset) = (key_after(&last.key), 0),
+        (Order::Key, true) => (rest.range.end, rest.offset) = (last.key.clone(), 0),
+        _ => rest.offset += page.len() as u64,
+    }
+    Some(rest)
 }
 
 /// Returns the selection of one key at a revision.
@@ -120,8 +132,12 @@ fn at_moment(select: &Select, moment: &Moment, shard: ShardId) -> Select {
 /// The reply of a shard to a selection.
 pub(super) struct Selected {
     pub(super) records: Vec<Record>,
-    pub(super) more: bool,
+    /// The request for the next page; `None` after the last one.
+    pub(super) rest: Option<Select>,
     count: Option<u64>,
+    /// The revision that the records show.
+    pub(super) at: Revision,
+    /// The revision of the replica.
     pub(super) revision: Revision,
 }
 
@@ -215,25 +231,10 @@ impl Cursor {
         if !self.records.is_empty() {
             return Ok(());
         }
-        let Some(mut rest) = self.rest.clone() else { return Ok(()) };
-        let Selected { records, more, revision, .. } =
-            client.with_shard(self.shard).select_once(rest.clone()).await?;
-        self.rest = None;
-        if more && let Some(last) = records.last() {
-            if rest.at == 0 {
-                rest.at = revision;
-            }
-            // A smaller range is cheaper for the server than a larger offset.
-            match (rest.order, rest.reverse) {
-                (Order::Key, false) => (rest.range.start, rest.offset) = (key_after(&last.key), 0),
-                (Order::Key, true) => (rest.range.end, rest.offset) = (last.key.clone(), 0),
-                _ => rest.offset += records.len() as u64,
-            }
-            let only = sharding.shard_of_read(&Op::Range(rest.range.clone()));
-            if only.is_none_or(|shard| shard == self.shard) {
-                self.rest = Some(rest);
-            }
-        }
+        let Some(select) = &self.rest else { return Ok(()) };
+        let Selected { records, rest, .. } = client.with_shard(self.shard).select_once(select).await?;
+        let only_shard = |rest: &Select| sharding.shard_of_read(&Op::Range(rest.range.clone()));
+        self.rest = rest.filter(|rest| only_shard(rest).is_none_or(|shard| shard == self.shard));
         self.records = records.into();
         Ok(())
     }

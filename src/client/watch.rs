@@ -17,6 +17,7 @@ use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 pub use self::cursor::{Cursor, CursorError};
 pub(super) use self::lanes::Lanes;
 use self::lanes::Seat;
+pub(super) use self::listing::apply_events;
 pub use self::listing::{ListAndWatch, Update};
 use super::errors::detailed_reply;
 use super::{Client, RequestError, unexpected_response};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Fence, Lock, LockGuard, client_closed};
+use crate::client::watch::apply_events;
 use crate::client::{Batch, Client, ListAndWatch, Update, WatchOptions};
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::Record;
@@ -147,13 +148,7 @@ impl Observer {
     /// Notes the leader after each whole revision: within one, the queue has states that never existed.
     fn apply(&mut self, batch: &Batch) {
         for events in batch.revisions() {
-            for event in events {
-                if event.is_deletion() {
-                    self.queue.remove(&event.record.key)
-                } else {
-                    self.queue.insert(event.record.key.clone(), event.record.clone())
-                };
-            }
+            apply_events(events.to_vec(), &mut self.queue);
             if events[0].revision() <= batch.upto {
                 self.note_leader();
             }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{Fence, Lock, client_closed};
 use crate::logic::clerk::{Action, ClerkError};
-use crate::logic::kv::op::{Command, Compare, LeaseId, Lifetime, Op, OpResult, Record, Target, Txn};
+use crate::logic::kv::op::{Command, Compare, LeaseId, Lifetime, Op, OpResult, Record, Reply, Target, Txn};
 use crate::messages::client::Consistency;
 use crate::net::wait::wait_until;
 
@@ -27,6 +27,9 @@ fn valid_until(sent: Instant, ttl: Duration) -> Instant {
     sent + ttl - ttl / 64
 }
 
+/// How a keeper has ended.
+type Outcome = Result<(), ClerkError>;
+
 /// The state of the lock.
 #[derive(Debug, Default)]
 pub(super) enum State {
@@ -38,7 +41,7 @@ pub(super) enum State {
         until: Instant,
     },
     /// The lock is not held and will not be acquired. No error: it was released, or the caller did not want to wait.
-    Ended(Result<(), ClerkError>),
+    Ended(Outcome),
 }
 
 /// The state that a keeper shares with its caller.
@@ -65,7 +68,7 @@ impl SharedState {
     }
 
     /// Waits until the lock is released or lost.
-    pub async fn ended(&self) -> Result<(), ClerkError> {
+    pub async fn ended(&self) -> Outcome {
         let outcome = || match &*self.current.lock() {
             State::Waiting | State::Held { .. } => None,
             State::Ended(outcome) => Some(outcome.clone()),
@@ -115,13 +118,12 @@ impl Keeper {
                 granted = self.grant() => granted,
                 _ = &mut ended => return,
             };
-            match granted {
-                Ok(entry) => {
-                    if !self.keep(entry, &mut ended).await {
-                        return;
-                    }
-                }
-                Err(error) => return self.end(Err(error)),
+            let outcome = match granted {
+                Ok(entry) => self.keep(entry, &mut ended).await,
+                Err(error) => Some(Err(error)),
+            };
+            if let Some(outcome) = outcome {
+                return self.end(outcome);
             }
         }
     }
@@ -148,41 +150,33 @@ impl Keeper {
         }
     }
 
-    /// Maintains an entry until the lock is released or lost. Returns `true` if the entry was lost before the caller
+    /// Maintains an entry until the lock is released or lost. Returns `None` if the entry was lost before the caller
     /// got the lock, so that a new one is needed.
-    async fn keep(&self, mut entry: Entry, ended: &mut oneshot::Receiver<()>) -> bool {
+    async fn keep(&self, mut entry: Entry, ended: &mut oneshot::Receiver<()>) -> Option<Outcome> {
         let mut acquired = std::pin::pin!(self.acquire(entry.lease, entry.key.clone()));
         loop {
             if let Some(fence) = &entry.fence {
                 if self.is_caller_waiting() && self.lock.clock.now() >= entry.until {
                     // The response came so late that the lock may already be lost, but the caller does not have it
                     // yet.
-                    return true;
+                    return None;
                 }
                 self.state.set(State::Held { fence: fence.clone(), until: entry.until });
             }
             tokio::select! {
                 biased;
-                _ = &mut *ended => {
-                    let outcome = self.leave(&entry).await;
-                    self.end(outcome);
-                    return false;
-                }
+                _ = &mut *ended => return Some(self.leave(&entry).await),
                 renewed = self.renew(&entry) => match renewed {
                     Some(until) => entry.until = until,
-                    None if entry.fence.is_some() => {
-                        self.end(Err(self.lost()));
-                        return false;
-                    }
-                    None => return true,
+                    None if entry.fence.is_some() => return Some(Err(self.lost())),
+                    None => return None,
                 },
                 held = &mut acquired, if entry.fence.is_none() => match held {
                     Ok(Some(fence)) => entry.fence = Some(fence),
-                    Ok(None) if self.wait => return true,
+                    Ok(None) if self.wait => return None,
                     not_acquired => {
                         let _ = self.leave(&entry).await;
-                        self.end(not_acquired.map(drop));
-                        return false;
+                        return Some(not_acquired.map(drop));
                     }
                 },
             }
@@ -227,12 +221,10 @@ impl Keeper {
         let txn = Command::Txn(Txn { compare: vec![is_free], then: vec![put], or_else });
         loop {
             match self.lock.client.write(txn.clone()).await {
-                Ok(reply) => match reply.result {
-                    OpResult::Txn { succeeded: true, .. } => {
-                        return Ok(Some(Fence { place: key, token: reply.revision }));
-                    }
-                    _ => break,
-                },
+                Ok(Reply { revision, result: OpResult::Txn { succeeded: true, .. } }) => {
+                    return Ok(Some(Fence { place: key, token: revision }));
+                }
+                Ok(_) => break,
                 // The entry may exist. If so, it is found below, or put again, which changes nothing.
                 Err(ClerkError::Maybe) if self.wait => {}
                 Err(ClerkError::Maybe) => break,
@@ -275,12 +267,12 @@ impl Keeper {
         ClerkError::LockLost { lock: self.lock.name.clone() }
     }
 
-    fn end(&self, outcome: Result<(), ClerkError>) {
+    fn end(&self, outcome: Outcome) {
         self.state.set(State::Ended(outcome));
     }
 
     /// Leaves the queue and releases the lock.
-    async fn leave(&self, entry: &Entry) -> Result<(), ClerkError> {
+    async fn leave(&self, entry: &Entry) -> Outcome {
         let outcome = self.lock.client.revoke_lease(entry.lease).await;
         let was_held = entry.fence.is_some() && self.lock.clock.now() < entry.until;
         match outcome {

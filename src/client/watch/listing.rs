@@ -10,11 +10,10 @@ use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt};
 
 use super::{Batch, Cursor, RETRY_DELAY, Running, Seat, Watch, WatchOptions, may_pass};
-use crate::client::pages::key_after;
 use crate::client::select::Selected;
 use crate::client::{Client, RequestError};
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Range, Record, Revision, Select};
+use crate::logic::kv::op::{Event, Range, Record, Revision, Select};
 
 /// An item of [`ListAndWatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,16 +37,19 @@ impl Update {
             Update::Reset => keys.clear(),
             Update::Listed(records) => keys.extend(records.into_iter().map(|it| (it.key.clone(), it))),
             Update::Synced => {}
-            Update::Changed(batch) => {
-                for event in batch.events {
-                    if event.is_deletion() {
-                        keys.remove(&event.record.key)
-                    } else {
-                        keys.insert(event.record.key.clone(), event.record)
-                    };
-                }
-            }
+            Update::Changed(batch) => apply_events(batch.events, keys),
         }
+    }
+}
+
+/// Applies events to a copy of the keys.
+pub(in crate::client) fn apply_events(events: Vec<Event>, keys: &mut BTreeMap<Bytes, Record>) {
+    for event in events {
+        if event.is_deletion() {
+            keys.remove(&event.record.key)
+        } else {
+            keys.insert(event.record.key.clone(), event.record)
+        };
     }
 }
 
@@ -100,18 +102,11 @@ enum State {
         cursor: Cursor,
         /// The position of the current shard in `seats`.
         seat: usize,
-        page: Running<Result<Page, RequestError>>,
+        page: Running<Result<Selected, RequestError>>,
     },
     Listed(Cursor),
     Watching(Box<Watch>),
     Ended,
-}
-
-struct Page {
-    records: Vec<Record>,
-    at: (ShardId, u64),
-    /// The next page of the shard.
-    next: Option<Select>,
 }
 
 impl ListAndWatch {
@@ -152,11 +147,11 @@ impl ListAndWatch {
                 Some(Update::Reset)
             }
             State::Listing { cursor, seat, page } => {
-                let Page { records, at: (shard, revision), next } = ready!(page.as_mut().poll(context))?;
-                cursor.set(shard, revision, 0);
+                let Selected { records, at, rest, .. } = ready!(page.as_mut().poll(context))?;
+                cursor.set(self.seats[*seat].shard, at, 0);
                 let cursor = std::mem::take(cursor);
-                let seat = *seat + usize::from(next.is_none());
-                self.state = self.list(cursor, seat, next);
+                let seat = *seat + usize::from(rest.is_none());
+                self.state = self.list(cursor, seat, rest);
                 (!records.is_empty()).then_some(Update::Listed(records))
             }
             State::Listed(cursor) => {
@@ -176,9 +171,9 @@ impl ListAndWatch {
 
 /// Repeats the read of a page until it has an answer from a replica that has reached the revision `oldest`, or an error
 /// that will not pass.
-async fn read(seat: Arc<Seat>, mut select: Select, oldest: Revision) -> Result<Page, RequestError> {
-    let Selected { records, more, revision, .. } = loop {
-        match seat.client.select_once(select.clone()).await {
+async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Selected, RequestError> {
+    loop {
+        match seat.client.select_once(&select).await {
             // With stale reads, the next page may be read from a replica that has not reached the first one.
             Err(error) if may_pass(&error) || matches!(error, RequestError::FutureRevision { .. }) => {
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -187,20 +182,9 @@ async fn read(seat: Arc<Seat>, mut select: Select, oldest: Revision) -> Result<P
             Ok(reply) if reply.revision < oldest && !mutant!(ListsBehindHistory) => {
                 tokio::time::sleep(RETRY_DELAY).await
             }
-            outcome => break outcome?,
+            outcome => return outcome,
         }
-    };
-    if select.at == 0 {
-        select.at = revision;
     }
-    let at = (seat.shard, select.at);
-    let next = if more && let Some(last) = records.last() {
-        select.range.start = key_after(&last.key);
-        Some(select)
-    } else {
-        None
-    };
-    Ok(Page { records, at, next })
 }
 
 impl Stream for ListAndWatch {
