@@ -21,23 +21,17 @@ impl Clerk {
         let Some(pending) = self.pending.get(&serial) else { return };
         let shard = pending.shard;
         let was_full = !self.endpoints.has_capacity(from);
-        let sent = match pending.state {
-            State::Sent { to, at } if to == from && pending.attempts == attempt => Some(at),
-            _ => None,
-        };
-        match (response.result, sent) {
-            (Ok(answer), _) => self.on_answer(serial, from, sent.is_some(), answer, out),
-            (Err(ServerError::Refused(error)), _) => {
-                self.on_refused(serial, from, sent.is_some(), error, out);
-            }
-            (Err(ServerError::Invalid(text)), _) => {
-                self.on_final_error(serial, ClerkError::Invalid(text), out);
-            }
-            (Err(ServerError::PermissionDenied(text)), _) => {
+        let current =
+            matches!(pending.state, State::Sent { to, .. } if to == from) && pending.attempts == attempt;
+        match response.result {
+            Ok(answer) => self.on_answer(serial, from, current, answer, out),
+            Err(ServerError::Refused(error)) => self.on_refused(serial, from, current, error, out),
+            Err(ServerError::Invalid(text)) => self.on_final_error(serial, ClerkError::Invalid(text), out),
+            Err(ServerError::PermissionDenied(text)) => {
                 self.on_final_error(serial, ClerkError::PermissionDenied(text), out);
             }
-            (Err(error), Some(_)) => self.on_retryable_error(serial, from, error, out),
-            (Err(_), None) => {}
+            Err(error) if current => self.on_retryable_error(serial, from, error, out),
+            Err(_) => {}
         }
         if was_full {
             self.flush_oldest(from, out);
@@ -235,13 +229,11 @@ impl Clerk {
         if let Some(shard) = self.shards.get_mut(&pending.shard) {
             shard.route.ended(serial);
         }
-        if let Destination::Replica(_) = pending.action.destination() {
-            self.send_to_leader(serial, out);
-        } else if pending.action.destination() == Destination::Leader {
+        match pending.action.destination() {
+            Destination::Replica(_) => self.send_to_leader(serial, out),
             // The route limits the rate of attempts for calls to the leader.
-            self.enqueue(serial, out);
-        } else {
-            self.pause(serial);
+            Destination::Leader => self.enqueue(serial, out),
+            Destination::Node(_) | Destination::Any => self.pause(serial),
         }
     }
 

@@ -89,16 +89,14 @@ impl Action {
             Action::Read { consistency: Consistency::Replica, node, .. } => Destination::Replica(*node),
             Action::Read { .. } => Destination::Leader,
             Action::Admin { node: Some(node), .. } => Destination::Node(*node),
-            Action::Admin {
-                request:
-                    AdminRequest::TransferLeader { .. }
-                    | AdminRequest::ClusterAt { .. }
-                    | AdminRequest::ChangeCluster(_)
-                    | AdminRequest::Roster { stale: false, .. }
-                    | AdminRequest::ChangeCatalog { .. },
-                ..
-            } => Destination::Leader,
-            Action::Admin { .. } => Destination::Any,
+            Action::Admin { request, .. } => match request {
+                AdminRequest::TransferLeader { .. }
+                | AdminRequest::ClusterAt { .. }
+                | AdminRequest::ChangeCluster(_)
+                | AdminRequest::Roster { stale: false, .. }
+                | AdminRequest::ChangeCatalog { .. } => Destination::Leader,
+                _ => Destination::Any,
+            },
             Action::MapReduce(_) => Destination::Leader,
         }
     }
@@ -135,15 +133,13 @@ impl Action {
         match self {
             Action::Write(command) => command.level(),
             Action::Read { op, .. } => op.level(),
-            Action::Admin {
-                request: AdminRequest::Latencies | AdminRequest::BackupLeases { .. }, ..
-            } => HISTORY,
-            Action::Admin {
-                request: AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. },
-                ..
-            } => REPLICAS,
-            Action::Admin { request: AdminRequest::HoldCopies { .. }, .. } => TRANSACTIONS,
-            Action::Admin { .. } | Action::MapReduce(_) => FIRST,
+            Action::Admin { request, .. } => match request {
+                AdminRequest::Latencies | AdminRequest::BackupLeases { .. } => HISTORY,
+                AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. } => REPLICAS,
+                AdminRequest::HoldCopies { .. } => TRANSACTIONS,
+                _ => FIRST,
+            },
+            Action::MapReduce(_) => FIRST,
         }
     }
 

@@ -191,7 +191,7 @@ impl Clerk {
             Input::Response { from, response } => self.on_response(from, response, out),
             Input::LinkUp { endpoint, welcome } => self.on_link_up(endpoint, &welcome, out),
             Input::Nodes(nodes) => {
-                out.close.extend(self.endpoints.learn(&nodes, self.now));
+                out.close.extend(self.endpoints.learn(&nodes));
                 self.dial(out);
             }
             Input::LinkDown { endpoint, reason, is_rejection } => {
@@ -280,7 +280,7 @@ impl Clerk {
                 self.end_session(session.shard, session, out);
             }
         }
-        let closed = self.endpoints.link_up(endpoint, welcome, self.now);
+        let closed = self.endpoints.link_up(endpoint, welcome);
         out.close.extend(closed);
         for shard in self.shards.values_mut() {
             shard.route.link_up(welcome.node);

@@ -20,7 +20,7 @@ const REJECTION_TIME: Duration = Duration::from_millis(300);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndpointId(pub u32);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Endpoint {
     address: String,
     /// Whether it was configured by the user; such an address is never dropped.
@@ -49,6 +49,13 @@ enum Link {
     Up,
 }
 
+impl Default for Link {
+    /// A new address is dialled at once.
+    fn default() -> Link {
+        Link::Down { dial_at: Duration::ZERO }
+    }
+}
+
 /// The table of addresses.
 #[derive(Debug)]
 pub(super) struct Endpoints {
@@ -65,28 +72,16 @@ impl Endpoints {
     pub(super) fn new(addresses: &[String], max_in_flight: usize) -> Self {
         let mut endpoints = Endpoints { table: BTreeMap::new(), next_id: 0, max_in_flight, rejected: None };
         for address in addresses {
-            endpoints.insert(address, None, true, Duration::ZERO);
+            endpoints.insert(Endpoint { address: address.clone(), configured: true, ..Endpoint::default() });
         }
         endpoints
     }
 
-    fn insert(&mut self, address: &str, node: Option<NodeId>, configured: bool, now: Duration) {
-        let known = self.table.values().any(|e| e.address == address);
+    fn insert(&mut self, endpoint: Endpoint) {
+        let known = self.table.values().any(|e| e.address == endpoint.address);
         if known || self.table.len() >= MAX_ENDPOINTS {
             return;
         }
-        let endpoint = Endpoint {
-            address: address.to_owned(),
-            configured,
-            node,
-            store: None,
-            level: 0,
-            link: Link::Down { dial_at: now },
-            failures: 0,
-            failure: None,
-            in_flight: 0,
-            heard_at: None,
-        };
         self.table.insert(EndpointId(self.next_id), endpoint);
         self.next_id += 1;
     }
@@ -180,7 +175,7 @@ impl Endpoints {
 
     /// Handles a new connection. Returns the endpoints to disconnect: duplicates of other connections, and addresses
     /// that nodes have left.
-    pub(super) fn link_up(&mut self, id: EndpointId, welcome: &Welcome, now: Duration) -> Vec<EndpointId> {
+    pub(super) fn link_up(&mut self, id: EndpointId, welcome: &Welcome) -> Vec<EndpointId> {
         let duplicate = self.of_node(welcome.node).filter(|&other| other != id);
         let Some(endpoint) = self.table.get_mut(&id) else { return vec![id] };
         endpoint.node = Some(welcome.node);
@@ -195,11 +190,11 @@ impl Endpoints {
             return vec![id];
         }
         endpoint.link = Link::Up;
-        self.learn(&welcome.nodes, now)
+        self.learn(&welcome.nodes)
     }
 
     /// Updates the table from a list of all nodes. Returns the endpoints that were dropped.
-    pub(super) fn learn(&mut self, nodes: &[(NodeId, String)], now: Duration) -> Vec<EndpointId> {
+    pub(super) fn learn(&mut self, nodes: &[(NodeId, String)]) -> Vec<EndpointId> {
         // A node that has moved is connected at its new address, so the old one is not needed any more.
         let connected: Vec<NodeId> = self.up().filter_map(|id| self.node(id)).collect();
         let listed = |e: &Endpoint| {
@@ -216,7 +211,7 @@ impl Endpoints {
             if let Some(e) = self.table.values_mut().find(|e| e.address == *address) {
                 e.node.get_or_insert(*node);
             } else if !connected && is_valid {
-                self.insert(address, Some(*node), false, now);
+                self.insert(Endpoint { address: address.clone(), node: Some(*node), ..Endpoint::default() });
             }
         }
         dropped
