@@ -10,22 +10,22 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use actix_supervision::Port;
+use futures_util::FutureExt;
 
-use copies::{Copies, Store};
+use copies::Copies;
 pub use disk_use::DiskUse;
 
 use super::host_state::{HostState, Presence};
-use crate::actors::common::caller::{Caller, Incoming, Kind};
+use crate::actors::common::caller::{AdminResult, Caller, Incoming, Kind};
 use crate::actors::common::clock::NodeClock;
 use crate::actors::common::timings::Timings;
 use crate::compat;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::op::{Outcome, Revision};
 use crate::messages::admin::{
     ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus, ReplicaRole, ShardStatus,
 };
-use crate::messages::client::{Answer, RequestBody, ServerError};
+use crate::messages::client::{RequestBody, ServerError};
 use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::faults::LinkFaults;
 use crate::net::router::Ask;
@@ -117,7 +117,7 @@ impl Admin {
     }
 
     fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {
-        let shard = ask.request.shard;
+        let ports = self.spec.shards.iter().find(|ports| ports.shard == ask.request.shard).cloned();
         // Dropped after a command, a caller must hear that it may have been carried out. A query can be repeated.
         let kind = match &ask.request.body {
             RequestBody::Admin(AdminRequest::TransferLeader { .. } | AdminRequest::Chaos(_)) => {
@@ -129,94 +129,49 @@ impl Admin {
         let RequestBody::Admin(request) = ask.request.body else {
             return caller.answer(Err(ServerError::Invalid("not an admin request".into())));
         };
-        match request {
+        let answer = match request {
             AdminRequest::Status => {
-                let status = status(self.spec.clone(), self.etcd_ports.clone());
-                let answer = async move {
-                    let status = status.await;
-                    let status = if caller.user().is_some() { status.without_keys() } else { status };
-                    caller.answer(reply(AdminReply::Status(status)));
-                };
-                ctx.spawn(answer.into_actor(self));
+                status(self.spec.clone(), self.etcd_ports.clone(), caller.user().is_some()).boxed_local()
             }
-            AdminRequest::Tree => caller.answer(self.tree()),
-            AdminRequest::Latencies => caller.answer(reply(AdminReply::Latencies(self.timings.latencies()))),
-            AdminRequest::TransferLeader { to } => {
-                let transfer = self.transfer(shard, to);
-                ctx.spawn(async move { caller.answer(transfer.await) }.into_actor(self));
-            }
+            AdminRequest::TransferLeader { to } => transfer(ports, self.spec.node, to).boxed_local(),
             AdminRequest::Backup { copy, revision, range } => {
-                let read = self.read_copy(shard, copy, revision, move |store| store.range(range));
-                ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
+                self.copies.clone().read(ports, copy, revision, move |store| store.range(range)).boxed_local()
             }
             AdminRequest::BackupLeases { copy, revision, after } => {
-                let read = self.read_copy(shard, copy, revision, move |store| store.leases_after(after));
-                ctx.spawn(async move { caller.answer(read.await) }.into_actor(self));
+                let copies = self.copies.clone();
+                copies.read(ports, copy, revision, move |store| store.leases_after(after)).boxed_local()
             }
             AdminRequest::HoldCopies { copy, shards } => {
                 let revisions: BTreeMap<_, _> = shards.into_iter().collect();
                 let wanted = self.spec.shards.iter().filter_map(|ports| {
                     Some((ports.shard, (ports.freeze.clone(), *revisions.get(&ports.shard)?)))
                 });
-                let hold = self.copies.clone().hold(copy, wanted.collect());
-                ctx.spawn(async move { caller.answer(hold.await) }.into_actor(self));
+                self.copies.clone().hold(copy, wanted.collect()).boxed_local()
             }
-            AdminRequest::Chaos(chaos) => caller.answer(self.chaos(chaos)),
+            AdminRequest::Tree => return caller.answer_admin(self.tree()),
+            AdminRequest::Latencies => {
+                return caller.answer_admin(Ok(AdminReply::Latencies(self.timings.latencies())));
+            }
+            AdminRequest::Chaos(chaos) => return caller.answer_admin(self.chaos(chaos)),
             AdminRequest::Cluster
             | AdminRequest::ClusterAt { .. }
             | AdminRequest::ChangeCluster(_)
             | AdminRequest::Roster { .. }
             | AdminRequest::AwaitMap { .. }
             | AdminRequest::ChangeCatalog { .. } => {
-                caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));
+                return caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));
             }
-        }
+        };
+        ctx.spawn(async move { caller.answer_admin(answer.await) }.into_actor(self));
     }
 
-    fn read_copy<F: FnOnce(&Store) -> Outcome + Send + 'static>(
-        &self,
-        shard: ShardId,
-        copy: u64,
-        revision: Revision,
-        read: F,
-    ) -> impl Future<Output = Result<Answer, ServerError>> + use<F> {
-        let ports = self.spec.shards.iter().find(|ports| ports.shard == shard);
-        let freeze = ports.map(|ports| ports.freeze.clone());
-        let copies = self.copies.clone();
-        async move { copies.read(freeze.ok_or(ServerError::NoSuchShard)?, shard, copy, revision, read).await }
-    }
-
-    fn tree(&self) -> Result<Answer, ServerError> {
+    fn tree(&self) -> AdminResult {
         let tree = self.spec.registry.inner().status(&self.spec.root);
         let tree = tree.ok_or_else(|| ServerError::Invalid("the node is shutting down".into()))?;
-        reply(AdminReply::Tree(ActorStatus::of(tree)))
+        Ok(AdminReply::Tree(ActorStatus::of(tree)))
     }
 
-    fn transfer(
-        &self,
-        shard: ShardId,
-        to: Option<NodeId>,
-    ) -> impl Future<Output = Result<Answer, ServerError>> + use<> {
-        let ports = self.spec.shards.iter().find(|ports| ports.shard == shard).cloned();
-        let me = self.spec.node;
-        async move {
-            let ports = ports.ok_or(ServerError::NoSuchShard)?;
-            let peer = ports.peer.ask(ObservePeer, TIMEOUT).await;
-            let peer = peer.map_err(|_| ServerError::NotLeader { leader: None })?;
-            if !peer.status.is_leader() {
-                return Err(ServerError::NotLeader { leader: peer.status.leader });
-            }
-            if to == Some(me) {
-                return reply(AdminReply::Done);
-            }
-            check_successor(&peer, me, to)?;
-            let sent = ports.transfer.tell(PeerMessage::TransferLeader { to });
-            sent.map_err(|_| ServerError::NotLeader { leader: None })?;
-            reply(AdminReply::Done)
-        }
-    }
-
-    fn chaos(&self, chaos: Chaos) -> Result<Answer, ServerError> {
+    fn chaos(&self, chaos: Chaos) -> AdminResult {
         let tools = self.spec.chaos.as_ref().ok_or_else(|| {
             ServerError::Invalid("fault injection is off: set `[chaos] enabled = true` and restart".into())
         })?;
@@ -238,7 +193,7 @@ impl Admin {
             Chaos::DiskFail => tools.disk.fail_next_sync(),
             Chaos::DiskFull { after_bytes } => tools.disk.limit_space(after_bytes),
         }
-        reply(AdminReply::Done)
+        Ok(AdminReply::Done)
     }
 
     /// Returns the path itself, or the path of a random actor for `*`.
@@ -250,6 +205,21 @@ impl Admin {
         let picked = fastrand::choice(actors.iter()).cloned();
         picked.ok_or_else(|| ServerError::Invalid("no actor is running".into()))
     }
+}
+
+async fn transfer(ports: Option<ShardPorts>, me: NodeId, to: Option<NodeId>) -> AdminResult {
+    let ports = ports.ok_or(ServerError::NoSuchShard)?;
+    let peer = ports.peer.ask(ObservePeer, TIMEOUT).await;
+    let peer = peer.map_err(|_| ServerError::NotLeader { leader: None })?;
+    if !peer.status.is_leader() {
+        return Err(ServerError::NotLeader { leader: peer.status.leader });
+    }
+    if to != Some(me) {
+        check_successor(&peer, me, to)?;
+        let sent = ports.transfer.tell(PeerMessage::TransferLeader { to });
+        sent.map_err(|_| ServerError::NotLeader { leader: None })?;
+    }
+    Ok(AdminReply::Done)
 }
 
 /// Checks that `to`, or any other voter, can take over from the leader `me`. A transfer that cannot succeed would block
@@ -271,10 +241,6 @@ fn check_successor(leader: &ReplicaStatus, me: NodeId, to: Option<NodeId>) -> Re
     Err(ServerError::Invalid(reason))
 }
 
-fn reply(reply: AdminReply) -> Result<Answer, ServerError> {
-    Ok(Answer::Admin(Box::new(reply)))
-}
-
 fn invalid(error: &dyn std::error::Error) -> ServerError {
     ServerError::Invalid(error.to_string())
 }
@@ -287,7 +253,11 @@ fn link(tools: &ChaosTools, peer: NodeId) -> Result<Arc<LinkFaults>, ServerError
         .ok_or_else(|| ServerError::Invalid(format!("there is no link to node {}", peer.0)))
 }
 
-async fn status(spec: AdminSpec, mut etcd_ports: BTreeMap<ShardId, String>) -> NodeStatus {
+async fn status(
+    spec: AdminSpec,
+    mut etcd_ports: BTreeMap<ShardId, String>,
+    is_for_user: bool,
+) -> AdminResult {
     let mut shards = Vec::with_capacity(spec.shards.len());
     let is_here = |ports: &&ShardPorts| match spec.host_state.presence(ports.shard) {
         Presence::Awaited | Presence::Here => true,
@@ -302,7 +272,7 @@ async fn status(spec: AdminSpec, mut etcd_ports: BTreeMap<ShardId, String>) -> N
         status.etcd_port = etcd_ports.remove(&ports.shard);
         shards.push(status);
     }
-    NodeStatus {
+    let status = NodeStatus {
         node: spec.node,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: spec.level,
@@ -312,7 +282,8 @@ async fn status(spec: AdminSpec, mut etcd_ports: BTreeMap<ShardId, String>) -> N
         memory_bytes: (spec.memory_used)(),
         notes: spec.notes.into_iter().chain(spec.host_state.note()).collect(),
         shards,
-    }
+    };
+    Ok(AdminReply::Status(if is_for_user { status.without_keys() } else { status }))
 }
 
 async fn shard_status(ports: &ShardPorts) -> ShardStatus {

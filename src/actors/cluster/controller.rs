@@ -22,7 +22,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
-use crate::actors::common::caller::{Caller, Incoming, Kind};
+use crate::actors::common::caller::{AdminResult, Caller, Incoming, Kind};
 use crate::actors::common::store::{LocalStore, StoreError};
 use crate::logic::access::{Access, Need, Principal, Rights, Roster, Token, User, Users};
 use crate::logic::admission::{need_of_change, require};
@@ -167,7 +167,7 @@ struct Task {
 }
 
 impl Task {
-    async fn serve(self, request: AdminRequest) -> Result<Answer, ServerError> {
+    async fn serve(&self, request: AdminRequest) -> AdminResult {
         match request {
             AdminRequest::Cluster => self.known().map(answer),
             AdminRequest::ClusterAt { number } => {
@@ -191,8 +191,8 @@ impl Task {
                 if matches!(change, CatalogChange::Account(_)) {
                     self.ensure_first_user().await?;
                 }
-                let refusal = |error| Answer::Admin(Box::new(AdminReply::Refused(error)));
-                Ok(self.commit(Change::Catalog(request, change)).await?.map_or_else(refusal, answer))
+                let committed = self.commit(Change::Catalog(request, change)).await?;
+                Ok(committed.map_or_else(AdminReply::Refused, answer))
             }
             AdminRequest::Roster { hashes, stale } => {
                 let (users, catalog) = if stale {
@@ -202,12 +202,12 @@ impl Task {
                     (self.newest().await?.0.users, self.catalog().await?)
                 };
                 let roster = Roster { users, accounts: catalog.accounts.for_client(hashes) };
-                let reply = Answer::Admin(Box::new(AdminReply::Roster(Box::new(roster))));
+                let reply = AdminReply::Roster(Box::new(roster));
                 if catalog.is_awaited { Err(ServerError::NotLeader { leader: None }) } else { Ok(reply) }
             }
             AdminRequest::AwaitMap { number } => {
                 self.wait_for_map(number).await?;
-                Ok(Answer::Admin(Box::new(AdminReply::Done)))
+                Ok(AdminReply::Done)
             }
             _ => Err(ServerError::Invalid("not for the shard controller".to_owned())),
         }
@@ -523,17 +523,14 @@ fn key_of(number: u64) -> Bytes {
 }
 
 /// Takes the other users out of a map, unless the reader was added with a token. etcd shows them only to `root`.
-fn hide_users(router: &Router, reader: &str, answer: &mut Answer) {
-    if router.users().borrow().get(reader).is_none_or(|user| user.access.etcd_rules)
-        && let Answer::Admin(reply) = answer
-        && let AdminReply::Cluster(map) = &mut **reply
-    {
+fn hide_users(router: &Router, reader: &str, map: &mut ClusterMap) {
+    if router.users().borrow().get(reader).is_none_or(|user| user.access.etcd_rules) {
         map.users.retain(|name, _| name == reader);
     }
 }
 
-fn answer(map: ClusterMap) -> Answer {
-    Answer::Admin(Box::new(AdminReply::Cluster(Box::new(map))))
+fn answer(map: ClusterMap) -> AdminReply {
+    AdminReply::Cluster(Box::new(map))
 }
 
 impl Actor for Controller {
@@ -582,12 +579,12 @@ impl Handler<Incoming> for Controller {
                 matches!(request, AdminRequest::ChangeCatalog { change: CatalogChange::Member(_), .. });
             let task = self.task(caller.principal());
             let work = async move {
-                let router = task.router.clone();
                 let mut result = task.serve(request).await;
-                if let (Some(reader), Ok(answer), false) = (caller.user(), &mut result, is_join) {
-                    hide_users(&router, reader, answer);
+                if !is_join && let (Some(reader), Ok(AdminReply::Cluster(map))) = (caller.user(), &mut result)
+                {
+                    hide_users(&task.router, reader, map);
                 }
-                caller.answer(result);
+                caller.answer_admin(result);
             };
             ctx.spawn(work.into_actor(self));
         }

@@ -8,6 +8,7 @@ use actix_supervision::Port;
 use prometheus::{Histogram, HistogramTimer};
 
 use crate::logic::access::Principal;
+use crate::logic::kv::op::Outcome;
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, Response, ServerError};
 use crate::net::router::{Ask, Grounds, Responder, Sink};
@@ -42,6 +43,9 @@ impl Drop for Incoming {
         }
     }
 }
+
+/// The result of an admin request.
+pub(crate) type AdminResult = Result<AdminReply, ServerError>;
 
 /// The obligation to answer one request.
 ///
@@ -150,6 +154,15 @@ impl Caller {
 
     pub(crate) fn answer(mut self, result: Result<Answer, ServerError>) {
         self.respond(result);
+    }
+
+    pub(crate) fn answer_admin(self, result: AdminResult) {
+        self.answer(result.map(|reply| Answer::Admin(Box::new(reply))));
+    }
+
+    /// Answers with what the store has returned.
+    pub(crate) fn answer_outcome(self, outcome: Outcome) {
+        self.answer(outcome.map(Answer::Kv).map_err(ServerError::of_store));
     }
 
     fn respond(&mut self, mut result: Result<Answer, ServerError>) {

@@ -39,13 +39,11 @@ impl NodeClock {
 /// The error of a simulated clock: it runs too fast or too slow, or jumps forward. It never runs backwards, like the
 /// monotonic clocks of operating systems.
 #[derive(Debug)]
-pub struct Skew(Mutex<Course>);
-
-#[derive(Debug)]
-struct Course {
+pub struct Skew {
     since: Instant,
-    shown: Duration,
     rate: f64,
+    /// The sum of its jumps.
+    leaps: Mutex<Duration>,
 }
 
 impl Skew {
@@ -55,16 +53,15 @@ impl Skew {
     /// If the rate is not a positive number.
     pub fn new(rate: f64) -> Arc<Self> {
         assert!(rate.is_finite() && rate > 0.0, "a clock must run forward");
-        Arc::new(Skew(Mutex::new(Course { since: Instant::now(), shown: Duration::ZERO, rate })))
+        Arc::new(Skew { since: Instant::now(), rate, leaps: Mutex::default() })
     }
 
     /// Jumps forward.
     pub fn leap(&self, by: Duration) {
-        self.0.lock().shown += by;
+        *self.leaps.lock() += by;
     }
 
     fn read(&self) -> Duration {
-        let course = self.0.lock();
-        course.shown + course.since.elapsed().mul_f64(course.rate)
+        *self.leaps.lock() + self.since.elapsed().mul_f64(self.rate)
     }
 }

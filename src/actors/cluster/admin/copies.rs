@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::TIMEOUT;
+use super::{ShardPorts, TIMEOUT};
+use crate::actors::common::caller::AdminResult;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Frozen;
 use crate::logic::kv::op::{LeaseId, OpResult, Outcome, Range, Reply, Revision, Select};
 use crate::messages::admin::AdminReply;
-use crate::messages::client::{Answer, ServerError};
+use crate::messages::client::ServerError;
 use crate::messages::shard::Freeze;
 
 /// How long to keep a copy that is not read. Also the interval between checks.
@@ -68,25 +69,25 @@ impl Copies {
     /// Reads from a copy, or from a new one if `copy` is 0.
     pub(super) async fn read(
         self,
-        freeze: Port<Freeze>,
-        shard: ShardId,
+        ports: Option<ShardPorts>,
         copy: u64,
         revision: Revision,
         read: impl FnOnce(&Store) -> Outcome + Send + 'static,
-    ) -> Result<Answer, ServerError> {
+    ) -> AdminResult {
+        let ports = ports.ok_or(ServerError::NoSuchShard)?;
         let (copy, store) = match copy {
-            0 => self.take(freeze, shard, revision).await?,
-            copy => (copy, self.find(shard, copy)?),
+            0 => self.take(&ports, revision).await?,
+            copy => (copy, self.find(ports.shard, copy)?),
         };
         // Reading a page takes milliseconds, which would delay the other actors of this thread.
         let read = spawn_blocking(move || read(&store)).await;
         let reply =
             read.map_err(|error| ServerError::Invalid(format!("the copy cannot be read: {error}")))?;
         let reply = reply.map_err(ServerError::of_store)?;
-        if let Some(read) = self.0.lock().get_mut(&(copy, shard)) {
+        if let Some(read) = self.0.lock().get_mut(&(copy, ports.shard)) {
             read.is_complete = matches!(&reply.result, OpResult::Records { next, .. } if next.is_empty());
         }
-        Ok(Answer::Admin(Box::new(AdminReply::Backup { copy, reply })))
+        Ok(AdminReply::Backup { copy, reply })
     }
 
     /// Keeps copies of exactly these shards under a number, each for reading at its revision. Answers with the shards
@@ -95,7 +96,7 @@ impl Copies {
         self,
         number: u64,
         wanted: BTreeMap<ShardId, (Port<Freeze>, Revision)>,
-    ) -> Result<Answer, ServerError> {
+    ) -> AdminResult {
         self.drop_if(|(of, shard), _| *of == number && !wanted.contains_key(shard));
         if !wanted.is_empty() {
             self.make_room(number)?;
@@ -111,25 +112,18 @@ impl Copies {
             Some(shard)
         };
         let held = join_all(wanted.into_iter().map(hold)).await.into_iter().flatten().collect();
-        Ok(Answer::Admin(Box::new(AdminReply::Held(held))))
+        Ok(AdminReply::Held(held))
     }
 
-    async fn take(
-        &self,
-        freeze: Port<Freeze>,
-        shard: ShardId,
-        revision: Revision,
-    ) -> Result<(u64, Arc<Store>), ServerError> {
+    async fn take(&self, ports: &ShardPorts, revision: Revision) -> Result<(u64, Arc<Store>), ServerError> {
         let number = fastrand::u64(1..);
         self.make_room(number)?;
-        let frozen = freeze
-            .ask(Freeze, TIMEOUT)
-            .await
-            .map_err(|_| ServerError::busy("backups while the replica restarts"))?;
+        let frozen = ports.freeze.ask(Freeze, TIMEOUT).await;
+        let frozen = frozen.map_err(|_| ServerError::busy("backups while the replica restarts"))?;
         if frozen.revision() < revision {
             return Err(ServerError::busy("backups while the replica lags behind"));
         }
-        Ok((number, self.insert(number, shard, Store { frozen, at: None })))
+        Ok((number, self.insert(number, ports.shard, Store { frozen, at: None })))
     }
 
     /// Checks that there may be copies with this number.
