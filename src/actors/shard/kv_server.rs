@@ -41,7 +41,7 @@ use crate::logic::requests::pacing::{Pace, Pacer, Room};
 use crate::logic::requests::pending::{Fate, Pending};
 use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
-use crate::messages::client::{Answer, Request, RequestBody, ServerError};
+use crate::messages::client::{Request, RequestBody, ServerError};
 use crate::messages::shard::{
     Applied, ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ServerMessage,
 };
@@ -89,7 +89,6 @@ pub struct KvServer {
     spec: KvServerSpec,
     leadership: Leadership,
     log_clock: LogClock,
-    store_time_ms: u64,
     idle: IdleTime,
     expiry: Expiry,
     stats: Stats,
@@ -164,7 +163,6 @@ impl KvServer {
             spec,
             leadership: Leadership::default(),
             log_clock: LogClock::default(),
-            store_time_ms: 0,
             idle: IdleTime::default(),
             expiry: Expiry::default(),
             stats: Stats::default(),
@@ -381,7 +379,7 @@ impl KvServer {
         match refusal {
             ProposalError::NotLeader => self.redirect(caller),
             // No snapshot will make room.
-            ProposalError::Busy(LOG_LIMIT) if self.full_disk().is_some() && !caller.is_none() => {
+            ProposalError::Busy(LOG_LIMIT) if self.quota.full_disk.is_some() && !caller.is_none() => {
                 let error = self.error_of_growth(1);
                 self.reject(caller, error);
             }
@@ -555,7 +553,9 @@ impl KvServer {
                 return caller.answer(Err(ServerError::PermissionDenied(text)));
             }
             Err(error @ KvError::Limit { max, asked, .. }) if quota::is_full(error) => {
-                return self.reject_growth(caller, asked.saturating_sub(*max));
+                // The store refuses to grow without knowing the limit.
+                let error = self.error_of_growth(asked.saturating_sub(*max));
+                return caller.answer(Err(ServerError::Refused(error)));
             }
             Ok(Reply { result: OpResult::Renewed(renewals), .. }) => {
                 if let Some(Renewal::Denied(text)) =
@@ -566,7 +566,7 @@ impl KvServer {
             }
             _ => {}
         }
-        caller.answer(to_result(outcome));
+        caller.answer_outcome(outcome);
     }
 
     fn log_denial(&self, caller: &Caller, text: &str) {
@@ -618,12 +618,12 @@ impl KvServer {
 
     /// Continues the log time where the previous leader has stopped.
     fn continue_log_time(&mut self) {
-        let can_expire = self.expiry.time_left(self.store_time_ms).is_some();
+        let can_expire = self.expiry.time_left(self.stats.time_ms).is_some();
         let idle_ms = match self.leadership.takeover {
             Some(takeover) if can_expire => self.idle.before(takeover),
             _ => 0,
         };
-        self.log_clock.start_leading(self.store_time_ms.saturating_add(idle_ms), self.replica.clock.now());
+        self.log_clock.start_leading(self.stats.time_ms.saturating_add(idle_ms), self.replica.clock.now());
         // The other replicas measure from the first entry of this leader on, so they need the time before it.
         if Duration::from_millis(idle_ms) >= EXPIRY_TICK {
             self.propose(Caller::none(), None, None, Command::Advance);
@@ -638,18 +638,17 @@ impl KvServer {
             caller.answer(Err(ServerError::Unknown));
         }
         self.overtake(applied.upto);
-        self.store_time_ms = applied.stats.time_ms;
         self.idle.observe(applied.upto.index, self.replica.clock.now());
-        self.log_clock.observe(self.store_time_ms, self.replica.clock.now());
+        self.log_clock.observe(applied.stats.time_ms, self.replica.clock.now());
         self.flush_writes(ctx);
-        self.expiry.observe(self.store_time_ms, applied.next_deadline);
+        self.expiry.observe(applied.stats.time_ms, applied.next_deadline);
         self.stats = applied.stats;
         self.retention.observe(self.stats, self.replica.clock.now());
         self.catch_up(applied.upto.index);
         self.note_deleted(&applied.deleted, self.stats.revision);
         self.note_begins_applied(applied.upto.index);
         // One entry does not remove everything that has expired.
-        if self.expiry.is_due(self.store_time_ms) {
+        if self.expiry.is_due(self.stats.time_ms) {
             self.advance();
             self.flush_later(ctx);
         }
@@ -659,7 +658,7 @@ impl KvServer {
         let Some(mut callers) = self.reads.at_applier.remove(&id) else {
             return;
         };
-        let idle_ms = self.time_of_reads().saturating_sub(self.store_time_ms);
+        let idle_ms = self.time_of_reads().saturating_sub(self.stats.time_ms);
         for mut outcome in outcomes {
             if let Ok(reply) = &mut outcome {
                 reply.result.age_by(idle_ms);
@@ -672,10 +671,6 @@ impl KvServer {
             self.reads.at_applier.insert(id, callers);
         }
     }
-}
-
-fn to_result(outcome: Outcome) -> Result<Answer, ServerError> {
-    outcome.map(Answer::Kv).map_err(ServerError::of_store)
 }
 
 impl Actor for KvServer {
@@ -763,7 +758,7 @@ mod tests {
     use super::*;
     use crate::logic::ids::{Index, NodeId};
     use crate::logic::kv::op::{LeaseId, Op};
-    use crate::messages::client::Response;
+    use crate::messages::client::{Answer, Response};
     use crate::net::router::Responder;
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 

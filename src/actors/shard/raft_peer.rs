@@ -303,7 +303,7 @@ impl RaftPeer {
 
     fn persist(&mut self, persist: Persist) {
         let Persist { ticket, snapshot, hard_state, commit, entries } = persist;
-        let mut batch = Batch::new(self.replica.shard);
+        let mut batch = Batch { hard_state, commit, entries, ..Batch::new(self.replica.shard) };
         if let Some(meta) = snapshot {
             let received = self.received.as_ref().map(|(mark, _)| mark);
             // If none was received, this is the snapshot loaded at the start: the stored log does not match it, and is
@@ -314,15 +314,12 @@ impl RaftPeer {
             batch.snapshot = Some(mark.clone());
             self.supersede(mark);
         }
-        let installed = batch.snapshot.clone();
-        batch.hard_state = hard_state;
-        batch.commit = commit;
-        batch.entries = entries;
-        self.submit(batch, ticket, installed);
+        self.submit(batch, ticket);
     }
 
-    /// Submits a write. `installed` is a snapshot that it makes the current one, so that older ones can be deleted.
-    fn submit(&self, batch: Batch, ticket: u64, installed: Option<SnapshotMark>) {
+    /// Submits a write. If it makes a snapshot the current one, older ones are then deleted.
+    fn submit(&self, batch: Batch, ticket: u64) {
+        let installed = batch.snapshot.clone();
         let peer = self.replica.peer.clone();
         let generation = self.generation;
         let snapshots = self.spec.snapshots.clone();
@@ -359,8 +356,7 @@ impl RaftPeer {
 
     /// Deletes the stored log up to `position`.
     fn compact(&mut self, position: LogPosition) {
-        let mut batch = Batch::new(self.replica.shard);
-        batch.compact_to = Some(position);
+        let batch = Batch { compact_to: Some(position), ..Batch::new(self.replica.shard) };
         self.replica.wal.submit(batch, Box::new(|_| {}));
     }
 

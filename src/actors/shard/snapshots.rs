@@ -74,10 +74,7 @@ impl SnapshotIo {
             return Some(unavailable);
         };
         match self.read_chunk(&mark, wanted.number) {
-            Ok(Some((data, last))) => {
-                let chunk = Chunk { meta: mark.meta, number: wanted.number, last, data };
-                Some(Input::ChunkRead { to: wanted.to, chunk })
-            }
+            Ok(Some(chunk)) => Some(Input::ChunkRead { to: wanted.to, chunk }),
             // The core requested a chunk beyond the end before it knew the number of chunks. The snapshot still exists.
             Ok(None) => None,
             Err(error) => {
@@ -87,12 +84,8 @@ impl SnapshotIo {
         }
     }
 
-    /// Returns a chunk and whether it is the last one; `None` if `number` is beyond the end.
-    fn read_chunk(
-        &self,
-        mark: &SnapshotMark,
-        number: u32,
-    ) -> Result<Option<(bytes::Bytes, bool)>, StorageError> {
+    /// Returns a chunk; `None` if `number` is beyond the end.
+    fn read_chunk(&self, mark: &SnapshotMark, number: u32) -> Result<Option<Chunk>, StorageError> {
         let mut open = self.open.lock();
         if open.outgoing.as_ref().is_none_or(|(opened, _)| opened != mark) {
             open.outgoing = Some((mark.clone(), self.store.read(mark)?));
@@ -101,7 +94,8 @@ impl SnapshotIo {
         if number >= reader.chunk_count() {
             return Ok(None);
         }
-        Ok(Some((reader.stored_chunk(number)?, number + 1 == reader.chunk_count())))
+        let data = reader.stored_chunk(number)?;
+        Ok(Some(Chunk { meta: mark.meta.clone(), number, last: number + 1 == reader.chunk_count(), data }))
     }
 
     /// Stores a chunk of a snapshot that the leader sends.

@@ -201,7 +201,7 @@ impl WatchServer {
 
     /// Returns the lowest revision after which a watcher still needs changes.
     fn needed(&self) -> Revision {
-        let reads = self.reads.iter().map(|(read, _)| read).chain(self.answers.iter().map(Pending::read));
+        let reads = self.reads.iter().map(|(read, _)| read).chain(self.answers.iter().map(|it| &it.read));
         let expected = self.expected.iter().filter_map(|polls| polls.keys().next()).map(|(at, ..)| at.0);
         let waiting = self.watchers.needed().min(self.subscriptions.needed());
         reads.map(|read| read.changes.after).chain(expected).fold(waiting, Revision::min)

@@ -11,7 +11,6 @@ use crate::logic::ids::LogPosition;
 use crate::logic::kv::Machine;
 use crate::logic::kv::op::{KvError, Op};
 use crate::logic::kv::two_phase::{Blocker, TxnEvent};
-use crate::messages::client::ServerError;
 
 /// The connection to the KV server.
 #[derive(Default)]
@@ -39,7 +38,7 @@ impl Reporter {
         match &self.server {
             // If this fails, the caller is answered when it is dropped.
             Some(server) => drop(server.tell(TxnMessage::Blocked(scan))),
-            None => scan.caller.answer(Err(ServerError::of_store(blocker.into()))),
+            None => scan.caller.answer_outcome(Err(blocker.into())),
         }
         None
     }

@@ -14,7 +14,7 @@ use crate::logic::ids::Index;
 use crate::logic::kv::Sortings;
 use crate::logic::kv::op::{Op, Outcome};
 use crate::logic::scans::is_long;
-use crate::messages::client::{Answer, ServerError};
+use crate::messages::client::ServerError;
 
 /// The maximum number of scans in each queue: 16 connections with 1024 unanswered requests each.
 const MAX_QUEUED: usize = 16 * 1024;
@@ -83,7 +83,7 @@ fn answer(scan: Scan, mut outcome: Outcome, store_time_ms: u64) {
     if let Ok(reply) = &mut outcome {
         reply.result.age_by(scan.time_ms.saturating_sub(store_time_ms));
     }
-    scan.caller.answer(outcome.map(Answer::Kv).map_err(ServerError::of_store));
+    scan.caller.answer_outcome(outcome);
 }
 
 impl Applier {

@@ -23,7 +23,8 @@ const STALL: Duration = Duration::from_millis(300);
 pub(super) struct Quota {
     /// The node that imposes the limit; `None` until the Raft peer reports it: then the configured limit applies.
     limit: Option<(NodeId, StoreLimit)>,
-    full_disk: Option<NodeId>,
+    /// The node whose disk is full, if the shard cannot do without it.
+    pub(super) full_disk: Option<NodeId>,
     /// When an entry was last applied, or none was in flight.
     progress_at: Duration,
     was_near: bool,
@@ -68,12 +69,9 @@ impl KvServer {
     /// Whether a refused command may free as much space as it takes, which only the store can tell. On a full disk, the
     /// rest of the log is kept for deletes.
     pub(super) fn may_still_fit(&self, command: &Command, error: &KvError) -> bool {
-        is_full(error) && matches!(command, Command::Do(_) | Command::Txn(_)) && self.full_disk().is_none()
-    }
-
-    /// Returns the node whose disk is full, if the shard cannot do without it.
-    pub(super) fn full_disk(&self) -> Option<NodeId> {
-        self.quota.full_disk
+        is_full(error)
+            && matches!(command, Command::Do(_) | Command::Txn(_))
+            && self.quota.full_disk.is_none()
     }
 
     pub(super) fn note_progress(&mut self) {
@@ -85,7 +83,7 @@ impl KvServer {
         if in_flight == 0 {
             self.note_progress();
         }
-        self.full_disk().is_some()
+        self.quota.full_disk.is_some()
             && (self.replica.log_space.free() == 0
                 || self.replica.clock.now() >= self.quota.progress_at + STALL)
     }
@@ -95,18 +93,13 @@ impl KvServer {
         if is_full(&error) {
             self.warn_of_full_store();
             // The journal of a job must outlast a full disk, so the actors that write to this shard retry.
-            if let Some(node) = self.full_disk()
+            if let Some(node) = self.quota.full_disk
                 && self.replica.shard == ShardId::SYSTEM
             {
                 return caller.answer(Err(ServerError::Busy { limit: format!("disk space on {node}") }));
             }
         }
         caller.answer(Err(ServerError::Refused(error)));
-    }
-
-    /// Answers a command that the store has refused, because it would have grown. The store does not know the limit.
-    pub(super) fn reject_growth(&mut self, caller: Caller, growth: u64) {
-        caller.answer(Err(ServerError::Refused(self.error_of_growth(growth))));
     }
 
     pub(super) fn error_of_growth(&mut self, growth: u64) -> KvError {

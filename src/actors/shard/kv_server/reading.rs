@@ -149,7 +149,7 @@ impl KvServer {
             self.log_clock.read(now)
         } else {
             // A stale read has not asked the leader.
-            self.following.leader_time_ms.max(self.store_time_ms.saturating_add(self.idle.until(now)))
+            self.following.leader_time_ms.max(self.stats.time_ms.saturating_add(self.idle.until(now)))
         }
     }
 

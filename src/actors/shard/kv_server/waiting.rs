@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix_supervision::Port;
 use bytes::Bytes;
 
-use super::{KvServer, to_result};
+use super::KvServer;
 use crate::actors::common::caller::{Caller, Kind};
 use crate::actors::shard::watching::{WatchMessage, Watcher};
 use crate::logic::kv::op::{KvError, Op, OpResult, Outcome, Reply, Revision};
@@ -61,7 +61,7 @@ impl KvServer {
                 self.add_wait(caller, record.key, wait_ms);
             }
             (_, Err(KvError::Reserved { key, .. })) => self.park_read(caller, Op::Get { key }),
-            (_, outcome) => caller.answer(to_result(outcome)),
+            (_, outcome) => caller.answer_outcome(outcome),
         }
     }
 
@@ -94,7 +94,7 @@ impl KvServer {
         }
         for key in keys {
             while let Some(caller) = self.waits.take(key) {
-                caller.answer(to_result(Ok(Reply { revision, result: OpResult::Record(None) })));
+                caller.answer_outcome(Ok(Reply { revision, result: OpResult::Record(None) }));
             }
         }
     }

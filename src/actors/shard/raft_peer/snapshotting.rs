@@ -101,8 +101,7 @@ impl RaftPeer {
             let in_use = self.core.snapshot_in_use();
             let older = self.newest_snapshot.replace(newest).filter(|mark| Some(mark.meta.last) == in_use);
             if older.is_some() {
-                self.snapshot_in_use = older;
-                self.publish_snapshot_in_use();
+                self.set_snapshot_in_use(older);
             }
         }
     }
@@ -112,13 +111,13 @@ impl RaftPeer {
         if let Some(mark) = &self.snapshot_in_use
             && self.core.snapshot_in_use() != Some(mark.meta.last)
         {
-            self.snapshot_in_use = None;
-            self.publish_snapshot_in_use();
+            self.set_snapshot_in_use(None);
         }
     }
 
-    fn publish_snapshot_in_use(&self) {
-        self.spec.snapshots.set_in_use(self.snapshot_in_use.as_ref().map(|mark| mark.meta.last));
+    fn set_snapshot_in_use(&mut self, mark: Option<SnapshotMark>) {
+        self.spec.snapshots.set_in_use(mark.as_ref().map(|mark| mark.meta.last));
+        self.snapshot_in_use = mark;
     }
 
     /// Returns the snapshot at this position, if it is the latest or still being sent to a follower.
@@ -141,8 +140,7 @@ impl RaftPeer {
         }
         // Comes first, because `retain` deletes the previous snapshot unless it is known to be in use.
         self.supersede(mark.clone());
-        let mut batch = Batch::new(self.replica.shard);
-        batch.snapshot = Some(mark.clone());
+        let batch = Batch { snapshot: Some(mark.clone()), ..Batch::new(self.replica.shard) };
         let snapshots = self.spec.snapshots.clone();
         let replacing = self.replacing.clone();
         self.replica.wal.submit(

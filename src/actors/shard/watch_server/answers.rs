@@ -21,7 +21,7 @@ const ROOM: usize = 4 * PAGE_BYTES as usize;
 
 /// The result of a read, and the readers that have not received it yet.
 pub(super) struct Pending {
-    read: Excerpt,
+    pub(super) read: Excerpt,
     outcome: Arc<Outcome>,
     /// The copy of the store that is yet to be read, for a better outcome.
     copy: Option<u64>,
@@ -33,10 +33,6 @@ pub(super) struct Pending {
 impl Pending {
     pub(super) fn new(read: Excerpt, outcome: Outcome, readers: Vec<Reader>) -> Pending {
         Pending { read, outcome: Arc::new(outcome), copy: None, page: None, readers }
-    }
-
-    pub(super) fn read(&self) -> &Excerpt {
-        &self.read
     }
 }
 
