@@ -12,7 +12,6 @@ use super::kv::Pages;
 use super::{CallContext, REQUEST_TIMEOUT};
 use crate::actors::shard::watching::FollowLeader;
 use crate::logic::capacity::{Bound, size_text};
-use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{
     Done, HashKvResponse, HashResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
 };
@@ -20,7 +19,6 @@ use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Revision, Select};
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
-use crate::messages::client::Answer;
 use crate::messages::shard::ObservePeer;
 
 /// How often a node without a replica, which hears of no election, asks whether the new leader has taken over.
@@ -95,9 +93,8 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn shard_status(self, node: NodeId) -> Result<Option<ShardStatus>, Status> {
-        let request = Action::Admin { request: AdminRequest::Status, node: Some(node) };
-        let Answer::Admin(reply) = self.call(request).await? else { return Err(Status::UNEXPECTED) };
-        let AdminReply::Status(status) = *reply else { return Err(Status::UNEXPECTED) };
+        let reply = self.admin(AdminRequest::Status, Some(node)).await?;
+        let AdminReply::Status(status) = reply else { return Err(Status::UNEXPECTED) };
         Ok(status.shards.into_iter().find(|status| status.shard == self.keys.shard))
     }
 
@@ -109,8 +106,7 @@ impl CallContext<'_> {
         if !self.gateway.spec.router.should_vote(self.keys.shard, target) {
             return Err(Status::BAD_TRANSFEREE);
         }
-        let request = AdminRequest::TransferLeader { to: Some(target) };
-        self.call(Action::Admin { request, node: None }).await?;
+        self.admin(AdminRequest::TransferLeader { to: Some(target) }, None).await?;
         timeout(REQUEST_TIMEOUT, self.wait_for_leader(target)).await.map_err(|_| Status::TIMED_OUT)?;
         Ok(Done { header: self.gateway.last_header() })
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::{CallContext, REQUEST_TIMEOUT};
-use crate::logic::clerk::Action;
 use crate::logic::cluster::{CatalogChange, ClusterChange, MemberChange, MemberError, Profile};
 use crate::logic::etcd::proto::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
@@ -13,7 +12,6 @@ use crate::logic::etcd::proto::{
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::NodeId;
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
-use crate::messages::client::Answer;
 use crate::net::tls::random_secret;
 
 /// How long a promotion waits for the member to catch up, and then to vote. kubeadm gives the whole call two seconds.
@@ -32,10 +30,7 @@ impl CallContext<'_> {
     }
 
     async fn configure(self, request: AdminRequest) -> Result<(), Status> {
-        let Answer::Admin(reply) = self.call(Action::Admin { request, node: None }).await? else {
-            return Err(Status::UNEXPECTED);
-        };
-        let number = match *reply {
+        let number = match self.admin(request, None).await? {
             AdminReply::Cluster(map) => map.number,
             AdminReply::Refused(error) => return Err(error.into()),
             _ => return Err(Status::UNEXPECTED),

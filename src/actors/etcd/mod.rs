@@ -40,7 +40,7 @@ use actix_supervision::Port;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use prometheus::{Histogram, IntGauge};
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -65,7 +65,7 @@ use crate::logic::etcd::txn;
 use crate::logic::features::HISTORY;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Command, Op, Range, Reply, Revision};
-use crate::messages::admin::AdminRequest;
+use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::shard::{Freeze, ObservePeer};
 use crate::net::budget::Memory;
@@ -81,6 +81,9 @@ const RANGES_BYTES: usize = 16 << 20;
 
 /// How long a call waits for a clerk before it has it started again. Its supervisor may have restarted meanwhile.
 const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The number of snapshots in etcd's format that a port writes at a time. Each has a thread and a copy.
+const MAX_SNAPSHOTS: usize = 4;
 
 /// The clerks of a gateway. Each acts as one principal, so the node that serves a request decides on it.
 pub(crate) trait Clerks: Send + Sync {
@@ -144,7 +147,8 @@ pub(crate) struct Gateway {
     /// The IDs of the cluster and of this member.
     ids: OnceLock<(u64, u64)>,
     restores: Restores,
-    snapshots: snapshot::Turns,
+    /// Lets snapshots beyond [`MAX_SNAPSHOTS`] wait.
+    snapshots: Arc<Semaphore>,
     clean_ups: Unfinished,
     /// The highest revision in a reply of the store.
     revision: AtomicU64,
@@ -167,7 +171,7 @@ impl Gateway {
             monitored: MonitorState::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
-            snapshots: snapshot::Turns::default(),
+            snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
             clean_ups: Unfinished::default(),
             revision: AtomicU64::new(0),
         })
@@ -450,8 +454,10 @@ impl<'a> CallContext<'a> {
         Some(self.gateway.header(revision))
     }
 
-    /// Passes a request to a clerk. Dropping the receiver cancels it.
-    fn invoke(self, clerk: &Port<Invoke>, action: Action) -> oneshot::Receiver<Outcome> {
+    /// Passes a request to the clerk of this client. Dropping the future cancels it.
+    async fn send(self, action: Action) -> Result<Outcome, Status> {
+        self.check_at_named_port(&action)?;
+        let clerk = self.running_clerk().await?;
         let (reply, outcome) = oneshot::channel();
         let is_for_controller = matches!(
             action,
@@ -468,7 +474,7 @@ impl<'a> CallContext<'a> {
         let fail_fast = !is_for_controller;
         // If the clerk is gone, the channel closes.
         let _ = clerk.tell(Invoke { shard, action, deadline, fail_fast, reply });
-        outcome
+        outcome.await.map_err(|_| Status::TIMED_OUT)
     }
 
     fn clerk(self) -> Port<Invoke> {
@@ -506,10 +512,12 @@ impl<'a> CallContext<'a> {
         })
     }
 
-    async fn send(self, action: Action) -> Result<Outcome, Status> {
-        self.check_at_named_port(&action)?;
-        let clerk = self.running_clerk().await?;
-        self.invoke(&clerk, action).await.map_err(|_| Status::TIMED_OUT)
+    /// Sends an admin request to a node, or else to the leader.
+    async fn admin(self, request: AdminRequest, node: Option<NodeId>) -> Result<AdminReply, Status> {
+        match self.call(Action::Admin { request, node }).await? {
+            Answer::Admin(reply) => Ok(*reply),
+            _ => Err(Status::UNEXPECTED),
+        }
     }
 
     async fn execute(self, action: Action) -> Result<Reply, Status> {

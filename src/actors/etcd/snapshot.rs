@@ -6,16 +6,13 @@ mod database;
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
-pub(super) use self::database::Turns;
 use super::CallContext;
 use crate::logic::access::{Need, Roster};
-use crate::logic::clerk::Action;
 use crate::logic::etcd::proto::{Empty, SnapshotResponse};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Revision};
 use crate::messages::backup::{Part, ShardSaver, head};
-use crate::messages::client::Answer;
 use crate::net::etcd::{Requests, Responses};
 
 /// The size of a response. Clients accept 4 MiB by default.
@@ -138,9 +135,7 @@ impl CallContext<'_> {
 
     async fn next_parts(self, node: NodeId, saver: &mut ShardSaver) -> Result<Option<Vec<Part>>, Status> {
         let Some(request) = saver.request() else { return Ok(None) };
-        match self.gateway.own().call(Action::Admin { request, node: Some(node) }).await? {
-            Answer::Admin(reply) => Ok(Some(saver.parts(*reply)?)),
-            _ => Err(Status::UNEXPECTED),
-        }
+        let reply = self.gateway.own().admin(request, Some(node)).await?;
+        Ok(Some(saver.parts(reply)?))
     }
 }

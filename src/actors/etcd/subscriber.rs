@@ -46,6 +46,11 @@ impl Gateway {
 }
 
 impl Subscriber {
+    /// Starts a watcher at a revision that was current a moment ago, or that it has reached before.
+    pub(super) fn follow(&self, number: u64, changes: Changes) {
+        self.tell(Subscribe::Start { number, changes, origin: Origin::Present });
+    }
+
     pub(super) fn tell(&self, request: Subscribe) {
         // If the watch server has ended, the channel closes.
         let _ = self.server.tell(WatchMessage::Subscriber(self.id, request));
@@ -62,11 +67,7 @@ impl CallContext<'_> {
     /// Waits until keys of the range may have changed after a revision.
     pub(super) async fn wait_for_change(self, range: &Range, after: Revision) {
         let mut subscriber = self.gateway.subscribe().await;
-        subscriber.tell(Subscribe::Start {
-            number: 0,
-            changes: Changes::of(range, after),
-            origin: Origin::Present,
-        });
+        subscriber.follow(0, Changes::of(range, after));
         subscriber.deliveries.recv().await;
     }
 }

@@ -2,13 +2,13 @@
 
 mod events;
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::FutureExt;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -78,12 +78,7 @@ impl CallContext<'_> {
                 Turn::Delivery(next)
             } else {
                 let takes_requests = is_open && waiting.is_none();
-                let current = async {
-                    match &mut waiting {
-                        Some(current) => current.await,
-                        None => pending().await,
-                    }
-                };
+                let current = OptionFuture::from(waiting.as_mut());
                 // The gateway wakes the call when the users change.
                 let is_outdated = || spec.router.required_map() > checked.number();
                 let new_rights = poll_fn(|_| if is_outdated() { Poll::Ready(()) } else { Poll::Pending });
@@ -91,7 +86,7 @@ impl CallContext<'_> {
                 tokio::select! {
                     biased;
                     () = new_rights => Turn::Rights,
-                    turn = current => turn,
+                    Some(turn) = current => turn,
                     request = requests.next(), if takes_requests => Turn::Request(request?),
                     () = &mut report, if stream.watchers.wants_reports() => Turn::Report,
                     () = spec.memory.responses.wait_while_overdrawn(), if is_paused => Turn::Memory,
@@ -325,11 +320,7 @@ impl Stream<'_> {
         self.subscriber = self.client.gateway.subscribe().await;
         self.asked = None;
         for (count, (number, cursor)) in self.watchers.cursors().enumerate() {
-            self.subscriber.tell(Subscribe::Start {
-                number,
-                changes: cursor.clone(),
-                origin: Origin::Present,
-            });
+            self.subscriber.follow(number, cursor.clone());
             if (count + 1) % REQUESTS_PER_TURN == 0 {
                 tokio::task::yield_now().await;
             }

@@ -2,10 +2,9 @@
 //! reads.
 
 use std::mem::take;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
@@ -30,9 +29,6 @@ const LEAST_SORT_BYTES: usize = 4 << 20;
 /// How long a client may take for a batch. The copy keeps all data in memory that was replaced since it was taken.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The number of snapshots that a port writes at a time. Each has a thread and a copy.
-const MAX_SNAPSHOTS: usize = 4;
-
 const NO_REPLICA: Status = Status::fixed(
     Code::FailedPrecondition,
     "a snapshot in etcd's format needs a node with a replica of the port's shard; `quorate status` lists those",
@@ -42,21 +38,12 @@ const LAGGING: Status =
 const STALLED: Status = Status::fixed(Code::Unavailable, "the client has stopped reading the snapshot");
 const BROKEN: Status = Status::fixed(Code::Internal, "the snapshot is incomplete; see the log of the node");
 
-/// Lets further snapshots wait.
-pub(in crate::actors::etcd) struct Turns(Arc<Semaphore>);
-
-impl Default for Turns {
-    fn default() -> Turns {
-        Turns(Semaphore::new(MAX_SNAPSHOTS).into())
-    }
-}
-
 impl CallContext<'_> {
     pub(super) async fn send_database(self, responses: Responses) -> Result<(), Status> {
         let spec = &self.gateway.spec;
         // The database has the hashes of the passwords. Without them, a restored etcd would let everybody in.
         self.require(Need::Administer)?;
-        let turn = self.gateway.snapshots.0.clone().acquire_owned().await.expect("it is never closed");
+        let turn = self.gateway.snapshots.clone().acquire_owned().await.expect("it is never closed");
         let memory = responses
             .reserve_for_pages(3 * BATCH_BYTES + 2 * spec.max_request_bytes + LEAST_SORT_BYTES)
             .await?;
