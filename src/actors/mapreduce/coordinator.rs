@@ -19,10 +19,9 @@ use actix::prelude::*;
 use actix_supervision::Port;
 
 use self::active::ActiveCoordinator;
-use super::journal::Journal;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::{NodeClock, WallClock};
-use crate::actors::common::store::{LocalStore, StoreError};
+use crate::actors::common::store::LocalStore;
 use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobTimeouts;
 use crate::messages::client::{RequestBody, ServerError};
@@ -117,27 +116,13 @@ impl CoordinatorActor {
 
     fn become_active(&mut self, ctx: &mut Context<Self>) {
         self.starting = true;
-        let store = self.spec.store.clone();
-        let node = self.spec.node;
-        let started = async move {
-            let journal = Journal::acquire(store, node).await?;
-            let (jobs, last_job) = journal.load().await?;
-            let uploads = journal.uploads().await?;
-            Ok::<_, StoreError>((journal, jobs, last_job, uploads))
-        };
+        let started = ActiveCoordinator::load(self.spec.clone());
         ctx.spawn(started.into_actor(self).map(|started, coordinator, ctx| {
             coordinator.starting = false;
             match started {
-                Ok((journal, jobs, last_job, uploads)) if coordinator.leads => {
-                    tracing::info!(
-                        token = journal.token(),
-                        jobs = jobs.len(),
-                        "MapReduce coordinator started"
-                    );
-                    let now = coordinator.spec.clock.now();
-                    let mut active =
-                        ActiveCoordinator::new(journal, coordinator.spec.timeouts, now, jobs, last_job);
-                    uploads.into_iter().for_each(|upload| active.uploads.add(now, upload));
+                Ok(active) if coordinator.leads => {
+                    let jobs = active.jobs.len();
+                    tracing::info!(token = active.token(), jobs, "MapReduce coordinator started");
                     coordinator.active = Some(active);
                     coordinator.process_requests(ctx);
                 }
@@ -158,14 +143,12 @@ impl CoordinatorActor {
     fn process_requests(&mut self, ctx: &mut Context<Self>) {
         let now = self.spec.clock.now();
         let wall = (self.spec.wall_clock)();
-        let Some(writes) = self.active.as_mut().and_then(|active| active.process_requests(now, wall)) else {
-            return;
-        };
-        let token = self.active.as_ref().map(ActiveCoordinator::token);
+        let Some(active) = &mut self.active else { return };
+        let Some(writes) = active.process_requests(now, wall) else { return };
+        let token = active.token();
         ctx.spawn(writes.perform().into_actor(self).map(move |written, coordinator, ctx| {
             // Ignores writes from before the coordinator stopped and started again: it has read their results.
-            let Some(active) = coordinator.active.as_mut().filter(|active| Some(active.token()) == token)
-            else {
+            let Some(active) = coordinator.active.as_mut().filter(|active| active.token() == token) else {
                 return;
             };
             match written {
@@ -178,14 +161,12 @@ impl CoordinatorActor {
         }));
     }
 
-    fn reject(&self, requests: VecDeque<PendingRequest>) {
-        for (caller, _) in requests {
-            let error = if self.leads {
-                ServerError::Busy { limit: "requests until the MapReduce coordinator has started".to_owned() }
-            } else {
-                ServerError::NotLeader { leader: self.leader }
-            };
-            caller.answer(Err(error));
+    /// Returns the answer to requests while this coordinator is not active.
+    fn refusal(&self) -> ServerError {
+        if self.leads {
+            ServerError::busy("requests until the MapReduce coordinator has started")
+        } else {
+            ServerError::NotLeader { leader: self.leader }
         }
     }
 }
@@ -215,17 +196,23 @@ impl Handler<Incoming> for CoordinatorActor {
             match ask.request.body {
                 // This node may have learned of a change of rights when it became the leader.
                 _ if caller.is_outdated() => caller.answer(Err(ServerError::rights_have_changed())),
-                RequestBody::MapReduce(
-                    request @ (MapReduceRequest::Upload { .. } | MapReduceRequest::Download { .. }),
-                ) => self.transfer_chunk(caller, request, ctx),
+                RequestBody::MapReduce(MapReduceRequest::Upload { upload, chunk, bytes }) => {
+                    self.transfer_chunk(caller, upload, chunk, Some(bytes), ctx);
+                }
+                RequestBody::MapReduce(MapReduceRequest::Download { upload, chunk }) => {
+                    self.transfer_chunk(caller, upload, chunk, None, ctx);
+                }
                 RequestBody::MapReduce(request) => requests.push_back((caller, request)),
                 _ => caller.answer(Err(ServerError::Invalid("not for the coordinator".to_owned()))),
             }
         }
-        match &mut self.active {
-            Some(active) => active.enqueue(requests),
-            None => return self.reject(requests),
-        }
+        let Some(active) = &mut self.active else {
+            for (caller, _) in requests {
+                caller.answer(Err(self.refusal()));
+            }
+            return;
+        };
+        active.enqueue(requests);
         self.process_requests(ctx);
     }
 }

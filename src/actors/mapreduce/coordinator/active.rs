@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::PendingRequest;
 use super::budget::fit_into_response;
+use super::{CoordinatorSpec, PendingRequest};
 use crate::actors::common::caller::Caller;
 use crate::actors::common::store::StoreError;
 use crate::actors::mapreduce::journal::{
     History, JobHeader, Journal, StoredJob, Unreadable, check_counts, pieces, plan_bytes,
 };
-use crate::logic::mapreduce::coordinator::{Coordinator, Input, JobSpec, JobTimeouts, Records};
+use crate::logic::mapreduce::coordinator::{Coordinator, Input, JobSpec, Records};
 use crate::logic::mapreduce::job::{Phase, Plan};
 use crate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
 use crate::logic::mapreduce::report::{Work, WorkerOutputs, WorkerReport};
@@ -37,7 +37,7 @@ const MAX_RUNNING: usize = 1000;
 
 /// The active coordinator.
 pub(super) struct ActiveCoordinator {
-    journal: Journal,
+    pub(super) journal: Journal,
     pub(super) core: Coordinator,
     pub(super) jobs: BTreeMap<JobId, JobEntry>,
     pub(super) last_job: JobId,
@@ -81,7 +81,7 @@ struct PendingReport {
 struct NewJob {
     job: JobId,
     head: JobHeader,
-    plan: Arc<Plan>,
+    plan: Plan,
     /// The encoded plan.
     pieces: Vec<Bytes>,
     callers: Vec<Caller>,
@@ -129,36 +129,16 @@ impl Writes {
 }
 
 impl ActiveCoordinator {
-    /// Starts with the jobs from the store.
-    pub(super) fn new(
-        journal: Journal,
-        timeouts: JobTimeouts,
-        now: Duration,
-        stored: BTreeMap<JobId, StoredJob>,
-        last_job: JobId,
-    ) -> Self {
-        let mut core = Coordinator::new(timeouts);
-        let mut jobs = BTreeMap::new();
-        for (job, StoredJob { head, contents, history }) in stored {
-            let (plan, input) = match contents {
-                Ok((plan, records)) => {
-                    let spec = JobSpec::from(&plan);
-                    (Some(Arc::new(plan)), Input::Job { job, spec, records })
-                }
-                Err(Unreadable { why, cancelled }) => (None, Input::Unreadable { job, why, cancelled }),
-            };
-            // Adding a job produces no records.
-            core.receive(now, input, &mut Records::new());
-            if let Some(plan) = &plan {
-                core.require_level(job, plan.setup.job.level());
-                core.name_inputs(job, plan.clone());
-            }
-            jobs.insert(job, JobEntry { head, plan, history });
-        }
-        ActiveCoordinator {
+    /// Takes over from the previous coordinator, with the jobs and uploads from the store.
+    pub(super) async fn load(spec: CoordinatorSpec) -> Result<Self, StoreError> {
+        let journal = Journal::acquire(spec.store, spec.node).await?;
+        let (jobs, last_job) = journal.load().await?;
+        let uploads = journal.uploads().await?;
+        let now = spec.clock.now();
+        let mut active = ActiveCoordinator {
             journal,
-            core,
-            jobs,
+            core: Coordinator::new(spec.timeouts),
+            jobs: BTreeMap::new(),
             last_job,
             uploads: Uploads::default(),
             queue: VecDeque::new(),
@@ -166,11 +146,29 @@ impl ActiveCoordinator {
             processed: now,
             queries: Vec::new(),
             reports: BTreeMap::new(),
+        };
+        for (job, stored) in jobs {
+            active.add_job(now, job, stored);
         }
+        uploads.into_iter().for_each(|upload| active.uploads.add(now, upload));
+        Ok(active)
     }
 
-    pub(super) fn journal(&self) -> &Journal {
-        &self.journal
+    fn add_job(&mut self, now: Duration, job: JobId, StoredJob { head, contents, history }: StoredJob) {
+        let (plan, input) = match contents {
+            Ok((plan, records)) => {
+                let spec = JobSpec::from(&plan);
+                (Some(Arc::new(plan)), Input::Job { job, spec, records })
+            }
+            Err(Unreadable { why, cancelled }) => (None, Input::Unreadable { job, why, cancelled }),
+        };
+        // Adding a job produces no records.
+        self.core.receive(now, input, &mut Records::new());
+        if let Some(plan) = &plan {
+            self.core.require_level(job, plan.setup.job.level());
+            self.core.name_inputs(job, plan.clone());
+        }
+        self.jobs.insert(job, JobEntry { head, plan, history });
     }
 
     pub(super) fn token(&self) -> u64 {
@@ -244,11 +242,8 @@ impl ActiveCoordinator {
         }
         self.respond(now);
         for NewJob { job, head, plan, callers, .. } in written.jobs {
-            let spec = JobSpec::from(&*plan);
-            self.core.receive(now, Input::Job { job, spec, records: Vec::new() }, &mut Records::new());
-            self.core.require_level(job, plan.setup.job.level());
-            self.core.name_inputs(job, plan.clone());
-            self.jobs.insert(job, JobEntry { head, plan: Some(plan), history: History::default() });
+            let contents = Ok((plan, Vec::new()));
+            self.add_job(now, job, StoredJob { head, contents, history: History::default() });
             for caller in callers {
                 answer(caller, MapReduceReply::Submitted { job });
             }
@@ -293,7 +288,7 @@ impl ActiveCoordinator {
         };
         self.last_job = job;
         let head = JobHeader { token, submitted_ms: wall, pieces: pieces.len() as u64 };
-        new.push(NewJob { job, head, plan: Arc::new(plan), pieces, callers: vec![caller] });
+        new.push(NewJob { job, head, plan, pieces, callers: vec![caller] });
     }
 
     /// Returns the number of jobs that have neither succeeded nor ended.

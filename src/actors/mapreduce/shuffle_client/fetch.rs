@@ -181,11 +181,10 @@ impl Transfer<'_> {
         let Outputs { address, attempts } = &self.wanted.workers[fetch.worker];
         let job = self.wanted.job;
         let request = match &fetch.what {
-            What::Extents(outputs) => MapReduceRequest::Extents {
-                job,
-                partition: self.wanted.partition,
-                outputs: attempts[outputs.clone()].to_vec(),
-            },
+            What::Extents(_) => {
+                let outputs = self.attempts(&fetch);
+                MapReduceRequest::Extents { job, partition: self.wanted.partition, outputs }
+            }
             What::Parts(parts) => {
                 let piece = |part: &Part| Piece {
                     attempt: attempts[part.output],
