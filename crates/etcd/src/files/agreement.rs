@@ -97,7 +97,9 @@ impl Offer {
             // The others can copy it from here.
             Step::Wait
         } else if latest != self.promised || latest.member != self.member {
-            Step::Promise(Ballot { round: latest.round.saturating_add(1), member: self.member })
+            // Only a faulty member offers the last round. A ballot in that round could lower the promise.
+            let Some(round) = latest.round.checked_add(1) else { return Step::Wait };
+            Step::Promise(Ballot { round, member: self.member })
         } else if self.has_quorum(quorum, others, has_promised) {
             assert!(
                 !others.iter().any(|other| self.may_accept(other.accepted)),
@@ -122,6 +124,15 @@ mod tests {
 
     fn offer(member: u64, term: u64, index: u64) -> Offer {
         Offer { member, progress: Progress { term, index, revision: 0 }, ..Offer::default() }
+    }
+
+    #[test]
+    fn an_offer_of_the_last_round_does_not_lower_a_promise() {
+        let quorum = Quorum(vec![[1, 2, 3].into()]);
+        let promised = Ballot { round: u64::MAX, member: 2 };
+        let own = Offer { promised, ..offer(1, 3, 10) };
+        let other = Offer { promised, ..offer(2, 1, 1) };
+        assert_eq!(own.next_step(&quorum, &[other]), Step::Wait);
     }
 
     #[test]
