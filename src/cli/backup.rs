@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 
 use quorate_etcd::files::snapshot::Snapshot;
@@ -83,7 +83,7 @@ impl Command {
         match self {
             Self::Backup { file, stale, cluster } => save(&file, stale, &cluster),
             Self::Restore { file, port, cluster } => restore(&file, &port, &cluster),
-            Self::Check { dir, json } if dir.is_file() => check_file(&dir, json),
+            Self::Check { dir, json } if dir.is_file() || is_pipe(&dir) => check_file(&dir, json),
             Self::Check { dir, json } => check(&dir, json),
         }
     }
@@ -176,6 +176,11 @@ impl Drop for Unfinished {
     }
 }
 
+/// Whether a path can be read only once, as that of `<(zstd -d < FILE)`.
+fn is_pipe(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|found| found.file_type().is_fifo())
+}
+
 fn open_backup(path: &Path) -> Result<Box<dyn Read>, Failure> {
     Ok(Box::new(BufReader::new(input::open(Some(path))?.1)))
 }
@@ -234,7 +239,7 @@ fn restore_backup(
     cluster: &ClusterArgs,
 ) -> Result<Summary, Failure> {
     let mut surveyed = Contents::default();
-    if file != Path::new("-") {
+    if file != Path::new("-") && !is_pipe(file) {
         // Check the whole file first, so that a damaged one is not restored in part.
         let _waiting = Progress::waiting(format!("checking {}", file.display()));
         surveyed = backup::survey(open_backup(file)?)?;

@@ -325,3 +325,14 @@ fn a_new_data_directory_may_contain_dot_files() {
     fs::remove_file(dir.path().join("notes")).expect("the file can be deleted");
     assert_eq!(open(), Ok(()));
 }
+
+#[test]
+fn a_backup_is_checked_and_restored_from_the_path_of_a_pipe() {
+    let old = Cluster::start(1, SMALL);
+    succeeds(common::run(&mut quorate(&old.addresses, &["put", "k", "v"])));
+    let backup = quorate(&old.addresses, &["backup", "-"]).output().expect("the binary starts").stdout;
+    let new = Cluster::start(1, SMALL);
+    let read = |command| succeeds(feed(&mut quorate(&new.addresses, &[command, "/dev/stdin"]), &backup));
+    assert_eq!(read("check"), "/dev/stdin: good; a backup with 1 key\n");
+    assert_eq!(read("restore"), "restored 1 key\n");
+}
