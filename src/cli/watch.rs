@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
 use super::cluster::ClusterArgs;
-use super::output::Output;
+use super::output::{Output, printable_json};
 use super::process_tree::exit_code;
 use super::text::{self, Keep, escape, parse_ttl};
 use crate::client::{Batch, Client, Cursor, ListAndWatch, RequestError, Update, Watch, WatchOptions};
@@ -241,7 +241,7 @@ impl Lines {
         if let Some(cursor) = cursor {
             object["cursor"] = json!(cursor.to_string());
         }
-        self.line(object);
+        self.line(printable_json(object.to_string()));
     }
 
     fn line(&mut self, text: impl std::fmt::Display) {

@@ -54,3 +54,12 @@ async fn watch_prints_changes_resumes_and_runs_a_command() {
     let (code, _, stderr) = run(&mut command("watch k --from now"));
     assert!(code == Some(2) && stderr.contains("is not a valid cursor"), "{code:?} {stderr}");
 }
+
+#[test]
+fn the_json_of_a_watch_has_no_control_characters() {
+    let cluster = Cluster::start(1, "");
+    assert_eq!(run(&mut quorate(&cluster.addresses, &["put", "k", "\u{9b}\u{7f}"])).0, Some(0));
+    let words = ["watch", "k", "--initial", "--count", "0", "--json"];
+    let (_, stdout, _) = run(&mut quorate(&cluster.addresses, &words));
+    assert!(stdout.contains(r#""value":"\u009b\u007f""#), "{stdout:?}");
+}
