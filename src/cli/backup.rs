@@ -14,7 +14,7 @@ use super::output::{self, unwritable};
 use super::progress::Progress;
 use super::reshard::PortArgs;
 use super::signals::Signals;
-use super::text::counted;
+use super::text::{Keep, counted, printable};
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, PortMove, Target};
@@ -134,7 +134,7 @@ pub(super) fn contents(summary: &Summary) -> String {
 pub(super) fn warn(summary: &Summary) {
     for warning in &summary.warnings {
         // The work is done, so a failure to print the warning does not matter.
-        let _ = writeln!(io::stderr(), "quorate: warning: {warning}");
+        let _ = writeln!(io::stderr(), "quorate: warning: {}", printable(warning, Keep::Lines));
     }
 }
 

@@ -131,7 +131,7 @@ async fn show(client: &Client, lease: LeaseId, prefix: Option<String>, json: boo
 fn table(leases: &[LeaseStatus]) -> String {
     let time = |ms: u64| if ms < 1000 { format!("{ms}ms") } else { age_text(ms) };
     let row = |LeaseStatus { lease, ttl_ms, left_ms, owner, .. }: &LeaseStatus| {
-        let owner = if owner.is_empty() { "-".to_owned() } else { owner.clone() };
+        let owner = if owner.is_empty() { "-".to_owned() } else { escape(owner.as_bytes(), Keep::Nothing) };
         [lease.to_string(), time(*ttl_ms), time(*left_ms), owner]
     };
     let header = ["LEASE", "TTL", "LEFT", "OWNER"].map(str::to_owned);

@@ -167,7 +167,7 @@ impl Args {
                     // Removing an unknown user is not an error for the cluster, because requests can be repeated.
                     let map = client.cluster_at(u64::MAX).await?;
                     let Some(user) = map.users.get(&name) else {
-                        let text = format!("no such user: {name}; `quorate user list` shows all");
+                        let text = format!("no such user: {}; `quorate user list` shows all", shown(&name));
                         return Err(Failure::new(exit::REFUSED, text));
                     };
                     // Only the answer to this kind of change can name the shards that have not confirmed it.
@@ -178,7 +178,7 @@ impl Args {
                     }
                     Ok(())
                 })?;
-                print(json, format_args!("removed user {name}"), &json!({"removed": name}))
+                print(json, format_args!("removed user {}", shown(&name)), &json!({"removed": name}))
             }
             Action::List => list(json, &self.cluster.run(async |client| Ok(visible_users(client).await?))?),
         }
@@ -241,7 +241,7 @@ fn permissions_text(access: &Access, roles: &BTreeSet<String>) -> String {
     }
     let keys = |verb: &'static str, prefix: &String| match prefix.as_str() {
         "" => format!("{verb} all keys"),
-        prefix => format!("{verb} {prefix}*"),
+        prefix => format!("{verb} {}*", shown(prefix)),
     };
     let write = access.write.iter().map(|prefix| keys("write", prefix));
     let read = access.read.iter().map(|prefix| keys("read", prefix));

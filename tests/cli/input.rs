@@ -336,3 +336,14 @@ fn a_backup_is_checked_and_restored_from_the_path_of_a_pipe() {
     assert_eq!(read("check"), "/dev/stdin: good; a backup with 1 key\n");
     assert_eq!(read("restore"), "restored 1 key\n");
 }
+
+#[test]
+fn the_names_and_prefixes_of_users_cannot_control_the_terminal() {
+    let cluster = Cluster::start(1, SMALL);
+    let run = |args: &[&str]| common::run(&mut quorate(&cluster.addresses, args));
+    succeeds(run(&["user", "add", "e\x1b[31m", "--no-password"]));
+    assert_eq!(succeeds(run(&["user", "remove", "e\x1b[31m"])), "removed user e\\x1b[31m\n");
+    says(run(&["user", "remove", "a\nb"]), 1, "no such user: a\\nb;");
+    succeeds(run(&["user", "add", "app", "--read", "e\x1b[31m"]));
+    assert!(succeeds(run(&["user", "list"])).contains("read e\\x1b[31m*"));
+}
