@@ -35,10 +35,6 @@ impl Scan {
         self.ids.is_empty()
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = u64> {
-        self.ids.iter().copied()
-    }
-
     /// Returns the revision up to which a poll has no changes; `None` if it is not in this scan.
     pub(super) fn passed(&self, id: u64) -> Option<Revision> {
         self.ids.contains(&id).then(|| self.matches.get(&id).map_or(self.position.0, |found| found.first.0))
@@ -57,7 +53,7 @@ impl Scan {
 
     /// Takes the polls of a scan that has reached this one.
     pub(super) fn absorb<'a>(&mut self, other: Scan, request: impl Fn(u64) -> &'a Changes) {
-        other.ids().for_each(|id| self.insert(id, request(id)));
+        other.ids.into_iter().for_each(|id| self.insert(id, request(id)));
         self.matches.extend(other.matches);
     }
 
@@ -122,7 +118,7 @@ impl Scan {
         revision: Revision,
         request: impl Fn(u64) -> &'a Changes,
     ) -> Vec<Left> {
-        let earlier = self.ids().filter(|id| request(*id).after < revision);
+        let earlier = self.ids.iter().copied().filter(|id| request(*id).after < revision);
         let start = |id| (self.passed(id).expect("it is in this scan").max(request(id).after), 0);
         let left: Vec<Left> = earlier.map(|id| (id, start(id), None)).collect();
         for (id, ..) in &left {

@@ -112,6 +112,12 @@ impl Machine {
         self.txn_events.push(TxnEvent::Changed(TxnId { home: self.shard, number }));
     }
 
+    /// Opens an attempt whose number is also its age. Without a request, the attempt is aborted.
+    fn open_first_attempt(&mut self, number: u64, others: Vec<ShardId>, request: Option<Request>) {
+        let open = Open { age: number, since_ms: self.time_ms, others, request, branch: Resolution::Abort };
+        self.set_open(number, open);
+    }
+
     fn next_number(&mut self) -> u64 {
         self.transactions.clock = self.transactions.clock.saturating_add(1);
         self.transactions.clock
@@ -145,11 +151,7 @@ impl Machine {
         }
 
         let others = request.split(home).participants().into_iter().filter(|shard| *shard != home).collect();
-        let request = Some(request);
-        self.set_open(
-            number,
-            Open { age: number, since_ms: self.time_ms, others, request, branch: Resolution::Abort },
-        );
+        self.open_first_attempt(number, others, Some(request));
         self.txn_events.push(TxnEvent::Joined { age: number });
         if let Some(vote) = vote {
             self.txn_events.push(TxnEvent::Voted { number, vote });
@@ -327,17 +329,7 @@ impl Machine {
     fn answer_inquiry(&mut self, number: u64, participant: ShardId) {
         if participant != self.shard && !self.transactions.open.contains_key(&number) {
             self.transactions.observe(number);
-            let others = vec![participant];
-            self.set_open(
-                number,
-                Open {
-                    age: number,
-                    since_ms: self.time_ms,
-                    others,
-                    request: None,
-                    branch: Resolution::Abort,
-                },
-            );
+            self.open_first_attempt(number, vec![participant], None);
         }
     }
 }

@@ -92,6 +92,18 @@ impl Voting {
         self.open.request.as_ref().expect("an attempt that votes is undecided")
     }
 
+    /// Takes the votes of all participants, and returns the decision that follows from them.
+    fn tally(&mut self, home: ShardId, max_reply_bytes: u64) -> Decision {
+        let trials = std::mem::take(&mut self.trials);
+        assert_eq!(trials.len(), self.open.others.len() + 1, "a commit needs the votes of all participants");
+        assert!(self.asked.is_empty() && self.conflict.is_none(), "a commit needs all parts reserved");
+        match (self.request().split(home).merge(trials, max_reply_bytes), self.read_at) {
+            (Ok(result), None) => Decision::Commit(result),
+            (Ok(result), Some(revision)) => Decision::Read { result, revision },
+            (Err(error), _) => Decision::Fail(error),
+        }
+    }
+
     /// Returns the decision after a part has lapsed.
     fn after_lapse(&self) -> Decision {
         if self.request().lapse_ms < LAST_LAPSE_MS {
@@ -216,25 +228,7 @@ impl Coordinator {
     /// Ends the voting. Without a decision, the votes of all participants determine it.
     fn decide(&mut self, number: u64, decision: Option<Decision>) {
         let Some(mut voting) = self.stop_voting(number) else { return };
-        let trials = std::mem::take(&mut voting.trials);
-        if decision.is_none() {
-            assert_eq!(
-                trials.len(),
-                voting.open.others.len() + 1,
-                "a commit needs the votes of all participants"
-            );
-            assert!(
-                voting.asked.is_empty() && voting.conflict.is_none(),
-                "a commit needs all parts reserved"
-            );
-        }
-        let decision = decision.unwrap_or_else(|| {
-            match (voting.request().split(self.home).merge(trials, self.max_reply_bytes), voting.read_at) {
-                (Ok(result), None) => Decision::Commit(result),
-                (Ok(result), Some(revision)) => Decision::Read { result, revision },
-                (Err(error), _) => Decision::Fail(error),
-            }
-        });
+        let decision = decision.unwrap_or_else(|| voting.tally(self.home, self.max_reply_bytes));
         let has_results = matches!(decision, Decision::Commit(_) | Decision::Read { .. });
         let bytes = if has_results { voting.bytes } else { 0 };
         self.vote_bytes += bytes;
