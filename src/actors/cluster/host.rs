@@ -186,12 +186,8 @@ impl Host {
 
     fn save(&self, map: ClusterMap) -> impl Future<Output = Result<(), String>> + use<> {
         let save = self.spec.save.clone();
-        let (report, saved) = oneshot::channel();
         let router = self.spec.router.clone();
-        self.spec.disk.run(move || {
-            let saved = save(&map).inspect(|()| router.note_saved_map(map.number));
-            drop(report.send(saved));
-        });
+        let saved = self.spec.disk.ask(move || save(&map).inspect(|()| router.note_saved_map(map.number)));
         async move { saved.await.unwrap_or_else(|_| Err("the map thread has ended".to_owned())) }
     }
 
@@ -280,8 +276,7 @@ impl Host {
                 return Err("the node is stopping".to_owned());
             }
             replace(spec.wal, shard, incarnation).await?;
-            let (reply, forgotten) = oneshot::channel();
-            spec.snapshot_writer.run(move || drop(reply.send(spec.snapshots.forget(shard))));
+            let forgotten = spec.snapshot_writer.ask(move || spec.snapshots.forget(shard));
             forgotten.await.map_err(|_| "the snapshot thread has ended")?.map_err(|error| error.to_string())
         };
         ctx.spawn(gone.into_actor(self).map(move |gone, host, ctx| match gone {

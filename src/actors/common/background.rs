@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, Receiver};
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::background";
@@ -55,6 +55,13 @@ impl Background {
         }));
     }
 
+    /// Queues a job that has a result. If the job panics, the receiver gets an error.
+    pub(crate) fn ask<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Receiver<T> {
+        let (report, result) = oneshot::channel();
+        self.run(move || drop(report.send(job())));
+        result
+    }
+
     /// Returns the number of jobs that have not begun.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
@@ -77,11 +84,7 @@ impl<T> Default for SharedJob<T> {
 
 impl<T: Clone + Send + 'static> SharedJob<T> {
     /// Runs `work` on `thread`, unless it is already running. If it panics, the receiver gets an error.
-    pub fn ask(
-        &self,
-        thread: &Background,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> oneshot::Receiver<T> {
+    pub fn ask(&self, thread: &Background, work: impl FnOnce() -> T + Send + 'static) -> Receiver<T> {
         let (report, result) = oneshot::channel();
         let mut waiting = self.waiting.lock();
         if let Some(waiting) = &mut *waiting {

@@ -86,6 +86,11 @@ struct Report {
     deleted: Vec<Bytes>,
 }
 
+/// Returns what a reply counts for in a slice of answers.
+fn answer_bytes(reply: &Reply) -> usize {
+    ANSWER_OVERHEAD * reply.result.parts() + reply.result.payload()
+}
+
 /// Returns the keys that the last entry has deleted.
 fn deleted(machine: &Machine) -> impl Iterator<Item = Bytes> {
     machine.deleted().map(Bytes::copy_from_slice)
@@ -275,9 +280,7 @@ impl Applier {
                 if matches!(op, Op::Select(_) | Op::Changes(_) | Op::Lease { keys: Some(_), .. }) {
                     bytes += SEARCH_OVERHEAD;
                 }
-                bytes += outcome.as_ref().map_or(ANSWER_OVERHEAD, |reply| {
-                    ANSWER_OVERHEAD * reply.result.parts() + reply.result.payload()
-                });
+                bytes += outcome.as_ref().map_or(ANSWER_OVERHEAD, answer_bytes);
                 outcomes.push(outcome);
             }
             let _ = self.replica.server.tell(ServerMessage::Answers { id, outcomes });
@@ -532,8 +535,8 @@ mod tests {
             let attempt = Attempt { age: 1, id };
             let prepare = Step::Prepare { attempt, part, user: String::new(), is_first: false, lapse_ms: 0 };
             let finish = Step::Finish { id, branch: Some(true).into(), over_below: 1 };
-            let prepared =
-                vec![entry(1, Command::use_level(PROGRESS)), entry(2, Command::Step(Box::new(prepare)))];
+            let use_level = Command::UseLevel { level: PROGRESS, closed: false };
+            let prepared = vec![entry(1, use_level), entry(2, Command::Step(Box::new(prepare)))];
             let finished = vec![entry(3, Command::Step(Box::new(finish))), put(4)];
             for entries in [prepared, finished, vec![put(5)]] {
                 applier.send(ApplierMessage::Committed { entries, report: true }).await.expect("it runs");

@@ -97,10 +97,8 @@ pub(crate) struct WatchServer {
     answers: VecDeque<Pending>,
     /// The number of polls of clients that have no answer yet.
     open: usize,
-    /// The timer, while the applier sends its journal.
-    ticks: Option<SpawnHandle>,
-    /// The interval of that timer.
-    interval: Duration,
+    /// The timer with its interval, while the applier sends its journal.
+    ticks: Option<(Duration, SpawnHandle)>,
     last_tick: Duration,
     last_poll: Duration,
     last_sweep: Duration,
@@ -123,7 +121,6 @@ impl WatchServer {
             answers: VecDeque::new(),
             open: 0,
             ticks: None,
-            interval: TICK,
             last_tick: Duration::ZERO,
             last_poll: Duration::ZERO,
             last_sweep: Duration::ZERO,
@@ -153,11 +150,10 @@ impl WatchServer {
     }
 
     fn tick_every(&mut self, interval: Duration, ctx: &mut Context<Self>) {
-        if self.ticks.is_some() && self.interval == interval {
+        if self.ticks.is_some_and(|(set, _)| set == interval) {
             return;
         }
-        self.interval = interval;
-        if let Some(earlier) = self.ticks.replace(ctx.run_interval(interval, Self::tick)) {
+        if let Some((_, earlier)) = self.ticks.replace((interval, ctx.run_interval(interval, Self::tick))) {
             ctx.cancel_future(earlier);
         }
     }
@@ -189,7 +185,7 @@ impl WatchServer {
         self.copies = copies;
         self.free(unused);
         if self.open == 0 && now >= self.last_poll + SWEEP {
-            if let Some(ticks) = self.ticks.take_if(|_| self.inboxes.is_empty()) {
+            if let Some((_, ticks)) = self.ticks.take_if(|_| self.inboxes.is_empty()) {
                 ctx.cancel_future(ticks);
                 self.stop_following();
             } else if self.watchers.waiting() <= AGING_PER_TICK {
@@ -314,9 +310,9 @@ impl Handler<WatchMessage> for WatchServer {
                 self.end(ended);
             }
             WatchMessage::Subscriber(id, request) => self.serve_subscriber(id, request, ctx),
-            WatchMessage::Journal { journal, written } if self.ticks.is_some() => {
+            WatchMessage::Journal { journal, written } if let Some((interval, _)) = self.ticks => {
                 self.take_journal(journal, written);
-                if self.interval > TICK && self.spec.clock.now() >= self.last_tick + TICK {
+                if interval > TICK && self.spec.clock.now() >= self.last_tick + TICK {
                     self.tick(ctx);
                 }
             }

@@ -13,7 +13,7 @@ use crate::actors::common::background::{Background, SharedJob};
 pub struct DiskUse {
     thread: Background,
     measure: Arc<dyn Fn() -> u64 + Send + Sync>,
-    job: SharedJob<u64>,
+    job: SharedJob<()>,
     /// The most recent result.
     latest: Arc<AtomicU64>,
 }
@@ -28,15 +28,9 @@ impl DiskUse {
     pub(super) async fn bytes(&self) -> u64 {
         let measure = self.measure.clone();
         let latest = self.latest.clone();
-        let measured = self.job.ask(&self.thread, move || {
-            let bytes = measure();
-            latest.store(bytes, Ordering::Relaxed);
-            bytes
-        });
-        match timeout(TIMEOUT, measured).await {
-            Ok(Ok(bytes)) => bytes,
-            _ => self.latest.load(Ordering::Relaxed),
-        }
+        let measured = self.job.ask(&self.thread, move || latest.store(measure(), Ordering::Relaxed));
+        let _ = timeout(TIMEOUT, measured).await;
+        self.latest.load(Ordering::Relaxed)
     }
 }
 

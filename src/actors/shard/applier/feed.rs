@@ -3,7 +3,7 @@
 use actix::prelude::*;
 use actix_supervision::Port;
 
-use super::{ANSWER_OVERHEAD, ANSWER_SLICE, Applier};
+use super::{ANSWER_SLICE, Applier, answer_bytes};
 use crate::actors::shard::store_size::StoreSize;
 use crate::actors::shard::watching::{FeedMessage, WatchMessage};
 use crate::logic::kv::Excerpt;
@@ -77,8 +77,7 @@ impl Applier {
         for excerpt in reads {
             let outcome = machine.excerpt(&excerpt);
             bytes += excerpt.effort(machine.journal()) * CHANGE_OVERHEAD;
-            bytes +=
-                outcome.as_ref().map_or(0, |it| ANSWER_OVERHEAD * it.result.parts() + it.result.payload());
+            bytes += outcome.as_ref().map_or(0, answer_bytes);
             outcomes.push(outcome);
             if bytes >= ANSWER_SLICE {
                 break;

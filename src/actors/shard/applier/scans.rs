@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
-use super::{ANSWER_OVERHEAD, ANSWER_SLICE, Applier, SEARCH_OVERHEAD};
+use super::{ANSWER_SLICE, Applier, SEARCH_OVERHEAD, answer_bytes};
 use crate::actors::shard::reads::{Scan, Scans};
 use crate::logic::ids::Index;
 use crate::logic::kv::Sortings;
@@ -119,8 +118,7 @@ impl Applier {
                     slow.push(scan);
                     break;
                 };
-                let result = outcome.as_ref().map(|reply| &reply.result);
-                bytes += overhead + result.map_or(0, |it| ANSWER_OVERHEAD * it.parts() + it.payload());
+                bytes += overhead + outcome.as_ref().map_or(0, answer_bytes);
                 answer(scan, outcome, machine.stats().time_ms);
             }
         }
@@ -144,11 +142,9 @@ impl Applier {
         let Op::Select(select) = scan.op.clone() else { unreachable!("only selections take long") };
         let frozen = self.state.machine.freeze();
         let time_ms = self.state.machine.stats().time_ms;
-        let (done, read) = oneshot::channel();
         self.scans.is_thread_busy = true;
         let sortings = self.scans.sortings.clone();
-        let execute = move || frozen.select_with(&select, &mut sortings.lock());
-        self.replica.background.run(move || drop(done.send(execute())));
+        let read = self.replica.background.ask(move || frozen.select_with(&select, &mut sortings.lock()));
         ctx.spawn(read.into_actor(self).map(move |outcome, applier, ctx| {
             answer(scan, outcome.expect("a read does not panic"), time_ms);
             applier.scans.is_thread_busy = false;

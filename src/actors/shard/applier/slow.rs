@@ -2,7 +2,6 @@
 
 use actix::prelude::*;
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use super::{Applier, Report};
 use crate::logic::ids::LogPosition;
@@ -19,11 +18,10 @@ impl Applier {
         ctx: &mut Context<Self>,
     ) {
         let mut machine = std::mem::replace(&mut self.state.machine, Machine::new(self.replica.shard));
-        let (done, applied) = oneshot::channel();
-        self.replica.background.run(move || {
+        let applied = self.replica.background.ask(move || {
             let outcome = machine.apply(position.index, command);
             let deleted = super::deleted(&machine).collect();
-            drop(done.send((machine, outcome, deleted)));
+            (machine, outcome, deleted)
         });
         self.applying = true;
         ctx.wait(applied.into_actor(self).map(move |applied, applier, ctx| {
