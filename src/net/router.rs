@@ -1,6 +1,6 @@
 //! Routes messages to actors, on this node and on other nodes.
 //!
-//! This file delivers them. `ask` has the requests, `relay` those that go through a third node, `peers` the other
+//! This file delivers them. `ask` has the requests, `relay` those that this node passes on, `peers` the other
 //! nodes, `cluster` the cluster map, and `rights` its users.
 
 mod ask;
@@ -29,6 +29,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
+use crate::messages::wire::Packet;
 
 /// Delivers messages to an actor of this process, in order and without blocking.
 pub type Sink<M> = Arc<dyn Fn(Vec<M>) + Send + Sync>;
@@ -148,32 +149,26 @@ impl Router {
     pub(crate) fn ask_connected(&self, request: AdminRequest) -> UnboundedReceiver<Response> {
         let (reply, responses) = unbounded_channel();
         let request = Request { id: 0, shard: ShardId::SYSTEM, body: RequestBody::Admin(request) };
-        let peers = self.peers.read();
-        let mut asked = self.asked.lock();
-        let Asked { recipients, last_id, .. } = &mut *asked;
-        recipients.retain(|_, reply| !reply.is_closed());
-        for link in peers.values().filter_map(|entry| entry.link.as_ref()).filter(|link| link.is_connected())
-        {
-            *last_id += 1;
-            if link.try_send(Request { id: *last_id, ..request.clone() }).is_ok() {
-                recipients.insert(*last_id, reply.clone());
-            }
+        self.asked.lock().recipients.retain(|_, reply| !reply.is_closed());
+        for node in self.connected() {
+            self.ask(node, None, request.shard, request.body.clone(), &reply);
         }
-        drop((peers, asked));
         self.deliver_asks(vec![Ask { request, reply: Responder::Local(reply) }]);
         responses
     }
 
-    /// Sends a request to this node or to one that is connected, and returns its ID. The response may be lost, so the
-    /// caller must [`forget`](Self::forget) a request for which it no longer waits.
+    /// Sends a request to this node, to one that is connected, or to any node `via` one that is connected. Returns its
+    /// ID. The response may be lost, so the caller must [`forget`](Self::forget) a request for which it no longer
+    /// waits.
     pub(crate) fn ask(
         &self,
         node: NodeId,
+        via: Option<NodeId>,
         shard: ShardId,
         body: RequestBody,
         reply: &UnboundedSender<Response>,
     ) -> Option<u64> {
-        let link = self.outbound(node).filter(|link| link.is_connected());
+        let link = self.outbound(via.unwrap_or(node)).filter(Outbound::is_connected);
         let mut asked = self.asked.lock();
         asked.last_id += 1;
         let id = asked.last_id;
@@ -182,7 +177,10 @@ impl Router {
             drop(asked);
             self.deliver_asks(vec![Ask { request, reply: Responder::Local(reply.clone()) }]);
         } else {
-            link?.try_send(request).ok()?;
+            match via {
+                Some(_) => link?.try_send(Packet::Relay { to: node, request: Box::new(request) }).ok()?,
+                None => link?.try_send(request).ok()?,
+            }
             asked.recipients.insert(id, reply.clone());
         }
         Some(id)

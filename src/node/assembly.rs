@@ -474,9 +474,7 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
     };
     let timings = shared.timings.clone();
     let etcd_ports = super::etcd::names_by_shard(config, shared.node);
-    let build = move |_: &_| {
-        Admin::new(spec.clone()).with_timings(timings.clone()).with_etcd_ports(etcd_ports.clone())
-    };
+    let build = move |_: &_| Admin::new(spec.clone()).reporting(timings.clone(), etcd_ports.clone());
     Child::new("admin", build).slot(&admin).unlimited_restarts()
 }
 
@@ -493,11 +491,8 @@ fn controller(shared: &Arc<Shared>, system: &ShardPorts, secret: [u8; 32]) -> Ch
         first_token: has_users.then(token),
     };
     let description = config.description(shared.node, shared.router.me().store);
-    Child::new("controller", move |_| {
-        Controller::new(spec.clone()).describing(description.clone()).with_secret(secret)
-    })
-    .slot(&controller)
-    .unlimited_restarts()
+    let build = move |_: &_| Controller::new(spec.clone()).of_node(description.clone(), secret);
+    Child::new("controller", build).slot(&controller).unlimited_restarts()
 }
 
 /// Returns the function with which the host actor stops the node.

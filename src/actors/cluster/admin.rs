@@ -106,14 +106,9 @@ impl Admin {
         Admin { spec, copies: Copies::default(), timings: Timings::default(), etcd_ports: BTreeMap::new() }
     }
 
-    /// Sets the latencies that it reports.
-    pub(crate) fn with_timings(self, timings: Timings) -> Self {
-        Admin { timings, ..self }
-    }
-
-    /// Sets the names of the etcd ports that it reports.
-    pub(crate) fn with_etcd_ports(self, etcd_ports: BTreeMap<ShardId, String>) -> Self {
-        Admin { etcd_ports, ..self }
+    /// Sets the latencies and the names of the etcd ports that it reports.
+    pub(crate) fn reporting(self, timings: Timings, etcd_ports: BTreeMap<ShardId, String>) -> Self {
+        Admin { timings, etcd_ports, ..self }
     }
 
     fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {

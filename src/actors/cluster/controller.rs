@@ -87,11 +87,8 @@ pub struct ControllerSpec {
 
 /// The shard controller of a node; see the module documentation.
 pub struct Controller {
-    spec: ControllerSpec,
-    /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
-    none_replaced_at: Arc<AtomicU64>,
-    /// It becomes the secret of the cluster's tokens, if this controller finds that one is due.
-    secret: [u8; 32],
+    /// Each piece of work gets a copy of this task.
+    task: Task,
     /// What the catalog should say about this node.
     description: Option<Description>,
 }
@@ -135,22 +132,17 @@ impl Change {
 impl Controller {
     /// Creates a controller.
     pub fn new(spec: ControllerSpec) -> Self {
-        Controller { spec, none_replaced_at: Arc::default(), secret: random_secret(), description: None }
+        let ControllerSpec { peer, store, router, first_token } = spec;
+        let none_replaced_at = Arc::default();
+        let secret = random_secret();
+        let task = Task { peer, store, router, first_token, none_replaced_at, secret, by: Principal::Node };
+        Controller { task, description: None }
     }
 
-    /// Makes the controller keep this description of its node in the catalog.
-    pub(crate) fn describing(self, description: Description) -> Self {
-        Controller { description: Some(description), ..self }
-    }
-
-    /// Sets its random bytes, so that a simulation can be reproduced.
-    pub(crate) fn with_secret(self, secret: [u8; 32]) -> Self {
-        Controller { secret, ..self }
-    }
-
-    fn task(&self, by: Principal) -> Task {
-        let ControllerSpec { peer, store, router, first_token } = self.spec.clone();
-        Task { peer, store, router, first_token, secret: self.secret, by }
+    /// Sets the description of its node that the controller keeps in the catalog, and its random bytes, so that a
+    /// simulation can be reproduced.
+    pub(crate) fn of_node(self, description: Description, secret: [u8; 32]) -> Self {
+        Controller { task: Task { secret, ..self.task }, description: Some(description) }
     }
 }
 
@@ -161,6 +153,9 @@ struct Task {
     store: LocalStore,
     router: Arc<Router>,
     first_token: Option<Arc<dyn FirstToken>>,
+    /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
+    none_replaced_at: Arc<AtomicU64>,
+    /// It becomes the secret of the cluster's tokens, if this controller finds that one is due.
     secret: [u8; 32],
     /// Who has asked for it.
     by: Principal,
@@ -287,19 +282,16 @@ impl Task {
     }
 
     /// Removes the replaced nodes that have left all shards.
-    async fn remove_replaced(self, none_replaced_at: Arc<AtomicU64>) {
-        let Some(map) =
-            self.router.map().filter(|map| map.number != none_replaced_at.load(Ordering::Relaxed))
-        else {
-            return;
-        };
+    async fn remove_replaced(self) {
+        let checked = self.none_replaced_at.load(Ordering::Relaxed);
+        let Some(map) = self.router.map().filter(|map| map.number != checked) else { return };
         if !map.members().any(|(node, _)| map.is_unassigned(node)) || self.check_leads().await.is_err() {
             return;
         }
         let Ok(mut replaced) = self.replaced().await else { return };
         replaced.retain(|node| map.is_unassigned(*node));
         if replaced.is_empty() {
-            none_replaced_at.store(map.number, Ordering::Relaxed);
+            self.none_replaced_at.store(map.number, Ordering::Relaxed);
         }
         for node in replaced {
             if let Err(error) = self.change(ClusterChange::Remove { node }).await {
@@ -538,21 +530,19 @@ impl Actor for Controller {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(CHECK_INTERVAL, |controller, ctx| {
-            let task = controller.task(Principal::Node);
+            let task = controller.task.clone();
             ctx.spawn(task.clone().raise_level().into_actor(controller));
             ctx.spawn(task.clone().update_address().into_actor(controller));
             if let Some(description) = controller.description.clone() {
                 ctx.spawn(task.clone().describe(description).into_actor(controller));
             }
-            ctx.spawn(
-                task.clone().remove_replaced(controller.none_replaced_at.clone()).into_actor(controller),
-            );
-            let Some(map) = controller.spec.router.map() else { return };
+            ctx.spawn(task.clone().remove_replaced().into_actor(controller));
+            let Some(map) = controller.task.router.map() else { return };
             if !map.users.is_empty() {
-                if let Some(first) = controller.spec.first_token.take() {
+                if let Some(first) = controller.task.first_token.take() {
                     first.discard_unless_used(&map.users);
                 }
-            } else if let Some(first) = controller.spec.first_token.clone() {
+            } else if let Some(first) = controller.task.first_token.clone() {
                 ctx.spawn(task.add_first_user(first).into_actor(controller));
             }
         });
@@ -565,8 +555,7 @@ impl Handler<Incoming> for Controller {
     fn handle(&mut self, mut incoming: Incoming, ctx: &mut Self::Context) {
         while let Some(ask) = incoming.take() {
             let RequestBody::Admin(request) = ask.request.body else {
-                let reply = Caller::new(ask.reply, ask.request.id, Kind::Read);
-                reply.answer(Err(ServerError::Invalid("not for the shard controller".to_owned())));
+                ask.refuse(ServerError::Invalid("not for the shard controller".to_owned()));
                 continue;
             };
             // Dropped after a change, the caller must hear that it may have taken effect.
@@ -577,7 +566,7 @@ impl Handler<Incoming> for Controller {
             // A new node stores the map that it gets.
             let is_join =
                 matches!(request, AdminRequest::ChangeCatalog { change: CatalogChange::Member(_), .. });
-            let task = self.task(caller.principal());
+            let task = Task { by: caller.principal(), ..self.task.clone() };
             let work = async move {
                 let mut result = task.serve(request).await;
                 if !is_join && let (Some(reader), Ok(AdminReply::Cluster(map))) = (caller.user(), &mut result)

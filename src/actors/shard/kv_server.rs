@@ -13,14 +13,16 @@ mod redirect;
 mod waiting;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
 use actix_supervision::Port;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::reads::Scans;
+use super::reads::{LeaderCommitted, Scans};
 use super::replica::Replica;
 use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
@@ -32,7 +34,7 @@ use crate::logic::kv::op::{
     Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
 };
 use crate::logic::kv::two_phase::{Queue, Step, Transactions};
-use crate::logic::kv::{Limits, Sharding, Stats};
+use crate::logic::kv::{Limits, Sharding, Stats, TxnStatus};
 use crate::logic::requests::batching::should_send_batch;
 use crate::logic::requests::clock::{IdleTime, LogClock};
 use crate::logic::requests::expiry::Expiry;
@@ -83,10 +85,31 @@ pub struct KvServerSpec {
     pub timings: Timings,
 }
 
+/// What a node adds to the settings of its KV servers. The fields of [`KvServerSpec`] are released, and cannot change.
+#[derive(Clone, Default)]
+pub(crate) struct Wiring {
+    /// The watch server, which gets the polls that wait for changes. Without it, polls do not wait.
+    pub(crate) watches: Option<Port<WatchMessage>>,
+    /// The applier, which answers scans itself. Without this port, scans are executed like other reads.
+    pub(crate) scans: Option<Port<Scans>>,
+    /// The Raft peer. Without this port, reads at a follower may wait for a heartbeat.
+    pub(crate) commits: Option<Port<LeaderCommitted>>,
+    /// Where the node finds the status of transactions over several shards; `None` if the applier does not report them.
+    pub(crate) txn_status: Option<Arc<Mutex<TxnStatus>>>,
+    /// Limits the results of these transactions, which are part of a log entry.
+    pub(crate) max_reply_bytes: u64,
+    /// Whether a new store waits for a restore or an import, instead of serving clients.
+    pub(crate) starts_closed: bool,
+    /// Lets the commands of a busy shard gather to larger batches. That suits the shard of an etcd port. Native clients
+    /// spread their commands over the shards, each of which might then wait for those that the others hold back.
+    pub(crate) gathers: bool,
+}
+
 /// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
 pub struct KvServer {
     replica: Replica,
     spec: KvServerSpec,
+    wiring: Wiring,
     leadership: Leadership,
     log_clock: LogClock,
     idle: IdleTime,
@@ -94,23 +117,19 @@ pub struct KvServer {
     stats: Stats,
     quota: Quota,
     retention: Retention,
-    /// Whether a new store waits for a restore or an import.
-    starts_closed: bool,
     pending: Pending<Caller>,
     writes: Writes,
     reads: Reads,
     following: Following,
     /// Callers that wait for the deletion of a key.
     waits: Waits<Caller>,
-    /// The watch server, which gets the polls that wait for changes.
-    watches: Option<Port<WatchMessage>>,
     /// Actors that follow the leadership.
     followers: Vec<UnboundedSender<Leadership>>,
     /// The transactions over several shards, as the applier has last reported them.
     transactions: Transactions,
     coordinating: Coordinating,
     /// Requests that wait for reserved keys.
-    parked: Queue<Parked>,
+    parked: Queue<(Caller, Parked)>,
     redirects: Redirects,
     rejections: LogLimiter,
     flushing: bool,
@@ -149,8 +168,6 @@ struct Reads {
     unanswered: usize,
     /// The number of reads that wait for a barrier.
     confirming: usize,
-    /// The applier, which answers scans itself.
-    scans: Option<Port<Scans>>,
 }
 
 impl KvServer {
@@ -161,6 +178,7 @@ impl KvServer {
             parked: Queue::new(replica.shard),
             replica,
             spec,
+            wiring: Wiring::default(),
             leadership: Leadership::default(),
             log_clock: LogClock::default(),
             idle: IdleTime::default(),
@@ -168,13 +186,11 @@ impl KvServer {
             stats: Stats::default(),
             quota: Quota::default(),
             retention: Retention::default(),
-            starts_closed: false,
             pending,
             writes: Writes::default(),
             reads: Reads::default(),
             following: Following::default(),
             waits: Waits::default(),
-            watches: None,
             followers: Vec::new(),
             transactions: Transactions::default(),
             coordinating: Coordinating::default(),
@@ -185,10 +201,12 @@ impl KvServer {
         }
     }
 
-    /// Lets the commands of a busy shard gather to larger batches. That suits the shard of an etcd port. Native clients
-    /// spread their commands over the shards, each of which might then wait for those that the others hold back.
-    pub(crate) fn gathering(mut self, gathers: bool) -> Self {
-        self.writes.gathering = gathers.then(Gathering::default);
+    /// Connects the server to its node.
+    pub(crate) fn with_wiring(mut self, wiring: Wiring) -> Self {
+        self.writes.gathering = wiring.gathers.then(Gathering::default);
+        self.wiring = wiring;
+        // The node may still have the status of the previous incarnation.
+        self.publish_status();
         self
     }
 
@@ -335,7 +353,7 @@ impl KvServer {
             _ => command,
         };
         if !is_urgent && let Some((want, claims)) = self.wait_of_write(stamp, &command) {
-            self.park(Parked::Write(caller, self.encode(user, stamp, command)), want, claims);
+            self.park(caller, Parked::Write(self.encode(user, stamp, command)), want, claims);
             return None;
         }
         self.propose_encoded(caller, self.encode(user, stamp, command), is_urgent)
@@ -671,20 +689,7 @@ impl KvServer {
             self.reads.at_applier.insert(id, callers);
         }
     }
-}
 
-impl Actor for KvServer {
-    type Context = Context<Self>;
-
-    fn started(&mut self, ctx: &mut Self::Context) {
-        self.listen_to_leader(ctx);
-        self.listen_to_participants(ctx);
-        // The applier has started first, so its report was lost. Without a leader, it would send no other.
-        let _ = self.replica.applier.tell(ApplierMessage::Committed { entries: Vec::new(), report: false });
-    }
-}
-
-impl KvServer {
     /// Schedules a check for waiting requests and expired data. Servers of idle shards have no timer.
     fn schedule_check(&mut self, ctx: &mut Context<Self>) {
         let now = self.replica.clock.now();
@@ -716,6 +721,17 @@ impl KvServer {
             server.request_barrier_for_all();
             server.schedule_check(ctx);
         });
+    }
+}
+
+impl Actor for KvServer {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        self.listen_to_leader(ctx);
+        self.listen_to_participants(ctx);
+        // The applier has started first, so its report was lost. Without a leader, it would send no other.
+        let _ = self.replica.applier.tell(ApplierMessage::Committed { entries: Vec::new(), report: false });
     }
 }
 

@@ -1,35 +1,14 @@
 //! Requests that go through a third node, because the link between two nodes is cut.
 
-use tokio::sync::mpsc::UnboundedSender;
-
 use super::Router;
-use crate::logic::ids::{NodeId, ShardId};
-use crate::messages::client::{Request, RequestBody, Response, ServerError};
-use crate::messages::wire::Packet;
+use crate::logic::ids::NodeId;
+use crate::messages::client::{Request, Response, ServerError};
 use crate::net::outbound::Outbound;
 
 /// The number of relayed requests whose responses are expected. Beyond it, the oldest one counts as lost.
 const MAX_RELAYED: usize = 16_384;
 
 impl Router {
-    /// Like [`ask`](Self::ask), through a node that is connected.
-    pub(crate) fn ask_through(
-        &self,
-        relay: NodeId,
-        to: NodeId,
-        shard: ShardId,
-        body: RequestBody,
-        reply: &UnboundedSender<Response>,
-    ) -> Option<u64> {
-        let link = self.outbound(relay).filter(Outbound::is_connected)?;
-        let mut asked = self.asked.lock();
-        asked.last_id += 1;
-        let id = asked.last_id;
-        link.try_send(Packet::Relay { to, request: Box::new(Request { id, shard, body }) }).ok()?;
-        asked.recipients.insert(id, reply.clone());
-        Some(id)
-    }
-
     /// Sends the request of another node on. Its response goes to `sender`.
     pub(in crate::net) fn relay(&self, to: NodeId, request: Request, sender: &Outbound) {
         let senders_id = request.id;

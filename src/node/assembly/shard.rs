@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, Place, Strategy, Tree};
@@ -15,7 +15,7 @@ use crate::actors::cluster::host::{UnknownReplicas, replica_name};
 use crate::actors::cluster::host_state::Presence;
 use crate::actors::common::caller::Incoming;
 use crate::actors::shard::applier::Applier;
-use crate::actors::shard::kv_server::{KvServer, KvServerSpec};
+use crate::actors::shard::kv_server::{KvServer, KvServerSpec, Wiring};
 use crate::actors::shard::log_space::LogSpace;
 use crate::actors::shard::observer::Observation;
 use crate::actors::shard::raft_peer::{RaftPeer, RaftPeerSpec};
@@ -35,7 +35,7 @@ use crate::logic::raft::message::Envelope;
 use crate::logic::raft::{self, Input, Raft};
 use crate::messages::client::ServerError;
 use crate::messages::shard::{PeerMessage, ShardState};
-use crate::net::router::{Ask, Service};
+use crate::net::router::{Ask, Router, Service};
 use crate::node::config::settings;
 use crate::node::exit::DAMAGED;
 use crate::storage::{REPLACE_NODE, RecoveredShard};
@@ -91,46 +91,29 @@ impl Shard {
     /// Registers the actors with the router. `Incoming` itself answers requests that they do not take.
     fn register(&self) {
         let shard = self.config.shard;
-        let me = self.shared.node;
         let incoming = self.server.port();
         let raft_port = self.peer.port();
         let unknown_replicas = self.shared.host.port();
         // The router owns this function, so a strong reference would keep it alive after the node has stopped.
         let router = Arc::downgrade(&self.shared.router);
         let host = self.shared.host_state.clone();
-        self.shared.router.register(
-            Service::Kv(shard),
-            Arc::new(move |asks: Vec<Ask>| {
-                if host.presence(shard) == Presence::Here {
-                    let _ = incoming.tell(Incoming(asks.into()));
-                    return;
-                }
-                let elsewhere = router.upgrade().and_then(|router| {
-                    let map = router.map()?;
-                    // If this node is about to get a replica, redirect to nodes that had one before: other new nodes
-                    // may not have it yet either.
-                    let nodes: Vec<NodeId> = if map.replicas(shard).any(|node| node == me) {
-                        map.replicas_before(shard).filter(|node| *node != me).collect()
-                    } else {
-                        map.replicas(shard).collect()
-                    };
-                    let is_up =
-                        |node: &&NodeId| router.outbound(**node).is_some_and(|link| link.is_connected());
-                    nodes.iter().find(is_up).or(nodes.first()).copied()
-                });
-                asks.iter().for_each(|ask| ask.refuse(ServerError::NotLeader { leader: elsewhere }));
-            }),
-        );
+        let deliver_asks = move |asks: Vec<Ask>| {
+            if host.presence(shard) == Presence::Here {
+                let _ = incoming.tell(Incoming(asks.into()));
+                return;
+            }
+            let elsewhere = router.upgrade().and_then(|router| other_replica(&router, shard));
+            asks.iter().for_each(|ask| ask.refuse(ServerError::NotLeader { leader: elsewhere }));
+        };
+        self.shared.router.register(Service::Kv(shard), Arc::new(deliver_asks));
         let host = self.shared.host_state.clone();
-        self.shared.router.register_raft(
-            shard,
-            Arc::new(move |envelopes: Vec<Envelope>| {
-                let _ = match host.presence(shard) {
-                    Presence::Here => raft_port.tell(PeerMessage::Envelopes(envelopes)),
-                    _ => unknown_replicas.tell(UnknownReplicas(envelopes)),
-                };
-            }),
-        );
+        let deliver_raft = move |envelopes: Vec<Envelope>| {
+            let _ = match host.presence(shard) {
+                Presence::Here => raft_port.tell(PeerMessage::Envelopes(envelopes)),
+                _ => unknown_replicas.tell(UnknownReplicas(envelopes)),
+            };
+        };
+        self.shared.router.register_raft(shard, Arc::new(deliver_raft));
     }
 
     /// Assembles a replica. `recovered` is its state in the log.
@@ -153,19 +136,14 @@ impl Shard {
             observer: shared.observer.clone(),
             stop_node: Arc::new(move |reason| shared.fail(DAMAGED, reason)),
         };
-        let factory = Arc::new(Factory {
-            shard: self.clone(),
-            replica,
-            state: Mutex::new(Some(recovered)),
-            state_bytes: AtomicU64::new(0),
-        });
+        let factory = Arc::new(Factory { shard: self.clone(), replica, state: Mutex::new(Some(recovered)) });
         Tree::new(replica_name(self.config.shard))
             .strategy(Strategy::OneForAll)
             .policy(settings::restart_policy(&self.shared.config))
             .place(self.place.clone())
             .child(self.applier_child(factory.clone()))
             .child(self.peer_child(factory.clone()))
-            .child(self.server_child(factory))
+            .child(self.server_child(factory.replica.clone()))
             .child(self.watch_child())
     }
 
@@ -204,7 +182,7 @@ impl Shard {
             .slot(&self.peer)
     }
 
-    fn server_child(&self, factory: Arc<Factory>) -> Child<KvServer> {
+    fn server_child(&self, replica: Replica) -> Child<KvServer> {
         let config = &self.shared.config;
         let memory =
             self.shared.memory.requests.limit() / u64::from(config.cluster.shards).min(BUSY_SHARDS) as usize;
@@ -217,19 +195,27 @@ impl Shard {
             max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
             timings: self.shared.timings.clone(),
         };
-        Child::new("kv", move |_| factory.server(spec.clone())).slot(&self.server)
+        let wiring = Wiring {
+            watches: Some(self.watches.port()),
+            scans: Some(self.applier.port()),
+            commits: Some(self.peer.port()),
+            txn_status: Some(self.shared.host_state.transactions(replica.shard)),
+            max_reply_bytes: config.net.queue_bytes / 2,
+            starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
+            gathers: crate::node::etcd::has_port(config, replica.shard),
+        };
+        let build = move |_: &_| KvServer::new(replica.clone(), spec.clone()).with_wiring(wiring.clone());
+        Child::new("kv", build).slot(&self.server)
     }
 }
 
-/// Builds the actors of a replica at each of its starts.
+/// Builds the applier and the Raft peer of a replica at each of its starts.
 struct Factory {
     shard: Arc<Shard>,
     replica: Replica,
     /// The state on disk, read once per start. The applier starts first and takes the snapshot; the Raft peer starts
     /// next and takes the log.
     state: Mutex<Option<RecoveredShard>>,
-    /// The size of the state that the applier restored.
-    state_bytes: AtomicU64,
 }
 
 impl Factory {
@@ -254,8 +240,6 @@ impl Factory {
         let Shard { shared, server, watches, .. } = &*self.shard;
         let state = self.read().await?;
         let restored = restore_newest(&self.replica, &state).await?;
-        let stats = restored.machine.stats();
-        self.state_bytes.store(stats.bytes + stats.history_bytes, Ordering::Relaxed);
         let last = state.last().index;
         *self.state.lock() = Some(state);
         let applier = Applier::new(self.replica.clone(), restored)
@@ -272,7 +256,8 @@ impl Factory {
         // until the next snapshot starts, and half for those that arrive while it is written.
         let at_most = (config.max_log_bytes / 4) as u64;
         let wanted = shared.config.storage.snapshot_after_log_bytes;
-        let state_bytes = self.state_bytes.load(Ordering::Relaxed);
+        // The applier has set the size when it started.
+        let state_bytes = self.replica.size.with_history();
         let schedule =
             Schedule::new(config.shard, wanted, at_most, state_bytes, self.replica.wal.entry_bytes());
         let config = raft::Config {
@@ -310,19 +295,21 @@ impl Factory {
         }
         Ok(RaftPeer::new(self.replica.clone(), spec, generation, core, snapshot, schedule))
     }
+}
 
-    fn server(&self, spec: KvServerSpec) -> KvServer {
-        let Shard { shared, applier, peer, watches, .. } = &*self.shard;
-        let shard = self.replica.shard;
-        let config = &shared.config;
-        let max_reply_bytes = config.net.queue_bytes / 2;
-        KvServer::new(self.replica.clone(), spec)
-            .with_watches(watches.port())
-            .with_reads(applier.port(), peer.port())
-            .with_transactions(shared.host_state.transactions(shard), max_reply_bytes)
-            .starting_closed(config.restore.start_closed)
-            .gathering(crate::node::etcd::has_port(config, shard))
-    }
+/// Returns the node to which this one redirects the clients of a shard while it has no replica.
+fn other_replica(router: &Router, shard: ShardId) -> Option<NodeId> {
+    let map = router.map()?;
+    let me = router.me().node;
+    // If this node is about to get a replica, redirect to nodes that had one before: other new nodes may not have it
+    // yet either.
+    let nodes: Vec<NodeId> = if map.replicas(shard).any(|node| node == me) {
+        map.replicas_before(shard).filter(|node| *node != me).collect()
+    } else {
+        map.replicas(shard).collect()
+    };
+    let is_up = |node: &&NodeId| router.outbound(**node).is_some_and(|link| link.is_connected());
+    nodes.iter().find(is_up).or(nodes.first()).copied()
 }
 
 /// Returns the initial membership of a replica: the founders if it is one of them, else empty.
@@ -339,20 +326,15 @@ fn bootstrap(replica: &Replica, incarnation: Incarnation) -> Membership {
 ///
 /// If it is damaged or missing, the node stops with an error instead of retrying forever.
 async fn restore_newest(replica: &Replica, state: &RecoveredShard) -> Result<ShardState, String> {
-    let (reply, answer) = oneshot::channel();
     let shard = replica.shard;
     let store = replica.snapshots.clone();
     let mark = state.snapshot.clone();
     let bootstrap = bootstrap(replica, state.incarnation);
     let is_new = mark.is_none();
-    let read = move || drop(reply.send(restore(shard, &store, mark.as_ref(), bootstrap)));
+    let read = move || restore(shard, &store, mark.as_ref(), bootstrap);
     // A new replica must not wait until the thread has read large snapshots of other shards.
-    if is_new {
-        read()
-    } else {
-        replica.background.run(read)
-    }
-    let restored = answer.await.map_err(|_| "reading the snapshot was interrupted".to_owned())?;
+    let answer = if is_new { Ok(read()) } else { replica.background.ask(read).await };
+    let restored = answer.map_err(|_| "reading the snapshot was interrupted".to_owned())?;
     restored.map_err(|error| {
         if let Some(what) = permanent_error(shard, &error) {
             (replica.stop_node)(what);

@@ -71,9 +71,8 @@ impl Task {
         let body = RequestBody::Write { stamp: None, command: Command::RequireRights { map: map.number } };
         loop {
             let (reply, mut responses) = unbounded_channel();
-            let asked: Vec<u64> =
-                nodes.iter().filter_map(|node| self.router.ask(*node, shard, body.clone(), &reply)).collect();
-            let _forget = Forget(self, asked);
+            let ask = |node: &NodeId| self.router.ask(*node, None, shard, body.clone(), &reply);
+            let _forget = Forget(self, nodes.iter().filter_map(ask).collect());
             drop(reply);
             while let Ok(Some(response)) = timeout(ATTEMPT_TIMEOUT, responses.recv()).await {
                 match response.result {

@@ -2,11 +2,9 @@
 //! answers their clients.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::{Caller, KvServer, quota};
@@ -14,11 +12,10 @@ use crate::actors::shard::transactions::{TxnMessage, TxnReport};
 use crate::logic::admission::Refusal;
 use crate::logic::features::{PROGRESS, TRANSACTIONS};
 use crate::logic::ids::{Index, NodeId, ShardId};
-use crate::logic::kv::TxnStatus;
 use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp, Txn};
 use crate::logic::kv::two_phase::{
-    Attempt, Claim, Coordinator, Decision, Delivery, FIRST_LAPSE_MS, Network, Split, Step, Ticket, TxnEvent,
-    TxnId,
+    Attempt, Claim, Coordinator, Decision, Delivery, FIRST_LAPSE_MS, Network, Route, Split, Step, Ticket,
+    TxnEvent, TxnId,
 };
 use crate::messages::client::{Answer, RequestBody, Response, ServerError};
 use crate::net::router::Router;
@@ -32,9 +29,6 @@ const MAX_CALLERS: usize = 4;
 /// The part of the KV server that coordinates.
 #[derive(Default)]
 pub(super) struct Coordinating {
-    /// Where the node finds the status; `None` if the applier does not report transactions.
-    status: Option<Arc<Mutex<TxnStatus>>>,
-    max_reply_bytes: u64,
     /// The number of the last report.
     serial: u64,
     /// Only a leader has one.
@@ -109,15 +103,6 @@ fn delivery(result: Result<Answer, ServerError>) -> Delivery {
 }
 
 impl KvServer {
-    /// Accepts transactions over several shards, which the applier must report. `max_reply_bytes` limits their results,
-    /// which are part of a log entry.
-    pub(crate) fn with_transactions(mut self, status: Arc<Mutex<TxnStatus>>, max_reply_bytes: u64) -> Self {
-        *status.lock() = TxnStatus::default();
-        self.coordinating.status = Some(status);
-        self.coordinating.max_reply_bytes = max_reply_bytes;
-        self
-    }
-
     pub(super) fn listen_to_participants(&mut self, ctx: &mut Context<Self>) {
         let (sender, mut answers) = unbounded_channel();
         self.coordinating.answers = Some(sender);
@@ -137,7 +122,7 @@ impl KvServer {
         command: Command,
         error: ServerError,
     ) {
-        let is_enabled = self.coordinating.status.is_some() && self.replica.router.level() >= TRANSACTIONS;
+        let is_enabled = self.wiring.txn_status.is_some() && self.replica.router.level() >= TRANSACTIONS;
         let is_txn = matches!(command, Command::Txn(_) | Command::Do(Op::Txn(_)));
         if !(is_enabled && is_txn && matches!(error, ServerError::Refused(_))) {
             return caller.answer(Err(error));
@@ -235,8 +220,8 @@ impl KvServer {
         // They are told that the outcome is unknown.
         self.coordinating.callers.clear();
         self.coordinating.begins.clear();
-        for parked in self.parked.take_all() {
-            self.redirect(parked.into_caller());
+        for (caller, _) in self.parked.take_all() {
+            self.redirect(caller);
         }
         self.replace_coordinator();
         self.send_steps();
@@ -246,7 +231,7 @@ impl KvServer {
         std::mem::take(&mut self.coordinating.sent).into_keys().for_each(|id| self.replica.router.forget(id));
         let home = self.replica.shard;
         let now = self.replica.clock.now();
-        let start = || Coordinator::new(home, self.coordinating.max_reply_bytes, &self.transactions, now);
+        let start = || Coordinator::new(home, self.wiring.max_reply_bytes, &self.transactions, now);
         self.coordinating.coordinator = self.leadership.leads.then(start);
     }
 
@@ -325,12 +310,8 @@ impl KvServer {
                 unreachable!("a leader has started");
             };
             let body = RequestBody::Write { stamp: None, command: Command::Step(Box::new(step)) };
-            let node = ticket.route.node;
-            let asked = match ticket.route.via {
-                Some(relay) => router.ask_through(relay, node, ticket.shard, body, answers),
-                None => router.ask(node, ticket.shard, body, answers),
-            };
-            match asked {
+            let Route { node, via } = ticket.route;
+            match router.ask(node, via, ticket.shard, body, answers) {
                 Some(id) => drop(sent.insert(id, ticket)),
                 None => coordinator.deliver(ticket, Delivery::Busy(format!("requests to {node}")), now),
             }
@@ -372,8 +353,8 @@ impl KvServer {
         }
     }
 
-    fn publish_status(&self) {
-        if let Some(status) = &self.coordinating.status {
+    pub(super) fn publish_status(&self) {
+        if let Some(status) = &self.wiring.txn_status {
             *status.lock() = self.transactions.status(self.time_of_reads(), self.unreachable_shards());
         }
     }

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use actix::prelude::*;
-use actix_supervision::Port;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::reading::ReadBatch;
@@ -30,7 +29,6 @@ const CURRENT_FOR: Duration = Duration::from_secs(1);
 /// The reads that wait at a follower.
 #[derive(Default)]
 pub(super) struct Following {
-    pub(super) commits: Option<Port<LeaderCommitted>>,
     /// Receives the answers of the leader, once the actor has started.
     answers: Option<UnboundedSender<Response>>,
     /// Batches that wait for their read index, by the ID of the request, with the time of their timeout.
@@ -70,7 +68,7 @@ impl KvServer {
         // A batch from the time when this replica led may have requests that only a leader can answer.
         let asked = match (self.leadership.leader, &self.following.answers) {
             (Some(leader), Some(answers)) if batch.followers.is_empty() && router.level() >= REPLICAS => {
-                router.ask(leader, self.replica.shard, RequestBody::ReadIndex, answers)
+                router.ask(leader, None, self.replica.shard, RequestBody::ReadIndex, answers)
             }
             _ => None,
         };
@@ -96,7 +94,7 @@ impl KvServer {
         if commit.index <= following.applied || mutant!(FollowerReadsWithoutWaiting) {
             return self.execute_as_follower(batch);
         }
-        if let Some(peer) = &following.commits {
+        if let Some(peer) = &self.wiring.commits {
             // If the Raft peer has ended, this actor is about to be stopped, too.
             let _ = peer.tell(LeaderCommitted(commit));
         }

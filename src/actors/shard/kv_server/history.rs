@@ -11,12 +11,6 @@ use crate::logic::kv::op::{Command, KvError, Op};
 use crate::messages::client::ServerError;
 
 impl KvServer {
-    /// Lets a new store wait for a restore or an import, instead of serving clients.
-    pub(crate) fn starting_closed(mut self, closed: bool) -> Self {
-        self.starts_closed = closed && self.replica.shard != ShardId::SYSTEM;
-        self
-    }
-
     /// Proposes to start or shorten the history, or to raise the level of the store, if that is due. The system shard
     /// needs neither, because no user reads it.
     pub(super) fn limit_history(&mut self, ctx: &mut Context<Self>) {
@@ -29,7 +23,7 @@ impl KvServer {
         }
         let now = self.replica.clock.now();
         let command = if level >= REPLICAS && self.retention.is_level_due(level, now) {
-            Command::UseLevel { level, closed: self.starts_closed }
+            Command::UseLevel { level, closed: self.wiring.starts_closed }
         } else if let Some(bytes) = self.retention.due(&self.spec.limits, now) {
             Command::LimitHistory { bytes }
         } else {
@@ -42,8 +36,8 @@ impl KvServer {
     /// Checks that no request of a client overtakes the entry that closes a new store. `passes_load` tells whether a
     /// closed store would serve the request.
     pub(super) fn check_started(&self, passes_load: impl FnOnce() -> bool) -> Result<(), ServerError> {
-        let is_closing =
-            self.starts_closed && self.stats.oldest_revision == 0 && self.replica.router.level() >= REPLICAS;
+        let is_new = self.stats.oldest_revision == 0;
+        let is_closing = is_new && self.wiring.starts_closed && self.replica.router.level() >= REPLICAS;
         if is_closing && !passes_load() { Err(ServerError::of_store(KvError::Loading)) } else { Ok(()) }
     }
 

@@ -16,18 +16,11 @@ use crate::messages::client::{Answer, ServerError};
 /// A request that waits for reserved keys.
 pub(super) enum Parked {
     /// A read that has passed its barrier.
-    Read(Caller, Op),
+    Read(Op),
     /// A command for the log.
-    Write(Caller, Bytes),
+    Write(Bytes),
     /// A `Prepare` for the log.
-    Part(Caller, Bytes),
-}
-
-impl Parked {
-    pub(super) fn into_caller(self) -> Caller {
-        let (Parked::Read(caller, _) | Parked::Write(caller, _) | Parked::Part(caller, _)) = self;
-        caller
-    }
+    Part(Bytes),
 }
 
 fn answer_vote(caller: Caller, vote: Vote) {
@@ -66,7 +59,7 @@ impl KvServer {
         let step = Step::Prepare { attempt, part, user: String::new(), is_first, lapse_ms };
         let encoded = self.encode(Some(user), None, Command::Step(Box::new(step)).restricted(restrictions));
         match waits_for {
-            Some(claims) => self.park(Parked::Part(caller, encoded), want, claims),
+            Some(claims) => self.park(caller, Parked::Part(encoded), want, claims),
             None => drop(self.propose_encoded(caller, encoded, false)),
         }
     }
@@ -114,7 +107,7 @@ impl KvServer {
             LogCommand::decode(&encoded).expect("the entry was applied");
         if let Some(Step::Prepare { attempt, is_first, part, .. }) = command.step() {
             let want = Want::of_part(*attempt, *is_first, part);
-            return self.park(Parked::Part(caller, encoded), want, claims);
+            return self.park(caller, Parked::Part(encoded), want, claims);
         }
         // It may have waited before, and its client has sent it again by now.
         if Duration::from_millis(self.time_of_reads().saturating_sub(time_ms)) > 4 * MAX_WAIT {
@@ -122,7 +115,7 @@ impl KvServer {
             return caller.answer(Err(ServerError::Busy { limit }));
         }
         let want = Want::Use { behind: by, session: stamp.map(|stamp| stamp.session) };
-        self.park(Parked::Write(caller, encoded), want, claims);
+        self.park(caller, Parked::Write(encoded), want, claims);
     }
 
     /// Keeps a read that has met a reservation. Only the leader can hold back the next one.
@@ -130,21 +123,21 @@ impl KvServer {
         let claims = Vec::from_iter(Claim::of_op(&op));
         match self.transactions.blocker(&claims) {
             Some(Blocker { attempt, .. }) => {
-                self.park(Parked::Read(caller, op), Want::Use { behind: attempt, session: None }, claims);
+                self.park(caller, Parked::Read(op), Want::Use { behind: attempt, session: None }, claims);
             }
             None => self.redirect(caller),
         }
     }
 
-    pub(super) fn park(&mut self, request: Parked, want: Want, claims: Vec<Claim>) {
+    pub(super) fn park(&mut self, caller: Caller, request: Parked, want: Want, claims: Vec<Claim>) {
         if !self.leadership.leads {
-            return self.redirect(request.into_caller());
+            return self.redirect(caller);
         }
         let bytes = match &request {
-            Parked::Read(_, op) => op.payload(),
-            Parked::Write(_, encoded) | Parked::Part(_, encoded) => encoded.len(),
+            Parked::Read(op) => op.payload(),
+            Parked::Write(encoded) | Parked::Part(encoded) => encoded.len(),
         };
-        self.parked.add(request, want, claims, bytes, self.replica.clock.now());
+        self.parked.add((caller, request), want, claims, bytes, self.replica.clock.now());
     }
 
     pub(super) fn review_if_due(&mut self, ctx: &mut Context<Self>) {
@@ -163,28 +156,27 @@ impl KvServer {
         let now = self.replica.clock.now();
         let time_ms = self.time_of_reads();
         let is_silent = |shard| self.coordinating.is_silent(shard, now);
-        for (request, departure) in self.parked.review(&self.transactions, time_ms, now, &is_silent) {
+        let leaving = self.parked.review(&self.transactions, time_ms, now, &is_silent);
+        for ((caller, request), departure) in leaving {
             match (request, departure) {
-                (Parked::Read(caller, op), Departure::Go) => {
+                (Parked::Read(op), Departure::Go) => {
                     self.count_read(caller).into_iter().for_each(|caller| reads.push(caller, op.clone()));
                 }
-                (Parked::Write(caller, encoded) | Parked::Part(caller, encoded), Departure::Go) => {
+                (Parked::Write(encoded) | Parked::Part(encoded), Departure::Go) => {
                     self.propose_encoded(caller, encoded, false);
                 }
-                (request, Departure::Conflict) => {
-                    answer_vote(request.into_caller(), Vote::Conflict { clock: self.parked.clock() });
+                (_, Departure::Conflict) => {
+                    answer_vote(caller, Vote::Conflict { clock: self.parked.clock() })
                 }
-                (request, Departure::Waiting) => answer_vote(request.into_caller(), Vote::Waiting),
-                (Parked::Part(caller, _), Departure::Blocked(blocker)) => {
+                (_, Departure::Waiting) => answer_vote(caller, Vote::Waiting),
+                (Parked::Part(_), Departure::Blocked(blocker)) => {
                     answer_vote(caller, Vote::Stuck(self.describe(blocker)));
                 }
-                (request, Departure::Blocked(blocker)) => {
-                    request.into_caller().answer(Err(ServerError::Busy { limit: self.describe(blocker) }));
+                (_, Departure::Blocked(blocker)) => {
+                    caller.answer(Err(ServerError::Busy { limit: self.describe(blocker) }));
                 }
-                (request, Departure::Full) => {
-                    request
-                        .into_caller()
-                        .answer(Err(ServerError::busy("requests that wait for reserved keys")));
+                (_, Departure::Full) => {
+                    caller.answer(Err(ServerError::busy("requests that wait for reserved keys")));
                 }
             }
         }

@@ -1,10 +1,8 @@
 //! Reads: they wait for a barrier, which confirms that the leader still leads, and then for the applier. They write
 //! nothing to the log. On a follower, `following` takes the place of the barrier.
 
-use actix_supervision::Port;
-
 use super::{Caller, Kind, KvServer};
-use crate::actors::shard::reads::{LeaderCommitted, Scan, Scans};
+use crate::actors::shard::reads::{Scan, Scans};
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
 use crate::logic::requests::batching::should_send_batch;
@@ -43,14 +41,6 @@ impl ReadBatch {
 const READ_BATCH: u64 = 1 << 63;
 
 impl KvServer {
-    /// Sets further ports to the applier and the Raft peer. Without them, scans are executed like other reads, and
-    /// reads at a follower may wait for a heartbeat.
-    pub(crate) fn with_reads(mut self, scans: Port<Scans>, commits: Port<LeaderCommitted>) -> Self {
-        self.reads.scans = Some(scans);
-        self.following.commits = Some(commits);
-        self
-    }
-
     pub(super) fn handle_read(&mut self, caller: Caller, op: Op, consistency: Consistency) {
         let needs_index = consistency != Consistency::Stale && !self.leadership.leads;
         if needs_index && !(consistency == Consistency::Replica && self.can_follow(&caller, &op)) {
@@ -178,7 +168,7 @@ impl KvServer {
         for (caller, op) in batch.callers.into_iter().zip(batch.ops) {
             if caller.has_gone() {
                 caller.answer(Err(ServerError::Cancelled));
-            } else if is_scan(&op) && self.reads.scans.is_some() {
+            } else if is_scan(&op) && self.wiring.scans.is_some() {
                 scans.push(Scan { op, caller, time_ms, is_stale: index == 0 });
             } else if caller.kind() == Kind::Read {
                 rest.push(caller, op);
@@ -187,7 +177,7 @@ impl KvServer {
             }
         }
         self.reads.unanswered += rest.len();
-        if let Some(applier) = &self.reads.scans
+        if let Some(applier) = &self.wiring.scans
             && !scans.is_empty()
         {
             // If this fails, the callers are answered when they are dropped.

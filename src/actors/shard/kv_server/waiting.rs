@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use actix_supervision::Port;
 use bytes::Bytes;
 
 use super::KvServer;
@@ -16,12 +15,6 @@ use crate::messages::shard::ProposalError;
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
 impl KvServer {
-    /// Sets the watch server of the replica. Without one, polls do not wait.
-    pub(crate) fn with_watches(mut self, server: Port<WatchMessage>) -> Self {
-        self.watches = Some(server);
-        self
-    }
-
     /// Passes a poll that may wait on to the watch server, and returns any other read. A poll needs no barrier: the
     /// changes that this replica has applied are committed, and later ones follow in this answer or the next.
     pub(super) fn pass_on_poll(
@@ -30,7 +23,7 @@ impl KvServer {
         op: Op,
         consistency: Consistency,
     ) -> Option<(Caller, Op)> {
-        match (op, caller.kind(), &self.watches) {
+        match (op, caller.kind(), &self.wiring.watches) {
             (Op::Changes(changes), Kind::Wait(wait_ms), Some(server)) if server.is_up() => {
                 let wait = Duration::from_millis(wait_ms.into()).min(LONGEST_WAIT);
                 let watcher = Watcher { caller, needs_leader: consistency != Consistency::Stale };
@@ -48,7 +41,7 @@ impl KvServer {
 
     /// Ends the polls that need a replica that is up to date.
     pub(super) fn end_polls(&self) {
-        if let Some(server) = &self.watches {
+        if let Some(server) = &self.wiring.watches {
             // A restarting watch server has no polls.
             let _ = server.tell(WatchMessage::Deposed);
         }
