@@ -117,8 +117,7 @@ async fn the_authority_of_a_node_that_is_in_use_changes_only_in_steps() {
     let (old, new) = (authority(None, "old", 3000), authority(None, "new", 3000));
     let (directory, network) = (directory(&old, &[&node(&old)]), MemoryNetwork::new(1));
     let certificates = Arc::new(open(&directory).expect("valid"));
-    let transport =
-        TlsTransport { inner: network.host("node"), certificates: certificates.clone(), client_port: None };
+    let transport = TlsTransport { inner: network.host("node"), certificates: certificates.clone() };
     let mut acceptor = transport.bind("node:1").await.expect("a free address");
     let (dialled, accepted) =
         tokio::join!(transport.dial("node:1"), async { acceptor.accept().await?.stream.await });
@@ -176,7 +175,7 @@ fn unchecked(inner: Arc<dyn Transport>, root: &Made, own: &Made) -> TlsTransport
         Arc::make_mut(&mut loaded.client).client_auth_cert_resolver = key.clone();
         Arc::make_mut(loaded.server.as_mut().expect("it is a node")).cert_resolver = key;
     }
-    TlsTransport { inner, certificates: Arc::new(certificates), client_port: None }
+    TlsTransport { inner, certificates: Arc::new(certificates) }
 }
 
 #[tokio::test(start_paused = true)]
