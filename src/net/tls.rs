@@ -30,7 +30,7 @@ use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring as provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
@@ -402,11 +402,8 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
     };
     let mut files = vec![read(&authority)?];
     let roots = roots(&authority, &files[0])?;
-    let versions = "TLS 1.3 is supported by this provider";
-    let client = ClientConfig::builder_with_provider(crypto())
-        .with_protocol_versions(&[&TLS13])
-        .expect(versions)
-        .with_root_certificates(roots.clone());
+    let rules = TlsRules::default();
+    let client = rules.client(&[&TLS13]).with_root_certificates(roots.clone());
     let Some((certificate_path, key_path)) = own else {
         let client = without_resumption(client.with_no_client_auth());
         return Ok(Loaded { files, client, server: None, expires_s: None, own: None, nodes: Nodes::Named });
@@ -416,22 +413,15 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
     let key = private_key(&key_path, &files[2])?;
     let verifiers = Verifiers::new(roots).map_err(|error| unusable(&authority, &error))?;
     let expires_s = verifiers.expiry(&chain).map_err(|problem| unusable(&certificate_path, &problem))?;
-    let client = client
-        .with_client_auth_cert(chain.clone(), key.clone_key())
-        .map_err(|error| unusable(&key_path, &error))?;
-    let mut server = ServerConfig::builder_with_provider(crypto())
-        .with_protocol_versions(&[&TLS13])
-        .expect(versions)
-        .with_client_cert_verifier(verifiers.of_clients.clone())
-        .with_single_cert(chain.clone(), key)
-        .map_err(|error| unusable(&key_path, &error))?;
-
+    let certified = CertifiedKey::from_der(chain.clone(), key, &crypto());
+    let identity = Arc::new(SingleCertAndKey::from(certified.map_err(|error| unusable(&key_path, &error))?));
+    let mut server = rules.server(&[&TLS13], verifiers.of_clients.clone(), identity.clone());
     // For the HTTP port. Quorate's own protocol does not use ALPN.
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Loaded {
         files,
-        client: without_resumption(client),
-        server: Some(server_without_resumption(server)),
+        client: without_resumption(client.with_client_cert_resolver(identity)),
+        server: Some(Arc::new(server)),
         expires_s: Some(expires_s),
         own: Some(Own { path: certificate_path, chain, verifiers }),
         nodes: Nodes::Named,
@@ -450,13 +440,6 @@ fn crypto() -> Arc<CryptoProvider> {
 fn without_resumption(mut client: ClientConfig) -> Arc<ClientConfig> {
     client.resumption = Resumption::disabled();
     Arc::new(client)
-}
-
-/// Resumption would skip the check of the certificate, which may have expired in the meantime.
-fn server_without_resumption(mut server: ServerConfig) -> Arc<ServerConfig> {
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.send_tls13_tickets = 0;
-    Arc::new(server)
 }
 
 fn read(path: &Path) -> Result<String, TlsError> {

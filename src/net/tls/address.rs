@@ -37,7 +37,8 @@ pub(super) async fn check(
     )))
 }
 
-fn hosts(certificate: &CertificateDer<'_>) -> io::Result<(Vec<IpAddr>, Vec<String>)> {
+/// Returns the addresses and the names that a certificate lists, the names in lower case.
+pub(super) fn hosts(certificate: &CertificateDer<'_>) -> io::Result<(Vec<IpAddr>, Vec<String>)> {
     let (_, parsed) = parse_x509_certificate(certificate).map_err(io::Error::other)?;
     let extension = parsed.subject_alternative_name().map_err(io::Error::other)?;
     let mut addresses = Vec::new();

@@ -9,22 +9,16 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{CertificateError, Error, RootCertStore};
-use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
+use super::address::hosts;
 use super::rules::Filter;
 use super::{CA_FILE, CERTIFICATE_FILE, NODE_NAME, crypto, node_name, peer, problems};
 
 /// Returns whether a certificate identifies a node, if its chain is valid. A wildcard does not: its owner may be any
 /// service of the domain.
 pub(super) fn is_of_node(certificate: &CertificateDer<'_>) -> bool {
-    let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return false };
-    let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };
-    let is_node_name = |name: &GeneralName<'_>| match name {
-        GeneralName::DNSName(name) => name.eq_ignore_ascii_case(NODE_NAME),
-        _ => false,
-    };
-    names.value.general_names.iter().any(is_node_name)
+    hosts(certificate).is_ok_and(|(_, names)| names.iter().any(|name| name == NODE_NAME))
 }
 
 /// The checks that a node with a set of authorities applies to others.

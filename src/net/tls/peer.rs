@@ -9,15 +9,12 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
+use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use super::chain::Verifiers;
 use super::port::identity;
 use super::rules::{TlsRules, VERSIONS};
-use super::{
-    Loaded, Nodes, Own, TlsError, certificates, read, roots, server_without_resumption, unusable,
-    without_resumption,
-};
+use super::{Loaded, Nodes, Own, TlsError, certificates, read, roots, unusable, without_resumption};
 
 /// What errors call the file with the trusted authorities.
 pub(super) const AUTHORITY: &str = "--peer-trusted-ca-file";
@@ -43,13 +40,10 @@ pub(super) fn load(peer: &PeerFiles) -> Result<Loaded, TlsError> {
     // First, so that a change during the load is seen as one by the next.
     let paths = [certificate, key, client_certificate, client_key].into_iter().chain(authority);
     let files = paths.map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
-    let provider = rules.provider();
-    let versions = "the rules must leave a cipher suite";
-    let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(VERSIONS);
     let (client, of_clients, nodes, own) = match authority {
         None => {
-            let any = Arc::new(AnyServer(provider.signature_verification_algorithms));
-            let client = client.expect(versions).dangerous().with_custom_certificate_verifier(any);
+            let any = Arc::new(AnyServer(rules.provider().signature_verification_algorithms));
+            let client = rules.client(VERSIONS).dangerous().with_custom_certificate_verifier(any);
             (client, WebPkiClientVerifier::no_client_auth(), Nodes::Unverified, None)
         }
         Some(path) => {
@@ -61,22 +55,16 @@ pub(super) fn load(peer: &PeerFiles) -> Result<Loaded, TlsError> {
             let of_clients = verifiers.of_clients.clone();
             let chain = certificates(certificate, &files[0])?;
             let own = Own { path: certificate.clone(), chain, verifiers };
-            let client = client.expect(versions).with_root_certificates(roots);
+            let client = rules.client(VERSIONS).with_root_certificates(roots);
             (client, of_clients, Nodes::Filtered(filter), Some(own))
         }
     };
-    let server = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(VERSIONS)
-        .expect(versions)
-        .with_client_cert_verifier(of_clients)
-        .with_cert_resolver(identity(certificate, key)?);
-
+    let server = rules.server(VERSIONS, of_clients, identity(certificate, key)?);
+    let client = client.with_client_cert_resolver(identity(client_certificate, client_key)?);
     Ok(Loaded {
         files,
-        client: without_resumption(
-            client.with_client_cert_resolver(identity(client_certificate, client_key)?),
-        ),
-        server: Some(server_without_resumption(server)),
+        client: without_resumption(client),
+        server: Some(Arc::new(server)),
         // A certificate that others would reject is only logged: the single member of a cluster works with it.
         expires_s: own.as_ref().and_then(|own| own.verifiers.expiry(&own.chain).ok()),
         own,

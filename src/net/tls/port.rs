@@ -17,10 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use super::admission::Admission;
 use super::problems::KEYS;
 use super::rules::{Filter, TlsRules, VERSIONS, common_name};
-use super::{
-    TlsError, certificates, crypto, private_key, read, reload_if_due, roots, server_without_resumption,
-    stream, unusable,
-};
+use super::{TlsError, certificates, crypto, private_key, read, reload_if_due, roots, stream, unusable};
 use crate::net::LogLimiter;
 use crate::net::transport::{Security, Stream};
 
@@ -126,10 +123,8 @@ pub(crate) fn port_client(
     authority: &Path,
     client: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
-    let builder = ClientConfig::builder_with_provider(crypto())
-        .with_protocol_versions(VERSIONS)
-        .expect("this provider supports both versions")
-        .with_root_certificates(roots(authority, &read(authority)?)?);
+    let roots = roots(authority, &read(authority)?)?;
+    let builder = TlsRules::default().client(VERSIONS).with_root_certificates(roots);
     let mut config = match client {
         None => builder.with_no_client_auth(),
         Some((certificate, key)) => builder.with_client_cert_resolver(identity(certificate, key)?),
@@ -149,12 +144,7 @@ fn load(
             builder.build().map_err(|error| unusable(path, &error))?
         }
     };
-    let mut config = ServerConfig::builder_with_provider(rules.provider())
-        .with_protocol_versions(VERSIONS)
-        .expect("the rules must leave a cipher suite")
-        .with_client_cert_verifier(verifier.clone())
-        .with_cert_resolver(identity);
-
+    let mut config = rules.server(VERSIONS, verifier.clone(), identity);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(Loaded { config: server_without_resumption(config), verifier, filter: rules.filter()? }))
+    Ok(Arc::new(Loaded { config: Arc::new(config), verifier, filter: rules.filter()? }))
 }

@@ -6,15 +6,21 @@ use std::sync::Arc;
 use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
-use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
+use rustls::{
+    ClientConfig, ConfigBuilder, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion, WantsVerifier,
+    version,
+};
 use x509_parser::parse_x509_certificate;
 
 use super::TlsError;
 use super::revocations::revoked;
 
+type Versions<'a> = &'a [&'static SupportedProtocolVersion];
+
 /// Only those with a suite in [`TlsRules::provider`] are used.
-pub(super) const VERSIONS: &[&SupportedProtocolVersion] = &[&version::TLS13, &version::TLS12];
+pub(super) const VERSIONS: Versions<'static> = &[&version::TLS13, &version::TLS12];
 
 /// Empty lists allow everything.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -50,6 +56,30 @@ impl TlsRules {
             None => self.cipher_suites.is_empty() || self.cipher_suites.contains(&name_of(suite)),
         });
         Arc::new(provider)
+    }
+
+    /// Begins the settings for connections that this side dials.
+    pub(super) fn client(&self, versions: Versions<'_>) -> ConfigBuilder<ClientConfig, WantsVerifier> {
+        let builder = ClientConfig::builder_with_provider(self.provider());
+        builder.with_protocol_versions(versions).expect("the rules must leave a cipher suite")
+    }
+
+    /// Returns the settings for connections that this side accepts.
+    pub(super) fn server(
+        &self,
+        versions: Versions<'_>,
+        verifier: Arc<dyn ClientCertVerifier>,
+        identity: Arc<dyn ResolvesServerCert>,
+    ) -> ServerConfig {
+        let mut server = ServerConfig::builder_with_provider(self.provider())
+            .with_protocol_versions(versions)
+            .expect("the rules must leave a cipher suite")
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(identity);
+        // Resumption would skip the check of the certificate, which may have expired in the meantime.
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        server
     }
 
     /// Reads the revocation lists.
