@@ -144,40 +144,40 @@ pub async fn dial(
     expected: Option<(NodeId, &Router)>,
     settings: &NetSettings,
 ) -> Result<(Connection, Welcome), OpenError> {
-    let mut was_withheld = false;
-    loop {
-        let is_first = !was_withheld;
-        match dial_once(transport, address, hello, expected, settings, &mut was_withheld).await {
-            // The cluster has logins, but no certificates.
-            Err(OpenError::Goodbye { fatal: true, .. }) if is_first && was_withheld => {}
-            outcome => return outcome,
-        }
-    }
-}
-
-/// Without TLS, a token could be read in transit. So this sends it only if an earlier attempt has withheld it.
-async fn dial_once(
-    transport: &dyn Transport,
-    address: &str,
-    hello: &Hello,
-    expected: Option<(NodeId, &Router)>,
-    settings: &NetSettings,
-    was_withheld: &mut bool,
-) -> Result<(Connection, Welcome), OpenError> {
-    let mut stream = match timeout(settings.connect_timeout, transport.dial(address)).await {
-        Ok(stream) => stream.map_err(OpenError::Unreachable)?,
-        Err(_) => return Err(OpenError::TimedOut { what: "connecting", after: settings.connect_timeout }),
-    };
-    let mut buffer = BytesMut::new();
     let mut hello = hello.clone();
     if hello.token.store() != 0 {
         hello.store = hello.token.store();
     }
+    let mut stream = connect(transport, address, settings.connect_timeout).await?;
     let is_secret = !hello.token.is_empty() && hello.token.represented().is_none();
-    if stream.security == Security::Plain && is_secret && !*was_withheld {
-        *was_withheld = true;
-        hello.token = Token::default();
+    // Without TLS, a token could be read in transit. So only a node that refuses the client without it gets it.
+    if stream.security == Security::Plain && is_secret {
+        let anonymous = Hello { token: Token::default(), ..hello.clone() };
+        match greet(stream, anonymous, expected, settings).await {
+            // The cluster has logins, but no certificates.
+            Err(OpenError::Goodbye { fatal: true, .. }) => {}
+            outcome => return outcome,
+        }
+        stream = connect(transport, address, settings.connect_timeout).await?;
     }
+    greet(stream, hello, expected, settings).await
+}
+
+async fn connect(transport: &dyn Transport, address: &str, limit: Duration) -> Result<Stream, OpenError> {
+    match timeout(limit, transport.dial(address)).await {
+        Ok(stream) => stream.map_err(OpenError::Unreachable),
+        Err(_) => Err(OpenError::TimedOut { what: "connecting", after: limit }),
+    }
+}
+
+/// Performs the handshake as the dialler.
+async fn greet(
+    mut stream: Stream,
+    mut hello: Hello,
+    expected: Option<(NodeId, &Router)>,
+    settings: &NetSettings,
+) -> Result<(Connection, Welcome), OpenError> {
+    let mut buffer = BytesMut::new();
     if let Some((node, router)) = expected
         && let Some(map) = router.map()
     {

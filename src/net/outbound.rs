@@ -60,6 +60,7 @@ pub struct Outbound {
     grounds: Option<Arc<Grounds>>,
 }
 
+#[derive(Default)]
 struct Shared {
     settings: NetSettings,
     state: Mutex<State>,
@@ -96,13 +97,8 @@ impl Outbound {
     /// Creates an empty queue with the limits of `settings`. `connected` says whether the peer is connected already.
     /// While it is not, Raft packets are refused with [`SendError::Down`], and other packets wait.
     pub fn new(settings: &NetSettings, connected: bool) -> Self {
-        let shared = Shared {
-            settings: settings.clone(),
-            state: Mutex::new(State { connected, ..State::default() }),
-            wake: Notify::new(),
-            ended: Notify::new(),
-            reachable: Notify::new(),
-        };
+        let state = Mutex::new(State { connected, ..State::default() });
+        let shared = Shared { settings: settings.clone(), state, ..Shared::default() };
         Outbound { shared: Arc::new(shared), grounds: None }
     }
 
