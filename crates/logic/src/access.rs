@@ -17,8 +17,6 @@ pub use self::accounts::{
     Account, AccountChange, AccountError, Accounts, MAX_NAME_BYTES, Permission, ROOT, Roster, Secret,
 };
 #[doc(hidden)]
-pub use self::login::TokenKey;
-#[doc(hidden)]
 pub use self::password::{PASSWORD_COSTS, PasswordHash};
 #[doc(hidden)]
 pub use self::permissions::Permissions;
@@ -107,17 +105,6 @@ impl Token {
         Token::of_text(hex::write(&random))
     }
 
-    /// Returns the token with which a client that has the rights of a node restricts itself to those of a user. It is
-    /// no secret, and gives no other client any rights.
-    #[doc(hidden)]
-    pub fn on_behalf_of(user: &User) -> Token {
-        Token::of_seal(&user.token)
-    }
-
-    fn of_seal(seal: &str) -> Token {
-        Token::of_text(format!("{ON_BEHALF}{seal}"))
-    }
-
     /// Returns the token with which a client presents a password.
     #[doc(hidden)]
     pub fn of_password(name: &str, password: &[u8]) -> Token {
@@ -144,7 +131,7 @@ impl Token {
         self.store
     }
 
-    /// Returns the digest of the user, if this is a token from [`on_behalf_of`](Self::on_behalf_of).
+    /// Returns the digest of the user, if this is a token from [`Login::on_behalf`].
     #[doc(hidden)]
     pub fn represented(&self) -> Option<&str> {
         self.text.strip_prefix(ON_BEHALF)

@@ -5,7 +5,9 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use futures_util::future::{join, join_all};
-use quorate::logic::access::{Access, Account, AccountChange, Permission, Roster, Secret, Token, User};
+use quorate::logic::access::{
+    Access, Account, AccountChange, Login, Permission, Roster, Secret, Token, User,
+};
 use quorate::logic::cluster::CATALOG_KEY;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Changes, Command, Compare, Op, OpResult, Range, Target, Txn};
@@ -123,10 +125,11 @@ async fn no_port_serves_what_the_etcd_port_denies_and_none_shows_a_hash() {
 
     let root = native(&cluster, Token::of_password("root", password("root").as_bytes())).await;
     let users = root.cluster().await.expect("the map").users;
+    let as_root = Login { name: "root".into(), seal: users["root"].token.as_str().into() };
     let strangers = [
         early,
         native(&cluster, Token::of_password("root", b"guess")).await,
-        native(&cluster, Token::on_behalf_of(&users["root"])).await,
+        native(&cluster, as_root.on_behalf()).await,
         native(&cluster, users["root"].token.as_str().into()).await,
     ];
     assert!(join_all(strangers.iter().map(|client| client.get("a"))).await.into_iter().all(is_denied));

@@ -1,37 +1,17 @@
 //! The tokens that a login returns.
 //!
 //! A token is `SIGNATURE.NAME.TIME` in hexadecimal. The signature covers the time and the user's
-//! [seal](super::Login::seal), and is made with the secret of the cluster. So a login writes nothing, every node
+//! [seal](Login::seal), and is made with the secret of the cluster. So a login writes nothing, every node
 //! accepts its token, and the token ends when the user gets another seal.
 
 use ring::hmac;
 
-use super::Token;
+use super::{Login, Rights, Token};
 use crate::hex;
 
 /// Signs and verifies tokens. Its `Debug` output hides the secret.
 #[derive(Clone, Debug)]
-pub struct TokenKey(hmac::Key);
-
-/// The parts of a token, before its signature is verified.
-pub(super) struct Claim {
-    pub(super) name: String,
-    /// The Unix time of the login in milliseconds.
-    pub(super) time_ms: u64,
-    signature: Vec<u8>,
-}
-
-impl Claim {
-    pub(super) fn of(token: &Token) -> Option<Claim> {
-        let (signature, rest) = token.text.split_once('.')?;
-        let (name, time) = rest.split_once('.')?;
-        Some(Claim {
-            name: String::from_utf8(hex::read(name)?).ok()?,
-            time_ms: u64::from_str_radix(time, 16).ok()?,
-            signature: hex::read(signature)?,
-        })
-    }
-}
+pub(super) struct TokenKey(hmac::Key);
 
 fn signed_part(seal: &str, time_ms: u64) -> Vec<u8> {
     [seal.as_bytes(), &time_ms.to_be_bytes()].concat()
@@ -47,7 +27,13 @@ impl TokenKey {
         Token::of_text(format!("{signature}.{}.{time_ms:012x}", hex::write(name.as_bytes())))
     }
 
-    pub(super) fn has_signed(&self, claim: &Claim, seal: &str) -> bool {
-        hmac::verify(&self.0, &signed_part(seal, claim.time_ms), &claim.signature).is_ok()
+    /// Returns the user for which this key has signed the token, if that was at the Unix time `oldest_ms` or later.
+    pub(super) fn verify<'a>(&self, token: &Token, oldest_ms: u64, rights: &'a Rights) -> Option<&'a Login> {
+        let (signature, rest) = token.text.split_once('.')?;
+        let (name, time) = rest.split_once('.')?;
+        let time_ms = u64::from_str_radix(time, 16).ok().filter(|time_ms| *time_ms >= oldest_ms)?;
+        let login = rights.user(str::from_utf8(&hex::read(name)?).ok()?)?;
+        hmac::verify(&self.0, &signed_part(&login.seal, time_ms), &hex::read(signature)?).ok()?;
+        Some(login)
     }
 }

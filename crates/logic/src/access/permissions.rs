@@ -17,12 +17,9 @@ pub(super) enum Missing {
     ListLeases,
     #[error("write")]
     WriteAny,
-    #[error("read {0}")]
-    Read(String),
-    #[error("write {0}")]
-    Write(String),
-    #[error("{verb} {keys}")]
-    Range { verb: &'static str, keys: String },
+    /// A verb, and a key or a range.
+    #[error("{0} {1}")]
+    Keys(&'static str, String),
 }
 
 /// What a user may do.
@@ -140,11 +137,11 @@ impl Permissions {
     }
 
     fn check_read(&self, key: &[u8]) -> Result<(), Missing> {
-        if self.has_key(&self.read, key) { Ok(()) } else { Err(Missing::Read(quoted(key))) }
+        if self.has_key(&self.read, key) { Ok(()) } else { Err(Missing::Keys("read", quoted(key))) }
     }
 
     fn check_write(&self, key: &[u8]) -> Result<(), Missing> {
-        if self.has_key(&self.write, key) { Ok(()) } else { Err(Missing::Write(quoted(key))) }
+        if self.has_key(&self.write, key) { Ok(()) } else { Err(Missing::Keys("write", quoted(key))) }
     }
 
     fn has_key(&self, allowed: &KeyRanges, key: &[u8]) -> bool {
@@ -167,7 +164,7 @@ impl Permissions {
             [] => format!("all keys from {}", quoted(start)),
             _ => format!("the keys from {} to {}", quoted(start), quoted(end)),
         };
-        Err(Missing::Range { verb, keys })
+        Err(Missing::Keys(verb, keys))
     }
 
     /// Whether a range lies within the queue of one lock, and is allowed without the braces.

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::login::{Claim, TokenKey};
+use super::login::TokenKey;
 use super::permissions::Missing;
-use super::{Permissions, Secret, Token, Users};
+use super::{ON_BEHALF, Permissions, Secret, Token, Users};
 use crate::cluster::Catalog;
 use crate::kv::op::{Command, Op};
 
@@ -103,9 +103,10 @@ struct Directory {
 }
 
 impl Login {
-    /// Returns the token with which a client within a node acts as this user; see [`Token::on_behalf_of`].
+    /// Returns the token with which a client that has the rights of a node restricts itself to those of this user. It
+    /// is no secret, and gives no other client any rights.
     pub fn on_behalf(&self) -> Token {
-        Token::of_seal(&self.seal)
+        Token::of_text(format!("{ON_BEHALF}{}", self.seal))
     }
 }
 
@@ -245,13 +246,8 @@ impl Rights {
 
     /// Returns the user of a token. A token from a login counts only if the login was at `oldest_ms` or later.
     pub fn user_of(&self, token: &Token, oldest_ms: u64) -> Option<&Login> {
-        self.user_of_login(token, oldest_ms).or_else(|| self.user_with_seal(&token.digest()))
-    }
-
-    fn user_of_login(&self, token: &Token, oldest_ms: u64) -> Option<&Login> {
-        let key = self.key.as_ref()?;
-        let claim = Claim::of(token).filter(|claim| claim.time_ms >= oldest_ms)?;
-        self.user(&claim.name).filter(|login| key.has_signed(&claim, &login.seal))
+        let logged_in = self.key.as_ref().and_then(|key| key.verify(token, oldest_ms, self));
+        logged_in.or_else(|| self.user_with_seal(&token.digest()))
     }
 
     /// Whether the user was added with this token, as opposed to one from a login.
