@@ -120,10 +120,7 @@ struct Decoder<'de> {
 
 impl<'de> Decoder<'de> {
     fn take(&mut self, length: usize) -> Result<&'de [u8], DecodeError> {
-        let (taken, rest) =
-            self.rest.split_at_checked(length).ok_or_else(|| DecodeError::new("the value is truncated"))?;
-        self.rest = rest;
-        Ok(taken)
+        self.rest.split_off(..length).ok_or_else(|| DecodeError::new("the value is truncated"))
     }
 
     /// Reads a big-endian number of 1, 2, 4 or 8 bytes.

@@ -177,7 +177,7 @@ fn native_requests() -> Vec<RequestBody> {
         Command::Compact { below: u64::MAX },
         Command::LimitHistory { bytes: u64::MAX },
         Command::Load { attempt: 1, step: Box::new(LoadStep::Read(keys())) },
-        Command::use_level(7),
+        Command::UseLevel { level: 7, closed: false },
         Command::Advance,
         Command::Txn(txn()).restricted(Restrictions { no_growth: true, ..Restrictions::default() }),
         Command::Step(Box::new(Step::Defer { reason: String::new() })),

@@ -58,8 +58,7 @@ impl ClusterMap {
     ///
     /// # Errors
     /// See [`change`](Self::change).
-    #[doc(hidden)]
-    pub fn change_with_replaced(
+    pub(super) fn change_with_replaced(
         &self,
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,

@@ -129,7 +129,7 @@ impl Machine {
                 State::Whole(row) => Some(row.clone()),
                 State::Prefix(..) => unreachable!("a transaction keeps the records that it replaces"),
             };
-            self.rows.replace(Key::new(change.key()), old);
+            self.rows.replace(change.key(), old);
         }
         if mutant!(UndoneTxnEmits) { self.commit() } else { self.changes.clear() }
     }
@@ -292,7 +292,7 @@ impl Machine {
 
     /// Deletes an existing key, and notes the change.
     pub(super) fn delete(&mut self, key: Key) {
-        let old = self.rows.replace(key.clone(), None);
+        let old = self.rows.replace(key.as_slice(), None);
         assert!(old.is_some(), "only existing keys are deleted");
         self.note(old.into(), State::Absent);
         self.deleted.push(key);

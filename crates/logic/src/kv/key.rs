@@ -13,7 +13,7 @@ pub(super) const RESERVED_END: &[u8] = b"_quorate0";
 
 /// A key. Short keys are stored inline in the nodes of an index, so a comparison stays within the node, and copying a
 /// shared node changes no reference counts.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Inline { length: u8, bytes: [u8; INLINE] },
     Shared(Arc<[u8]>),
@@ -48,14 +48,6 @@ pub fn quoted(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_LENGTH)]);
     format!("{text:?}{}", if bytes.len() > MAX_LENGTH { "..." } else { "" })
 }
-
-impl PartialEq for Key {
-    fn eq(&self, other: &Self) -> bool {
-        self.as_slice() == other.as_slice()
-    }
-}
-
-impl Eq for Key {}
 
 impl PartialOrd for Key {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {

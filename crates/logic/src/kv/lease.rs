@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::limits::{SESSION_WINDOW, caps};
+use super::limits::{Limit, SESSION_WINDOW, at_most, caps};
 use super::op::{KvError, LeaseId, Outcome};
 
 /// A lease.
@@ -112,6 +112,11 @@ impl Leases {
         self.sessions
     }
 
+    /// Checks that this many more leases stay within the cap.
+    pub(super) fn check_room_for(&self, more: usize) -> Result<(), KvError> {
+        at_most(Limit::Leases, "number of leases", caps::LEASES, (self.table.len() + more) as u64)
+    }
+
     /// Adds a new lease.
     pub(super) fn add(&mut self, id: LeaseId, lease: Lease) {
         self.bytes += lease.bytes;
@@ -155,13 +160,12 @@ impl Leases {
         }
     }
 
-    /// Removes a lease. Returns whether it existed.
-    pub(super) fn remove(&mut self, id: LeaseId) -> bool {
-        let Some(lease) = self.table.remove(&id) else { return false };
+    /// Removes a lease, if it exists.
+    pub(super) fn remove(&mut self, id: LeaseId) {
+        let Some(lease) = self.table.remove(&id) else { return };
         self.bytes -= lease.bytes;
         self.sessions -= u64::from(lease.window > 0);
         self.by_deadline.remove(&(lease.deadline_ms(), id));
-        true
     }
 
     /// Returns the leases that have expired at this time, the earliest first.

@@ -232,7 +232,7 @@ impl Machine {
         self.revision += u64::from(!self.last_load.is_closed());
         self.forget_history();
         for key in self.keys_of_users().map(Key::new).collect::<Vec<_>>() {
-            self.rows.replace(key, None);
+            self.rows.replace(key.as_slice(), None);
         }
         let leases = self.leases.table().iter().filter(|(_, lease)| lease.window == 0).map(|(id, _)| *id);
         for lease in leases.filter(|id| self.rows.keys_of_lease(*id).next().is_none()).collect::<Vec<_>>() {
@@ -245,12 +245,7 @@ impl Machine {
     fn check_loaded(&self, leases: &[LoadedLease], records: &[Record]) -> Result<(), KvError> {
         let count = (leases.len() + records.len()) as u64;
         at_most(Limit::TxnOps, "number of loaded records and leases", caps::TXN_OPS, count)?;
-        at_most(
-            Limit::Leases,
-            "number of leases",
-            caps::LEASES,
-            (self.leases.table().len() + leases.len()) as u64,
-        )?;
+        self.leases.check_room_for(leases.len())?;
         if let Some(LoadedLease { lease, .. }) = leases.iter().find(|loaded| loaded.lease.shard != self.shard)
         {
             return Err(KvError::Malformed(format!("the lease {lease} belongs to another shard")));
@@ -283,7 +278,7 @@ impl Machine {
         }
         for record in records {
             let row = (record.version > 0).then(|| Row::of_record(record, self.time_ms));
-            self.rows.replace(Key::new(&record.key), row);
+            self.rows.replace(&record.key, row);
             // Reads of the past rely on no record being newer than the store.
             self.revision = self.revision.max(record.modified);
             self.unlimited_effort += record.payload() as u64 + RECORD_OVERHEAD;
@@ -292,8 +287,7 @@ impl Machine {
     }
 
     fn open_loaded(&mut self, after: Revision) -> Result<(), KvError> {
-        let first = LeaseId { shard: Default::default(), revision: 0 };
-        if self.rows.leased_from(first).any(|(lease, _)| !self.leases.table().contains_key(&lease)) {
+        if self.rows.leased().any(|(lease, _)| !self.leases.table().contains_key(&lease)) {
             return Err(KvError::LeaseExpired);
         }
         self.renew_all_leases();

@@ -8,7 +8,7 @@ use super::history::History;
 use super::journal::{Change, Journal};
 use super::key::Key;
 use super::lease::{Lease, Leases};
-use super::limits::{Limit, at_most, caps};
+use super::limits::caps;
 use super::load::LastLoad;
 use super::op::{
     Command, KvError, LeaseId, LoadStep, LogCommand, Op, OpResult, Outcome, Record, Renewal, Reply,
@@ -323,9 +323,8 @@ impl Machine {
     /// a lease.
     pub fn locks(&self) -> BTreeMap<String, HeldLock> {
         const MAX_RECORDS: usize = 1000;
-        let first = LeaseId { shard: ShardId::default(), revision: 0 };
         let mut locks: BTreeMap<String, HeldLock> = BTreeMap::new();
-        for (lease, key) in self.rows.leased_from(first).take(MAX_RECORDS) {
+        for (lease, key) in self.rows.leased().take(MAX_RECORDS) {
             // A client's entry in the queue for a lock; see `Client::lock`.
             let suffix = format!("//{lease}");
             let Some(name) = key.as_slice().strip_suffix(suffix.as_bytes()) else { continue };
@@ -543,8 +542,7 @@ impl Machine {
 
     /// Grants a lease with the chosen ID, or with a new one.
     fn grant(&mut self, chosen: Option<LeaseId>, ttl_ms: u64, window: u32) -> Result<OpResult, KvError> {
-        let asked = self.leases.table().len() as u64 + 1;
-        at_most(Limit::Leases, "number of leases", caps::LEASES, asked)?;
+        self.leases.check_room_for(1)?;
         let lease = match chosen {
             Some(lease) if lease.shard != self.shard || lease.revision == 0 => {
                 let text = format!("{lease} is not a valid lease ID; use {}:N, with N above 0", self.shard.0);

@@ -661,12 +661,6 @@ pub enum Command {
 }
 
 impl Command {
-    /// Creates a [`Command::UseLevel`] that leaves the store open.
-    #[doc(hidden)]
-    pub fn use_level(level: Level) -> Command {
-        Command::UseLevel { level, closed: false }
-    }
-
     /// Returns the feature level that the command requires.
     pub fn level(&self) -> Level {
         match self {

@@ -56,13 +56,13 @@ impl Rows {
 
     /// Replaces or removes a record, and returns the old one. `row` must have the key `key`. Replacing it again with
     /// the returned one undoes the change.
-    pub(super) fn replace(&mut self, key: Key, row: Option<Row>) -> Option<Row> {
+    pub(super) fn replace(&mut self, key: &[u8], row: Option<Row>) -> Option<Row> {
         match row {
-            Some(row) => self.put(key.as_slice(), |_| row),
+            Some(row) => self.put(key, |_| row),
             None => {
-                let old = self.map.remove(key.as_slice());
-                self.reserved -= u64::from(old.is_some() && is_reserved(key.as_slice()));
-                self.note_replaced(key.as_slice(), old.as_ref(), Expiry::Never);
+                let old = self.map.remove(key);
+                self.reserved -= u64::from(old.is_some() && is_reserved(key));
+                self.note_replaced(key, old.as_ref(), Expiry::Never);
                 old
             }
         }
@@ -122,12 +122,12 @@ impl Rows {
         self.by_expiry.iter().take_while(move |(expiry, _)| is_due(expiry)).map(|(_, key)| key)
     }
 
-    /// Returns the records with this lease or a later one, sorted by lease.
-    pub(super) fn leased_from(&self, lease: LeaseId) -> impl Iterator<Item = (LeaseId, &Key)> {
-        self.leased_from_key(lease, b"")
+    /// Returns the records that have a lease, sorted by lease.
+    pub(super) fn leased(&self) -> impl Iterator<Item = (LeaseId, &Key)> {
+        self.leased_from_key(LeaseId { shard: Default::default(), revision: 0 }, b"")
     }
 
-    /// Like [`leased_from`](Self::leased_from), without the records of this lease before `start`.
+    /// Like [`leased`](Self::leased), from the key `start` of this lease on.
     pub(super) fn leased_from_key<'a>(
         &'a self,
         lease: LeaseId,
@@ -142,6 +142,6 @@ impl Rows {
 
     /// Returns the records of the lease.
     pub(super) fn keys_of_lease(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
-        self.leased_from(lease).take_while(move |(other, _)| *other == lease).map(|(_, key)| key)
+        self.leased_from_key(lease, b"").take_while(move |(other, _)| *other == lease).map(|(_, key)| key)
     }
 }

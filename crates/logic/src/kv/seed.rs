@@ -1,6 +1,5 @@
 //! Builds a store from records and leases that no log of this shard has written.
 
-use super::key::Key;
 use super::lease::Lease;
 use super::machine::Machine;
 use super::op::{LeaseId, Outcome, Record, Revision};
@@ -22,7 +21,6 @@ pub struct SeedSession {
 
 impl Seed {
     /// Starts an empty store with this applied index, revision and log time.
-    #[doc(hidden)]
     pub fn new(shard: ShardId, applied: Index, revision: Revision, time_ms: u64) -> Seed {
         let mut machine = Machine::new(shard);
         machine.applied = applied;
@@ -33,7 +31,6 @@ impl Seed {
     }
 
     /// Lets the history begin at the revision of the store, which then counts changes instead of entries.
-    #[doc(hidden)]
     pub fn with_history(mut self) -> Seed {
         self.0.has_history = true;
         self.0.last_lease = self.0.revision;
@@ -44,7 +41,6 @@ impl Seed {
     ///
     /// # Panics
     /// If the lease exists, or the shard could grant it again.
-    #[doc(hidden)]
     pub fn add_lease(&mut self, id: LeaseId, ttl_ms: u64, left_ms: u64, session: Option<SeedSession>) {
         assert!(
             self.0.has_history || id.revision <= self.0.revision,
@@ -61,17 +57,15 @@ impl Seed {
     }
 
     /// Adds a record, whose time to live is the remaining one. Returns `false`, and changes nothing, if the key exists.
-    #[doc(hidden)]
     pub fn add_record(&mut self, record: &Record) -> bool {
         if self.0.rows.get(&record.key).is_some() {
             return false;
         }
-        self.0.rows.replace(Key::new(&record.key), Some(Row::of_record(record, self.0.time_ms)));
+        self.0.rows.replace(&record.key, Some(Row::of_record(record, self.0.time_ms)));
         true
     }
 
     /// Returns the store.
-    #[doc(hidden)]
     pub fn finish(self) -> Machine {
         self.0
     }

@@ -274,8 +274,7 @@ impl<'a> Reader<'a> {
     fn item(&mut self) -> Result<(u8, &'a [u8]), &'static str> {
         let [tag] = self.array()?;
         let length = self.u32()? as usize;
-        let (body, rest) = self.0.split_at_checked(length).ok_or("a truncated item")?;
-        self.0 = rest;
+        let body = self.0.split_off(..length).ok_or("a truncated item")?;
         Ok((tag, body))
     }
 }

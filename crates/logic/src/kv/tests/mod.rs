@@ -21,6 +21,13 @@ use crate::ids::ShardId;
 
 pub(super) const SHARD: ShardId = ShardId(7);
 
+impl Command {
+    /// Creates a [`Command::UseLevel`] that leaves the store open.
+    pub(crate) fn use_level(level: crate::features::Level) -> Command {
+        Command::UseLevel { level, closed: false }
+    }
+}
+
 /// A machine, and the time and user of the next command.
 pub(super) struct Rig {
     pub(super) machine: Machine,
