@@ -103,11 +103,12 @@ impl Stage {
         place: Place,
     ) -> Result<(), Error> {
         let shown = source.display().to_string();
-        archive::check(&shown, source, archive.is_zip).map_err(|failure| Error::Path(failure.message))?;
+        let unpack = |to: Option<&Path>| archive::unpack(&shown, source, archive.is_zip, to, &|| Ok(()));
+        // Checks the whole archive before anything is written or shipped.
+        unpack(None).map_err(Error::path)?;
         if place == Place::OldCluster {
             let target = self.directory.join(&archive.name);
-            archive::unpack(&shown, source, archive.is_zip, &target, &|| Ok(()))
-                .map_err(|failure| Error::Path(failure.message))?;
+            unpack(Some(&target)).map_err(Error::path)?;
             self.files.push(utf8(&target)?);
             return Ok(());
         }

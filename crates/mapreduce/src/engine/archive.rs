@@ -16,6 +16,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::block::corrupt;
 use super::decompress;
 use super::input::task_failure_in;
 use super::stream::make_runnable;
@@ -37,29 +38,12 @@ const GNU_INCREMENTAL_DIRECTORY: u8 = b'D';
 /// Called for each piece of work. An error ends the work.
 pub type Step<'a> = &'a dyn Fn() -> Result<(), TaskFailure>;
 
-/// Checks the entries and the limits of an archive without writing anything.
+/// Unpacks an archive into the new directory `root`, which the caller must remove, also after an error. Without a
+/// directory, it only checks the entries and the limits.
 ///
 /// # Errors
-/// If it cannot be unpacked. The message names it as `name`.
-pub fn check(name: &str, archive: &Path, is_zip: bool) -> Result<(), TaskFailure> {
-    read(name, archive, is_zip, None, &|| Ok(()))
-}
-
-/// Unpacks an archive into a new directory, which the caller must remove, also after an error.
-///
-/// # Errors
-/// Those of [`check`], of the file system, and of `step`.
+/// Those of the archive, which the message names as `name`, of the file system, and of `step`.
 pub fn unpack(
-    name: &str,
-    archive: &Path,
-    is_zip: bool,
-    directory: &Path,
-    step: Step<'_>,
-) -> Result<(), TaskFailure> {
-    read(name, archive, is_zip, Some(directory), step)
-}
-
-fn read(
     name: &str,
     archive: &Path,
     is_zip: bool,
@@ -86,13 +70,9 @@ fn read(
     })
 }
 
-fn invalid(text: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text)
-}
-
 fn unsupported(name: &[u8], what: &str) -> io::Error {
     let name = OsStr::from_bytes(name);
-    invalid(format!(
+    corrupt(format!(
         "its entry {name:?} {what}, which is not supported; pack the files with tar --format=gnu"
     ))
 }
@@ -230,7 +210,7 @@ impl Tree<'_> {
         let is_directory = matches!(kind, Kind::Directory);
         let was_directory = self.is_directory.insert(hash(&path), is_directory);
         if was_directory == Some(!is_directory) {
-            return Err(invalid(format!("only one of its entries {path:?} is a directory")));
+            return Err(corrupt(format!("only one of its entries {path:?} is a directory")));
         }
         let Some(root) = self.root else { return Ok(()) };
         let target = root.join(&path);
@@ -248,7 +228,7 @@ impl Tree<'_> {
             Kind::File(modified) => {
                 let mut file = File::create_new(&target)?;
                 if self.copy(&mut data.take(size + 1), &mut file)? != size {
-                    return Err(invalid(format!("its entry {path:?} does not have the size in its header")));
+                    return Err(corrupt(format!("its entry {path:?} does not have the size in its header")));
                 }
                 if let Some(time) = modified.and_then(|since| UNIX_EPOCH.checked_add(since)) {
                     file.set_modified(time)?;
@@ -275,7 +255,7 @@ impl Tree<'_> {
         } else {
             return Ok(());
         };
-        Err(invalid(format!("{limit}; unpack it to a path that all workers share")))
+        Err(corrupt(format!("{limit}; unpack it to a path that all workers share")))
     }
 
     /// Creates the directories above an entry that have no entry before it.
@@ -285,7 +265,7 @@ impl Tree<'_> {
             match self.is_directory.get(&hash(parent)) {
                 Some(true) => break,
                 Some(false) => {
-                    return Err(invalid(format!("its entry {path:?} is below {parent:?}, a link or a file")));
+                    return Err(corrupt(format!("its entry {path:?} is below {parent:?}, a link or a file")));
                 }
                 None => missing.push(parent),
             }
@@ -305,7 +285,7 @@ impl Tree<'_> {
             return Ok(path);
         }
         let target = OsStr::from_bytes(target);
-        Err(invalid(format!("its entry {link:?} is a hard link to {target:?}, which is not in the archive")))
+        Err(corrupt(format!("its entry {link:?} is a hard link to {target:?}, which is not in the archive")))
     }
 
     fn copy(&mut self, data: &mut dyn Read, file: &mut File) -> io::Result<u64> {
@@ -325,11 +305,11 @@ impl Tree<'_> {
 /// Returns the path of an entry below the directory. As with `tar`, a slash at its start is dropped.
 fn inside(name: &[u8]) -> io::Result<PathBuf> {
     if name.len() > MAX_PATH_BYTES {
-        return Err(invalid(format!("the name of an entry has more than {MAX_PATH_BYTES} bytes")));
+        return Err(corrupt(format!("the name of an entry has more than {MAX_PATH_BYTES} bytes")));
     }
     let path = Path::new(OsStr::from_bytes(name));
     if path.components().any(|part| part == Component::ParentDir) {
-        return Err(invalid(format!("the path {path:?} in it leads out of its directory")));
+        return Err(corrupt(format!("the path {path:?} in it leads out of its directory")));
     }
     Ok(path.components().filter(|part| matches!(part, Component::Normal(_))).collect())
 }
@@ -351,7 +331,7 @@ impl Read for Limited<'_> {
         let read = self.content.read(buffer)?;
         let left = self.allowed.get().checked_sub(read as u64);
         let too_long =
-            || invalid(format!("it has more than {} MiB between two entries", MAX_HEADER_BYTES >> 20));
+            || corrupt(format!("it has more than {} MiB between two entries", MAX_HEADER_BYTES >> 20));
         self.allowed.set(left.ok_or_else(too_long)?);
         Ok(read)
     }

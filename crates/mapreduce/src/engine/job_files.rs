@@ -58,9 +58,7 @@ impl JobFiles {
     fn add(&mut self, name: String, source: PathBuf) -> Result<(), String> {
         let mut pending = vec![(name, source)];
         while let Some((name, source)) = pending.pop() {
-            let failed = |error: io::Error| {
-                format!("cannot read {}: {error}; it is a file of the job", source.display())
-            };
+            let failed = |error| cannot_read(&source, &error);
             let kind = fs::metadata(&source).map_err(failed)?;
             if kind.is_dir() {
                 for entry in fs::read_dir(&source).map_err(failed)? {
@@ -97,9 +95,7 @@ impl JobFiles {
                 file.take(MAX_BYTES + 1 - offset as u64).read_to_end(&mut contents)?;
                 Ok(executable)
             });
-            let executable = read.map_err(|error| {
-                format!("cannot read {}: {error}; it is a file of the job", source.display())
-            })?;
+            let executable = read.map_err(|error| cannot_read(source, &error))?;
             if contents.len() as u64 > MAX_BYTES {
                 return Err(too_large(path));
             }
@@ -139,7 +135,7 @@ impl JobFiles {
                 }
             };
             let target = directory.join(format!("archive-{number}"));
-            archive::unpack(name, &source, *is_zip, &target, step)?;
+            archive::unpack(name, &source, *is_zip, Some(&target), step)?;
             self.files.push((name.clone(), target));
         }
         Ok(())
@@ -170,6 +166,10 @@ impl JobFiles {
         let _ = control.directory.set(path);
         Ok(())
     }
+}
+
+fn cannot_read(source: &Path, error: &io::Error) -> String {
+    format!("cannot read {}: {error}; it is a file of the job", source.display())
 }
 
 fn utf8(name: PathBuf) -> Result<String, String> {
