@@ -15,7 +15,7 @@ pub const MAP_INPUT_RECORDS: &str = "map input records";
 pub const MAP_INPUT_BYTES: &str = "map input bytes";
 /// Pairs that mappers have emitted.
 pub const MAP_OUTPUT_RECORDS: &str = "map output records";
-/// Pairs that remained after combining.
+/// Pairs that combining has removed: those that mappers have emitted, minus those in the map output.
 pub const COMBINED_RECORDS: &str = "combined records";
 /// Sorted runs that were written to disk because they did not fit into memory.
 pub const SPILLED_RUNS: &str = "spilled runs";
