@@ -1,6 +1,7 @@
 //! A shell command with its environment.
 
 use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
 use super::{hadoop, line_ends, process};
 use crate::engine::groups::Pairs;
@@ -48,9 +49,10 @@ impl Command<'_> {
         format!("attempt_{}_{}", self.task_id(), self.task.attempt.number - 1)
     }
 
-    /// Returns the name of its log, which is the ID of the attempt that it sees.
-    pub(super) fn log_name(&self) -> String {
-        self.attempt_id().replace('/', "_")
+    /// Returns the path of its log, which is named after the attempt that it sees. `None` if the job keeps no logs.
+    pub(super) fn log_path(&self) -> Option<PathBuf> {
+        let directory = self.task.options.log_directory.as_ref()?;
+        Some(Path::new(directory).join(self.attempt_id().replace('/', "_")))
     }
 
     /// Returns the variables that are added to the environment of the command.

@@ -9,7 +9,7 @@
 //! * `hadoop`: what differs for jobs that were written for Hadoop.
 //! * `process`: runs the command, writes its input and reads its output.
 //! * `programs`: makes shipped scripts run. `orphans`: kills commands if this process is killed.
-//! * `stderr`: reads counters and error messages from its standard error. `log`: keeps the rest.
+//! * `stderr`: reads counters and error messages from its standard error, and keeps the rest in a log.
 //! * `explain`: the error message if it fails.
 //!
 //! Invariants: a command that exits with a code other than 0 or is killed by a signal fails the attempt. When a task is
@@ -22,7 +22,6 @@ mod command;
 mod explain;
 mod hadoop;
 mod line_ends;
-mod log;
 mod orphans;
 mod process;
 mod programs;

@@ -8,7 +8,6 @@ use std::process::{Child, ChildStdout, ExitStatus, Stdio};
 use super::command::{Command, Feed};
 use super::explain::explain;
 use super::line_ends::LineEnds;
-use super::log::Log;
 use super::orphans::Guarded;
 use super::programs;
 use super::stderr::{Remarks, read_stderr};
@@ -158,7 +157,7 @@ fn communicate(
             }
             failure
         });
-        let stderr_reader = threads.spawn(move || read_stderr(stderr, Log::of(command), control));
+        let stderr_reader = threads.spawn(move || read_stderr(stderr, command.log_path(), control));
         let read = drain(stdout);
         if read.is_err() {
             control.kill_commands();

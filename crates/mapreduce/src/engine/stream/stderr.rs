@@ -1,11 +1,13 @@
 //! Reads the standard error of a command: parses `reporter:` lines, and keeps the end of the rest.
 
 use std::collections::VecDeque;
-use std::io::{self, BufRead, BufReader, Read};
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
 
-use super::log::Log;
 use crate::engine::task::Control;
 use crate::logic::counters::Counters;
+use crate::logic::options::{EARLIER_LOG, LOG_BYTES};
 use crate::logic::record::{STDERR_BYTES, TaskResult, keep_end};
 
 /// Longer lines are processed in pieces of this size, in bytes.
@@ -51,9 +53,10 @@ impl<R: Read> Read for Progressing<'_, R> {
 
 /// Reads until all processes of the command have closed its standard error. Returns what it added to counters, and the
 /// rest.
-pub(super) fn read_stderr(stderr: impl Read, mut log: Log, control: &Control) -> (Counters, Remarks) {
+pub(super) fn read_stderr(stderr: impl Read, log: Option<PathBuf>, control: &Control) -> (Counters, Remarks) {
     let mut counters = Counters::default();
     let mut decrements = Counters::default();
+    let mut unlogged = Vec::new();
     let mut tail = VecDeque::new();
     let mut stderr = BufReader::new(Progressing(stderr, control));
     let mut line = Vec::new();
@@ -61,7 +64,7 @@ pub(super) fn read_stderr(stderr: impl Read, mut log: Log, control: &Control) ->
         line.clear();
         // The next read may wait for a command that hangs.
         if !stderr.buffer().contains(&b'\n') {
-            log.flush();
+            flush_log(log.as_deref(), &mut unlogged);
         }
         let Ok(1..) = (&mut stderr).take(MAX_LINE_BYTES).read_until(b'\n', &mut line) else { break };
         let counter = line.strip_prefix(COUNTER_PREFIX).map(String::from_utf8_lossy);
@@ -72,15 +75,35 @@ pub(super) fn read_stderr(stderr: impl Read, mut log: Log, control: &Control) ->
                 decrements.add(group, name, size);
             }
         } else if !line.starts_with(STATUS_PREFIX) {
-            log.add(&line);
+            unlogged.extend(&line);
             tail.extend(&line);
             let surplus = tail.len().saturating_sub(STDERR_BYTES);
             tail.drain(..surplus);
         }
     }
-    log.flush();
+    flush_log(log.as_deref(), &mut unlogged);
     let tail: Vec<u8> = tail.into();
     (counters, Remarks { decrements, tail: String::from_utf8_lossy(&tail).trim_end().to_string() })
+}
+
+/// Moves lines to the log of the attempt, if the job keeps logs. The file exists only once there is something in it.
+fn flush_log(path: Option<&Path>, lines: &mut Vec<u8>) {
+    if let Some(path) = path
+        && !lines.is_empty()
+    {
+        // A log is no reason to fail a task, and a worker may not have the directory.
+        let _ = append_to_log(path, lines);
+    }
+    lines.clear();
+}
+
+fn append_to_log(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::options().append(true).create(true).open(path)?;
+    file.write_all(bytes)?;
+    if file.metadata()?.len() >= LOG_BYTES {
+        fs::rename(path, path.with_extension(EARLIER_LOG))?;
+    }
+    Ok(())
 }
 
 /// Parses `group,name,amount`. The name may contain commas.
@@ -99,7 +122,7 @@ mod tests {
         let control = Control::default();
         let text = "reporter:counter:g,n,2\nhello\nreporter:counter:g,n,3\nreporter:status:half way\n\
                     reporter:counter:g,n,x\nreporter:counter:g,a,b,1\nbye\n";
-        let (counters, Remarks { tail, .. }) = read_stderr(text.as_bytes(), Log::default(), &control);
+        let (counters, Remarks { tail, .. }) = read_stderr(text.as_bytes(), None, &control);
         assert_eq!((counters.get("g", "n"), counters.get("g", "a,b")), (5, 1));
         assert_eq!(tail, "hello\nreporter:counter:g,n,x\nbye");
         assert!(control.progress().steps > 0);
@@ -108,7 +131,7 @@ mod tests {
     #[test]
     fn only_the_end_is_kept() {
         let text = "x".repeat(1 << 20) + "\nthe end\n";
-        let (_, Remarks { tail, .. }) = read_stderr(text.as_bytes(), Log::default(), &Control::default());
+        let (_, Remarks { tail, .. }) = read_stderr(text.as_bytes(), None, &Control::default());
         assert!(tail.len() <= STDERR_BYTES && tail.ends_with("x\nthe end"), "{tail}");
     }
 }
