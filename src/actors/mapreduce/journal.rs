@@ -196,12 +196,8 @@ impl Journal {
     /// # Errors
     /// When the store is unavailable, or another coordinator has become active.
     pub async fn create(&self, job: JobId, head: &JobHeader, pieces: Vec<Bytes>) -> Result<(), StoreError> {
-        let puts: Vec<Op> =
-            pieces.into_iter().zip(0..).map(|(piece, n)| put(job, &format!("plan/{n:010}"), piece)).collect();
-        for batch in puts.chunks(PIECES_PER_BATCH) {
-            self.write(batch.to_vec()).await?;
-        }
-        self.write(vec![put(job, "head", encode(head))]).await
+        self.put_numbered(&job_key(job, "plan/"), 0, pieces).await?;
+        self.write(vec![Op::put(job_key(job, "head"), encode(head))]).await
     }
 
     /// Appends records of a job, starting with value number `next`. Returns the new values.
@@ -215,16 +211,19 @@ impl Journal {
         records: Vec<(u64, JobEvent)>,
     ) -> Result<History, StoreError> {
         let history = encode_records(records);
-        let puts: Vec<Op> = history
-            .values
-            .iter()
-            .zip(next..)
-            .map(|((_, value), number)| put(job, &format!("log/{number:010}"), value.clone()))
-            .collect();
+        let values = history.values.iter().map(|(_, value)| value.clone()).collect();
+        self.put_numbered(&job_key(job, "log/"), next, values).await?;
+        Ok(history)
+    }
+
+    /// Writes values to keys that consist of a prefix and a number, starting with `first`.
+    async fn put_numbered(&self, prefix: &str, first: u64, values: Vec<Bytes>) -> Result<(), StoreError> {
+        let put = |(value, number)| Op::put(format!("{prefix}{number:010}"), value);
+        let puts: Vec<Op> = values.into_iter().zip(first..).map(put).collect();
         for batch in puts.chunks(PIECES_PER_BATCH) {
             self.write(batch.to_vec()).await?;
         }
-        Ok(history)
+        Ok(())
     }
 
     /// Deletes a job. The header is deleted first, so that the job never exists in part.
@@ -233,7 +232,7 @@ impl Journal {
     /// As for [`create`](Self::create).
     pub async fn remove(&self, job: JobId) -> Result<(), StoreError> {
         // Of the names of its keys, `head` is the first in alphabetical order.
-        self.delete_prefix(job_key(job, "")).await
+        self.delete_prefix(job_key(job, "").into()).await
     }
 
     /// Stores a chunk of shipped files.
@@ -381,12 +380,8 @@ fn key(name: &str) -> Bytes {
     format!("{PREFIX}{name}").into()
 }
 
-fn job_key(job: JobId, name: &str) -> Bytes {
-    key(&format!("job/{:010}/{name}", job.0))
-}
-
-fn put(job: JobId, name: &str, value: Bytes) -> Op {
-    Op::put(job_key(job, name), value)
+fn job_key(job: JobId, name: &str) -> String {
+    format!("{PREFIX}job/{:010}/{name}", job.0)
 }
 
 fn keys_below(prefix: Bytes) -> Range {
@@ -447,16 +442,14 @@ mod tests {
         let whole_batch = PIECES_PER_BATCH as i64 * (longest + 2 * limit("max_key_bytes"));
         assert!(whole_batch <= limit("max_txn_bytes"), "{whole_batch}");
         let name = format!("plan/{:010}", u64::from(u32::MAX));
-        assert!(
-            put(JobId(u32::MAX.into()), &name, Bytes::new()).key().len() as i64 <= limit("max_key_bytes")
-        );
+        assert!(job_key(JobId(u32::MAX.into()), &name).len() as i64 <= limit("max_key_bytes"));
     }
 
     #[test]
     fn keys_are_parsed() {
         for name in ["head", "plan/0000000003", "log/0000000012"] {
-            let op = put(JobId(7), name, Bytes::new());
-            assert_eq!(parse_key(op.key()), Some((JobId(7), name.to_owned())));
+            let key = job_key(JobId(7), name);
+            assert_eq!(parse_key(key.as_bytes()), Some((JobId(7), name.to_owned())));
         }
         assert_eq!(parse_key(b"_quorate/mapreduce/coordinator"), None);
         assert_eq!(parse_key(b"job/1/head"), None);

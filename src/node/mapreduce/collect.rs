@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, Registry, Tree};
-use tokio::sync::oneshot;
 
 use super::FETCH_TIMEOUT;
 use crate::actors::common::background::Background;
@@ -153,36 +152,27 @@ async fn collect_with(client: &Client, collector: Arc<Collector>) -> Result<Coll
         let (parts, naming) = client.job_named_parts(job).await?;
         if parts.is_empty() {
             let summary = client.job(job).await?;
-            if let Some(text) = shared_output(&summary) {
+            let status = &summary.status;
+            if let Some(text) = shared_output(&summary).or_else(|| no_output(job, status)) {
                 return Err(CollectError::NoOutput(text));
             }
-            let status = summary.status;
-            match status.state {
-                // A job without input and reducers has no output files.
-                JobState::Succeeded if status.map.tasks + status.reduce.tasks == 0 => {}
-                _ => match no_output(job, &status) {
-                    Some(text) => return Err(CollectError::NoOutput(text)),
-                    None => {
-                        tokio::time::sleep(POLL_INTERVAL).await;
-                        continue;
-                    }
-                },
+            // A job without input and reducers has no output files.
+            if status.state != JobState::Succeeded || status.map.tasks + status.reduce.tasks > 0 {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
             }
         }
         while let Some(part) = parts.get(files.len()) {
-            let (reply, fetched) = oneshot::channel();
             let collector = collector.clone();
             let wanted = part.clone();
-            disk.run(move || drop(reply.send(fetch_part(&collector, &wanted, naming))));
+            let fetched = disk.ask(move || fetch_part(&collector, &wanted, naming));
             let panicked = |_| Err(TaskFailure::machine("the thread that fetches has panicked").into());
             match fetched.await.unwrap_or_else(panicked) {
                 Ok(file) => {
                     files.push(file);
                     failures = 0;
                 }
-                Err(FetchError::Task(failure)) => {
-                    return Err(CollectError::Failed(local_text(job, &failure)));
-                }
+                Err(FetchError::Task(failure)) => return Err(local_error(job, &failure)),
                 Err(error) => {
                     failures += 1;
                     if failures == MAX_FAILURES {
@@ -206,7 +196,7 @@ async fn collect_with(client: &Client, collector: Arc<Collector>) -> Result<Coll
             }
         }
         if files.len() == parts.len() {
-            collector.output.succeed().map_err(|failure| CollectError::Failed(local_text(job, &failure)))?;
+            collector.output.succeed().map_err(|failure| local_error(job, &failure))?;
             // From here on the output must be kept: the cluster may have received the notification and deleted its
             // copy.
             let notify_error = client.job_collected(job).await.err();
@@ -216,11 +206,11 @@ async fn collect_with(client: &Client, collector: Arc<Collector>) -> Result<Coll
 }
 
 /// Explains a failure of this machine, such as a full disk.
-fn local_text(job: JobId, failure: &TaskFailure) -> String {
-    format!(
+fn local_error(job: JobId, failure: &TaskFailure) -> CollectError {
+    CollectError::Failed(format!(
         "{}. Job {job} has succeeded, and its output is kept: fetch it with `quorate mr collect {job}`",
         failure.message
-    )
+    ))
 }
 
 /// Fetches one part and moves it to its final path.
