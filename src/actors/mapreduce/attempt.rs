@@ -21,7 +21,7 @@ use crate::mapreduce::reduce::run_reduce;
 use crate::mapreduce::run_file::Source;
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::mapreduce::task::{CancelOnDrop, Control, Env, Task, catch_panics};
-use crate::mapreduce::workspace::Directories;
+use crate::mapreduce::workspace::WORK;
 use crate::messages::mapreduce::{Extent, Order, TaskInput};
 
 /// The interval at which a waiting attempt checks whether it should stop.
@@ -102,23 +102,13 @@ impl Attempt {
         }
         shared.iter().try_for_each(|shared| shared.check(store.worker()))?;
         let scratch = store.create_scratch_dir(self.work).map_err(|error| disk_failure(&error))?;
-        let options = setup.job.options().map_err(TaskFailure::permanent)?;
-        let directories = if setup.job.runs_commands() && !options.worker_directory {
-            files.directories(
-                self.work.job,
-                &setup.shipped,
-                &options,
-                &store.files_dir(self.work.job),
-                control,
-            )?
-        } else {
-            Directories::Current
-        };
+        let files_dir = store.files_dir(self.work.job);
+        let directories = files.directories(self.work.job, setup, &files_dir, control)?;
         let shared = if setup.writes_output(attempt.task) { shared } else { None };
         let attempts = shared.as_ref().map_or(&*scratch, SharedOutput::attempts).to_owned();
         let env = Env { scratch, attempts, memory_bytes: *memory_bytes, functions: functions.clone() };
         let task = Task { setup: setup.clone(), attempt, worker: Some(store.worker()) };
-        let output = directories.run(&env.scratch, control, || match input {
+        let output = directories.run(&env.scratch.join(WORK), control, || match input {
             TaskInput::Split(split) => Ok(run_map(&task, &split, &env, control)?),
             _ => {
                 let collected = self.collect_sources(&env.scratch)?;

@@ -12,7 +12,6 @@ mod answers;
 mod budget;
 mod chunks;
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -189,7 +188,6 @@ impl Handler<Incoming> for CoordinatorActor {
             ctx.run_interval(TICK, Self::tick);
             self.request_status(ctx);
         }
-        let mut requests = VecDeque::new();
         while let Some(ask) = incoming.take() {
             // All requests are idempotent, so a client whose request is dropped can repeat it.
             let caller = Caller::new(ask.reply, ask.request.id, Kind::Read);
@@ -202,17 +200,13 @@ impl Handler<Incoming> for CoordinatorActor {
                 RequestBody::MapReduce(MapReduceRequest::Download { upload, chunk }) => {
                     self.transfer_chunk(caller, upload, chunk, None, ctx);
                 }
-                RequestBody::MapReduce(request) => requests.push_back((caller, request)),
+                RequestBody::MapReduce(request) => match &mut self.active {
+                    Some(active) => active.queue.push_back((caller, request)),
+                    None => caller.answer(Err(self.refusal())),
+                },
                 _ => caller.answer(Err(ServerError::Invalid("not for the coordinator".to_owned()))),
             }
         }
-        let Some(active) = &mut self.active else {
-            for (caller, _) in requests {
-                caller.answer(Err(self.refusal()));
-            }
-            return;
-        };
-        active.enqueue(requests);
         self.process_requests(ctx);
     }
 }

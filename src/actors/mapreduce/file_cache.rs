@@ -16,7 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::worker::CallCoordinator;
 use crate::logic::mapreduce::failure::TaskFailure;
-use crate::logic::mapreduce::options::JobOptions;
+use crate::logic::mapreduce::job::Setup;
 use crate::logic::mapreduce::record::JobId;
 use crate::logic::mapreduce::shipped::{Archive, ShippedFile, ShippedFiles};
 use crate::mapreduce::checksum::ChecksumWriter;
@@ -74,12 +74,15 @@ impl FileCache {
     pub(super) fn directories(
         &self,
         job: JobId,
-        shipped: &ShippedFiles,
-        options: &JobOptions,
+        setup: &Setup,
         directory: &Path,
         control: &Control,
     ) -> Result<Directories, TaskFailure> {
-        let files = self.get_unpacked(job, shipped, &options.archives, directory, control)?;
+        let options = setup.job.options().map_err(TaskFailure::permanent)?;
+        if !setup.job.runs_commands() || options.worker_directory {
+            return Ok(Directories::Current);
+        }
+        let files = self.get_unpacked(job, &setup.shipped, &options.archives, directory, control)?;
         if !options.isolated {
             return Ok(Directories::Linked(files));
         }

@@ -18,7 +18,7 @@ use crate::logic::features::NEWEST;
 use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::Setup;
 use crate::logic::mapreduce::record::{JobId, WorkerIncarnation};
-use crate::logic::mapreduce::report::{Ending, Report, Work, WorkerReport};
+use crate::logic::mapreduce::report::{Ending, Report, Work};
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::mapreduce::task::CancelOnDrop;
 use crate::messages::mapreduce::{MapReduceReply, MapReduceRequest, Order, TaskInput, TaskOrders};
@@ -150,7 +150,7 @@ impl<E: Executor> WorkerActor<E> {
             return self.report_after(REPORT_INTERVAL, ctx);
         }
         let reported: Vec<Work> = self.ended.keys().copied().collect();
-        let state = Report {
+        let report = Report {
             incarnation: self.incarnation,
             address,
             slots: self.spec.slots,
@@ -160,8 +160,7 @@ impl<E: Executor> WorkerActor<E> {
             keeps: self.keeps.iter().copied().collect(),
             knows: self.setups.keys().copied().collect(),
         };
-        let report = WorkerReport { state, level: NEWEST };
-        let reply = (self.spec.call)(MapReduceRequest::Report(Box::new(report.encode())));
+        let reply = (self.spec.call)(MapReduceRequest::Report(Box::new(report.with_level(NEWEST))));
         let handle = ctx.spawn(reply.into_actor(self).map(move |reply, worker, ctx| {
             worker.next = None;
             match reply {

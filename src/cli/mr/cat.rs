@@ -31,7 +31,7 @@ impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let mut out = Output::new(false);
         let to_error = |text| Failure::new(exit::REFUSED, text);
-        let written = cat_with(&self.inputs, self.bytes, self.reading.reading(), to_error, |line| {
+        let written = cat_with(&self.inputs, self.bytes, self.reading.options(), to_error, |line| {
             out.raw(line)?;
             out.raw(b"\n")
         });

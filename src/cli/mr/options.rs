@@ -73,15 +73,13 @@ impl WorkArgs {
         job.reducers = self.reducers;
         job.order = KeyOrder { numeric: self.numeric, reverse: self.reverse };
         job.compress = self.compress;
-        if let Some(codec) = self.compress_output {
-            job.compress_output(codec);
-        }
         if self.lab_names {
             job.output.form = Form::Labs;
         }
         job.exclude.clone_from(&self.exclude);
         job.allow_damaged = self.allow_damaged;
-        job.add_options(JobOptions { strict_input: self.strict_input, ..JobOptions::default() });
+        let &Self { compress_output: codec, strict_input, .. } = self;
+        job.add_options(JobOptions { codec, strict_input, ..JobOptions::default() });
         job.limits.split_bytes = self.split;
         job.limits.lines_per_task = self.lines_per_task;
         if self.whole_files {

@@ -2,10 +2,9 @@
 
 use crate::cli::output::warn;
 use crate::logic::mapreduce::counters::{Counters, TASK};
-use crate::logic::mapreduce::job::Job;
 use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::reading::{
-    FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS, Reading,
+    FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS,
 };
 use crate::logic::mapreduce::text::Encoding;
 
@@ -43,15 +42,10 @@ pub(super) struct ReadingArgs {
 }
 
 impl ReadingArgs {
-    pub(super) fn apply(&self, job: &mut Job) {
+    pub(super) fn options(&self) -> JobOptions {
         let Self { header, cr_ends_lines, encoding } = *self;
         let encoding = encoding.filter(|encoding| *encoding != Encoding::Utf8);
-        job.add_options(JobOptions { header, cr_ends_lines, encoding, ..JobOptions::default() });
-    }
-
-    pub(super) fn reading(&self) -> Reading {
-        let encoding = self.encoding.unwrap_or_default();
-        Reading { header: self.header, cr_ends_lines: self.cr_ends_lines, encoding, has_new_formats: false }
+        JobOptions { header, cr_ends_lines, encoding, ..JobOptions::default() }
     }
 }
 

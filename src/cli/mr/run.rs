@@ -223,7 +223,7 @@ impl Args {
             job.name.clone_from(name);
         }
         job.output.shared = self.shared_output.then(|| fastrand::u64(..));
-        self.reading.apply(&mut job);
+        job.add_options(self.reading.options());
         self.apply_key_fields(&mut job)?;
         self.work.apply(&mut job)?;
         if job.order.numeric && job.fields.key_fields > 1 && self.sort_key.is_empty() {

@@ -10,8 +10,8 @@ use super::line_reader::{LineReader, LineRules};
 use super::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Limits;
+use crate::logic::options::JobOptions;
 use crate::logic::problems::FileProblems;
-use crate::logic::reading::Reading;
 use crate::logic::split::{Compression, FileRange};
 
 /// Calls `line` for each line of the inputs, without its line ending. `bytes` selects the lines that begin in this
@@ -26,7 +26,7 @@ pub fn cat<E>(
     to_error: impl Fn(String) -> E,
     line: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<FileProblems, E> {
-    cat_with(inputs, bytes, Reading::default(), to_error, line)
+    cat_with(inputs, bytes, JobOptions::default(), to_error, line)
 }
 
 /// Like [`cat`], with the options of a job.
@@ -34,7 +34,7 @@ pub fn cat<E>(
 pub fn cat_with<E>(
     inputs: &[String],
     bytes: Option<Range<u64>>,
-    reading: Reading,
+    options: JobOptions,
     to_error: impl Fn(String) -> E,
     mut line: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<FileProblems, E> {
@@ -51,7 +51,8 @@ pub fn cat_with<E>(
         found.inspect_objects(0, &control).map_err(failed)?;
     }
     let Found { files, skipped, has_new_formats } = found;
-    let rules = LineRules::new(Reading { has_new_formats, ..reading }, *Limits::RECORD_BYTES.end());
+    let options = JobOptions { has_new_formats, ..options };
+    let rules = LineRules::new(&options, *Limits::RECORD_BYTES.end());
     let bytes = bytes.unwrap_or(0..u64::MAX);
     for file in files {
         let mut range = FileRange::from(file);
@@ -68,7 +69,7 @@ pub fn cat_with<E>(
             if at >= bytes.end {
                 break;
             }
-            if at >= bytes.start || (at == 0 && reading.header) {
+            if at >= bytes.start || (at == 0 && options.header) {
                 line(text)?;
             }
         }

@@ -8,7 +8,8 @@ use super::input::{self, ChangeDetector, OpenInput};
 use super::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Limits;
-use crate::logic::reading::{FILES_LIKE_UTF16, FILES_WITH_CR, LINES_WITH_INVALID_CHARACTERS, Reading};
+use crate::logic::options::JobOptions;
+use crate::logic::reading::{FILES_LIKE_UTF16, FILES_WITH_CR, LINES_WITH_INVALID_CHARACTERS};
 use crate::logic::split::{Compression, FileRange, Format};
 use crate::logic::text::{Encoding, looks_like_utf16};
 
@@ -18,17 +19,17 @@ const READ_BYTES: usize = 256 << 10;
 /// How a file is divided into lines.
 #[derive(Clone, Copy)]
 pub(super) struct LineRules<'a> {
-    pub(super) reading: Reading,
+    pub(super) options: &'a JobOptions,
     /// Ends lines instead of LF and CR, unless it is empty. If two occurrences of it can overlap, only whole files can
     /// be read.
     pub(super) delimiter: &'a [u8],
     pub(super) max_line: usize,
 }
 
-impl LineRules<'_> {
+impl<'a> LineRules<'a> {
     /// Returns rules without a delimiter.
-    pub(super) fn new(reading: Reading, max_line: u32) -> Self {
-        Self { reading, delimiter: &[], max_line: max_line as usize }
+    pub(super) fn new(options: &'a JobOptions, max_line: u32) -> Self {
+        Self { options, delimiter: &[], max_line: max_line as usize }
     }
 }
 
@@ -99,18 +100,19 @@ impl<'a> LineReader<'a> {
     /// Opens a file at its start, or at the last code unit that begins before the range, or the length of the delimiter
     /// before the range.
     fn open_file(range: &'a FileRange, rules: LineRules<'a>, control: &'a Control) -> io::Result<Self> {
-        let LineRules { reading, delimiter, .. } = rules;
+        let LineRules { options, delimiter, .. } = rules;
         let end = range.offset.saturating_add(range.length);
         let (from, changes, format, encoding, offset) = if range.offset == 0 {
             let OpenInput { reader, changes } = input::open(range, control)?;
             let (format, from) = decompress::open(&range.file, reader)?;
-            (from, changes, format, reading.encoding, 0)
+            (from, changes, format, options.encoding.unwrap_or_default(), 0)
         } else {
-            let needs_head = reading.has_new_formats || input::local_path(&range.file).is_some();
+            // The first bytes of an object cost a request.
+            let needs_head = options.has_new_formats || input::local_path(&range.file).is_some();
             let head = if needs_head { input::head(range, control)? } else { Vec::new() };
             let format = Format::of(&range.file, &head).ok_or_else(decompress::unsupported)?;
             let mark = if delimiter.is_empty() { Encoding::of_mark(&head) } else { None };
-            let encoding = mark.map_or(reading.encoding, |(encoding, _)| encoding);
+            let encoding = mark.map_or(options.encoding.unwrap_or_default(), |(encoding, _)| encoding);
             let before = range.offset.saturating_sub(delimiter.len().max(1) as u64);
             let offset = before - before % encoding.width() as u64;
             let aligned = FileRange { offset: offset + 1, length: end - (offset + 1), ..range.clone() };
@@ -172,7 +174,7 @@ impl<'a> LineReader<'a> {
     /// If the rules ask for it, returns the first line of the file before the lines of the range, unless it is one of
     /// them. It is not counted.
     pub(super) fn repeat_header(&mut self) -> Result<(), TaskFailure> {
-        if self.rules.reading.header && self.range.offset > 0 {
+        if self.rules.options.header && self.range.offset > 0 {
             let start = FileRange { offset: 0, length: 1, ..self.range.clone() };
             let rules = LineRules { delimiter: &[], ..self.rules };
             let mut first = LineReader::open(&start, rules, self.control)?;
@@ -242,7 +244,7 @@ impl<'a> LineReader<'a> {
         if !self.rules.delimiter.is_empty() {
             return Ok(Some((offset, &self.buffer[line])));
         }
-        self.is_simple = self.encoding == Encoding::Utf8 && !self.rules.reading.cr_ends_lines;
+        self.is_simple = self.encoding == Encoding::Utf8 && !self.rules.options.cr_ends_lines;
         let mut line = &self.buffer[line];
         if self.encoding != Encoding::Utf8 {
             self.decoded.clear();
@@ -280,9 +282,9 @@ impl<'a> LineReader<'a> {
     /// Returns the first line ending at or after `from`, or else where the search must continue with more bytes.
     #[inline]
     fn search(&self, unread: &[u8], from: usize) -> Result<Range<usize>, usize> {
-        let LineRules { reading, delimiter, .. } = self.rules;
+        let LineRules { options, delimiter, .. } = self.rules;
         if delimiter.is_empty() {
-            return self.encoding.find_line_end(unread, from, reading.cr_ends_lines, self.at_end_of_file);
+            return self.encoding.find_line_end(unread, from, options.cr_ends_lines, self.at_end_of_file);
         }
         match memchr::memmem::find(&unread[from..], delimiter) {
             Some(at) => Ok(from + at..from + at + delimiter.len()),
@@ -380,9 +382,9 @@ impl<'a> LineReader<'a> {
     }
 
     fn too_long(&self) -> TaskFailure {
-        let LineRules { reading, max_line, .. } = self.rules;
+        let LineRules { options, max_line, .. } = self.rules;
         let line = &self.buffer[self.start..self.filled.min(self.start + max_line)];
-        let has_cr = !reading.cr_ends_lines && self.encoding.find_line_end(line, 0, true, false).is_ok();
+        let has_cr = !options.cr_ends_lines && self.encoding.find_line_end(line, 0, true, false).is_ok();
         let hint = if has_cr { "if CR is the line end of the file, use --cr-ends-lines; " } else { "" };
         TaskFailure::permanent(format!(
             "{}: the line at byte {} is longer than {max_line} bytes; {hint}{}",
@@ -425,16 +427,16 @@ mod tests {
     use crate::logic::split::cut;
 
     fn lines(range: &FileRange, max_line: u32) -> Result<Vec<(u64, Vec<u8>)>, TaskFailure> {
-        lines_with(range, Reading::default(), max_line)
+        lines_with(range, &JobOptions::default(), max_line)
     }
 
     fn lines_with(
         range: &FileRange,
-        reading: Reading,
+        options: &JobOptions,
         max_line: u32,
     ) -> Result<Vec<(u64, Vec<u8>)>, TaskFailure> {
         let control = Control::default();
-        let mut records = LineReader::open(range, LineRules::new(reading, max_line), &control)?;
+        let mut records = LineReader::open(range, LineRules::new(options, max_line), &control)?;
         let mut found = Vec::new();
         while let Some((offset, line)) = records.next()? {
             found.push((offset, line.to_vec()));
@@ -497,9 +499,9 @@ mod tests {
             };
             let file = tempfile::NamedTempFile::new().expect("a file");
             std::fs::write(file.path(), bytes).expect("written");
-            let reading = Reading { cr_ends_lines, ..Reading::default() };
+            let options = JobOptions { cr_ends_lines, ..JobOptions::default() };
             let parts = ranges(file.path(), size);
-            let found = parts.iter().flat_map(|part| lines_with(part, reading, 1024).expect("readable"));
+            let found = parts.iter().flat_map(|part| lines_with(part, &options, 1024).expect("readable"));
             let text = if cr_ends_lines { text.replace("\r\n", "\n").replace('\r', "\n") } else { text };
             let expected: Vec<_> = expected(text.as_bytes()).into_iter().map(|(_, line)| line).collect();
             prop_assert_eq!(found.map(|(_, line)| line).collect::<Vec<_>>(), expected);
@@ -526,8 +528,9 @@ mod tests {
         let range = ranges(file.path(), u64::MAX).remove(0);
         let control = Control::default();
         let read = |change: &dyn Fn()| {
-            let mut records = LineReader::open(&range, LineRules::new(Reading::default(), 1024), &control)
-                .expect("it is unchanged");
+            let options = JobOptions::default();
+            let mut records =
+                LineReader::open(&range, LineRules::new(&options, 1024), &control).expect("it is unchanged");
             change();
             while records.next().expect("readable").is_some() {}
             records.finish()
@@ -560,8 +563,9 @@ mod tests {
             let file = tempfile::Builder::new().suffix(".zst").tempfile().expect("a file");
             std::fs::write(file.path(), bytes).expect("written");
             let (range, control) = (ranges(file.path(), u64::MAX).remove(0), Control::default());
-            let mut records = LineReader::open(&range, LineRules::new(Reading::default(), 1024), &control)
-                .expect("readable");
+            let options = JobOptions::default();
+            let mut records =
+                LineReader::open(&range, LineRules::new(&options, 1024), &control).expect("readable");
             while records.next().expect("damage is not an error here").is_some() {}
             let damage = records.finish().expect("unchanged").expect("it is damaged");
             assert!(damage.contains(expected), "{damage}");

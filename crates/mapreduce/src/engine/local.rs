@@ -10,7 +10,7 @@ use super::job_files::JobFiles;
 use super::output::OutputDirectory;
 use super::plan::{Planning, plan};
 use super::task_pool::TaskPool;
-use super::workspace::{Directories, Layout, Workspaces};
+use super::workspace::Directories;
 use crate::logic::coordinator::JobStatus;
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Job, Plan};
@@ -188,11 +188,7 @@ fn directories(
             _ => JobFailure::Refused(failure.message),
         })?;
     }
-    if !(job.runs_commands() && options.isolated) {
-        return Ok(files.map_or(Directories::Current, |files| Directories::Linked(Arc::new(files))));
-    }
-    let layout = files.map_or_else(|| Layout::of_caller(job), |files| Layout::of_files(&files));
-    Ok(Directories::Isolated(Arc::new(Workspaces::new(layout, scratch))))
+    Ok(Directories::local(job, files, job.runs_commands() && options.isolated, scratch))
 }
 
 /// Returns an id that is unique on this machine.

@@ -175,10 +175,10 @@ fn read_split(
 
 /// Opens an input. If this worker cannot open it, another worker may.
 fn open<'a>(task: &'a RunningTask<'a>, range: &'a FileRange) -> Result<LineReader<'a>, TaskFailure> {
-    let reading = task.options.reading();
-    let delimiter = task.options.record_delimiter.as_deref().unwrap_or_default().as_bytes();
+    let options = &task.options;
+    let delimiter = options.record_delimiter.as_deref().unwrap_or_default().as_bytes();
     let max_line = task.setup.job.limits.max_record_bytes as usize;
-    let records = LineReader::open(range, LineRules { reading, delimiter, max_line }, task.control);
+    let records = LineReader::open(range, LineRules { options, delimiter, max_line }, task.control);
     let mut records = records.map_err(|failure| match task.worker {
         Some(worker) if failure.cause != Cause::Cancelled => {
             TaskFailure::machine(format!("worker {worker} cannot open an input: {}", failure.message))

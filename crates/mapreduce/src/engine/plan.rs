@@ -11,7 +11,7 @@ use super::line_reader::{LineReader, LineRules};
 use super::map::run_mapper;
 use super::sink::Sink;
 use super::task::{Control, RunningTask, Task};
-use super::workspace::{Layout, Workspaces};
+use super::workspace::Directories;
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Function, Job, Plan, Setup, TaskId};
 use crate::logic::key_fields::Order;
@@ -174,7 +174,6 @@ fn cut_by_lines(
     max_line: u32,
     control: &Control,
 ) -> Result<Vec<Split>, TaskFailure> {
-    let reading = options.reading();
     let mut splits = Vec::new();
     for file in files.iter().filter(|file| file.version.size > 0) {
         if file.compression != Compression::Plain {
@@ -188,7 +187,7 @@ fn cut_by_lines(
         let add = |splits: &mut Vec<Split>, offset: u64, end: u64| {
             splits.push(Split::new(&[FileRange { offset, length: end - offset, ..file.clone() }]));
         };
-        let mut records = LineReader::open(&file, LineRules::new(reading, max_line), control)?;
+        let mut records = LineReader::open(&file, LineRules::new(options, max_line), control)?;
         let mut start = 0;
         let mut count = 0;
         while let Some((offset, _)) = records.next()? {
@@ -197,7 +196,7 @@ fn cut_by_lines(
                 start = offset;
                 count = 0;
             }
-            count += u64::from(offset > 0 || !reading.header);
+            count += u64::from(offset > 0 || !options.header);
         }
         records.finish()?;
         add(&mut splits, start, file.length);
@@ -234,19 +233,14 @@ fn sample_with_files(
     let attempt = Attempt { task: TaskId::map(0), number: 1 };
     let task = Task { setup: Arc::new(setup.clone()), attempt, worker: None };
     let task = RunningTask::new(&task, functions, control)?;
-    let is_isolated = task.options.isolated;
-    if setup.job.files.is_empty() && !is_isolated {
-        return sample(task, splits);
-    }
-    let files = JobFiles::find(&setup.job.files).map_err(TaskFailure::permanent)?;
+    let paths = &setup.job.files;
+    let files =
+        (!paths.is_empty()).then(|| JobFiles::find(paths).map_err(TaskFailure::permanent)).transpose()?;
     let directory = std::env::temp_dir().join(format!("quorate-sample-{:016x}", fastrand::u64(..)));
-    let keys = if is_isolated {
-        let layout =
-            if setup.job.files.is_empty() { Layout::of_caller(&setup.job) } else { Layout::of_files(&files) };
-        Workspaces::new(layout, &directory).run(control, || sample(task, splits))
-    } else {
-        files.create_directory(&directory, control).and_then(|()| sample(task, splits))
-    };
+    let directories = Directories::local(&setup.job, files, task.options.isolated, &directory);
+    let keys = directories.run(&directory, control, || sample(task, splits));
+    // Workspaces remove themselves, even if a command has taken the rights to its directories.
+    drop(directories);
     // A command that was killed may still write there.
     let _ = std::fs::remove_dir_all(directory);
     keys

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use super::local::{JobFailure, LocalOptions};
@@ -17,12 +17,13 @@ use super::output::OutputDirectory;
 use super::reduce::run_reduce;
 use super::run_file::{Source, cannot_write};
 use super::task::{Control, Env, Task, TaskOutput, catch_panics, kill_marked, memory_for_slot};
-use super::workspace::Directories;
+use super::workspace::{Directories, WORK};
 use crate::logic::coordinator::{Coordinator, Input, JobSpec, JobState, JobStatus, JobTimeouts};
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Attempt, Phase, Plan, Setup};
 use crate::logic::record::{JobId, WorkerId, WorkerIncarnation};
 use crate::logic::report::{Ending, Report, Work};
+use quorate_logic::features::FIRST;
 
 /// The interval at which progress is reported to the coordinator and the observer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -75,7 +76,8 @@ impl<'a> TaskPool<'a> {
         let input = Input::Job { job: JOB, spec, records: Vec::new() };
         coordinator.receive(Duration::ZERO, input, &mut Vec::new());
         let plan = Arc::new(plan);
-        coordinator.name_inputs(JOB, plan.clone());
+        // The only worker is this process, which supports all options.
+        coordinator.set_plan(JOB, plan.clone(), FIRST);
         let (sender, ended) = channel();
         Self {
             coordinator,
@@ -121,11 +123,8 @@ impl<'a> TaskPool<'a> {
                     JobState::Cancelled => return Err(JobFailure::Cancelled),
                 }
             }
-            let next = match self.ended.recv_timeout(POLL_INTERVAL) {
-                Ok(ended) => Some(ended),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => unreachable!("the pool holds a sender"),
-            };
+            // The pool holds a sender, so the only error is the timeout.
+            let next = self.ended.recv_timeout(POLL_INTERVAL).ok();
             self.report(next);
         }
     }
@@ -206,7 +205,7 @@ impl<'a> TaskPool<'a> {
         let spawned = std::thread::Builder::new().name(attempt.to_string()).spawn(move || {
             let result = catch_panics(|| {
                 fs::create_dir(&env.scratch).map_err(|error| cannot_write(&env.scratch, &error))?;
-                let mut output = directories.run(&env.scratch, &control, || match &split {
+                let mut output = directories.run(&env.scratch.join(WORK), &control, || match &split {
                     Some(split) => run_map(&task, split, &env, &control),
                     None => run_reduce(&task, &sources, &env, &control),
                 })?;

@@ -25,7 +25,7 @@ use crate::logic::failure::TaskFailure;
 use crate::logic::job::Job;
 
 /// The working directory of the commands, and their `TMPDIR`, in a workspace.
-const WORK: &str = "work";
+pub const WORK: &str = "work";
 const TEMPORARY: &str = "tmp";
 /// What is copied of an archive, and of the caller's directory. After a change, each entry is checked.
 const COPIED: Size = Size { entries: 1000, bytes: 256 << 20 };
@@ -227,17 +227,27 @@ pub enum Directories {
 }
 
 impl Directories {
-    /// Runs an attempt with this scratch directory.
+    /// Returns the directories of a job on the machine of the user. Its workspaces will be in `parent`, which the
+    /// caller must remove.
+    pub(crate) fn local(job: &Job, files: Option<JobFiles>, is_isolated: bool, parent: &Path) -> Self {
+        if !is_isolated {
+            return files.map_or(Self::Current, |files| Self::Linked(Arc::new(files)));
+        }
+        let layout = files.map_or_else(|| Layout::of_caller(job), |files| Layout::of_files(&files));
+        Self::Isolated(Arc::new(Workspaces::new(layout, parent)))
+    }
+
+    /// Runs an attempt. If it needs a directory with links, this is created at `linked`, and the caller must remove it.
     pub fn run<T, E: From<TaskFailure>>(
         &self,
-        scratch: &Path,
+        linked: &Path,
         control: &Control,
         attempt: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
         match self {
             Self::Current => attempt(),
             Self::Linked(files) => {
-                files.create_directory(&scratch.join(WORK), control)?;
+                files.create_directory(linked, control)?;
                 attempt()
             }
             Self::Isolated(workspaces) => workspaces.run(control, attempt),
@@ -261,11 +271,7 @@ impl Workspaces {
     }
 
     /// Runs an attempt whose commands use a workspace.
-    pub(crate) fn run<T, E>(
-        &self,
-        control: &Control,
-        attempt: impl FnOnce() -> Result<T, E>,
-    ) -> Result<T, E> {
+    fn run<T, E>(&self, control: &Control, attempt: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         let workspace = self.free.lock().pop().unwrap_or_else(|| Workspace {
             path: self.directory.join(format!("workspace-{:016x}", fastrand::u64(..))),
             stamps: vec![None; self.layout.entries.len()],

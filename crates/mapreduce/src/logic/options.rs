@@ -2,7 +2,6 @@
 
 use super::key_fields::KeyFields;
 use super::naming::Codec;
-use super::reading::Reading;
 use super::shipped::Archive;
 use super::streaming::Streaming;
 use super::text::Encoding;
@@ -76,11 +75,5 @@ impl JobOptions {
     /// Returns the one of two texts that suits the command line which the job came from.
     pub(crate) fn wording<'a>(&self, of_mr_run: &'a str, of_hadoop: &'a str) -> &'a str {
         if self.streaming.is_some() { of_hadoop } else { of_mr_run }
-    }
-
-    /// Returns how tasks turn files into lines.
-    pub(crate) fn reading(&self) -> Reading {
-        let &Self { header, cr_ends_lines, encoding, has_new_formats, .. } = self;
-        Reading { header, cr_ends_lines, encoding: encoding.unwrap_or_default(), has_new_formats }
     }
 }

@@ -13,18 +13,6 @@ pub const FILES_WITH_CR: &str = "input files with CR in a line";
 /// Counts the files that look like UTF-16, but have no byte order mark.
 pub const FILES_LIKE_UTF16: &str = "input files that look like UTF-16";
 
-/// How a task turns a file into lines.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reading {
-    /// Whether each part of a file begins with the first line of the file.
-    pub header: bool,
-    pub cr_ends_lines: bool,
-    /// The encoding of files without a byte order mark.
-    pub encoding: Encoding,
-    /// Whether the reader of a later part of an object needs its first bytes, which costs a request.
-    pub has_new_formats: bool,
-}
-
 impl Job {
     /// Gives the mapper of each part of a divided file the first line of the file before its own lines.
     pub fn repeat_header(&mut self) {

@@ -20,7 +20,7 @@ use crate::actors::mapreduce::journal::{
 use crate::logic::mapreduce::coordinator::{Coordinator, Input, JobSpec, Records};
 use crate::logic::mapreduce::job::{Phase, Plan};
 use crate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
-use crate::logic::mapreduce::report::{Work, WorkerOutputs, WorkerReport};
+use crate::logic::mapreduce::report::{Report, Work, WorkerOutputs};
 use crate::logic::mapreduce::uploads::Uploads;
 use crate::messages::client::{Answer, ServerError};
 use crate::messages::mapreduce::{MapReduceReply, MapReduceRequest, Order, TaskInput, TaskOrders};
@@ -43,7 +43,7 @@ pub(super) struct ActiveCoordinator {
     pub(super) last_job: JobId,
     /// The shipped files in the store.
     pub(super) uploads: Uploads,
-    queue: VecDeque<PendingRequest>,
+    pub(super) queue: VecDeque<PendingRequest>,
     /// Whether a write is in progress.
     writing: bool,
     /// When the waiting requests were last processed.
@@ -73,7 +73,7 @@ struct PendingReport {
     since: Duration,
     /// Whether it contains results, which are acknowledged without delay.
     has_results: bool,
-    /// Jobs whose setup the worker has.
+    /// Jobs whose setup the worker has; see [`Report::knows`].
     knows: Vec<JobId>,
 }
 
@@ -101,7 +101,7 @@ pub(super) struct Writes {
 /// The changes that were persisted.
 pub(super) struct Written {
     jobs: Vec<NewJob>,
-    records: BTreeMap<JobId, History>,
+    records: Vec<(JobId, History)>,
 }
 
 /// The locations of all map outputs of the jobs whose reducers can start.
@@ -116,9 +116,9 @@ impl Writes {
         for NewJob { job, head, pieces, .. } in &mut self.jobs {
             self.journal.create(*job, head, std::mem::take(pieces)).await?;
         }
-        let mut records = BTreeMap::new();
+        let mut records = Vec::new();
         for (job, (next, new)) in self.records {
-            records.insert(job, self.journal.append(job, next, new).await?);
+            records.push((job, self.journal.append(job, next, new).await?));
         }
         // After the record that ends the job, because the job needs its files until then.
         for upload in self.uploads {
@@ -165,18 +165,13 @@ impl ActiveCoordinator {
         // Adding a job produces no records.
         self.core.receive(now, input, &mut Records::new());
         if let Some(plan) = &plan {
-            self.core.require_level(job, plan.setup.job.level());
-            self.core.name_inputs(job, plan.clone());
+            self.core.set_plan(job, plan.clone(), plan.setup.job.level());
         }
         self.jobs.insert(job, JobEntry { head, plan, history });
     }
 
     pub(super) fn token(&self) -> u64 {
         self.journal.token()
-    }
-
-    pub(super) fn enqueue(&mut self, requests: VecDeque<PendingRequest>) {
-        self.queue.extend(requests);
     }
 
     /// Processes the waiting requests. The caller must persist the returned writes, and then call
@@ -192,9 +187,7 @@ impl ActiveCoordinator {
         let mut jobs: Vec<NewJob> = Vec::new();
         while let Some((caller, request)) = self.queue.pop_front() {
             match request {
-                MapReduceRequest::Report(report) => {
-                    self.handle_report(now, caller, WorkerReport::decode(*report), &mut records)
-                }
+                MapReduceRequest::Report(report) => self.handle_report(now, caller, *report, &mut records),
                 MapReduceRequest::Submit { token, plan } => {
                     self.handle_submission((now, wall), caller, token, *plan, &mut jobs);
                 }
@@ -250,11 +243,11 @@ impl ActiveCoordinator {
         }
     }
 
-    fn handle_report(&mut self, now: Duration, caller: Caller, report: WorkerReport, records: &mut Records) {
-        let worker = report.state.incarnation.worker;
-        let has_results = !report.state.ended.is_empty();
-        let knows = report.state.knows.clone();
-        self.core.receive_report(now, report, records);
+    fn handle_report(&mut self, now: Duration, caller: Caller, report: Report, records: &mut Records) {
+        let worker = report.incarnation.worker;
+        let has_results = !report.ended.is_empty();
+        let knows = report.knows.clone();
+        self.core.receive(now, Input::Report(report), records);
         let pending = PendingReport { caller, since: now, has_results, knows };
         if let Some(earlier) = self.reports.insert(worker, pending) {
             answer(earlier.caller, MapReduceReply::Orders(Box::default()));

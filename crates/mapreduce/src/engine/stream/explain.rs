@@ -6,7 +6,7 @@ use super::command::Command;
 use crate::engine::input;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Role;
-use crate::logic::reading::Reading;
+use crate::logic::options::JobOptions;
 use crate::logic::split::{Compression, FileRange, is_url};
 use crate::logic::text::Encoding;
 
@@ -40,11 +40,7 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
         } else {
             " in a directory with the files of --file"
         };
-        let command_line = format!(
-            "{} | {}",
-            read_range(command.task.options.reading(), range),
-            shell_command(command, range)
-        );
+        let command_line = format!("{} | {}", read_range(options, range), shell_command(command, range));
         let _ = write!(text, "\n  to reproduce it{place}: {command_line}");
     } else if command.role == Role::Reducer {
         let setup = &command.task.setup;
@@ -56,15 +52,15 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
     TaskFailure::function(text)
 }
 
-fn read_range(reading: Reading, range: &FileRange) -> String {
+fn read_range(options: &JobOptions, range: &FileRange) -> String {
     let bytes = match range.compression {
         Compression::Plain => format!(" --bytes {}-{}", range.offset, range.offset + range.length),
         _ => String::new(),
     };
-    let Reading { header, cr_ends_lines, encoding, .. } = reading;
+    let encoding = options.encoding.unwrap_or_default();
     let options = [
-        (header, " --header".to_owned()),
-        (cr_ends_lines, " --cr-ends-lines".to_owned()),
+        (options.header, " --header".to_owned()),
+        (options.cr_ends_lines, " --cr-ends-lines".to_owned()),
         (encoding != Encoding::Utf8, format!(" --encoding {}", encoding.name())),
     ];
     let options: String = options.into_iter().filter_map(|(is_set, text)| is_set.then_some(text)).collect();

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Coordinator, Entry, Records, Worker};
+use super::{Coordinator, Entry, Worker};
 use crate::logic::job::{Attempt, TaskId};
 use crate::logic::record::{JobEvent, JobId, WorkerId, WorkerIncarnation};
 use crate::logic::report::Work;
@@ -23,7 +23,7 @@ const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl Coordinator {
     /// Assigns tasks to all free slots, starting with the worker that has the most.
-    pub(super) fn assign(&mut self, records: &mut Records) {
+    pub(super) fn assign(&mut self) {
         let mut free = self.free_slots();
         if free.is_empty() {
             return;
@@ -52,7 +52,7 @@ impl Coordinator {
             let boot = self.workers.get(&worker).map_or(0, |known| known.boot);
             let by = WorkerIncarnation { worker, boot };
             let record = JobEvent::Started { attempt: Attempt { task, number }, by };
-            if self.apply(job, record, records).is_err() {
+            if self.apply(job, record).is_err() {
                 free.remove(&worker);
             }
         }

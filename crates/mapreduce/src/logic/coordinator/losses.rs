@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Coordinator, Entry, Records, Worker};
+use super::{Coordinator, Entry, Worker};
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Attempt, Phase, TaskId};
 use crate::logic::record::{JobEvent, JobId, WorkerId};
@@ -47,7 +47,6 @@ impl Coordinator {
         reporter: (TaskId, WorkerId),
         gone: bool,
         why: &str,
-        records: &mut Records,
     ) {
         let worker_lost =
             self.output_worker(job, map).is_some_and(|worker| !self.workers.contains_key(&worker));
@@ -60,7 +59,7 @@ impl Coordinator {
         let is_lost = entry.fetch_failures.entry(map).or_default().add(reporter);
         if gone || is_lost || worker_lost {
             entry.fetch_failures.remove(&map);
-            self.reopen(job, map, why, records);
+            self.reopen(job, map, why);
         }
     }
 
@@ -75,7 +74,7 @@ impl Coordinator {
 
     /// Reopens a task because its output is lost. If the worker with the output is lost, all tasks of the phase whose
     /// output it had are reopened. Otherwise reducers would discover each loss separately, after a timeout.
-    pub(super) fn reopen(&mut self, job: JobId, attempt: Attempt, why: &str, records: &mut Records) {
+    pub(super) fn reopen(&mut self, job: JobId, attempt: Attempt, why: &str) {
         let lost_worker =
             self.output_worker(job, attempt).filter(|worker| !self.workers.contains_key(worker));
         let mut lost = vec![attempt];
@@ -85,13 +84,13 @@ impl Coordinator {
             lost.extend(others.map(|(other, _)| other));
         }
         for attempt in lost {
-            let _ = self.apply(job, JobEvent::Reopened { attempt, why: why.to_owned() }, records);
+            let _ = self.apply(job, JobEvent::Reopened { attempt, why: why.to_owned() });
         }
     }
 
     /// Reopens map tasks whose output was on lost workers, if reduce tasks are waiting for a slot. Otherwise all of
     /// them would start, and fail when they cannot fetch it.
-    pub(super) fn reopen_needed_outputs(&mut self, records: &mut Records) {
+    pub(super) fn reopen_needed_outputs(&mut self) {
         let mut lost = Vec::new();
         for (job, entry) in &mut self.jobs {
             let table = &entry.table;
@@ -105,7 +104,7 @@ impl Coordinator {
         }
         for (job, attempt) in lost {
             let why = format!("its worker did not report for {:?}", self.timeouts.worker);
-            let _ = self.apply(job, JobEvent::Reopened { attempt, why }, records);
+            let _ = self.apply(job, JobEvent::Reopened { attempt, why });
         }
     }
 
@@ -125,7 +124,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn remove_lost_workers(&mut self, records: &mut Records) {
+    pub(super) fn remove_lost_workers(&mut self) {
         let silent = |worker: &Worker| self.now.saturating_sub(worker.last_report) >= self.timeouts.worker;
         let lost: Vec<WorkerId> = self.workers.iter().filter(|(_, w)| silent(w)).map(|(id, _)| *id).collect();
         for worker in lost {
@@ -133,24 +132,18 @@ impl Coordinator {
             self.changed.extend(self.workers.keys());
             self.jobs.values_mut().for_each(|entry| entry.outputs_checked = false);
             let why = format!("its worker did not report for {:?}", self.timeouts.worker);
-            self.lose_attempts(worker, None, &why, records);
+            self.lose_attempts(worker, None, &why);
         }
     }
 
     /// Marks the attempts of a worker as lost, except those of the process with this number.
-    pub(super) fn lose_attempts(
-        &mut self,
-        worker: WorkerId,
-        except: Option<u64>,
-        why: &str,
-        records: &mut Records,
-    ) {
+    pub(super) fn lose_attempts(&mut self, worker: WorkerId, except: Option<u64>, why: &str) {
         let assigned = self.assigned.get(&worker).into_iter().flatten();
         let lost: Vec<Work> =
             assigned.filter(|(_, boot)| Some(**boot) != except).map(|(work, _)| *work).collect();
         for work in lost {
             let record = JobEvent::Lost { attempt: work.attempt, why: why.to_owned() };
-            let _ = self.apply(work.job, record, records);
+            let _ = self.apply(work.job, record);
         }
     }
 
@@ -167,7 +160,7 @@ impl Coordinator {
         })
     }
 
-    pub(super) fn fail_stalled_attempts(&mut self, records: &mut Records) {
+    pub(super) fn fail_stalled_attempts(&mut self) {
         if self.now.saturating_sub(self.checked) < STALL_CHECK_INTERVAL {
             return;
         }
@@ -191,7 +184,7 @@ impl Coordinator {
             }
         }
         for (work, failure) in stalled {
-            let _ = self.apply(work.job, JobEvent::Failed { attempt: work.attempt, failure }, records);
+            let _ = self.apply(work.job, JobEvent::Failed { attempt: work.attempt, failure });
         }
     }
 
@@ -199,7 +192,7 @@ impl Coordinator {
     ///
     /// The time starts when this coordinator first sees that the job has succeeded. So clock changes cannot delete
     /// output, but every new coordinator starts from zero. The maximum number of uncollected jobs limits the effect.
-    pub(super) fn cancel_uncollected_jobs(&mut self, records: &mut Records) {
+    pub(super) fn cancel_uncollected_jobs(&mut self) {
         let mut uncollected = Vec::new();
         for (job, entry) in &mut self.jobs {
             let is_uncollected = entry.table.succeeded() && entry.table.outcome().is_none();
@@ -210,7 +203,7 @@ impl Coordinator {
         let excess = uncollected.len().saturating_sub(self.timeouts.max_uncollected);
         for (index, (since, job)) in uncollected.into_iter().enumerate() {
             if index < excess || self.now.saturating_sub(since) >= self.timeouts.uncollected_ttl {
-                let _ = self.apply(job, JobEvent::Cancelled, records);
+                let _ = self.apply(job, JobEvent::Cancelled);
             }
         }
     }

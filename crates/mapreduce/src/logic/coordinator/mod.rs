@@ -39,7 +39,7 @@ pub use self::waits::Wait;
 use super::failure::Cause;
 use super::job::{Attempt, Phase, Plan, TaskId};
 use super::record::{InvalidEvent, JobEvent, JobId, STDERR_BYTES, WorkerId, WorkerIncarnation, keep_end};
-use super::report::{Ending, Orders, OutputLocation, OutputPart, Report, Work, WorkerOutputs, WorkerReport};
+use super::report::{Ending, Orders, OutputLocation, OutputPart, Report, Work, WorkerOutputs};
 use super::table::{Done, Table};
 use quorate_logic::features::{FIRST, Level};
 
@@ -160,6 +160,8 @@ pub struct Coordinator {
     changed: BTreeSet<WorkerId>,
     /// When stalled attempts were last searched.
     checked: Duration,
+    /// The events of the current input. Empty between inputs.
+    records: Records,
 }
 
 /// A job and the observations about it.
@@ -167,7 +169,7 @@ pub struct Coordinator {
 struct Entry {
     table: Table,
     spec: JobSpec,
-    /// See [`Coordinator::name_inputs`].
+    /// See [`Coordinator::set_plan`].
     plan: Option<Arc<Plan>>,
     tracker: ProgressTracker,
     /// When an attempt was last started, or when this coordinator took over the job.
@@ -219,57 +221,50 @@ impl Coordinator {
             assigned: BTreeMap::new(),
             changed: BTreeSet::new(),
             checked: Duration::ZERO,
+            records: Records::new(),
         }
     }
 
     /// Processes an input and decides what to do. `now` must not go backwards.
     pub fn step(&mut self, now: Duration, input: Input, records: &mut Records) {
         self.receive(now, input, records);
-        self.remove_lost_workers(records);
-        self.reopen_needed_outputs(records);
-        self.fail_stalled_attempts(records);
-        self.cancel_uncollected_jobs(records);
-        self.assign(records);
+        self.remove_lost_workers();
+        self.reopen_needed_outputs();
+        self.fail_stalled_attempts();
+        self.cancel_uncollected_jobs();
+        self.assign();
+        records.append(&mut self.records);
     }
 
     /// Records what has happened. Does not time out workers or attempts, and does not assign tasks.
     pub fn receive(&mut self, now: Duration, input: Input, records: &mut Records) {
-        self.advance(now);
+        self.now = self.now.max(now);
+        self.started.get_or_insert(self.now);
         match input {
             Input::Job { job, spec, records } => self.add_job(job, spec, &records),
             Input::Unreadable { job, why, cancelled } => {
                 let state = if cancelled { JobState::Cancelled } else { JobState::Unreadable { why } };
                 self.unreadable.insert(job, state);
             }
-            Input::Report(report) => self.receive_report(now, WorkerReport::decode(report), records),
-            Input::Cancel(job) => self.cancel(job, records),
-            Input::Collected(job) => drop(self.apply(job, JobEvent::Collected, records)),
+            Input::Report(report) => self.receive_report(report),
+            Input::Cancel(job) => self.cancel(job),
+            Input::Collected(job) => drop(self.apply(job, JobEvent::Collected)),
             Input::Missing { work, mut why } => {
                 shorten(&mut why);
-                self.reopen(work.job, work.attempt, &why, records);
+                self.reopen(work.job, work.attempt, &why);
             }
             Input::Tick => {}
         }
+        records.append(&mut self.records);
     }
 
-    fn advance(&mut self, now: Duration) {
-        self.now = self.now.max(now);
-        self.started.get_or_insert(self.now);
-    }
-
-    /// Lets the failures that the coordinator detects itself name the input of their task, as those of workers do.
+    /// Tells the coordinator the plan of a job, so that the failures that it detects itself name the input of their
+    /// task. Only workers that support this feature level get the tasks. Call it when the job was added, before the
+    /// next [`step`](Self::step).
     #[doc(hidden)]
-    pub fn name_inputs(&mut self, job: JobId, plan: Arc<Plan>) {
+    pub fn set_plan(&mut self, job: JobId, plan: Arc<Plan>, level: Level) {
         if let Some(entry) = self.jobs.get_mut(&job) {
             entry.plan = Some(plan);
-        }
-    }
-
-    /// Gives the tasks of a job only to workers that support this feature level. Call it when the job was added, before
-    /// the next [`step`](Self::step).
-    #[doc(hidden)]
-    pub fn require_level(&mut self, job: JobId, level: Level) {
-        if let Some(entry) = self.jobs.get_mut(&job) {
             entry.level = level;
         }
     }
@@ -436,19 +431,19 @@ impl Coordinator {
         self.jobs.insert(job, entry);
     }
 
-    fn cancel(&mut self, job: JobId, records: &mut Records) {
+    fn cancel(&mut self, job: JobId) {
         match self.unreadable.get_mut(&job) {
             Some(state) if *state != JobState::Cancelled => {
                 *state = JobState::Cancelled;
                 self.changed.extend(self.workers.keys());
-                records.push((job, JobEvent::Cancelled));
+                self.records.push((job, JobEvent::Cancelled));
             }
-            _ => drop(self.apply(job, JobEvent::Cancelled, records)),
+            _ => drop(self.apply(job, JobEvent::Cancelled)),
         }
     }
 
     /// Applies an event. If it is valid, it is appended to `records`.
-    fn apply(&mut self, job: JobId, record: JobEvent, records: &mut Records) -> Result<(), InvalidEvent> {
+    fn apply(&mut self, job: JobId, record: JobEvent) -> Result<(), InvalidEvent> {
         let entry = self.jobs.get_mut(&job).ok_or(InvalidEvent)?;
         let stopped = entry.table.apply(&record)?;
         entry.totals.take();
@@ -484,24 +479,16 @@ impl Coordinator {
             // They may delete its files.
             self.changed.extend(self.workers.keys());
         }
-        records.push((job, record));
+        self.records.push((job, record));
         Ok(())
     }
 
-    /// Like [`receive`](Self::receive), for a report that is already decoded.
-    #[doc(hidden)]
-    pub fn receive_report(&mut self, now: Duration, report: WorkerReport, records: &mut Records) {
-        self.advance(now);
-        let WorkerReport { state, level } = report;
-        let Report { incarnation, address, slots, running, waiting, ended, keeps, knows: _ } = state;
+    fn receive_report(&mut self, report: Report) {
+        let level = report.level();
+        let Report { incarnation, address, slots, running, waiting, ended, keeps, knows: _ } = report;
         let known = self.workers.get(&incarnation.worker);
         if known.is_none_or(|known| known.boot != incarnation.boot) {
-            self.lose_attempts(
-                incarnation.worker,
-                Some(incarnation.boot),
-                "its worker was restarted",
-                records,
-            );
+            self.lose_attempts(incarnation.worker, Some(incarnation.boot), "its worker was restarted");
             self.clear_fetch_failures(incarnation.worker);
         }
         for (work, progress) in &running {
@@ -513,7 +500,7 @@ impl Coordinator {
         }
         for (work, ending) in ended {
             if self.runner(work) == Some(incarnation) {
-                self.handle_ending(work, incarnation.worker, ending, waiting.contains(&work), records);
+                self.handle_ending(work, incarnation.worker, ending, waiting.contains(&work));
             }
         }
         // Reducers can start once the address of every worker with map output is known.
@@ -528,14 +515,8 @@ impl Coordinator {
         self.workers.insert(incarnation.worker, worker);
     }
 
-    fn handle_ending(
-        &mut self,
-        Work { job, attempt }: Work,
-        worker: WorkerId,
-        ending: Ending,
-        is_waiting: bool,
-        records: &mut Records,
-    ) {
+    fn handle_ending(&mut self, work: Work, worker: WorkerId, ending: Ending, is_waiting: bool) {
+        let Work { job, attempt } = work;
         let record = match ending {
             Ending::Done(mut result) => {
                 let is_full = self.jobs.get(&job).is_some_and(|entry| entry.stderr_bytes >= MAX_STDERR_BYTES);
@@ -557,7 +538,7 @@ impl Coordinator {
                 let reporter = (attempt.task, worker);
                 let outputs: Vec<Attempt> = std::iter::once(map).chain(more).collect();
                 for output in &outputs {
-                    self.add_fetch_failure(job, *output, reporter, gone, &why, records);
+                    self.add_fetch_failure(job, *output, reporter, gone, &why);
                 }
                 if is_waiting && outputs.iter().all(|output| self.can_continue_without(job, *output)) {
                     return;
@@ -566,7 +547,7 @@ impl Coordinator {
             }
         };
         // The record is valid, because the attempt is running, unless the fetch failure has just ended the job.
-        let _ = self.apply(job, record, records);
+        let _ = self.apply(job, record);
     }
 }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::logic::job::{Function, Job, Setup};
 use crate::logic::split::{Compression, FileVersion, InputFile, Split};
 use crate::logic::table::MAX_LOSSES;
-use quorate_logic::features::JOB_OPTIONS;
+use quorate_logic::features::{FIRST, JOB_OPTIONS};
 
 /// The bound for the rest of a history. On one worker with two slots, 17 tasks of at most 30 ticks take 270 ticks. They
 /// may run twice, if their output turns out to be lost at the end, and a worker counts as lost after 30 ticks.
@@ -151,9 +151,12 @@ fn a_worker_that_keeps_losing_a_task_does_not_fail_the_job_while_another_is_busy
 
 #[test]
 fn a_job_with_options_runs_only_on_workers_that_understand_them() {
-    let of_new_worker = |state| Input::Report(WorkerReport { state, level: JOB_OPTIONS }.encode());
+    let of_new_worker = |report: Report| Input::Report(report.with_level(JOB_OPTIONS));
     let mut test = TestCoordinator::new(2, 0);
-    test.core.require_level(JOB, JOB_OPTIONS);
+    let job = Job::new("t", vec!["s".into()], Function::command("m"), Function::command("r"), "out");
+    let setup = Setup::new("1".into(), job, 2, 0);
+    let plan = Plan { setup, splits: Vec::new(), skipped: Default::default() };
+    test.core.set_plan(JOB, Arc::new(plan), JOB_OPTIONS);
     assert_eq!(test.waits(), ["2 from map-0: no_worker"]);
     assert_eq!(test.report(1, &[], &[]), []);
     assert_eq!(test.waits(), ["2 from map-0: old_workers"]);
@@ -183,7 +186,7 @@ fn a_map_task_that_hangs_or_is_always_lost_names_its_input_once() {
     for hangs in [true, false] {
         let spec = JobSpec { max_failures: 1, task_timeout: Duration::from_secs(2), ..spec(1, 0) };
         let mut test = TestCoordinator::with_job(spec);
-        test.core.name_inputs(JOB, plan.clone());
+        test.core.set_plan(JOB, plan.clone(), FIRST);
         for boot in 1..=u64::from(MAX_LOSSES) + 1 {
             let report = match hangs {
                 true => Report {
@@ -195,7 +198,7 @@ fn a_map_task_that_hangs_or_is_always_lost_names_its_input_once() {
             test.step_after(Duration::from_secs(1), Input::Report(report));
         }
         let mut next = test.fail_over(spec);
-        next.core.name_inputs(JOB, plan.clone());
+        next.core.set_plan(JOB, plan.clone(), FIRST);
         let cause = match hangs {
             true => "no progress for 2s; if this is normal, increase --task-timeout",
             false => "lost 40 times, the last time: its worker was restarted",
