@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::StateMachine;
 use super::error::Error;
@@ -16,41 +17,36 @@ const ENTRY_BYTES: usize = 256 << 10;
 /// What a command adds to an entry besides its bytes, at most.
 const COMMAND_OVERHEAD_BYTES: usize = 5;
 
-/// Takes the outcome of a call.
-pub(super) trait Caller {
-    type Reply;
-
-    fn has_gone(&self) -> bool;
-    fn answer(self, outcome: Result<Self::Reply, Error>);
-}
+/// Takes the outcome of a call. Sending fails only if the caller has given up.
+pub(super) type ReplyTo<R> = oneshot::Sender<Result<R, Error>>;
 
 /// A command, or an upgrade if it has no bytes.
-pub(super) struct Submission<C> {
+pub(super) struct Submission<R> {
     pub command: Option<Bytes>,
     pub deadline: Duration,
     /// `None` once it has an answer.
-    pub caller: Option<C>,
+    pub caller: Option<ReplyTo<R>>,
 }
 
-impl<C: Caller> Submission<C> {
+impl<R> Submission<R> {
     fn fail(&mut self, error: &Error) {
         if let Some(caller) = self.caller.take() {
-            caller.answer(Err(error.clone()));
+            let _ = caller.send(Err(error.clone()));
         }
     }
 }
 
 /// An entry of this copy that it has not applied yet.
-struct Written<C> {
-    submissions: VecDeque<Submission<C>>,
+struct Written<R> {
+    submissions: VecDeque<Submission<R>>,
     /// Its index in the log, once the store has acknowledged it.
     index: Option<u64>,
 }
 
-/// The commands of a copy, from their submission to their reply.
-pub(super) struct Commands<C> {
-    queued: VecDeque<Submission<C>>,
-    written: BTreeMap<EntryId, Written<C>>,
+/// The commands of a copy, from their submission to their reply of type `R`.
+pub(super) struct Commands<R> {
+    queued: VecDeque<Submission<R>>,
+    written: BTreeMap<EntryId, Written<R>>,
     last_id: EntryId,
     /// Shrinks if the store has a lower limit.
     entry_bytes: usize,
@@ -64,8 +60,8 @@ pub(super) struct Batch {
     pub deadline: Duration,
 }
 
-impl<C: Caller> Commands<C> {
-    pub fn new(writer: u64) -> Commands<C> {
+impl<R> Commands<R> {
+    pub fn new(writer: u64) -> Commands<R> {
         let last_id = EntryId { writer, number: 0 };
         Commands { queued: VecDeque::new(), written: BTreeMap::new(), last_id, entry_bytes: ENTRY_BYTES }
     }
@@ -74,7 +70,7 @@ impl<C: Caller> Commands<C> {
         self.queued.is_empty() && self.written.is_empty()
     }
 
-    pub fn push(&mut self, submission: Submission<C>) {
+    pub fn push(&mut self, submission: Submission<R>) {
         self.queued.push_back(submission);
     }
 
@@ -83,7 +79,7 @@ impl<C: Caller> Commands<C> {
         let mut submissions = VecDeque::new();
         let mut bytes = 0;
         while let Some(next) = self.queued.pop_front() {
-            if next.caller.as_ref().is_none_or(C::has_gone) {
+            if next.caller.as_ref().is_none_or(oneshot::Sender::is_closed) {
                 continue;
             }
             bytes += next.command.as_ref().map_or(0, Bytes::len) + COMMAND_OVERHEAD_BYTES;
@@ -138,14 +134,14 @@ impl<C: Caller> Commands<C> {
     }
 
     /// Passes on the reply to the next command of an entry, if this copy has written it.
-    pub fn applied(&mut self, id: EntryId, reply: C::Reply) {
+    pub fn applied(&mut self, id: EntryId, reply: R) {
         let Some(written) = self.written.get_mut(&id) else { return };
         let submission = written.submissions.pop_front().expect("an entry has a submission for each command");
         if written.submissions.is_empty() {
             self.written.remove(&id);
         }
         if let Some(caller) = submission.caller {
-            caller.answer(Ok(reply));
+            let _ = caller.send(Ok(reply));
         }
     }
 
@@ -159,14 +155,14 @@ impl<C: Caller> Commands<C> {
 
     /// Fails the commands whose deadline is at most `until`. `error` learns whether the command may be in the log.
     pub fn expire(&mut self, until: Duration, error: impl Fn(bool) -> Error) {
-        let expire = |submission: &mut Submission<C>, maybe| {
+        let expire = |submission: &mut Submission<R>, maybe| {
             if submission.deadline <= until {
                 submission.fail(&error(maybe));
             }
         };
         self.queued.retain_mut(|submission| {
             expire(submission, false);
-            submission.caller.as_ref().is_some_and(|caller| !caller.has_gone())
+            submission.caller.as_ref().is_some_and(|caller| !caller.is_closed())
         });
         self.written.retain(|_, written| {
             written.submissions.iter_mut().for_each(|submission| expire(submission, true));

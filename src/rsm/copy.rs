@@ -10,13 +10,13 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::following::Phase;
 use self::snapshots::Snapshots;
 use super::StateMachine;
-use super::calls::{Batch, Caller, Commands, Look, Queries, Submission};
+use super::calls::{Batch, Commands, Look, Queries, ReplyTo, Submission};
 use super::error::{Error, Reason};
 use super::format::{self, Entry, EntryId, Marks};
 use super::state::State;
@@ -30,25 +30,12 @@ const MAX_WRITES: usize = 8;
 /// How often calls are compared with their deadlines.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Gets the reply to a command, or `None` for an upgrade.
-pub(super) type ReplyTo<M> = oneshot::Sender<Result<Option<<M as StateMachine>::Reply>, Error>>;
-
-impl<T> Caller for oneshot::Sender<Result<T, Error>> {
-    type Reply = T;
-
-    fn has_gone(&self) -> bool {
-        self.is_closed()
-    }
-
-    fn answer(self, outcome: Result<T, Error>) {
-        // The caller may have given up.
-        let _ = self.send(outcome);
-    }
-}
+/// The reply to a command, or `None` for an upgrade.
+type Reply<M> = Option<<M as StateMachine>::Reply>;
 
 /// A call of the handle, with its timeout.
 pub(super) enum Call<M: StateMachine> {
-    Submit(Option<Bytes>, ReplyTo<M>, Option<Duration>),
+    Submit(Option<Bytes>, ReplyTo<Reply<M>>, Option<Duration>),
     Query(Look<M>, Option<Duration>),
     StaleQuery(Look<M>, Option<Duration>),
 }
@@ -90,9 +77,9 @@ pub(super) struct Copy<M: StateMachine> {
     arrived: BTreeMap<u64, Bytes>,
     /// The segment that the last write has found, which may be newer than that of the marks.
     segment: u64,
-    commands: Commands<ReplyTo<M>>,
+    commands: Commands<Reply<M>>,
     /// The replies to applied commands of this copy, until their position is published.
-    replies: Vec<(EntryId, Option<M::Reply>)>,
+    replies: Vec<(EntryId, Reply<M>)>,
     queries: Queries<M>,
     snapshots: Snapshots,
     writes: usize,
@@ -139,7 +126,7 @@ impl<M: StateMachine> Copy<M> {
             self.stop(reason, ctx);
         }
         // A caller that has its reply must find the command in `changes`, so the position goes first.
-        if let (Phase::Following(_), Some(state)) = (&self.phase, &self.state) {
+        if let (Phase::Following { .. }, Some(state)) = (&self.phase, &self.state) {
             self.shared.publish(Ok(state.progress.position));
         }
         for (id, reply) in self.replies.drain(..) {
@@ -152,7 +139,7 @@ impl<M: StateMachine> Copy<M> {
                 self.queries.expire(Duration::MAX, &stopped(false));
                 return;
             }
-            (Phase::Following(_), Some(state)) => {
+            (Phase::Following { .. }, Some(state)) => {
                 self.commands.passed(state.progress.entries);
                 self.queries.run(&state.machine, state.progress.entries);
                 self.advance_snapshot(ctx);
@@ -171,7 +158,7 @@ impl<M: StateMachine> Copy<M> {
     }
 
     fn apply_arrived(&mut self) -> Result<(), Reason> {
-        let Phase::Following(_) = &self.phase else { return Ok(()) };
+        let Phase::Following { .. } = &self.phase else { return Ok(()) };
         while let Some(entry) = self.arrived.remove(&(self.entries() + 1)) {
             self.apply(&entry)?;
         }

@@ -82,27 +82,14 @@ impl Keys {
         Range { start: self.head(), ..Range::prefix(self.prefix.clone()) }
     }
 
-    /// Returns what a key is for, or `None` if it is none of the followed keys.
-    pub fn kind_of(&self, key: &[u8]) -> Option<Kind> {
-        match key.strip_prefix(self.prefix.as_bytes())? {
-            b"head" => Some(Kind::Head),
-            b"segment" => Some(Kind::Segment),
-            b"snapshot" => Some(Kind::Manifest),
-            b"writing" => Some(Kind::Claim),
-            rest if rest.starts_with(b"log/") => Some(Kind::Entry),
-            _ => None,
-        }
+    /// Returns what follows the prefix of the machine in a key. It is empty for a key without that prefix.
+    pub fn suffix<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        key.strip_prefix(self.prefix.as_bytes()).unwrap_or_default()
     }
-}
 
-/// What a key is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Head,
-    Segment,
-    Manifest,
-    Claim,
-    Entry,
+    pub fn is_entry(&self, key: &[u8]) -> bool {
+        self.suffix(key).starts_with(b"log/")
+    }
 }
 
 /// Identifies an entry.
@@ -194,18 +181,18 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// Takes note of a key as it is now. `None`: it was deleted.
-    pub fn note(&mut self, kind: Kind, record: Option<&Record>) -> Result<(), Reason> {
-        match kind {
-            Kind::Head => self.head = number(record)?,
-            Kind::Segment => self.segment = number(record)?,
-            Kind::Claim => self.is_claimed = record.is_some(),
-            Kind::Manifest => {
+    /// Takes note of the key with this [suffix](Keys::suffix) as it is now. `None`: it was deleted.
+    pub fn note(&mut self, suffix: &[u8], record: Option<&Record>) -> Result<(), Reason> {
+        match suffix {
+            b"head" => self.head = number(record)?,
+            b"segment" => self.segment = number(record)?,
+            b"writing" => self.is_claimed = record.is_some(),
+            b"snapshot" => {
                 let manifest = record.map(|record| decode("the manifest of the snapshot", &record.value));
                 self.manifest = manifest.transpose()?.unwrap_or_default();
                 self.manifest_revision = record.map_or(0, |record| record.modified);
             }
-            Kind::Entry => {}
+            _ => {}
         }
         Ok(())
     }
@@ -226,10 +213,9 @@ impl Log {
         let mut marks = Marks::default();
         let mut entries = Vec::new();
         for record in records {
-            match keys.kind_of(&record.key) {
-                Some(Kind::Entry) => entries.push(record.value),
-                Some(kind) => marks.note(kind, Some(&record))?,
-                None => {}
+            marks.note(keys.suffix(&record.key), Some(&record))?;
+            if keys.is_entry(&record.key) {
+                entries.push(record.value);
             }
         }
         let Manifest { freed, progress, .. } = marks.manifest;

@@ -9,30 +9,24 @@ use crate::client::{Batch, RequestError};
 use crate::logic::clerk::ClerkError;
 use crate::rsm::StateMachine;
 use crate::rsm::error::Reason;
-use crate::rsm::format::Kind;
 use crate::rsm::state::State;
 use crate::rsm::store::{Failure, Loaded};
 
 /// The delay after a load that has failed for a reason that may pass.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// While a copy follows the log, `index` is that of the last entry that the load or the watch has brought.
 pub(super) enum Phase {
     Loading,
-    Following(Follower),
+    Following { watch: SpawnHandle, index: u64 },
     Stopped(Reason),
-}
-
-pub(super) struct Follower {
-    watch: SpawnHandle,
-    /// The index of the last entry that the load or the watch has brought.
-    index: u64,
 }
 
 impl<M: StateMachine> Copy<M> {
     /// Reads the machine again, because the watch has ended or the log does not fit the state.
     pub(super) fn load(&mut self, ctx: &mut Context<Self>) {
-        if let Phase::Following(follower) = &self.phase {
-            ctx.cancel_future(follower.watch);
+        if let Phase::Following { watch, .. } = self.phase {
+            ctx.cancel_future(watch);
             self.phase = Phase::Loading;
             self.start_load(ctx);
         }
@@ -87,7 +81,7 @@ impl<M: StateMachine> Copy<M> {
         self.segment = 0;
         self.marks = log.marks;
         let follow = fut::wrap_stream(watch).map(|batch, copy: &mut Self, ctx| copy.follow(batch, ctx));
-        self.phase = Phase::Following(Follower { watch: ctx.spawn(follow.finish()), index: log.marks.head });
+        self.phase = Phase::Following { watch: ctx.spawn(follow.finish()), index: log.marks.head };
         Ok(())
     }
 
@@ -101,30 +95,30 @@ impl<M: StateMachine> Copy<M> {
 
     /// Returns false if the changes are not those that copies make.
     fn note_changes(&mut self, batch: Batch) -> bool {
-        let Phase::Following(follower) = &mut self.phase else { return true };
+        let Phase::Following { index, .. } = &mut self.phase else { return true };
         for event in batch.events {
-            let Some(kind) = self.store.keys.kind_of(&event.record.key) else { continue };
-            let record = (!event.is_deletion()).then_some(event.record);
-            if self.marks.note(kind, record.as_ref()).is_err() {
+            let key = &event.record.key;
+            let record = (!event.is_deletion()).then_some(&event.record);
+            if self.marks.note(self.store.keys.suffix(key), record).is_err() {
                 return false;
             }
             // A write counts its entry in the head, and then puts it.
-            if let (Kind::Entry, Some(record)) = (kind, record) {
-                follower.index += 1;
-                if follower.index != self.marks.head {
+            if !event.is_deletion() && self.store.keys.is_entry(key) {
+                *index += 1;
+                if *index != self.marks.head {
                     return false;
                 }
-                self.arrived.insert(follower.index, record.value);
+                self.arrived.insert(*index, event.record.value);
             }
         }
-        batch.is_partial || follower.index == self.marks.head
+        batch.is_partial || *index == self.marks.head
     }
 
     /// Stops the copy for good. A restart would only meet the same command again.
     pub(super) fn stop(&mut self, reason: Reason, ctx: &mut Context<Self>) {
-        match &self.phase {
+        match self.phase {
             Phase::Stopped(_) => return,
-            Phase::Following(follower) => drop(ctx.cancel_future(follower.watch)),
+            Phase::Following { watch, .. } => drop(ctx.cancel_future(watch)),
             Phase::Loading => {}
         }
         tracing::error!(machine = self.shared.name, "copy of a replicated machine stopped: {reason}");
