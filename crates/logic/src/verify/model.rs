@@ -199,13 +199,7 @@ impl Model {
         });
         let mut records: Vec<Record> =
             all.into_iter().skip(offset as usize).map(|one| self.for_reply(one)).collect();
-        let more = range.max_keys > 0 && records.len() > range.max_keys as usize;
-        if more {
-            records.truncate(range.max_keys as usize);
-        }
-        if range.keys_only {
-            records.iter_mut().for_each(|record| record.value = Bytes::new());
-        }
+        let more = limit(&mut records, &range).is_some();
         Ok(OpResult::Selected { records, more, count })
     }
 
@@ -222,16 +216,20 @@ impl Model {
         let in_range =
             self.records.values().filter(|record| is_between(&record.key, &range.start, &range.end));
         let mut all: Vec<Record> = in_range.map(|record| self.for_reply(record)).collect();
-        let mut next = Bytes::new();
-        if range.max_keys > 0 && all.len() > range.max_keys as usize {
-            next = all[range.max_keys as usize].key.clone();
-            all.truncate(range.max_keys as usize);
-        }
-        if range.keys_only {
-            all.iter_mut().for_each(|record| record.value = Bytes::new());
-        }
+        let next = limit(&mut all, range).unwrap_or_default();
         OpResult::Records { records: all, next }
     }
+}
+
+/// Applies `keys_only` and `max_keys` of a range to its records. Returns the first key that is omitted.
+fn limit(records: &mut Vec<Record>, range: &Range) -> Option<Bytes> {
+    if range.keys_only {
+        records.iter_mut().for_each(|record| record.value = Bytes::new());
+    }
+    if range.max_keys == 0 || records.len() <= range.max_keys as usize {
+        return None;
+    }
+    records.drain(range.max_keys as usize..).next().map(|record| record.key)
 }
 
 /// Whether the key is at least `start`, and before `end` unless that is empty.

@@ -130,6 +130,10 @@ impl StoreModel {
         self.commit(keys);
     }
 
+    fn renew_all_leases(&mut self) {
+        self.leases.values_mut().for_each(|lease| lease.deadline_ms = self.model.now_ms + lease.ttl_ms);
+    }
+
     fn remove_expired(&mut self) {
         let now = self.model.now_ms;
         let mut leases: Vec<_> = self.leases.iter().map(|(id, lease)| (lease.deadline_ms, *id)).collect();
@@ -250,9 +254,7 @@ impl StoreModel {
                 if self.model.records.values().any(|record| is_missing(record.lifetime)) {
                     return Err(KvError::LeaseExpired);
                 }
-                self.leases
-                    .values_mut()
-                    .for_each(|lease| lease.deadline_ms = self.model.now_ms + lease.ttl_ms);
+                self.renew_all_leases();
                 let first = self.model.revision.max(*after);
                 revisions = first..=first + 1;
                 (self.loaded, self.last_lease) = (None, self.last_lease.max(Some(first + 1)));
@@ -307,12 +309,7 @@ impl StoreModel {
         let max = size(&self.model);
         let asked = size(&copy);
         if asked > max {
-            return Err(KvError::Limit {
-                limit: "max_store_bytes".into(),
-                what: "store size".into(),
-                max,
-                asked,
-            });
+            return Err(exceeded("max_store_bytes", "store size", max, asked));
         }
         Ok(())
     }
@@ -342,12 +339,9 @@ impl StoreModel {
             return reply.clone();
         }
         if session.replies.len() >= session.window as usize {
-            return Err(KvError::Limit {
-                limit: "session_window".into(),
-                what: "number of unacknowledged commands of the session".into(),
-                max: session.window.into(),
-                asked: u64::from(session.window) + 1,
-            });
+            let what = "number of unacknowledged commands of the session";
+            let max = u64::from(session.window);
+            return Err(exceeded("session_window", what, max, max + 1));
         }
         let outcome = self.execute_in(Some(stamp), command);
         let session = self.leases.get_mut(&stamp.session).expect("only its own commands end a session");
@@ -430,9 +424,7 @@ impl StoreModel {
             }
             Command::SetReadOnly { on } => {
                 if self.is_read_only && !on {
-                    self.leases
-                        .values_mut()
-                        .for_each(|lease| lease.deadline_ms = self.model.now_ms + lease.ttl_ms);
+                    self.renew_all_leases();
                 }
                 self.is_read_only = *on;
                 OpResult::Done
@@ -476,4 +468,8 @@ impl StoreModel {
         };
         Ok(Reply { revision: self.model.revision, result })
     }
+}
+
+fn exceeded(limit: &str, what: &str, max: u64, asked: u64) -> KvError {
+    KvError::Limit { limit: limit.to_owned(), what: what.to_owned(), max, asked }
 }
