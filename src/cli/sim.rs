@@ -142,10 +142,7 @@ impl Args {
     }
 
     fn plan(&self, seed: u64, timeline: bool) -> RunPlan {
-        let nodes = self.nodes;
-        let clients = self.clients;
-        let duration = self.duration;
-        let shards = self.shards;
+        let Args { nodes, clients, duration, shards, .. } = *self;
         let faults = self.faults.clone();
         RunPlan { seed, nodes, shards, faults, duration, clients, timeline }
     }

@@ -27,13 +27,9 @@ const CAPACITY: usize = 256 << 10;
 /// An in-memory network. Clones share the same network.
 #[derive(Clone)]
 pub struct MemoryNetwork {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
     /// Notified when a rule changes.
-    changed: Notify,
+    changed: Arc<Notify>,
 }
 
 struct State {
@@ -85,7 +81,7 @@ impl MemoryNetwork {
             random: fastrand::Rng::with_seed(seed),
             next_port: 40_000,
         };
-        MemoryNetwork { shared: Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }) }
+        MemoryNetwork { state: Arc::new(Mutex::new(state)), changed: Arc::default() }
     }
 
     /// Returns the transport of a host. Cuts and delays apply to host names. An address is any string that a host
@@ -133,7 +129,7 @@ impl MemoryNetwork {
     fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Rule)) {
         let key = (from.to_owned(), to.to_owned());
         let rule = {
-            let mut state = self.shared.state.lock();
+            let mut state = self.state.lock();
             let rule = state.rules.entry(key).or_default();
             let before = rule.clone();
             change(rule);
@@ -144,15 +140,15 @@ impl MemoryNetwork {
         };
         self.each_pipe(from, to, |pipe| {
             pipe.rule = rule.clone();
-            pipe.wake_reader();
-            pipe.wake_writer();
+            wake(&mut pipe.reader);
+            wake(&mut pipe.writer);
         });
-        self.shared.changed.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     fn each_pipe(&self, from: &str, to: &str, mut act: impl FnMut(&mut Pipe)) {
         let direction = (from.to_owned(), to.to_owned());
-        let pipes = self.shared.state.lock().pipes.get(&direction).cloned().unwrap_or_default();
+        let pipes = self.state.lock().pipes.get(&direction).cloned().unwrap_or_default();
         for pipe in pipes.iter().filter_map(Weak::upgrade) {
             act(&mut pipe.lock());
         }
@@ -191,7 +187,7 @@ struct Host {
 impl Host {
     /// Tries to connect; returns `None` while either direction is cut.
     fn connect(&self, address: &str) -> io::Result<Option<Stream>> {
-        let mut state = self.network.shared.state.lock();
+        let mut state = self.network.state.lock();
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let listening = state.listeners.get(address).ok_or_else(refused)?;
         let host = listening.host.clone();
@@ -222,12 +218,12 @@ fn stream(from: Arc<Mutex<Pipe>>, to: Arc<Mutex<Pipe>>, remote: &str) -> Stream 
 
 impl Transport for Host {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        Box::pin(wait_until(&self.network.shared.changed, move || self.connect(address).transpose()))
+        Box::pin(wait_until(&self.network.changed, move || self.connect(address).transpose()))
     }
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
         Box::pin(async move {
-            let mut state = self.network.shared.state.lock();
+            let mut state = self.network.state.lock();
             let mut local = address.to_owned();
             if let Some(name) = address.strip_suffix(":0") {
                 state.next_port += 1;
@@ -265,29 +261,23 @@ impl Acceptor for MemoryAcceptor {
 
 impl Drop for MemoryAcceptor {
     fn drop(&mut self) {
-        self.network.shared.state.lock().listeners.remove(&self.local);
+        self.network.state.lock().listeners.remove(&self.local);
+    }
+}
+
+fn wake(waiting: &mut Option<Waker>) {
+    if let Some(waker) = waiting.take() {
+        waker.wake();
     }
 }
 
 impl Pipe {
-    fn wake_reader(&mut self) {
-        if let Some(waker) = self.reader.take() {
-            waker.wake();
-        }
-    }
-
-    fn wake_writer(&mut self) {
-        if let Some(waker) = self.writer.take() {
-            waker.wake();
-        }
-    }
-
     fn fail(&mut self) {
         self.broken = true;
         self.chunks.clear();
         self.bytes = 0;
-        self.wake_reader();
-        self.wake_writer();
+        wake(&mut self.reader);
+        wake(&mut self.writer);
     }
 
     /// Returns when data written now arrives: never before data written earlier.
@@ -334,7 +324,7 @@ impl AsyncRead for PipeReader {
             pipe.chunks.pop_front();
         }
         pipe.bytes -= count;
-        pipe.wake_writer();
+        wake(&mut pipe.writer);
         Poll::Ready(Ok(()))
     }
 }
@@ -343,7 +333,7 @@ impl Drop for PipeReader {
     fn drop(&mut self) {
         let mut pipe = self.pipe.lock();
         pipe.abandoned = true;
-        pipe.wake_writer();
+        wake(&mut pipe.writer);
     }
 }
 
@@ -366,7 +356,7 @@ impl AsyncWrite for PipeWriter {
         let due = pipe.due();
         pipe.chunks.push_back((due, Bytes::copy_from_slice(&data[..count])));
         pipe.bytes += count;
-        pipe.wake_reader();
+        wake(&mut pipe.reader);
         Poll::Ready(Ok(count))
     }
 
@@ -377,7 +367,7 @@ impl AsyncWrite for PipeWriter {
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut pipe = self.pipe.lock();
         pipe.finished = true;
-        pipe.wake_reader();
+        wake(&mut pipe.reader);
         Poll::Ready(Ok(()))
     }
 }
@@ -386,6 +376,6 @@ impl Drop for PipeWriter {
     fn drop(&mut self) {
         let mut pipe = self.pipe.lock();
         pipe.finished = true;
-        pipe.wake_reader();
+        wake(&mut pipe.reader);
     }
 }

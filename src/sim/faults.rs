@@ -82,6 +82,18 @@ impl Faults {
             Faults::Only(kinds) => kinds.iter().copied().collect(),
         }
     }
+
+    /// Selects the kinds for a scenario that supports only some.
+    pub(super) fn draw_among(&self, supported: &[Fault], random: &mut fastrand::Rng) -> Vec<Fault> {
+        self.draw(random).into_iter().filter(|kind| supported.contains(kind)).collect()
+    }
+
+    /// Like [`draw_among`](Self::draw_among), but `All` selects every supported kind.
+    pub(super) fn all_among(&self, supported: &[Fault], random: &mut fastrand::Rng) -> Vec<Fault> {
+        // `All` draws too, because tests pin the runs of seeds.
+        let drawn = self.draw_among(supported, random);
+        if *self == Faults::All { supported.to_vec() } else { drawn }
+    }
 }
 
 impl FromStr for Faults {

@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use self::room::Room;
 use self::writes::{NOTICING, Writes};
 use super::cluster::{Cluster, ClusterOptions};
-use super::faults::{Fault, Faults};
+use super::faults::Fault;
 use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
-use super::trace::{Kind, Who};
+use super::trace::Who;
 use crate::logic::ids::NodeId;
 
 /// The faults of this scenario.
@@ -37,11 +37,7 @@ struct Operator {
 }
 
 pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
-    let mut kinds = plan.faults.draw(&mut random);
-    kinds.retain(|kind| FAULTS.contains(kind));
-    if plan.faults == Faults::All {
-        kinds = FAULTS.to_vec();
-    }
+    let kinds = plan.faults.all_among(&FAULTS, &mut random);
     let cluster = Cluster::start(options(plan, &mut random));
     let writes = Writes::start(&cluster, plan.clients, random.fork()).await;
     let rooms = vec![Room::AMPLE; cluster.nodes().len()];
@@ -53,8 +49,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
 
 /// All sizes are small, so that a run can fill them.
 fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
-    let mut options = ClusterOptions::new(plan.seed, if random.u8(..3) == 0 { 1 } else { plan.nodes });
-    options.timeline = plan.timeline;
+    let mut options = plan.cluster_options(plan.seed, if random.u8(..3) == 0 { 1 } else { plan.nodes });
     let config = &mut options.config;
     config.storage.segment_bytes = 1 << 20;
     config.storage.snapshot_after_log_bytes = [256 << 10, 4 << 20][random.usize(..2)];
@@ -80,10 +75,7 @@ impl Operator {
             }
         }
         for node in self.cluster.nodes() {
-            self.set_room(
-                node,
-                Room { memory: Room::AMPLE.memory, free: Room::AMPLE.free, ..self.room(node) },
-            );
+            self.set_room(node, Room { quota: self.room(node).quota, ..Room::AMPLE });
         }
         self.writes.check_keys().await?;
         self.writes.empty_and_put().await
@@ -113,9 +105,8 @@ impl Operator {
         let change = Room::draw_change(restarts, self.kinds.contains(&Fault::FullDisk), &mut self.random);
         for node in nodes {
             let room = self.room(node).with(change);
-            self.cluster.watch().counts().faults += 1;
             let when = if restarts { "restarts with" } else { "now has" };
-            self.cluster.watch().note(Who::World, Kind::Fault, format!("{node} {when} {room}"));
+            self.cluster.watch().fault(Who::World, format!("{node} {when} {room}"));
             self.set_room(node, room);
             if restarts {
                 if loses_power {

@@ -74,8 +74,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
 /// A short history lets snapshots overtake copies, short sessions leave outcomes unknown, and a low limit for values
 /// divides snapshots into many chunks.
 fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
-    let mut options = ClusterOptions::new(random.u64(..), plan.nodes);
-    options.timeline = plan.timeline;
+    let mut options = plan.cluster_options(random.u64(..), plan.nodes);
     options.spares = 6;
     let config = &mut options.config;
     config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 1, 2][random.usize(..3)]);
@@ -150,7 +149,7 @@ impl World {
             match persist(async || client.replicate::<Chain>(NAME).await).await {
                 Ok(copy) => {
                     for _ in 0..world.callers {
-                        spawn_local(world.clone().call(number, copy.clone()));
+                        spawn_local(world.clone().call(Who::Client(number as u32 + 1), copy.clone()));
                     }
                     world.processes[number].borrow_mut().as_mut().expect("the process runs").copy =
                         Some(copy);
@@ -167,7 +166,7 @@ impl World {
     }
 
     /// Makes calls until the run ends. Some callers give up early.
-    async fn call(self: Rc<Self>, number: usize, copy: Replicated<Chain>) {
+    async fn call(self: Rc<Self>, who: Who, copy: Replicated<Chain>) {
         let watch = self.cluster.watch();
         while !self.is_stopped.get() {
             let index = self.calls.borrow().len();
@@ -181,11 +180,7 @@ impl World {
                 Ok(Ok(answer)) => {
                     self.calls.borrow_mut()[index] = Call { ended: watch.event().1, answer, ..call };
                     watch.counts().acknowledged += u64::from(matches!(answer, Answer::Seen(_)));
-                    watch.note(
-                        Who::Client(number as u32 + 1),
-                        Kind::Call,
-                        format!("{request:?}: {answer:?}"),
-                    );
+                    watch.note(who, Kind::Call, format!("{request:?}: {answer:?}"));
                 }
                 Ok(Err(error)) => return watch.violation("no copy stops", error.to_string()),
                 Err(_) => {}
@@ -203,13 +198,8 @@ impl World {
             if self.is_stopped.get() {
                 return;
             }
-            self.cluster.watch().counts().faults += 1;
             let who = Who::Client(number as u32 + 1);
-            self.cluster.watch().note(
-                who,
-                Kind::Fault,
-                format!("its process meets the fault {}", kind.name()),
-            );
+            self.cluster.watch().fault(who, format!("its process meets the fault {}", kind.name()));
             self.set_fault(number, kind, true);
             let longest = Duration::from_secs([1, 4, 15][self.random.borrow_mut().usize(..3)]);
             sleep(self.random_time(longest)).await;

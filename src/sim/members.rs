@@ -25,9 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 use self::site::Site;
 use self::writes::Ledger;
 use super::cluster::ClusterOptions;
-use super::faults::{Fault, Faults};
+use super::faults::Fault;
 use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
-use super::trace::{Kind, Who};
 use super::watch::Watch;
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
@@ -74,12 +73,6 @@ impl Shared {
         self.sites.iter().filter(|site| site.is_up())
     }
 
-    /// Records a fault.
-    fn inject(&self, text: String) {
-        self.watch.counts().faults += 1;
-        self.watch.note(Who::World, Kind::Fault, text);
-    }
-
     /// Makes one call of etcd's API at a member.
     async fn call<A: Message + Default>(
         &self,
@@ -123,11 +116,7 @@ pub(super) async fn run(plan: &RunPlan, random: fastrand::Rng) -> Outcome {
 }
 
 fn prepare(plan: &RunPlan, mut random: fastrand::Rng) -> Shared {
-    let mut kinds = plan.faults.draw(&mut random);
-    kinds.retain(|kind| FAULTS.contains(kind));
-    if plan.faults == Faults::All {
-        kinds = FAULTS.to_vec();
-    }
+    let kinds = plan.faults.all_among(&FAULTS, &mut random);
     let mut config: Config = ClusterOptions::new(plan.seed, plan.nodes).config;
     config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
     config.storage.snapshot_after_log_bytes = [4 << 10, 1 << 20][random.usize(..2)];

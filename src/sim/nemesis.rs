@@ -131,9 +131,7 @@ impl Nemesis {
             cluster.freeze(node, false);
             self.restore_disk(node);
             self.0.down.borrow_mut().remove(&node);
-            if cluster.failure(node).is_some() {
-                self.handle_exit(node);
-            }
+            self.handle_exit(node);
             self.start(node);
         }
     }
@@ -155,7 +153,7 @@ impl Nemesis {
         }
     }
 
-    /// Handles a process that ended by itself.
+    /// Handles the exit of a process, if it has ended by itself.
     fn handle_exit(&self, node: NodeId) {
         let cluster = self.cluster();
         let Some(failure) = cluster.failure(node) else { return };

@@ -67,8 +67,7 @@ struct Run {
 }
 
 pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
-    let mut kinds = plan.faults.draw(&mut random);
-    kinds.retain(|kind| FAULTS.contains(kind));
+    let kinds = plan.faults.draw_among(&FAULTS, &mut random);
     let run = Run::start(plan, random);
     let nemeses = [&run.old, &run.new].map(|cluster| Nemesis::new(cluster, kinds.clone()));
     let watch = run.new.watch();
@@ -93,11 +92,10 @@ impl Run {
         let mut old = ClusterOptions::new(random.u64(..), plan.nodes);
         old.config.cluster.shards = old_shards;
         old.config.raft.election_timeout_ms = 300;
-        let mut new = ClusterOptions::new(random.u64(..), plan.nodes);
+        let mut new = plan.cluster_options(random.u64(..), plan.nodes);
         new.config = old.config.clone();
         new.config.cluster.shards = random.choice(others).expect("there are other numbers");
         new.config.restore.start_closed = true;
-        new.timeline = plan.timeline;
         Run {
             old: Cluster::start(old),
             new: Cluster::start(new),

@@ -140,9 +140,8 @@ fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
     let shards = plan.shards.unwrap_or_else(|| [1, 1, 2, 3][random.usize(..4)]);
     let first_group = if random.u8(..4) == 0 { 1 } else { plan.nodes };
     let second_group = if shards > 1 { [0, 0, 1, first_group][random.usize(..4)] } else { 0 };
-    let mut options = ClusterOptions::new(random.u64(..), first_group + second_group);
+    let mut options = plan.cluster_options(random.u64(..), first_group + second_group);
     options.groups = (0..options.nodes).map(|at| GroupId(1 + u32::from(at >= first_group))).collect();
-    options.timeline = plan.timeline;
     configure(&mut options.config, shards, random);
     options
 }

@@ -77,6 +77,11 @@ impl RunPlan {
         if self.seed % 2 == 1 { self.clients / 2 } else { 0 }
     }
 
+    /// Returns the options of a cluster that records the timeline if this plan asks for it.
+    pub(super) fn cluster_options(&self, seed: u64, nodes: u64) -> ClusterOptions {
+        ClusterOptions { timeline: self.timeline, ..ClusterOptions::new(seed, nodes) }
+    }
+
     /// The command that reproduces this run.
     pub fn command(&self) -> String {
         let RunPlan { seed, nodes, faults, duration, clients, .. } = self;
@@ -184,8 +189,7 @@ fn workload(kinds: &[Fault], random: &mut fastrand::Rng) -> WorkloadOptions {
 }
 
 fn options(plan: &RunPlan, workload: &WorkloadOptions, random: &mut fastrand::Rng) -> ClusterOptions {
-    let mut options = ClusterOptions::new(random.u64(..), plan.nodes);
-    options.timeline = plan.timeline;
+    let mut options = plan.cluster_options(random.u64(..), plan.nodes);
     let shards = plan.shards.unwrap_or_else(|| [1, 1, 2, 4][random.usize(0..4)]);
     options.config.cluster.shards = shards;
     if shards > 1 {
@@ -217,10 +221,8 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, kinds: &[Fault], workload: W
     let mut clients = Vec::new();
     let native = plan.clients - plan.etcd_clients();
     for number in 1..=native {
-        match WorkloadClient::new(cluster, number, workload).await {
-            Ok(client) => clients.push(spawn_local(client.run(stopped.clone()))),
-            Err(error) => watch.violation("clients", format!("client {number} cannot start: {error}")),
-        }
+        let client = WorkloadClient::new(cluster, number, workload).await.expect("its options are valid");
+        clients.push(spawn_local(client.run(stopped.clone())));
     }
     for number in native + 1..=plan.clients {
         clients.push(spawn_local(etcd.run(number, workload.think)));

@@ -124,9 +124,8 @@ impl Replica {
         let previous = std::mem::take(self);
         let mut memberships = BTreeMap::from([(0, restored.bootstrap.clone())]);
         memberships.extend(restored.snapshot.iter().map(|meta| (meta.last.index, meta.membership.clone())));
-        let snapshot_end = restored.snapshot.as_ref().map_or(0, |meta| meta.last.index);
         memberships.extend(
-            restored.entries.iter().filter(|entry| entry.index > snapshot_end).filter_map(membership_of),
+            restored.entries.iter().filter(|entry| entry.index > log.base.index).filter_map(membership_of),
         );
         *self = Replica {
             birth,

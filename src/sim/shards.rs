@@ -50,8 +50,7 @@ struct Run {
 }
 
 pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
-    let mut kinds = plan.faults.draw(&mut random);
-    kinds.retain(|kind| FAULTS.contains(kind));
+    let kinds = plan.faults.draw_among(&FAULTS, &mut random);
     let cluster = Cluster::start(options(plan, &mut random));
     let sharding = Sharding::new(cluster.config().cluster.shards);
     let watch = cluster.watch();
@@ -67,8 +66,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
 /// Chooses one group of three nodes, two such groups, or three groups of one node.
 fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
     let (groups, size) = [(1, 3), (2, 3), (3, 1)][random.usize(..3)];
-    let mut options = ClusterOptions::new(random.u64(..), u64::from(groups * size));
-    options.timeline = plan.timeline;
+    let mut options = plan.cluster_options(random.u64(..), u64::from(groups * size));
     options.groups = (0..groups * size).map(|at| GroupId(1 + at / size)).collect();
     options.config.cluster.shards = plan.shards.unwrap_or_else(|| random.u32(2..=4)).max(groups).max(2);
     options.config.raft.election_timeout_ms = [300, 600][random.usize(..2)];

@@ -111,6 +111,12 @@ impl Watch {
         state.write(who, kind, || text);
     }
 
+    /// Counts an injected fault, and adds it to the timeline and the hash.
+    pub(super) fn fault(&self, who: Who, text: String) {
+        self.counts().faults += 1;
+        self.note(who, Kind::Fault, text);
+    }
+
     /// Counts the begin or end of a call. Returns the time, and the number of earlier ones.
     pub fn event(&self) -> (Duration, u64) {
         let mut state = self.state();

@@ -37,7 +37,7 @@ pub(super) async fn lose_one(shared: &Shared) {
     if !is_promised {
         return;
     }
-    shared.inject(format!("{} loses its disk", victim.name));
+    shared.watch.fault(Who::World, format!("{} loses its disk", victim.name));
     victim.lose_disk();
     let witness = ready.iter().find(|site| site.name != victim.name && victim.can_find(site));
     if witness.is_some() && shared.chance(0.5) {
@@ -65,7 +65,7 @@ pub(super) async fn lose_most(shared: &Shared) -> Result<(), Broken> {
     }
     let lost: Vec<&Site> =
         shared.sites.iter().filter(|site| site.is_in_service() && site.name != survivor.name).collect();
-    shared.inject(format!("all members but {} are lost", survivor.name));
+    shared.watch.fault(Who::World, format!("all members but {} are lost", survivor.name));
     lost.iter().for_each(|site| site.crash());
     let have_data = shared.chance(0.4);
     if !have_data {

@@ -38,7 +38,7 @@ pub(super) async fn step(shared: &Shared) -> Result<(), Broken> {
 
 /// Lets a firewall refuse the connections of the other members to a site. Its own connections still work.
 fn block(shared: &Shared, site: &Site) {
-    shared.inject(format!("the peer ports of {} are blocked", site.name));
+    shared.watch.fault(Who::World, format!("the peer ports of {} are blocked", site.name));
     for other in shared.sites.iter().filter(|other| other.name != site.name) {
         shared.network.reject(&other.name, &site.name, true);
         shared.network.break_connections(&other.name, &site.name);
@@ -63,7 +63,8 @@ async fn restart(shared: &Shared) {
     let loses_power =
         shared.kinds.contains(&Fault::Power) && (!shared.kinds.contains(&Fault::Crash) || shared.chance(0.5));
     for site in &victims {
-        shared.inject(format!("{} {}", site.name, if loses_power { "loses power" } else { "is killed" }));
+        let what = if loses_power { "loses power" } else { "is killed" };
+        shared.watch.fault(Who::World, format!("{} {what}", site.name));
         if loses_power { site.lose_power() } else { site.crash() }
     }
     if victims.len() > 1 || shared.chance(0.7) {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::history::Epoch;
 use super::model::{Change, Credential, DIRECTORIES, Request, Secret};
-use super::ports::{CallError, GIVEN_UP, Port, token_of};
+use super::ports::{Call, CallError, GIVEN_UP, Port, WRITE, token_of};
 use super::{RULE, Shared, Signal};
 use crate::client::Client;
 use crate::logic::access::Token;
@@ -199,7 +199,8 @@ impl Caller {
             note(Kind::Call, &newest.map_or("served".to_owned(), |epoch| format!("data of epoch {epoch}")));
             claim.check(&shared, newest, "was served");
         };
-        let outcome = timeout(patience, self.send(request, id, &mut served)).await;
+        let call = Call { request, name: format!("{WRITE}{id}"), served: &mut served };
+        let outcome = timeout(patience, self.send(call)).await;
         let outcome = outcome.unwrap_or_else(|_| Err(GIVEN_UP.into()));
         if let Err(error) = &outcome {
             note(Kind::Failed, &error.to_string());

@@ -93,7 +93,6 @@ pub(super) async fn inject(shared: Rc<Shared>, victim: NodeId, changed: Signal) 
     if shared.chance(if is_partition { 0.15 } else { 0.7 }) {
         changed.wait().await;
     }
-    shared.cluster.watch().counts().faults += 1;
     outages.begin(&nodes);
     if is_partition {
         cut_off(&shared, &nodes, &changed).await;
@@ -107,7 +106,7 @@ async fn cut_off(shared: &Shared, nodes: &[NodeId], changed: &Signal) {
     let cluster = &shared.cluster;
     let mut others = cluster.nodes();
     others.retain(|node| !nodes.contains(node));
-    cluster.watch().note(Who::World, Kind::Fault, format!("{nodes:?} are cut off"));
+    cluster.watch().fault(Who::World, format!("{nodes:?} are cut off"));
     cluster.partition(nodes, &others, true);
     let _ = timeout(LONGEST_WAIT, changed.wait()).await;
     sleep(shared.time(&[300, 1500])).await;
@@ -117,7 +116,7 @@ async fn cut_off(shared: &Shared, nodes: &[NodeId], changed: &Signal) {
 
 async fn restart(shared: &Shared, nodes: &[NodeId], kind: Fault, changed: &Signal) {
     let cluster = &shared.cluster;
-    let note = |what| cluster.watch().note(Who::World, Kind::Fault, format!("{nodes:?} {what}"));
+    let note = |what| cluster.watch().fault(Who::World, format!("{nodes:?} {what}"));
     if kind == Fault::Power {
         note("lose power");
         nodes.iter().for_each(|node| cluster.lose_power(*node));

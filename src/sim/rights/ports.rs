@@ -46,6 +46,14 @@ const REDIAL: Duration = Duration::from_millis(10);
 /// Called for each answer that serves a request, with the epoch of its newest value.
 type Served<'a> = &'a mut dyn FnMut(Option<Epoch>);
 
+/// A request on its way to a port.
+pub(super) struct Call<'a> {
+    pub(super) request: Request,
+    /// The name of the keys or the user that it creates.
+    pub(super) name: String,
+    pub(super) served: Served<'a>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Port {
     Native,
@@ -123,17 +131,11 @@ impl Caller {
     }
 
     /// Sends a request. A watch ends only with an error.
-    pub(super) async fn send(
-        &mut self,
-        request: Request,
-        id: u64,
-        served: Served<'_>,
-    ) -> Result<(), CallError> {
-        let name = format!("{WRITE}{id}");
+    pub(super) async fn send(&mut self, call: Call<'_>) -> Result<(), CallError> {
         match self.port {
-            Port::Native => self.send_native(request, name, served).await,
-            Port::Etcd => self.send_etcd(request, name, served).await.map_err(|status| status.message.into()),
-            Port::Http => self.send_http(request, served).await,
+            Port::Native => self.send_native(call).await,
+            Port::Etcd => self.send_etcd(call).await.map_err(|status| status.message.into()),
+            Port::Http => self.send_http(call).await,
         }
     }
 
@@ -151,12 +153,7 @@ impl Caller {
         self.native.insert(client).clone()
     }
 
-    async fn send_native(
-        &mut self,
-        request: Request,
-        name: String,
-        served: Served<'_>,
-    ) -> Result<(), CallError> {
+    async fn send_native(&mut self, Call { request, name, served }: Call<'_>) -> Result<(), CallError> {
         let client = self.native().await;
         let shared = &self.shared;
         let reader = |consistency| match consistency {
@@ -200,7 +197,7 @@ impl Caller {
         Ok(())
     }
 
-    async fn send_etcd(&mut self, request: Request, name: String, served: Served<'_>) -> Result<(), Status> {
+    async fn send_etcd(&mut self, call: Call<'_>) -> Result<(), Status> {
         // A call that fails or is given up closes the connection. If it only reset its stream, the run would depend on
         // the real time, by which the HTTP/2 library forgets such streams.
         let etcd = match self.etcd.take() {
@@ -210,10 +207,10 @@ impl Caller {
         if !self.needs_login() {
             etcd.set_token(self.token.expose());
         }
-        if request == Request::LogIn {
-            self.log_in(&etcd, served).await?;
+        if call.request == Request::LogIn {
+            self.log_in(&etcd, call.served).await?;
         } else {
-            call_etcd(&etcd, request, name, served).await?;
+            call_etcd(&etcd, call).await?;
         }
         self.etcd = Some(etcd);
         Ok(())
@@ -234,7 +231,7 @@ impl Caller {
         }
     }
 
-    async fn send_http(&self, request: Request, served: Served<'_>) -> Result<(), CallError> {
+    async fn send_http(&self, Call { request, served, .. }: Call<'_>) -> Result<(), CallError> {
         let Request::Read(directory, _) = request else { unreachable!("the HTTP port only lists keys") };
         let authorization = match self.token.password() {
             Some((name, password)) => {
@@ -268,12 +265,7 @@ fn value_of(result: OpResult) -> Option<Bytes> {
     if let OpResult::Record(record) = result { record.map(|record| record.value) } else { None }
 }
 
-async fn call_etcd(
-    etcd: &EtcdClient,
-    request: Request,
-    name: String,
-    served: Served<'_>,
-) -> Result<(), Status> {
+async fn call_etcd(etcd: &EtcdClient, Call { request, name, served }: Call<'_>) -> Result<(), Status> {
     let range = |directory| {
         let key = Bytes::from(format!("{directory}{NEWS}"));
         RangeRequest { range_end: end_of(key.clone()), key, ..Default::default() }

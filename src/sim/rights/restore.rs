@@ -13,6 +13,7 @@ use super::callers::{Caller, Wish, wishes};
 use super::history::{History, RESTORED};
 use super::model::{Credential, Request};
 use super::{RECOVERY, Shared, Signal, operator, outages};
+use crate::logic::access::Token;
 use crate::node::maintenance::backup::{self, BackupError, Target};
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::run::{Broken, LIVENESS};
@@ -105,14 +106,10 @@ async fn load(shared: &Shared, bytes: &[u8]) -> Result<(), Broken> {
     let began = Instant::now();
     let controller = outages::controller(cluster);
     // A new cluster needs no credentials, so an operator may give none. The next attempt may need them.
-    let mut is_anonymous = shared.chance(0.5);
+    let mut token = if shared.chance(0.5) { Token::default() } else { operator::token() };
     let mut is_repeated = false;
     loop {
-        let client = if is_anonymous {
-            cluster.start_client("operator", |_| {}).await
-        } else {
-            cluster.start_client("operator", |options| options.token = operator::token()).await
-        };
+        let client = cluster.start_client("operator", |options| options.token = token).await;
         match backup::restore(&client, bytes, &|_| {}).await {
             Ok(_) => break,
             // The last attempt has opened all shards, and has only missed the answer.
@@ -122,7 +119,7 @@ async fn load(shared: &Shared, bytes: &[u8]) -> Result<(), Broken> {
             }
             Err(error) => cluster.watch().note(Who::World, Kind::Failed, format!("restore: {error}")),
         }
-        is_anonymous = false;
+        token = operator::token();
         is_repeated = true;
         sleep(Duration::from_millis(300)).await;
     }

@@ -1,6 +1,6 @@
 //! The timeline as a self-contained HTML page, with a lane for each node and client and a searchable list.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use super::summary;
@@ -54,14 +54,14 @@ fn rows(lines: &[Line]) -> String {
 struct Picture<'a> {
     lines: &'a [Line],
     end: f64,
-    lanes: BTreeMap<Who, usize>,
+    lanes: Vec<Who>,
     out: String,
 }
 
 impl<'a> Picture<'a> {
     fn new(outcome: &'a Outcome) -> Self {
         let who: BTreeSet<Who> = outcome.timeline.iter().map(|line| line.who).collect();
-        let lanes = who.into_iter().enumerate().map(|(number, who)| (who, number)).collect();
+        let lanes = who.into_iter().collect();
         let end = outcome.time.as_secs_f64().max(0.001);
         Picture { lines: &outcome.timeline, end, lanes, out: String::new() }
     }
@@ -71,13 +71,13 @@ impl<'a> Picture<'a> {
     }
 
     fn y(&self, who: Who) -> f64 {
-        self.lanes.get(&who).map_or(0.0, |lane| *lane as f64 * LANE + 20.0)
+        self.lanes.binary_search(&who).map_or(0.0, |lane| lane as f64 * LANE + 20.0)
     }
 
     fn draw(mut self) -> String {
         let height = self.lanes.len() as f64 * LANE + 40.0;
         self.axis(height);
-        for who in self.lanes.clone().into_keys() {
+        for who in self.lanes.clone() {
             let y = self.y(who) + BAR - 3.0;
             self.write(format_args!("<text x=\"4\" y=\"{y:.1}\">{who}</text>"));
         }
