@@ -6,17 +6,12 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{CallContext, Gateway};
-use crate::logic::etcd::proto::{AlarmMember, AlarmRequest, AlarmResponse};
+use crate::logic::etcd::proto::{AlarmMember, AlarmRequest, AlarmResponse, DEACTIVATE, GET, NO_SPACE};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Frozen;
 use crate::messages::admin::ShardStatus;
 use crate::messages::shard::{Freeze, ObservePeer, ReplicaStatus};
-
-/// The actions of a request, and the kind of the alarm.
-const GET: i32 = 0;
-const DEACTIVATE: i32 = 2;
-const NOSPACE: i32 = 1;
 
 /// How long a replica may take to report. Checks of health list the alarms, and must not wait for a member that hangs.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,7 +52,7 @@ impl CallContext<'_> {
     /// Disarming succeeds and clears nothing: a store accepts writes again as soon as it has space.
     pub(super) async fn alarm(self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match request.action {
-            GET if matches!(request.alarm, 0 | NOSPACE) => self.gateway.own().alarms().await,
+            GET if matches!(request.alarm, 0 | NO_SPACE) => self.gateway.own().alarms().await,
             GET => Vec::new(),
             _ if self.is_plain_etcd_user() => {
                 return Err(Status::PERMISSION_DENIED);
@@ -92,6 +87,6 @@ impl CallContext<'_> {
         let nodes: Vec<NodeId> = map.replicas(self.keys.shard).collect();
         let answers = join_all(nodes.iter().map(|node| is_full(*node))).await;
         let full = nodes.into_iter().zip(answers).filter(|(_, is_full)| *is_full);
-        full.map(|(node, _)| AlarmMember { member_id: catalog.member_id(node), alarm: NOSPACE }).collect()
+        full.map(|(node, _)| AlarmMember { member_id: catalog.member_id(node), alarm: NO_SPACE }).collect()
     }
 }

@@ -8,14 +8,10 @@ use super::CallContext;
 use crate::logic::etcd::keyspace::lease_id;
 use crate::logic::etcd::proto::{
     Done, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseTimeToLiveResponse, MAX_TTL, MIN_TTL,
 };
 use crate::logic::etcd::status::Status;
 use crate::logic::kv::op::{Command, LeaseId, Op, OpResult, Range, Reply};
-
-/// The range of a time to live in seconds. A shorter one is raised.
-const MIN_TTL: i64 = 2;
-const MAX_TTL: i64 = 9_000_000_000;
 
 fn seconds(ms: u64) -> i64 {
     (ms / 1000) as i64

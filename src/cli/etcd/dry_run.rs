@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use super::given::Given;
-use super::translate::{Member, Places, translate};
+use super::translate::{Member, translate};
 use crate::cli::text::counted;
 use crate::logic::capacity::size_text;
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{Failure, REFUSED};
 use crate::node::machine::sizing::{Sizing, needs};
-use crate::node::maintenance::takeover::{FORCED_TOO_EARLY, Forecast};
+use crate::node::maintenance::takeover::{FORCED_TOO_EARLY, Forecast, Places};
 use crate::node::{etcd, security};
 
 /// What a dry run has found.
@@ -27,8 +27,7 @@ impl Report {
 }
 
 /// Checks the settings, and the data in `snapshot` or else in the data directory.
-pub(super) fn run(mut given: Given, snapshot: Option<&Path>) -> Result<Report, Failure> {
-    let Places { data_dir, wal_dir, own_dir } = Places::of(&given)?;
+pub(super) fn run(mut given: Given, places: &Places, snapshot: Option<&Path>) -> Report {
     let mut report = Report::default();
     let member = report.unless_refused(translate(&mut given));
     report.lines.extend(given.ignored.iter().map(|origin| format!("ignored: {origin}")));
@@ -40,13 +39,14 @@ pub(super) fn run(mut given: Given, snapshot: Option<&Path>) -> Result<Report, F
     }
     let forecast = match snapshot {
         Some(file) => Forecast::of_snapshot(file).map(Some),
-        None => Forecast::of_member(&data_dir, wal_dir.as_deref(), &own_dir),
+        None => Forecast::of_member(places),
     };
-    let Some(forecast) = report.unless_refused(forecast) else { return Ok(report) };
+    let Some(forecast) = report.unless_refused(forecast) else { return report };
     let Some(Forecast { keys, bytes, revision, warnings }) = forecast else {
-        let text = format!("{} has no files of etcd that are still to be taken over", data_dir.display());
+        let text =
+            format!("{} has no files of etcd that are still to be taken over", places.data_dir.display());
         report.refusals.push(Failure::new(REFUSED, text));
-        return Ok(report);
+        return report;
     };
     report.lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     report.lines.push(format!("data: {} at revision {revision}, {}", counted(keys, "key"), size_text(bytes)));
@@ -57,7 +57,7 @@ pub(super) fn run(mut given: Given, snapshot: Option<&Path>) -> Result<Report, F
         let fits = check_space(member, bytes, &mut report.lines);
         report.unless_refused(fits);
     }
-    Ok(report)
+    report
 }
 
 fn check_space(member: Member, bytes: u64, lines: &mut Vec<String>) -> Result<(), Failure> {

@@ -24,7 +24,7 @@ use std::path::Path;
 
 use self::given::Given;
 use self::tasks::Task;
-use self::translate::{Member, Places};
+use self::translate::Member;
 use super::output::print_text;
 use crate::logic::etcd::reported_version;
 use crate::net::transport::TcpTransport;
@@ -153,14 +153,13 @@ impl Args {
 }
 
 fn serve(Member { config, bootstrap, self_signed, places }: Member) -> Result<(), Failure> {
-    let Places { data_dir, wal_dir, own_dir } = places;
     self_signed.iter().try_for_each(tls::SelfSigned::create)?;
     // A member that cannot serve must not take part in the start of a cluster.
     etcd::check_certificates(&config)?;
     let transport = security::peer_transport(TcpTransport::shared(), &config)?;
-    takeover::prepare(&config, &bootstrap, &data_dir, wal_dir.as_deref(), &transport)?;
-    let _fence = Fence::raise(&data_dir, wal_dir.as_deref(), &own_dir);
-    force::apply(bootstrap.forces_new_cluster, &data_dir, &own_dir)?;
+    takeover::prepare(&config, &bootstrap, &places, &transport)?;
+    let _fence = Fence::raise(&places);
+    force::apply(bootstrap.forces_new_cluster, &places.data_dir, &places.own_dir)?;
     run_member(config, &bootstrap).map_err(|Failure { code, message }| match code {
         exit::DAMAGED => Failure::new(code, format!("{message}. {REPLACE}")),
         _ => Failure::new(code, message),

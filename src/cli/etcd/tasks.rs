@@ -1,9 +1,9 @@
 //! The tasks around a swap. Each is a word before etcd's flags, so that it finds the files as the member does.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::given::Given;
-use super::translate::Places;
+use super::translate::places_of;
 use super::{dry_run, print_text};
 use crate::node::exit::Failure;
 use crate::node::maintenance::{export, takeover};
@@ -33,16 +33,16 @@ impl Task {
     }
 
     pub(super) fn run(self, given: Given) -> Result<u8, Failure> {
-        let Places { data_dir, wal_dir, own_dir } = Places::of(&given)?;
+        let places = places_of(&given)?;
         match self {
-            Task::DryRun(snapshot) => report(given, snapshot.as_deref()),
+            Task::DryRun(snapshot) => report(dry_run::run(given, &places, snapshot.as_deref())),
             Task::CleanUp => {
-                let had_files = takeover::clean_up(&data_dir, wal_dir.as_deref(), &own_dir)?;
+                let had_files = takeover::clean_up(&places)?;
                 let done = if had_files { "deleted the" } else { "found no" };
-                print_text(&format!("{done} files of etcd in {}", data_dir.display()))
+                print_text(&format!("{done} files of etcd in {}", places.data_dir.display()))
             }
             Task::Export(file) => {
-                let revision = export::export(&own_dir, &file)?;
+                let revision = export::export(&places.own_dir, &file)?;
                 print_text(&format!(
                     "wrote {} at revision {revision}. If members differ, restore the file with the highest revision",
                     file.display()
@@ -53,8 +53,7 @@ impl Task {
 }
 
 /// Prints what a dry run finds. The exit code is that of the first refusal.
-fn report(given: Given, snapshot: Option<&Path>) -> Result<u8, Failure> {
-    let dry_run::Report { mut lines, refusals } = dry_run::run(given, snapshot)?;
+fn report(dry_run::Report { mut lines, refusals }: dry_run::Report) -> Result<u8, Failure> {
     let reasons = refusals.iter().flat_map(|refusal| refusal.message.lines());
     lines.extend(reasons.map(|reason| format!("refused: {reason}")));
     let outcome = if refusals.is_empty() { "can" } else { "cannot" };

@@ -175,19 +175,25 @@ impl Files<'_> {
         let needs_certificates = side.flag("client-cert-auth");
         let authority_flag = side.flag("trusted-ca-file");
         let is_for_peers = !side.prefix.is_empty();
-        let Some((certificate, key)) = side.pair(given, "")? else {
-            if !given.is_on(&side.flag("auto-tls"))? {
-                let [certificate, key, auto] =
-                    ["cert-file", "key-file", "auto-tls"].map(|name| side.flag(name));
-                return Err(Failure::usage(format!("{url} needs --{certificate} and --{key}, or --{auto}")));
-            }
-            return self.automatic(side, urls);
-        };
+        let pair = side.pair(given, "")?;
+        if pair.is_none() && !given.is_on(&side.flag("auto-tls"))? {
+            let [certificate, key, auto] = ["cert-file", "key-file", "auto-tls"].map(|name| side.flag(name));
+            return Err(Failure::usage(format!("{url} needs --{certificate} and --{key}, or --{auto}")));
+        }
         let revocations = format!("{}-crl-file", side.name);
         let authority = given.text(&authority_flag).map(PathBuf::from);
         let demands =
             [side.common_names, side.hosts, &revocations].into_iter().find(|flag| given.text(flag).is_some());
         let demands = demands.or(given.is_on(&needs_certificates)?.then_some(&needs_certificates));
+        let Some((certificate, key)) = pair else {
+            if let Some(flag) = authority.is_some().then_some(&*authority_flag).or(demands) {
+                // etcd drops them silently, and so admits everybody.
+                let problem =
+                    format!("--{} verifies no certificates; remove one of the two", side.flag("auto-tls"));
+                return Err(given.invalid(flag, problem));
+            }
+            return self.automatic(side, urls);
+        };
         if let (None, Some(flag)) = (&authority, demands.or(is_for_peers.then_some("peer-cert-file"))) {
             let problem = format!(
                 "it also needs --{authority_flag}; to trust the authorities of the system, name their file, such as \
@@ -209,18 +215,6 @@ impl Files<'_> {
     fn automatic(&mut self, side: &Side, urls: &[Url]) -> Result<PeerFiles, Failure> {
         const VALIDITY: &str = "self-signed-cert-validity";
         let Files { given, protocols, data_dir, self_signed } = self;
-        let needs_certificates = side.flag("client-cert-auth");
-        let authority = side.flag("trusted-ca-file");
-        let revocations = format!("{}-crl-file", side.name);
-        let checks = [&*authority, side.common_names, side.hosts, &revocations];
-        let mut unused: Vec<&str> = checks.into_iter().filter(|flag| given.text(flag).is_some()).collect();
-        unused.extend(given.is_on(&needs_certificates)?.then_some(&*needs_certificates));
-        if let Some(flag) = unused.first() {
-            // etcd drops them silently, and so admits everybody.
-            let problem =
-                format!("--{} verifies no certificates; remove one of the two", side.flag("auto-tls"));
-            return Err(given.invalid(flag, problem));
-        }
         // etcd's own files in `fixtures` have keys of P-521, which ring lacks.
         let dir = data_dir.join("quorate-tls").join(side.name);
         let [certificate, key] = SELF_SIGNED_FILES.map(|name| dir.join(name));

@@ -15,6 +15,7 @@ use crate::node::etcd;
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::RealFiles;
+use crate::node::maintenance::takeover::Places;
 use crate::node::process::member::Bootstrap;
 
 /// The environment variable with a file of settings for which etcd has no flags.
@@ -33,27 +34,15 @@ pub(super) struct Member {
     pub(super) places: Places,
 }
 
-/// The directories of a member.
-pub(super) struct Places {
-    /// etcd's data directory.
-    pub(super) data_dir: PathBuf,
-    pub(super) wal_dir: Option<PathBuf>,
-    /// The data directory of the node, which is in that of etcd.
-    pub(super) own_dir: PathBuf,
-}
-
-impl Places {
-    pub(super) fn of(given: &Given) -> Result<Places, Failure> {
-        let data_dir =
-            given.text("data-dir").map_or_else(|| format!("{}.etcd", name_of(given)), str::to_owned);
-        if data_dir.contains(ID_PLACEHOLDER) {
-            return Err(given.invalid("data-dir", format!("it must not contain {ID_PLACEHOLDER}")));
-        }
-        // As in etcd, `~` is then an ordinary name.
-        let data_dir = std::path::absolute(data_dir).map_err(|error| given.invalid("data-dir", error))?;
-        let wal_dir = given.text("wal-dir").map(PathBuf::from);
-        Ok(Places { own_dir: data_dir.join("quorate"), data_dir, wal_dir })
+pub(super) fn places_of(given: &Given) -> Result<Places, Failure> {
+    let data_dir = given.text("data-dir").map_or_else(|| format!("{}.etcd", name_of(given)), str::to_owned);
+    if data_dir.contains(ID_PLACEHOLDER) {
+        return Err(given.invalid("data-dir", format!("it must not contain {ID_PLACEHOLDER}")));
     }
+    // As in etcd, `~` is then an ordinary name.
+    let data_dir = std::path::absolute(data_dir).map_err(|error| given.invalid("data-dir", error))?;
+    let wal_dir = given.text("wal-dir").map(PathBuf::from);
+    Ok(Places { own_dir: data_dir.join("quorate"), data_dir, wal_dir })
 }
 
 /// Returns the value for `etcd.reported_version`.
@@ -75,7 +64,7 @@ struct Settings<'a> {
 /// Changes no file.
 pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     let name = name_of(given).to_owned();
-    let places = Places::of(given)?;
+    let places = places_of(given)?;
     let Places { data_dir, own_dir, .. } = &places;
     let has_data = data_dir.join("member").exists() || RealFiles(own_dir.clone()).read_map()?.is_some();
     given.treat_others(has_data)?;

@@ -15,8 +15,8 @@ use crate::logic::etcd::accounts;
 use crate::logic::etcd::bolt::Stopped;
 use crate::logic::etcd::database::Database;
 use crate::logic::etcd::keyspace::Keyspace;
+use crate::logic::kv::Machine;
 use crate::logic::kv::op::{Op, OpResult, Revision};
-use crate::logic::kv::{Machine, Sharding};
 use crate::logic::messagepack;
 use crate::node::exit::{Failure, REFUSED, UNAVAILABLE};
 use crate::storage::private_file;
@@ -33,7 +33,7 @@ pub(crate) fn export(dir: &Path, file: &Path) -> Result<Revision, Failure> {
         return Err(Failure::usage(format!("{} exists; choose another name", file.display())));
     }
     let data = NodeData::open(dir)?;
-    let keys = Keyspace::new("", Sharding::new(1));
+    let keys = Keyspace::plain();
     let machine = data.replay(keys.shard)?;
     let mut map = data.map.clone().expect("a node with a replica has a map");
     if map.shards != 1 || machine.stats().is_closed {

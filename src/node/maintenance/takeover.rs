@@ -19,7 +19,7 @@ pub mod fuzz;
 mod participant;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use self::directory::Directory;
@@ -41,8 +41,17 @@ const LOG: &str = "quorate::node::takeover";
 pub(crate) const FORCED_TOO_EARLY: &str = "--force-new-cluster needs a directory that Quorate has taken over. To \
     continue with this member alone, start etcd with the flag, stop it, and start this program without the flag";
 
-/// Makes `node.data_dir` the data directory of a node, with the data of the etcd in `data_dir`. Waits for the other
-/// members as long as that takes. Does nothing if `data_dir` has no files of etcd, or if this was done before.
+/// The directories of a member.
+pub(crate) struct Places {
+    /// etcd's data directory.
+    pub(crate) data_dir: PathBuf,
+    pub(crate) wal_dir: Option<PathBuf>,
+    /// The data directory of the node, which is in that of etcd.
+    pub(crate) own_dir: PathBuf,
+}
+
+/// Makes `node.data_dir` the data directory of a node, with the data of the etcd in `places`. Waits for the other
+/// members as long as that takes. Does nothing if there are no files of etcd, or if this was done before.
 ///
 /// # Errors
 /// If etcd's files are in use, cannot be converted, or have changed since they were taken over. After SIGTERM or
@@ -50,11 +59,10 @@ pub(crate) const FORCED_TOO_EARLY: &str = "--force-new-cluster needs a directory
 pub(crate) fn prepare(
     config: &Config,
     bootstrap: &Bootstrap,
-    data_dir: &Path,
-    wal_dir: Option<&Path>,
+    places: &Places,
     transport: &Arc<dyn Transport>,
 ) -> Result<(), Failure> {
-    let files = Files::find(data_dir, wal_dir);
+    let files = Files::find(places);
     let Some(files) = directory::still_to_take_over(&config.node.data_dir, files)? else {
         return directory::finish_if_interrupted(&config.node.data_dir);
     };

@@ -7,7 +7,7 @@ use quorate_logic::cluster::{Catalog, ClusterMap, Member, Profile, RESERVED_KEYS
 use quorate_logic::features::NEWEST;
 use quorate_logic::ids::{GroupId, LogPosition, NodeId, ShardId};
 use quorate_logic::kv::limits::caps;
-use quorate_logic::kv::{Machine, Seed, Sharding, quoted};
+use quorate_logic::kv::{Machine, Seed, quoted};
 use quorate_logic::raft::entry::{SnapshotMark, SnapshotMeta};
 use quorate_logic::raft::membership::Membership;
 use serde::{Deserialize, Serialize};
@@ -133,7 +133,7 @@ fn cluster_of(wal: &Wal, members: &Members) -> Result<Cluster, ConvertError> {
 }
 
 fn machine_of(mut store: Store, applied: u64, warnings: &mut Vec<String>) -> Result<Machine, ConvertError> {
-    let keys = Keyspace::new("", Sharding::new(1));
+    let keys = Keyspace::plain();
     let mut seed = Seed::new(SHARD, applied, store.revision as u64, 0).with_history();
     if store.leases.len() as u64 > caps::LEASES {
         return Err(ConvertError::TooManyLeases);

@@ -5,6 +5,7 @@ use prost::Message;
 use prost::encoding::decode_varint;
 
 use crate::logic::accounts::StoredError;
+use crate::logic::proto::stored::{Header, V2Request};
 
 /// The kinds of entries.
 pub const NORMAL: i32 = 0;
@@ -29,42 +30,6 @@ pub mod field {
     pub const ATTRIBUTES: u64 = 1301;
     pub const DOWNGRADE: u64 = 1302;
     pub const DOWNGRADE_TEST: u64 = 9900;
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Entry {
-    #[prost(int32, tag = 1)]
-    pub kind: i32,
-    #[prost(uint64, tag = 2)]
-    pub term: u64,
-    #[prost(uint64, tag = 3)]
-    pub index: u64,
-    #[prost(bytes = "bytes", tag = 4)]
-    pub data: Bytes,
-}
-
-/// Who has made a request.
-#[derive(Clone, PartialEq, Message)]
-pub struct Header {
-    /// Begins with the last 16 bits of the ID of the member that has received the request.
-    #[prost(uint64, tag = 1)]
-    pub id: u64,
-    #[prost(string, tag = 2)]
-    pub user: String,
-    /// The revision of the users and roles at the login; 0 without one.
-    #[prost(uint64, tag = 3)]
-    pub auth_revision: u64,
-}
-
-/// A request to the store of the v2 API, in which etcd before 3.6 also keeps the members.
-#[derive(Clone, PartialEq, Message)]
-pub struct V2Request {
-    #[prost(string, tag = 2)]
-    pub method: String,
-    #[prost(bytes = "bytes", tag = 3)]
-    pub path: Bytes,
-    #[prost(bytes = "bytes", tag = 4)]
-    pub value: Bytes,
 }
 
 /// The contents of a normal entry.

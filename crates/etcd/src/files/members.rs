@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use prost::Message;
 use serde::Deserialize;
 
 use super::agreement::Quorum;
-use super::entries::{EntryError, V2Request, decode};
+use super::entries::{EntryError, decode};
+use crate::logic::proto::stored::{Attributes, Change, SetAttributes, V2Request};
 
 /// The maximum size of a replica group.
 const MAX_MEMBERS: usize = 31;
@@ -47,32 +47,6 @@ struct V2Node {
     root: Option<Box<V2Node>>,
     value: String,
     children: Option<BTreeMap<String, V2Node>>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Change {
-    #[prost(int32, tag = 2)]
-    kind: i32,
-    #[prost(uint64, tag = 3)]
-    id: u64,
-    #[prost(bytes = "bytes", tag = 4)]
-    json: Bytes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SetAttributes {
-    #[prost(uint64, tag = 1)]
-    id: u64,
-    #[prost(message, required, tag = 2)]
-    attributes: Attributes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Attributes {
-    #[prost(string, tag = 1)]
-    name: String,
-    #[prost(string, repeated, tag = 2)]
-    client_urls: Vec<String>,
 }
 
 /// The members as of some entry.
@@ -192,6 +166,8 @@ impl Members {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+
     use super::*;
 
     fn change(members: &mut Members, kind: i32, id: u64, json: &str, is_committed: bool) {

@@ -9,36 +9,15 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_logic::kv::op::Relation;
 
-use super::entries::{EntryError, Header, Request, decode, field};
+use super::entries::{EntryError, Request, decode, field};
 use crate::logic::accounts::{Stored, apply_stored, permits};
+use crate::logic::proto::stored::{AlarmChange, Header};
 use crate::logic::proto::{
-    AlarmMember, Compare, DeleteRangeRequest, KeyValue, Lease, LeaseGrantRequest, PutRequest, RequestOp,
-    RevisionRequest, TxnRequest,
+    ACTIVATE, AlarmMember, CORRUPT, Compare, DEACTIVATE, DeleteRangeRequest, KeyValue, Lease,
+    LeaseGrantRequest, MAX_TTL, MIN_TTL, NO_SPACE, PutRequest, RequestOp, RevisionRequest, TxnRequest,
 };
-
-/// The kinds of alarms.
-const NO_SPACE: i32 = 1;
-const CORRUPT: i32 = 2;
-
-/// The actions on alarms.
-const ACTIVATE: i32 = 1;
-const DEACTIVATE: i32 = 2;
-
-/// The limits for the time to live of a lease, in seconds. The lower one is that for etcd's default election timeout.
-const MIN_TTL: i64 = 2;
-const MAX_TTL: i64 = 9_000_000_000;
-
-#[derive(Clone, PartialEq, Message)]
-struct AlarmChange {
-    #[prost(int32, tag = 1)]
-    action: i32,
-    #[prost(uint64, tag = 2)]
-    member: u64,
-    #[prost(int32, tag = 3)]
-    kind: i32,
-}
+use crate::logic::txn::RELATIONS;
 
 /// Whether etcd lets a request pass. That of several checks is the greatest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -309,8 +288,7 @@ impl Store {
                 4 => kv.lease.cmp(&compare.lease),
                 _ => std::cmp::Ordering::Equal,
             };
-            let relations = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
-            relations.get(compare.result as usize).is_none_or(|relation| relation.holds(order))
+            RELATIONS.get(compare.result as usize).is_none_or(|relation| relation.holds(order))
         };
         let mut found = self.range(&compare.key, &compare.range_end).peekable();
         match found.peek() {

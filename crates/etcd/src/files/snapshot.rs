@@ -16,8 +16,8 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use super::bolt::{Bolt, Cursor, Source};
 use super::{Error, damaged};
 use crate::logic::accounts::Stored;
-use crate::logic::database::StoredLease;
 use crate::logic::proto::KeyValue;
+use crate::logic::proto::stored::StoredLease;
 
 /// The warning for a file without a hash. Only the log of the member, which has another format, shows what it lacks.
 const NOT_A_SNAPSHOT: &str = "the file is the database of a member, not a snapshot. If the member was killed, is \

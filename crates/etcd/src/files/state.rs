@@ -4,25 +4,12 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::entries::{CHANGE_OF_MEMBERS, Entry, EntryError, NORMAL, Request, field};
+use super::entries::{CHANGE_OF_MEMBERS, EntryError, NORMAL, Request, field};
 use super::members::{self, Members};
 use super::replay::Store;
 use super::snapshot::Snapshot;
 use super::{Error, damaged};
-
-#[derive(Clone, PartialEq, Message)]
-struct SnapshotFile {
-    #[prost(uint32, tag = 1)]
-    checksum: u32,
-    #[prost(bytes = "bytes", tag = 2)]
-    snapshot: Bytes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct V2Snapshot {
-    #[prost(bytes = "bytes", tag = 1)]
-    json: Bytes,
-}
+use crate::logic::proto::stored::{Entry, SnapshotFile, V2Snapshot};
 
 /// Returns the members in a file `TERM-INDEX.snap`.
 pub fn read_members(bytes: Vec<u8>) -> Result<Members, Error> {

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_logic::ids::LogPosition;
 
-use super::entries::Entry;
 use super::{Error, damaged};
+use crate::logic::proto::stored::{Entry, Record, State};
 
 /// The kinds of records.
 const IDENTITY: i64 = 1;
@@ -33,27 +33,9 @@ const SECTOR: u64 = 512;
 /// Leaves room for the terms and entries of the new cluster.
 const MAX_NUMBER: u64 = 1 << 60;
 
-#[derive(Clone, PartialEq, Message)]
-struct Record {
-    #[prost(int64, tag = 1)]
-    kind: i64,
-    #[prost(uint32, tag = 2)]
-    checksum: u32,
-    #[prost(bytes = "bytes", tag = 3)]
-    data: Bytes,
-}
-
 /// The data of a record: the IDs of the member and the cluster, or the index and the term of a snapshot.
 #[derive(Clone, PartialEq, Message)]
 struct Pair(#[prost(uint64, tag = 1)] u64, #[prost(uint64, tag = 2)] u64);
-
-#[derive(Clone, PartialEq, Message)]
-struct State {
-    #[prost(uint64, tag = 1)]
-    term: u64,
-    #[prost(uint64, tag = 3)]
-    commit: u64,
-}
 
 /// What the segments have said so far.
 #[derive(Default)]

@@ -9,11 +9,11 @@ use quorate_logic::access::{
     Roster, Secret, User, Users,
 };
 use quorate_logic::cluster::{Catalog, ClusterMap};
-use quorate_logic::kv::Sharding;
 use quorate_logic::kv::op::Range;
 use ring::digest::{Context, SHA256};
 
-use super::keyspace::Keyspace;
+use super::keyspace::{ALL, Keyspace};
+use super::proto::stored::{StoredRole, StoredUser};
 use super::proto::{
     self, GrantPermissionRequest, NameRequest, PasswordRequest, RevokePermissionRequest, UserAddOptions,
     UserAddRequest, UserRoleRequest,
@@ -25,9 +25,6 @@ const WRITE: i32 = 1;
 const READ_WRITE: i32 = 2;
 /// etcd stores any other number, which allows nothing.
 const NOTHING: i32 = 3;
-
-/// As the first key and as the end of a range, it means all keys.
-const ALL: Bytes = Bytes::from_static(&[0]);
 
 /// The cost with which etcd hashes passwords by default.
 pub const DEFAULT_COST: u32 = 10;
@@ -64,31 +61,6 @@ impl std::fmt::Debug for Stored {
         let Stored { is_enabled, revision, users, roles } = self;
         write!(f, "Stored({is_enabled}, revision {revision}, {} users, {} roles)", users.len(), roles.len())
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredUser {
-    #[prost(string, tag = 1)]
-    name: String,
-    #[prost(bytes = "bytes", tag = 2)]
-    password: Bytes,
-    #[prost(string, repeated, tag = 3)]
-    roles: Vec<String>,
-    #[prost(message, optional, tag = 4)]
-    options: Option<UserAddOptions>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredRole {
-    #[prost(string, tag = 1)]
-    name: String,
-    #[prost(message, repeated, tag = 2)]
-    permissions: Vec<proto::Permission>,
-}
-
-/// The keys of a port without a name, which are those of the store.
-fn plain_keys() -> Keyspace {
-    Keyspace::new("", Sharding::new(1))
 }
 
 /// Returns a permission on the keys of a port as one on the keys of the store.
@@ -193,7 +165,7 @@ pub fn roster(stored: &Stored, keys: &Keyspace) -> Result<Roster, StoredError> {
 /// # Errors
 /// If a user or role is damaged, or a limit is exceeded.
 pub fn import(stored: &Stored, map: &mut ClusterMap, catalog: &mut Catalog) -> Result<(), StoredError> {
-    let saved = roster(stored, &plain_keys())?;
+    let saved = roster(stored, &Keyspace::plain())?;
     catalog.accounts.prepare(map);
     catalog.accounts.merge(&mut map.users, &saved).map_err(StoredError::Merge)?;
     catalog.accounts.is_enabled |= stored.is_enabled;
@@ -282,7 +254,7 @@ pub fn permits(stored: &Stored, user: &str, key: &[u8], range_end: &[u8], write:
     if stored.is_root(user) {
         return true;
     }
-    let keys = plain_keys();
+    let keys = Keyspace::plain();
     let held = stored.user(user).unwrap_or_default().roles;
     let roles = stored.roles.iter().filter(|(name, _)| held.iter().any(|role| name == role));
     let granted =
@@ -301,9 +273,9 @@ pub fn permits(stored: &Stored, user: &str, key: &[u8], range_end: &[u8], write:
 /// If the request cannot be replayed.
 pub(crate) fn apply_stored(stored: &mut Stored, field: u32, request: &[u8]) -> Result<(), StoredError> {
     let Some(change) = logged_change(stored, field, request)? else { return Ok(()) };
-    let Roster { mut users, mut accounts } = roster(stored, &plain_keys())?;
+    let Roster { mut users, mut accounts } = roster(stored, &Keyspace::plain())?;
     match accounts.apply(&mut users, &change) {
-        Ok(()) => *stored = export_port(&users, &accounts, &plain_keys(), false),
+        Ok(()) => *stored = export_port(&users, &accounts, &Keyspace::plain(), false),
         Err(error @ (AccountError::LongName | AccountError::TooLarge)) => {
             return Err(StoredError::Limit(error));
         }
@@ -356,7 +328,10 @@ fn logged_change(stored: &Stored, field: u32, request: &[u8]) -> Result<Option<A
         1203 => {
             let GrantPermissionRequest { name, perm } =
                 GrantPermissionRequest::decode(request).map_err(invalid)?;
-            perm.map(|perm| AccountChange::Grant { role: name, permission: permission(&plain_keys(), &perm) })
+            perm.map(|perm| AccountChange::Grant {
+                role: name,
+                permission: permission(&Keyspace::plain(), &perm),
+            })
         }
         1204 => {
             let RevokePermissionRequest { role, key, range_end } =

@@ -1,5 +1,4 @@
-//! Writes a bbolt database from sorted entries, from the first page to the last. `node::maintenance::import::bolt`
-//! describes the format.
+//! Writes a bbolt database from sorted entries, from the first page to the last. `files::bolt` describes the format.
 //!
 //! A page is written as soon as it is full, so children precede their parents, and only one page of each level is in
 //! memory. The meta pages at the start name the root and the length. So a database is written twice: once to learn its

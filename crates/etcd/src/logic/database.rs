@@ -14,6 +14,7 @@ use super::accounts::Stored;
 use super::bolt::{Layout, Sink, Stopped, Writer};
 use super::keyspace::{Keyspace, lease_id};
 use super::proto::KeyValue;
+use super::proto::stored::StoredLease;
 use super::status::Status;
 
 /// The memory for each lease.
@@ -28,15 +29,6 @@ const TTL_BITS: u32 = 12;
 
 /// The buckets that a restored etcd fills by itself.
 const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
-
-/// A value of the bucket `lease`.
-#[derive(Clone, PartialEq, Message)]
-pub struct StoredLease {
-    #[prost(int64, tag = 1)]
-    pub id: i64,
-    #[prost(int64, tag = 2)]
-    pub ttl: i64,
-}
 
 /// The contents of a database.
 pub struct Database<'a> {

@@ -12,6 +12,9 @@ use super::proto::KeyValue;
 /// and clients that choose IDs like small ones, too.
 const LEASE_OFFSET: u64 = 1 << 62;
 
+/// As the first key and as the end of a range, it means all keys.
+pub const ALL: Bytes = Bytes::from_static(&[0]);
+
 /// Stands for the end of all keys where a range needs an end.
 const LAST: &[u8] = &[0xff; 256];
 
@@ -27,6 +30,11 @@ impl Keyspace {
     pub fn new(name: &str, sharding: Sharding) -> Keyspace {
         let tag = if name.is_empty() { Bytes::new() } else { format!("{{{name}}}").into() };
         Keyspace { shard: sharding.shard_of(&tag), tag }
+    }
+
+    /// Returns the keys of a port without a name, which are those of the store.
+    pub fn plain() -> Keyspace {
+        Keyspace::new("", Sharding::new(1))
     }
 
     pub fn has_name(&self) -> bool {
@@ -58,8 +66,7 @@ impl Keyspace {
 
     /// Returns the range of all keys.
     pub fn all(&self) -> Range {
-        let zero = Bytes::from_static(&[0]);
-        self.range(&zero, &zero)
+        self.range(&ALL, &ALL)
     }
 
     pub(super) fn last(&self) -> Bytes {

@@ -1,4 +1,4 @@
-//! The messages of etcd's API, as far as the gateway reads or writes them.
+//! The messages of etcd's API, as far as the gateway reads or writes them. [`stored`] has those of its files.
 //!
 //! Messages with the same fields share a type. The alternatives of a `oneof` are ordinary fields, which are encoded in
 //! the same way. Enumerations are numbers, with their names for JSON.
@@ -8,17 +8,40 @@ use serde_json::Value;
 
 use super::json::{Fields, Json, JsonError, Object, object, read_field, write_field};
 
-/// Defines messages. A field has a number, a name, its name in JSON if that differs, a type, the type for prost, and
-/// the names of its values if it is an enumeration.
-macro_rules! messages {
-    ($($(#[$doc:meta])* $name:ident {
-        $($tag:tt $field:ident $(as $json:literal)?: $type:ty [$($kind:tt)*] $(of $($value:ident)|+)?),* $(,)?
-    })*) => {$(
+/// The kinds of alarms.
+pub const NO_SPACE: i32 = 1;
+pub const CORRUPT: i32 = 2;
+
+/// The actions on alarms.
+pub const GET: i32 = 0;
+pub const ACTIVATE: i32 = 1;
+pub const DEACTIVATE: i32 = 2;
+
+/// The limits for the time to live of a lease, in seconds. A shorter one is raised, as with etcd's default election
+/// timeout.
+pub const MIN_TTL: i64 = 2;
+pub const MAX_TTL: i64 = 9_000_000_000;
+
+/// Defines messages. A field has a number, a name, a type, and the type for prost.
+macro_rules! protobuf {
+    ($($(#[$doc:meta])* $name:ident { $($tag:tt $field:ident: $type:ty [$($kind:tt)*],)* })*) => {$(
         $(#[$doc])*
         #[derive(Clone, PartialEq, prost::Message)]
         pub struct $name {
             $(#[prost($($kind)*, tag = $tag)] pub $field: $type,)*
         }
+    )*};
+}
+
+pub mod stored;
+
+/// Like `protobuf!`, for messages with a form in JSON. A field also has its name in JSON if that differs, and the names
+/// of its values if it is an enumeration.
+macro_rules! messages {
+    ($($(#[$doc:meta])* $name:ident {
+        $($tag:tt $field:ident $(as $json:literal)?: $type:ty [$($kind:tt)*] $(of $($value:ident)|+)?),* $(,)?
+    })*) => {$(
+        protobuf! { $(#[$doc])* $name { $($tag $field: $type [$($kind)*],)* } }
 
         #[allow(unused_variables, reason = "a message may have no fields")]
         impl Json for $name {

@@ -14,6 +14,9 @@ use super::proto::{
 use super::range::{self, Page};
 use super::status::{Code, Status};
 
+/// The relations of conditions, by their numbers.
+pub const RELATIONS: [Relation; 4] = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
+
 /// Checks a transaction, and returns the one for the store. `max_ops` limits the length of each list.
 pub fn translate(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Result<Txn, Status> {
     let txn = translate_nested(keys, request, max_ops)?;
@@ -132,8 +135,7 @@ fn add_condition(keys: &Keyspace, compare: &proto::Compare, all: &mut Vec<Compar
 /// Returns what a condition compares, how, and whether it holds for an absent key.
 fn comparison(keys: &Keyspace, compare: &proto::Compare) -> Result<(Target, Relation, bool), Status> {
     let unknown = || Status::invalid("a condition has an unknown target or result");
-    let relations = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
-    let relation = *relations.get(compare.result as usize).ok_or_else(unknown)?;
+    let relation = *RELATIONS.get(compare.result as usize).ok_or_else(unknown)?;
     let (target, number): (fn(u64) -> Target, i64) = match compare.target {
         0 => (Target::Version, compare.version),
         1 => (Target::Created, compare.create_revision),

@@ -6,13 +6,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::{StreamExt, iter};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Destination, Imported, Leases, Stage, accounts, record, unfinished};
 use crate::client::Client;
-use crate::logic::etcd::keyspace::Keyspace;
+use crate::logic::etcd::keyspace::{ALL, Keyspace};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
     Empty, Event, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -23,9 +22,6 @@ use crate::logic::kv::op::{Range, Revision};
 use crate::logic::kv::quoted;
 use crate::net::etcd::{Answers, EtcdClient};
 use crate::node::exit::{self, Failure};
-
-/// As the first key and as the end of a range, it means all keys.
-const ALL: Bytes = Bytes::from_static(&[0]);
 
 /// The size that a page should have, and its limits in keys. etcd counts the rest of the range for each page, but
 /// also holds a whole page in memory.

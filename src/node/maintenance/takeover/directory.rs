@@ -164,11 +164,8 @@ impl Directory {
 
     /// Returns the accepted plan, if it is that of this cluster.
     pub(super) fn plan_of(&self, map: &ClusterMap) -> Option<&Plan> {
-        self.state
-            .accepted
-            .as_ref()
-            .map(|(_, plan)| plan)
-            .filter(|plan| plan.cluster.map.cluster == map.cluster)
+        let (_, plan) = self.state.accepted.as_ref()?;
+        (plan.cluster.map.cluster == map.cluster).then_some(plan)
     }
 
     /// Makes this the directory of a node of the cluster.

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_etcd::files::wal;
 
-use super::directory;
 use super::files::Files;
+use super::{Places, directory};
 use crate::logic::features::RIGHTS;
 use crate::node::exit::{Failure, REFUSED, UNAVAILABLE};
 use crate::node::machine::environment::NodeFiles;
@@ -34,9 +34,10 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
-    /// Must be called after the takeover, and before the node in `dir` serves. A failure is only logged, because
-    /// earlier releases needed no right to write outside of `dir`.
-    pub(crate) fn raise(data_dir: &Path, wal_dir: Option<&Path>, dir: &Path) -> Fence {
+    /// Must be called after the takeover, and before the node serves. A failure is only logged, because
+    /// earlier releases needed no right to write outside of its own directory.
+    pub(crate) fn raise(places: &Places) -> Fence {
+        let Places { data_dir, own_dir, .. } = places;
         let path = data_dir.join(FENCE_FILE);
         let is_new = path.symlink_metadata().is_err();
         let raise = || {
@@ -45,8 +46,8 @@ impl Fence {
                 replace_file(data_dir, FENCE_FILE, FENCE_TEXT)?;
             }
             // Until the upgrade is complete, the last release must find the database under its old name.
-            let map = RealFiles(dir.to_owned()).read_map().unwrap_or_default();
-            match Files::find(data_dir, wal_dir) {
+            let map = RealFiles(own_dir.clone()).read_map().unwrap_or_default();
+            match Files::find(places) {
                 Some(files) if map.is_some_and(|map| map.level >= RIGHTS) => files.mark_outdated(),
                 _ => Ok(()),
             }
@@ -55,7 +56,7 @@ impl Fence {
             let data_dir = data_dir.display();
             tracing::warn!(target: LOG, %error, "cannot keep etcd from starting on {data_dir}; make it writable");
         }
-        Fence { created: is_new.then_some(path), dir: dir.to_owned() }
+        Fence { created: is_new.then_some(path), dir: own_dir.clone() }
     }
 }
 
@@ -69,14 +70,16 @@ impl Drop for Fence {
     }
 }
 
-/// Deletes the files of etcd that the node in `dir` has taken over. Returns whether there were any. The node may be
+/// Deletes the files of etcd that the node has taken over. Returns whether there were any. The node may be
 /// running, and this may be repeated after an interruption.
 ///
 /// # Errors
 /// If the files may have data that the node lacks, or cannot be deleted.
-pub(crate) fn clean_up(data_dir: &Path, wal_dir: Option<&Path>, dir: &Path) -> Result<bool, Failure> {
-    let files = Files::find(data_dir, wal_dir);
-    if directory::still_to_take_over(dir, files.clone())?.is_some() || DataDir::owner(dir)?.is_none() {
+pub(crate) fn clean_up(places: &Places) -> Result<bool, Failure> {
+    let Places { data_dir, wal_dir, own_dir } = places;
+    let files = Files::find(places);
+    if directory::still_to_take_over(own_dir, files.clone())?.is_some() || DataDir::owner(own_dir)?.is_none()
+    {
         let text = format!("Quorate has not taken over {}, so nothing is deleted", data_dir.display());
         return Err(Failure::new(REFUSED, text));
     }
@@ -88,7 +91,7 @@ pub(crate) fn clean_up(data_dir: &Path, wal_dir: Option<&Path>, dir: &Path) -> R
         if let Some(files) = &files {
             fs::rename(&files.member, &deleted)?;
         }
-        if let Some(wal_dir) = wal_dir.filter(|wal_dir| had_files && wal_dir.exists()) {
+        if let Some(wal_dir) = wal_dir.as_ref().filter(|wal_dir| had_files && wal_dir.exists()) {
             delete_log(wal_dir)?;
         }
         if had_files { fs::remove_dir_all(&deleted) } else { Ok(()) }

@@ -14,7 +14,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use quorate_etcd::files::data::Data;
-use quorate_etcd::files::entries::{Entry, NORMAL, Request};
+use quorate_etcd::files::entries::{NORMAL, Request};
 use quorate_etcd::files::members::{self, Member, Members};
 use quorate_etcd::files::snapshot::Snapshot;
 use quorate_etcd::files::state::{Indexes, apply, load, read_members, stays_important};
@@ -22,6 +22,8 @@ use quorate_etcd::files::wal::{Wal, sequence_of};
 use quorate_etcd::files::{Error, damaged};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::Places;
+use crate::logic::etcd::proto::stored::Entry;
 use crate::logic::ids::LogPosition;
 use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
 use crate::node::maintenance::import::open_snapshot;
@@ -89,9 +91,9 @@ fn open_database(path: &Path) -> Result<(Snapshot<'static>, u64), Error> {
 
 impl Files {
     /// Returns the files in the data directory of etcd, if it has any.
-    pub(super) fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Files> {
+    pub(super) fn find(Places { data_dir, wal_dir, .. }: &Places) -> Option<Files> {
         let member = data_dir.join("member");
-        let files = Files { wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned), member };
+        let files = Files { wal: wal_dir.clone().unwrap_or_else(|| member.join("wal")), member };
         // What cannot be read must not pass for absent.
         let exists =
             |path: &Path| !path.symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use quorate_etcd::files::data::Data;
 
-use super::directory;
 use super::files::{Files, read_saved};
+use super::{Places, directory};
 use crate::logic::kv::op::Revision;
 use crate::node::exit::Failure;
 
@@ -35,17 +35,12 @@ impl Forecast {
         read_saved(file).map(Forecast::of)
     }
 
-    /// Reads the files of a member, which may be running. Returns `None` if there is nothing to take over. `dir` is
-    /// the directory of the node.
+    /// Reads the files of a member, which may be running. Returns `None` if there is nothing to take over.
     ///
     /// # Errors
     /// The refusal of a takeover of these files.
-    pub(crate) fn of_member(
-        data_dir: &Path,
-        wal_dir: Option<&Path>,
-        dir: &Path,
-    ) -> Result<Option<Forecast>, Failure> {
-        let Some(files) = directory::still_to_take_over(dir, Files::find(data_dir, wal_dir))? else {
+    pub(crate) fn of_member(places: &Places) -> Result<Option<Forecast>, Failure> {
+        let Some(files) = directory::still_to_take_over(&places.own_dir, Files::find(places))? else {
             return Ok(None);
         };
         let mut attempts = 0;
