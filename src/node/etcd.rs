@@ -28,7 +28,7 @@ use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::reported_version;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
-use crate::net::etcd::EtcdPort;
+use crate::net::etcd::{EtcdPort, PortSpec};
 use crate::net::tls::{PortFiles, PortTls};
 use crate::net::transport::Transport;
 use crate::net::unix;
@@ -226,20 +226,19 @@ pub(super) fn supervisor(
         description: config.description(me, shared.router.me().store),
         is_further_port: is_further,
         version: reported_version(&config.etcd.reported_version).to_owned(),
-        watchers: shared.etcd_metrics.watchers(&label),
         metrics: metrics.clone(),
         log_writes: shared.timings.log_writes.clone(),
         memory_used: shared.sizing.resources.memory_used,
     });
-    let port = EtcdPort::new(
-        gateway.clone(),
+    let port = EtcdPort::new(PortSpec {
+        service: gateway.clone(),
         tls,
-        config.etcd.http_rules.clone(),
-        net.handshake_timeout,
+        rules: config.etcd.http_rules.clone(),
+        handshake_timeout: net.handshake_timeout,
         max_request_bytes,
-        shared.memory.clone(),
+        memory: shared.memory.clone(),
         metrics,
-    );
+    });
     let mut servers = Vec::new();
     for (number, (address, entrance)) in (1..).zip(entrances) {
         let served = port.clone();

@@ -7,7 +7,7 @@ mod waiting;
 use bytes::Bytes;
 
 use self::waiting::Waiting;
-use super::CallContext;
+use super::{CallContext, Channel};
 use crate::logic::etcd::proto::{
     CampaignRequest, CampaignResponse, DeleteRangeRequest, Done, LeaderKey, LeaderRequest, LeaderResponse,
     LeaseGrantRequest, LockResponse, ProclaimRequest, UnlockRequest,
@@ -18,7 +18,6 @@ use crate::logic::kv::op::{
     Changes, Command, Compare, Op, OpResult, Order, Range, Record, Reply, Revision, Revisions, Select,
     Target, Txn,
 };
-use crate::net::etcd::{Requests, Responses};
 
 /// The time to live of the lease for a request without one, in seconds.
 const DEFAULT_TTL: i64 = 60;
@@ -139,8 +138,8 @@ impl CallContext<'_> {
     }
 
     /// Sends the current leader, each value that it proclaims, and the same for its successors.
-    pub(super) async fn observe(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
-        let LeaderRequest { name } = requests.only().await?;
+    pub(super) async fn observe(self, mut channel: Channel) -> Result<(), Status> {
+        let LeaderRequest { name } = channel.requests.only().await?;
         'leaders: loop {
             let (mut first, revision) = self.end_of(&name, false, 0).await?;
             let Some(leader) = first.pop() else {
@@ -148,7 +147,7 @@ impl CallContext<'_> {
                 continue;
             };
             let key = Range::version_of(&leader.key);
-            responses.send(&self.leader_response(leader, revision)).await?;
+            channel.responses.send(&self.leader_response(leader, revision)).await?;
             let mut cursor = Changes::of(&key, revision);
             loop {
                 self.wait_for_change(&key, cursor.after).await;
@@ -163,7 +162,7 @@ impl CallContext<'_> {
                         continue 'leaders;
                     }
                     let revision = event.revision();
-                    responses.send(&self.leader_response(event.record, revision)).await?;
+                    channel.responses.send(&self.leader_response(event.record, revision)).await?;
                 }
                 cursor.after = upto;
                 cursor.skip = skip;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use prost::Message;
 
-use super::CallContext;
+use super::{CallContext, Channel};
 use crate::logic::etcd::proto::{
     DeleteRangeRequest, DeleteRangeResponse, Done, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RangeStreamResponse, RequestOp, ResponseOp, RevisionRequest, TxnRequest, TxnResponse,
@@ -15,7 +15,7 @@ use crate::logic::etcd::status::Status;
 use crate::logic::etcd::txn::{self, Incomplete};
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Record, Reply, Revision, Select};
 use crate::net::budget::Share;
-use crate::net::etcd::{Requests, Responses};
+use crate::net::etcd::Responses;
 
 /// The most that the ranges of a transaction may have beyond their first pages.
 const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
@@ -40,6 +40,20 @@ impl<'a> Pages<'a> {
     pub(super) fn new(client: CallContext<'a>, first: Op, is_local: bool) -> Self {
         let local_from = is_local.then(|| client.gateway.revision.load(Ordering::Relaxed));
         Pages { client, next: Some(first), local_from, is_remote: false, is_local, is_own: false }
+    }
+
+    /// Reads the request for a range. Waits for the memory of one page, unless that has at most one record.
+    async fn requested(
+        client: CallContext<'a>,
+        channel: &mut Channel,
+    ) -> Result<(Option<Share>, Self), Status> {
+        let request: RangeRequest = channel.requests.only().await?;
+        let op = range::translate(client.keys, &request)?;
+        let memory = match range::page_memory(&op, client.gateway.spec.max_request_bytes) {
+            Some(bytes) => Some(Box::pin(channel.responses.reserve_for_pages(bytes)).await?),
+            None => None,
+        };
+        Ok((memory, Pages::new(client, op, request.serializable)))
     }
 
     /// Reads what the replica of this node has, however old that is.
@@ -73,36 +87,21 @@ impl<'a> Pages<'a> {
 }
 
 impl CallContext<'_> {
-    pub(super) async fn range(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
-        let request: RangeRequest = requests.only().await?;
-        let op = range::translate(self.keys, &request)?;
-        let memory = match range::page_memory(&op, self.gateway.spec.max_request_bytes) {
-            Some(bytes) => Some(Box::pin(responses.reserve_for_pages(bytes)).await?),
-            None => None,
-        };
-        let mut pages = Pages::new(self, op, request.serializable);
+    pub(super) async fn range(self, mut channel: Channel) -> Result<(), Status> {
+        let (memory, mut pages) = Pages::requested(self, &mut channel).await?;
         let (Page { records, more, count }, revision) = pages.next().await?.expect("there is a first page");
         let response =
             RangeResponse { header: self.header(revision), kvs: Vec::new(), more, count: count as i64 };
+        let responses = &channel.responses;
         match memory {
-            Some(memory) => Box::pin(self.long_range(response, records, pages, memory, &responses)).await,
+            Some(memory) => Box::pin(self.long_range(response, records, pages, memory, responses)).await,
             None => responses.send(&RangeResponse { kvs: self.keys.key_values(records), ..response }).await,
         }
     }
 
     /// Sends each page of a range as a response. Only the last has the fields that describe the whole range.
-    pub(super) async fn range_stream(
-        self,
-        mut requests: Requests,
-        responses: Responses,
-    ) -> Result<(), Status> {
-        let request: RangeRequest = requests.only().await?;
-        let op = range::translate(self.keys, &request)?;
-        let _memory = match range::page_memory(&op, self.gateway.spec.max_request_bytes) {
-            Some(bytes) => Some(responses.reserve_for_pages(bytes).await?),
-            None => None,
-        };
-        let mut pages = Pages::new(self, op, request.serializable);
+    pub(super) async fn range_stream(self, mut channel: Channel) -> Result<(), Status> {
+        let (_memory, mut pages) = Pages::requested(self, &mut channel).await?;
         let mut first = None;
         while let Some((Page { records, more, count }, revision)) = pages.next().await? {
             let (count, revision) = *first.get_or_insert((count as i64, revision));
@@ -110,7 +109,7 @@ impl CallContext<'_> {
             if pages.next.is_none() {
                 part = RangeResponse { header: self.header(revision), more, count, ..part };
             }
-            responses.send(&RangeStreamResponse { range_response: Some(part) }).await?;
+            channel.responses.send(&RangeStreamResponse { range_response: Some(part) }).await?;
         }
         Ok(())
     }
@@ -147,14 +146,14 @@ impl CallContext<'_> {
         }
         let head = response.encode_to_vec();
         responses.begin(head.len() + first.len() + kept_bytes + rest_bytes, &head).await?;
-        responses.send_part(first).await?;
+        responses.send_part(first).await;
         for part in kept {
             kept_bytes -= part.len();
-            responses.send_part(part).await?;
+            responses.send_part(part).await;
             share.set(kept_bytes);
         }
         while let Some((page, _)) = rest.next().await? {
-            responses.send_part(encode(page.records)).await?;
+            responses.send_part(encode(page.records)).await;
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use actix_supervision::Port;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use prometheus::{Histogram, IntGauge};
+use prometheus::Histogram;
 use prost::Message;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
@@ -85,13 +85,17 @@ const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
 /// The number of snapshots in etcd's format that a port writes at a time. Each has a thread and a copy.
 const MAX_SNAPSHOTS: usize = 4;
 
+/// What a clerk sends. Renewals have clerks with connections of their own, on which they wait behind no other call.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Purpose {
+    Calls,
+    Renewals,
+}
+
 /// The clerks of a gateway. Each acts as one principal, so the node that serves a request decides on it.
 pub(crate) trait Clerks: Send + Sync {
     /// Returns the clerk for a principal. It may not be running.
-    fn get(&self, principal: &Principal) -> Port<Invoke>;
-
-    /// Like [`get`](Self::get), for a clerk with connections of its own, on which renewals wait behind no other call.
-    fn for_renewals(&self, principal: &Principal) -> Port<Invoke>;
+    fn get(&self, principal: &Principal, purpose: Purpose) -> Port<Invoke>;
 
     /// Stops the clerks that have been outdated for this time. Until then their calls can get their answers, such as
     /// that to the very change. Returns whether an outdated clerk is left.
@@ -130,9 +134,7 @@ pub(crate) struct GatewaySpec {
     pub(crate) is_further_port: bool,
     /// The version of etcd that the port reports.
     pub(crate) version: String,
-    /// The number of watchers, for monitoring.
-    pub(crate) watchers: IntGauge,
-    /// The rest of what the page `/metrics` shows.
+    /// What the page `/metrics` shows.
     pub(crate) metrics: Arc<PortMetrics>,
     pub(crate) log_writes: Histogram,
     pub(crate) memory_used: fn() -> u64,
@@ -270,10 +272,10 @@ impl Gateway {
             Box::pin(self.check_restores(0)).await;
         }
         if method.has_time_limit() {
-            return client.serve(method, requests, responses).await;
+            return client.serve(method, Channel { requests, responses }).await;
         }
         // A call without a time limit is checked again before each of its steps.
-        let mut work = pin!(client.serve(method, requests, responses));
+        let mut work = pin!(client.serve(method, Channel { requests, responses }));
         let mut alarm = pin!(self.monitored.changed.notified());
         poll_fn(|cx| {
             while alarm.as_mut().poll(cx).is_ready() {
@@ -335,10 +337,24 @@ impl Service for Gateway {
     }
 }
 
+/// Returns the reply in an answer of the store.
+fn reply_of(answer: Answer) -> Result<Reply, Status> {
+    match answer {
+        Answer::Kv(reply) => Ok(reply),
+        Answer::Rejected(error) => Err(error.into()),
+        Answer::Admin(_) | Answer::MapReduce(_) | Answer::ReadIndex { .. } => Err(Status::UNEXPECTED),
+    }
+}
+
+/// Both directions of a call that was admitted.
+struct Channel {
+    requests: Requests,
+    responses: Responses,
+}
+
 /// Serves a call with one request and one response.
 fn unary<'a, Q: Message + Default + 'a, A: Message + 'a>(
-    mut requests: Requests,
-    responses: Responses,
+    Channel { mut requests, responses }: Channel,
     handle: impl AsyncFnOnce(Q) -> Result<A, Status> + 'a,
 ) -> LocalBoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
@@ -352,8 +368,7 @@ impl<'a> CallContext<'a> {
     /// is too late for that.
     fn unary_with_ranges<Q: Message + Default + 'a, A: Message + 'a>(
         self,
-        mut requests: Requests,
-        responses: Responses,
+        Channel { mut requests, responses }: Channel,
         has_ranges: fn(&Q) -> bool,
         handle: impl AsyncFnOnce(Q) -> Result<A, Status> + 'a,
     ) -> LocalBoxFuture<'a, Result<(), Status>> {
@@ -370,83 +385,72 @@ impl<'a> CallContext<'a> {
     }
 
     /// Each call has a future of its own size.
-    fn serve(
-        self,
-        method: Method,
-        input: Requests,
-        output: Responses,
-    ) -> LocalBoxFuture<'a, Result<(), Status>> {
+    fn serve(self, method: Method, channel: Channel) -> LocalBoxFuture<'a, Result<(), Status>> {
         match method {
-            Method::Range => Box::pin(self.range(input, output)),
-            Method::RangeStream => Box::pin(self.range_stream(input, output)),
-            Method::Put => unary(input, output, move |request| self.put(request)),
+            Method::Range => Box::pin(self.range(channel)),
+            Method::RangeStream => Box::pin(self.range_stream(channel)),
+            Method::Put => unary(channel, move |request| self.put(request)),
             Method::DeleteRange => {
-                self.unary_with_ranges(input, output, txn::returns_range, move |request| self.delete(request))
+                self.unary_with_ranges(channel, txn::returns_range, move |request| self.delete(request))
             }
             Method::Txn => {
-                self.unary_with_ranges(input, output, txn::returns_ranges, move |request| self.txn(request))
+                self.unary_with_ranges(channel, txn::returns_ranges, move |request| self.txn(request))
             }
-            Method::Compact => unary(input, output, move |request| self.compact(request)),
-            Method::Watch => Box::pin(self.watch(input, output)),
-            Method::LeaseGrant => unary(input, output, move |request| self.grant(request)),
-            Method::LeaseRevoke => unary(input, output, move |request| self.revoke(request)),
-            Method::LeaseKeepAlive => Box::pin(self.keep_alive(input, output)),
-            Method::LeaseTimeToLive => unary(input, output, move |request| self.time_to_live(request)),
-            Method::LeaseLeases => unary(input, output, move |Empty {}| self.leases()),
-            Method::MemberList => unary(input, output, move |request| self.members(request)),
-            Method::MemberAdd => unary(input, output, move |request| self.add_member(request)),
-            Method::MemberRemove => unary(input, output, move |request| self.remove_member(request)),
-            Method::MemberUpdate => unary(input, output, move |request| self.update_member(request)),
-            Method::MemberPromote => unary(input, output, move |request| self.promote_member(request)),
-            Method::Status => unary(input, output, move |Empty {}| self.status()),
-            Method::Alarm => unary(input, output, move |request| self.alarm(request)),
-            Method::Hash => unary(input, output, move |Empty {}| self.current_hash()),
-            Method::HashKv => unary(input, output, move |request| self.hash(request)),
-            Method::MoveLeader => unary(input, output, move |request| self.move_leader(request)),
-            Method::Snapshot => Box::pin(self.snapshot(input, output)),
+            Method::Compact => unary(channel, move |request| self.compact(request)),
+            Method::Watch => Box::pin(self.watch(channel)),
+            Method::LeaseGrant => unary(channel, move |request| self.grant(request)),
+            Method::LeaseRevoke => unary(channel, move |request| self.revoke(request)),
+            Method::LeaseKeepAlive => Box::pin(self.keep_alive(channel)),
+            Method::LeaseTimeToLive => unary(channel, move |request| self.time_to_live(request)),
+            Method::LeaseLeases => unary(channel, move |Empty {}| self.leases()),
+            Method::MemberList => unary(channel, move |request| self.members(request)),
+            Method::MemberAdd => unary(channel, move |request| self.add_member(request)),
+            Method::MemberRemove => unary(channel, move |request| self.remove_member(request)),
+            Method::MemberUpdate => unary(channel, move |request| self.update_member(request)),
+            Method::MemberPromote => unary(channel, move |request| self.promote_member(request)),
+            Method::Status => unary(channel, move |Empty {}| self.status()),
+            Method::Alarm => unary(channel, move |request| self.alarm(request)),
+            Method::Hash => unary(channel, move |Empty {}| self.current_hash()),
+            Method::HashKv => unary(channel, move |request| self.hash(request)),
+            Method::MoveLeader => unary(channel, move |request| self.move_leader(request)),
+            Method::Snapshot => Box::pin(self.snapshot(channel)),
             Method::Defragment => {
-                unary(input, output, async move |Empty {}| Ok(Done { header: self.gateway.last_header() }))
+                unary(channel, async move |Empty {}| Ok(Done { header: self.gateway.last_header() }))
             }
-            Method::AuthStatus => unary(input, output, move |Empty {}| self.auth_status()),
-            Method::AuthEnable => {
-                unary(input, output, move |Empty {}| self.change_accounts(AccountChange::Enable))
-            }
-            Method::AuthDisable => unary(input, output, move |Empty {}| self.disable_logins()),
-            Method::UserAdd => unary(input, output, move |request| self.add_user(request)),
-            Method::UserGet => unary(input, output, move |request| self.get_user(request)),
-            Method::UserList => unary(input, output, move |Empty {}| self.list_users()),
-            Method::UserDelete => unary(input, output, move |NameRequest { name }| {
+            Method::AuthStatus => unary(channel, move |Empty {}| self.auth_status()),
+            Method::AuthEnable => unary(channel, move |Empty {}| self.change_accounts(AccountChange::Enable)),
+            Method::AuthDisable => unary(channel, move |Empty {}| self.disable_logins()),
+            Method::UserAdd => unary(channel, move |request| self.add_user(request)),
+            Method::UserGet => unary(channel, move |request| self.get_user(request)),
+            Method::UserList => unary(channel, move |Empty {}| self.list_users()),
+            Method::UserDelete => unary(channel, move |NameRequest { name }| {
                 self.change_accounts(AccountChange::RemoveUser { user: name })
             }),
-            Method::UserChangePassword => unary(input, output, move |request| self.change_password(request)),
-            Method::UserGrantRole => unary(input, output, move |UserRoleRequest { user, role }| {
+            Method::UserChangePassword => unary(channel, move |request| self.change_password(request)),
+            Method::UserGrantRole => unary(channel, move |UserRoleRequest { user, role }| {
                 self.change_accounts(AccountChange::GrantRole { user, role })
             }),
-            Method::UserRevokeRole => unary(input, output, move |RevokeRoleRequest { name, role }| {
+            Method::UserRevokeRole => unary(channel, move |RevokeRoleRequest { name, role }| {
                 self.change_accounts(AccountChange::RevokeRole { user: name, role })
             }),
-            Method::RoleAdd => unary(input, output, move |NameRequest { name }| {
+            Method::RoleAdd => unary(channel, move |NameRequest { name }| {
                 self.change_accounts(AccountChange::AddRole { role: name })
             }),
-            Method::RoleGet => unary(input, output, move |request| self.get_role(request)),
-            Method::RoleList => unary(input, output, move |Empty {}| self.list_roles()),
-            Method::RoleDelete => unary(input, output, move |RoleRequest { role }| {
+            Method::RoleGet => unary(channel, move |request| self.get_role(request)),
+            Method::RoleList => unary(channel, move |Empty {}| self.list_roles()),
+            Method::RoleDelete => unary(channel, move |RoleRequest { role }| {
                 self.change_accounts(AccountChange::RemoveRole { role })
             }),
-            Method::RoleGrantPermission => {
-                unary(input, output, move |request| self.grant_permission(request))
-            }
-            Method::RoleRevokePermission => {
-                unary(input, output, move |request| self.revoke_permission(request))
-            }
+            Method::RoleGrantPermission => unary(channel, move |request| self.grant_permission(request)),
+            Method::RoleRevokePermission => unary(channel, move |request| self.revoke_permission(request)),
             Method::Authenticate => unreachable!("it is served before the client is known"),
-            Method::Lock => unary(input, output, move |request| self.lock(request)),
-            Method::Unlock => unary(input, output, move |request| self.unlock(request)),
-            Method::Campaign => unary(input, output, move |request| self.campaign(request)),
-            Method::Proclaim => unary(input, output, move |request| self.proclaim(request)),
-            Method::Leader => unary(input, output, move |request| self.leader(request)),
-            Method::Observe => Box::pin(self.observe(input, output)),
-            Method::Resign => unary(input, output, move |request| self.resign(request)),
+            Method::Lock => unary(channel, move |request| self.lock(request)),
+            Method::Unlock => unary(channel, move |request| self.unlock(request)),
+            Method::Campaign => unary(channel, move |request| self.campaign(request)),
+            Method::Proclaim => unary(channel, move |request| self.proclaim(request)),
+            Method::Leader => unary(channel, move |request| self.leader(request)),
+            Method::Observe => Box::pin(self.observe(channel)),
+            Method::Resign => unary(channel, move |request| self.resign(request)),
         }
     }
 
@@ -478,7 +482,7 @@ impl<'a> CallContext<'a> {
     }
 
     fn clerk(self) -> Port<Invoke> {
-        self.gateway.spec.clerks.get(self.principal)
+        self.gateway.spec.clerks.get(self.principal, Purpose::Calls)
     }
 
     async fn running_clerk(self) -> Result<Port<Invoke>, Status> {
@@ -521,14 +525,9 @@ impl<'a> CallContext<'a> {
     }
 
     async fn execute(self, action: Action) -> Result<Reply, Status> {
-        match self.call(action).await? {
-            Answer::Kv(reply) => {
-                self.note_revision(reply.revision).await;
-                Ok(reply)
-            }
-            Answer::Rejected(error) => Err(error.into()),
-            Answer::Admin(_) | Answer::MapReduce(_) | Answer::ReadIndex { .. } => Err(Status::UNEXPECTED),
-        }
+        let reply = reply_of(self.call(action).await?)?;
+        self.note_revision(reply.revision).await;
+        Ok(reply)
     }
 
     /// Records the revision of a reply, for the headers of responses.

@@ -6,14 +6,14 @@ mod database;
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
-use super::CallContext;
+use super::{CallContext, Channel};
 use crate::logic::access::{Need, Roster};
 use crate::logic::etcd::proto::{Empty, SnapshotResponse};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Revision};
 use crate::messages::backup::{Part, ShardSaver, head};
-use crate::net::etcd::{Requests, Responses};
+use crate::net::etcd::Responses;
 
 /// The size of a response. Clients accept 4 MiB by default.
 const BLOB_BYTES: usize = 32 << 10;
@@ -64,13 +64,14 @@ impl Sender {
 }
 
 impl CallContext<'_> {
-    pub(super) async fn snapshot(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
-        let Empty {} = requests.only().await?;
+    pub(super) async fn snapshot(self, mut channel: Channel) -> Result<(), Status> {
+        let Empty {} = channel.requests.only().await?;
         if self.gateway.spec.saves_etcd_format {
-            return self.send_database(responses).await;
+            return self.send_database(channel.responses).await;
         }
         self.check(&Op::Range(self.keys.all()))?;
-        let _memory = responses.reserve_for_pages(PAGE_BYTES + self.gateway.spec.max_request_bytes).await?;
+        let _memory =
+            channel.responses.reserve_for_pages(PAGE_BYTES + self.gateway.spec.max_request_bytes).await?;
         let router = &self.gateway.spec.router;
         let map = router.map().ok_or(Status::NO_LEADER)?;
         let revision = self.revision_to_save().await?;
@@ -98,7 +99,7 @@ impl CallContext<'_> {
         let mut tail = Part::End { keys }.encode();
         let length = (head.len() + bytes + tail.len()).next_multiple_of(BLOCK);
         tail.resize(length - head.len() - bytes, 0);
-        let mut sender = Sender::new(responses, length);
+        let mut sender = Sender::new(channel.responses, length);
         sender.send(head).await?;
         while let Some(page) = parts {
             for encoded in page.into_iter().map(|part| part.encode()) {

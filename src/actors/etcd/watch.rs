@@ -12,9 +12,9 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::CallContext;
 use super::monitor::{AskRevision, Current};
 use super::subscriber::Subscriber;
+use super::{CallContext, Channel};
 use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
 use crate::logic::access::Rights;
 use crate::logic::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -55,12 +55,13 @@ enum Turn {
 
 impl CallContext<'_> {
     /// Runs until the client cancels. Its watchers go on after its last request.
-    pub(super) async fn watch(self, mut requests: Requests, responses: Responses) -> Result<(), Status> {
+    pub(super) async fn watch(self, mut channel: Channel) -> Result<(), Status> {
         let spec = &self.gateway.spec;
         let subscriber = self.gateway.subscribe().await;
         let watchers = Watchers::default();
         let memory = spec.memory.watchers.share();
         let heads = Heads::default();
+        let responses = channel.responses;
         let mut stream = Stream { client: self, subscriber, watchers, memory, responses, heads, asked: None };
         let mut is_open = true;
         let mut is_paused = false;
@@ -87,7 +88,7 @@ impl CallContext<'_> {
                     biased;
                     () = new_rights => Turn::Rights,
                     Some(turn) = current => turn,
-                    request = requests.next(), if takes_requests => Turn::Request(request?),
+                    request = channel.requests.next(), if takes_requests => Turn::Request(request?),
                     () = &mut report, if stream.watchers.wants_reports() => Turn::Report,
                     () = spec.memory.responses.wait_while_overdrawn(), if is_paused => Turn::Memory,
                     delivery = stream.subscriber.deliveries.recv() => Turn::Delivery(delivery),
@@ -102,7 +103,7 @@ impl CallContext<'_> {
                 Turn::Rights => {}
                 Turn::Request(None) => is_open = false,
                 Turn::Request(Some(first)) => {
-                    let batch = arrived(first, &mut requests, &mut is_open)?;
+                    let batch = arrived(first, &mut channel.requests, &mut is_open)?;
                     waiting = Some(Box::pin(self.with_current(batch)));
                 }
                 Turn::Current(batch, current) => {
@@ -176,7 +177,7 @@ fn arrived(
 
 impl Drop for Stream<'_> {
     fn drop(&mut self) {
-        self.client.gateway.spec.watchers.sub(self.watchers.count() as i64);
+        self.client.gateway.spec.metrics.watchers.sub(self.watchers.count() as i64);
     }
 }
 
@@ -224,7 +225,7 @@ impl Stream<'_> {
         let (number, id) = created.map_err(|status| status.message)?;
         let origin = if request.start_revision > 0 { Origin::Client } else { Origin::Present };
         self.subscriber.tell(Subscribe::Start { number, changes, origin });
-        self.client.gateway.spec.watchers.inc();
+        self.client.gateway.spec.metrics.watchers.inc();
         Ok(id)
     }
 
@@ -262,7 +263,7 @@ impl Stream<'_> {
         let Some(number) = self.watchers.cancel(id) else { return false };
         self.subscriber.tell(Subscribe::Cancel { number });
         self.memory.set(self.watchers.bytes());
-        self.client.gateway.spec.watchers.dec();
+        self.client.gateway.spec.metrics.watchers.dec();
         true
     }
 

@@ -17,6 +17,7 @@ use prost::{DecodeError, Message};
 use tokio::time::timeout;
 
 use super::backlog::{Backlog, Ticket};
+use super::connection::PortSpec;
 use super::health::{Check, Unhealthy};
 use super::incoming::Incoming;
 use super::metrics::{Meter, PortMetrics};
@@ -100,10 +101,10 @@ impl Requests {
         body: Incoming,
         method: Method,
         is_json: bool,
-        max_bytes: usize,
-        memory: &Memory,
-        metrics: Arc<PortMetrics>,
+        port: &PortSpec,
     ) -> Result<Requests, Status> {
+        let memory = &port.memory;
+        let metrics = port.metrics.clone();
         // Leases must not end because of other calls.
         let is_urgent = matches!(method, Method::LeaseKeepAlive | Method::LeaseRevoke);
         let of = |budget: &Arc<Budget>| if is_urgent { budget.urgent_share() } else { budget.share() };
@@ -111,8 +112,9 @@ impl Requests {
         // Idle streams must not keep out the other calls.
         let mut call = of(if method.has_time_limit() { &memory.requests } else { &memory.watchers });
         call.resize(CALL_BYTES).map_err(|refusal| overloaded(method, refusal))?;
+        let most = port.max_request_bytes;
         // Strangers may make this call.
-        let max_bytes = if method == Method::Authenticate { max_bytes.min(CALL_BYTES) } else { max_bytes };
+        let max_bytes = if method == Method::Authenticate { most.min(CALL_BYTES) } else { most };
         // Base64 adds a third, and the names of the fields add more.
         let deframer = if is_json { Deframer::json(2 * max_bytes) } else { Deframer::grpc(max_bytes) };
         Ok(Requests { body, deframer, method, max_bytes, last_bytes: 0, share, _call: call, metrics })
@@ -266,7 +268,8 @@ impl Responses {
         let mut framed = framing::prefix(length)?.to_vec();
         framed.reserve(length);
         encode(&mut framed);
-        self.send_part(framed.into()).await
+        self.send_part(framed.into()).await;
+        Ok(())
     }
 
     /// Encodes a response of this length straight into the outbox.
@@ -294,18 +297,19 @@ impl Responses {
         }
         self.begin(length, head).await?;
         for part in parts {
-            self.send_part(part).await?;
+            self.send_part(part).await;
         }
         Ok(())
     }
 
     /// Begins a response of this length. Its other parts must follow.
     pub(crate) async fn begin(&self, length: usize, first: &[u8]) -> Result<(), Status> {
-        self.send_part([&framing::prefix(length)?[..], first].concat().into()).await
+        self.send_part([&framing::prefix(length)?[..], first].concat().into()).await;
+        Ok(())
     }
 
     /// Sends a part of a response. The caller has a share of memory for it until this returns.
-    pub(crate) async fn send_part(&self, mut part: Bytes) -> Result<(), Status> {
+    pub(crate) async fn send_part(&self, mut part: Bytes) {
         // The connection keeps the end for longer, and a slice would keep all of the part.
         let mut end = Bytes::new();
         if part.len() > 4 * TURN_BYTES {
@@ -316,7 +320,6 @@ impl Responses {
                 poll_fn(|cx| self.outbox.borrow_mut().poll_put(cx, &mut part)).await;
             }
         }
-        Ok(())
     }
 
     /// Waits for the memory in which to read and send pages.
@@ -338,7 +341,7 @@ pub(super) struct Running {
     outbox: Rc<RefCell<Outbox>>,
     error: Option<Status>,
     meter: Meter,
-    backlog: Rc<Backlog>,
+    pub(super) backlog: Rc<Backlog>,
     /// Held from one part until the next is asked for.
     ticket: Option<Ticket>,
 }
@@ -358,10 +361,6 @@ impl Running {
             backlog,
             ticket: None,
         }
-    }
-
-    pub(super) fn backlog(&self) -> &Backlog {
-        &self.backlog
     }
 }
 

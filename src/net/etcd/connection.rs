@@ -56,15 +56,20 @@ const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const HAS_LEADER_IN_JSON: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 
+/// The settings and dependencies of a port.
+pub(crate) struct PortSpec {
+    pub(crate) service: Arc<dyn Service>,
+    pub(crate) tls: Option<Arc<PortTls>>,
+    pub(crate) rules: HttpRules,
+    pub(crate) handshake_timeout: Duration,
+    pub(crate) max_request_bytes: usize,
+    pub(crate) memory: Arc<Memory>,
+    pub(crate) metrics: Arc<PortMetrics>,
+}
+
 /// What the connections of the port share.
 pub(crate) struct EtcdPort {
-    service: Arc<dyn Service>,
-    tls: Option<Arc<PortTls>>,
-    rules: HttpRules,
-    handshake_timeout: Duration,
-    max_request_bytes: usize,
-    memory: Arc<Memory>,
-    metrics: Arc<PortMetrics>,
+    spec: PortSpec,
     log: LogLimiter,
     started_at: Instant,
     has_started: AtomicBool,
@@ -86,10 +91,11 @@ pub(super) type Io<'a> = Join<&'a mut Reader, Corked>;
 /// Starts a call.
 pub(super) type Respond<'a> = &'a dyn Fn(Parts, Incoming) -> LocalBoxFuture<'static, Response<Body>>;
 
-/// The other side of a connection.
-struct Peer {
+/// An open connection.
+struct Connection {
+    port: Arc<EtcdPort>,
     remote: Rc<str>,
-    /// The common name of its verified certificate.
+    /// The common name of the client's verified certificate.
     common_name: Option<String>,
     backlog: Rc<Backlog>,
     entrance: Entrance,
@@ -126,23 +132,9 @@ pub(super) enum Fault {
 }
 
 impl EtcdPort {
-    pub(crate) fn new(
-        service: Arc<dyn Service>,
-        tls: Option<Arc<PortTls>>,
-        rules: HttpRules,
-        handshake_timeout: Duration,
-        max_request_bytes: usize,
-        memory: Arc<Memory>,
-        metrics: Arc<PortMetrics>,
-    ) -> Arc<EtcdPort> {
+    pub(crate) fn new(spec: PortSpec) -> Arc<EtcdPort> {
         Arc::new(EtcdPort {
-            service,
-            tls,
-            rules,
-            handshake_timeout,
-            max_request_bytes,
-            memory,
-            metrics,
+            spec,
             log: LogLimiter::default(),
             started_at: Instant::now(),
             has_started: AtomicBool::new(false),
@@ -152,7 +144,7 @@ impl EtcdPort {
 
     /// Sends the clients to other nodes. Returns when the calls in progress have ended, or after a time limit.
     pub(crate) async fn drain(&self) {
-        self.stop.drain(self.service.clean_ups()).await;
+        self.stop.drain(self.spec.service.clean_ups()).await;
     }
 
     /// Serves a connection until it ends. Dropping the future closes it.
@@ -167,8 +159,9 @@ impl EtcdPort {
         };
         match opened {
             Ok((reader, writer, common_name)) => {
-                let backlog = Rc::new(Backlog::new(self.memory.clone()));
-                self.run(reader, writer, Peer { remote, common_name, backlog, entrance }).await;
+                let backlog = Rc::new(Backlog::new(self.spec.memory.clone()));
+                let connection = Connection { port: self.clone(), remote, common_name, backlog, entrance };
+                connection.run(reader, writer).await;
             }
             Err(fault) => self.report(&remote, &fault, "refused a connection to the etcd port"),
         }
@@ -198,10 +191,10 @@ impl EtcdPort {
         }
         let lost = |error: std::io::Error| Fault::Lost(error.to_string());
         let plain = incoming.stream.await.map_err(lost)?;
-        let (stream, common_name) = match &self.tls {
-            Some(tls) if entrance.has_tls => timeout(self.handshake_timeout, tls.accept(plain))
+        let (stream, common_name) = match &self.spec.tls {
+            Some(tls) if entrance.has_tls => timeout(self.spec.handshake_timeout, tls.accept(plain))
                 .await
-                .map_err(|_| Fault::SlowTls(self.handshake_timeout))?
+                .map_err(|_| Fault::SlowTls(self.spec.handshake_timeout))?
                 .map_err(|error| Fault::Tls(explain_handshake(&error, "etcd.client_authority")))?,
             _ => (plain, None),
         };
@@ -212,140 +205,11 @@ impl EtcdPort {
         }
         // A client of gRPC uses its other nodes until this one has answered the preface.
         if reader.is_http2() && !self.has_started.load(Ordering::Relaxed) {
-            let _ =
-                timeout_at(self.started_at + START_TIMEOUT, self.service.clone().probe(Check::Leader)).await;
+            let probe = self.spec.service.clone().probe(Check::Leader);
+            let _ = timeout_at(self.started_at + START_TIMEOUT, probe).await;
             self.has_started.store(true, Ordering::Relaxed);
         }
         Ok((reader, Corked::new(stream.writer), common_name))
-    }
-
-    async fn run(self: &Arc<Self>, mut reader: Reader, mut writer: Corked, peer: Peer) {
-        let respond = |head, body| self.respond(head, body, &peer);
-        let is_http2 = reader.is_http2();
-        let io = tokio::io::join(&mut reader, writer.clone());
-        let mut connection = if is_http2 {
-            http2::serve(io, &respond, &self.stop).boxed_local()
-        } else {
-            http1::serve(io, &respond, &self.stop).boxed_local()
-        };
-        let mut stalled = pin!(peer.backlog.stalled());
-        // All responses of a turn are sent together.
-        let ended = poll_fn(|cx| {
-            if let Poll::Ready(ended) = connection.as_mut().poll(cx) {
-                return Poll::Ready(ended);
-            }
-            match writer.poll_send(cx) {
-                Poll::Ready(Err(error)) => Poll::Ready(Err(Fault::Lost(error.to_string()))),
-                _ => stalled.as_mut().poll(cx).map(|()| Err(Fault::Stalled)),
-            }
-        })
-        .await;
-        drop(connection);
-        if let Err(fault) = &ended {
-            self.report(&peer.remote, fault, "closed a connection to the etcd port");
-        }
-        let close = async {
-            // The last bytes may tell the client what it has done wrong.
-            let _ = writer.shutdown().await;
-            // A frame that arrived after the close would reset the connection, and could destroy the last responses.
-            if is_http2 && ended.is_ok() {
-                reader.discard().await;
-            }
-        };
-        let _ = Box::pin(timeout(LINGER, close)).await;
-    }
-
-    /// Each kind of response has a future of its own size, which need not be moved.
-    fn respond(
-        self: &Arc<Self>,
-        head: Parts,
-        body: Incoming,
-        peer: &Peer,
-    ) -> LocalBoxFuture<'static, Response<Body>> {
-        let ready = |response| std::future::ready(response).boxed_local();
-        let first_segment = || head.uri.path().split('/').nth(1).unwrap_or_default();
-        if peer.entrance.is_for_monitoring
-            && !["livez", "readyz", "health", "metrics"].contains(&first_segment())
-        {
-            let text = "this address serves only /livez, /readyz, /health and /metrics";
-            return ready(json::refuse(&Status::fixed(Code::NotFound, text)));
-        }
-        if !self.rules.allows_host(&head, peer.entrance) {
-            let text =
-                "the host of this request is not allowed; use https, or add the host to --host-whitelist";
-            let mut refusal = json::refuse(&Status::fixed(Code::PermissionDenied, text));
-            *refusal.status_mut() = StatusCode::MISDIRECTED_REQUEST;
-            return ready(refusal);
-        }
-        if head.uri.path() == grpc_health::PATH && grpc::is_used(&head.headers) && !peer.entrance.refuses_grpc
-        {
-            return grpc_health::respond(self.service.clone(), body).boxed_local();
-        }
-        let start = |is_json| {
-            self.start(&head, body, peer, is_json)
-                .inspect_err(|status| self.metrics.refused(head.uri.path(), status))
-        };
-        if grpc::is_used(&head.headers) {
-            return match start(false) {
-                Ok((method, running)) => grpc::respond(method, running).boxed_local(),
-                Err(status) => ready(grpc::refuse(&status)),
-            };
-        }
-        if head.uri.path() == "/version" {
-            let version = self.service.version();
-            let of_cluster = format!("{}.0", minor_version(version));
-            return ready(json::object(
-                200,
-                &[("etcdserver", json!(version)), ("etcdcluster", json!(of_cluster))],
-            ));
-        }
-        health::respond(&self.service, &head).unwrap_or_else(|| match start(true) {
-            Ok((method, running)) => json::respond(method, running).boxed_local(),
-            Err(status) => ready(json::refuse(&status)),
-        })
-    }
-
-    fn start(
-        self: &Arc<Self>,
-        head: &Parts,
-        body: Incoming,
-        peer: &Peer,
-        is_json: bool,
-    ) -> Result<(Method, Running), Status> {
-        if is_json && self.rules.refuses_json {
-            let text = "calls in JSON are turned off by --enable-grpc-gateway=false; use gRPC";
-            return Err(Status::fixed(Code::NotFound, text));
-        }
-        if !is_json && peer.entrance.refuses_grpc {
-            let text = "this address serves no gRPC; use one of --listen-client-urls";
-            return Err(Status::fixed(Code::Unimplemented, text));
-        }
-        let method =
-            if is_json { Method::of_json(head.uri.path())? } else { Method::of_grpc(head.uri.path())? };
-        if head.method != hyper::Method::POST {
-            return Err(Status::fixed(Code::Unimplemented, "this call needs the method POST"));
-        }
-        // Any web page can make the browser of a visitor post to a port on that machine.
-        if head.headers.contains_key(ORIGIN) {
-            return Err(Status::fixed(Code::PermissionDenied, "web pages may not use this port"));
-        }
-        // A call has so few headers that comparing their names is quicker than hashing one.
-        let header =
-            |name: HeaderName| head.headers.iter().find(|(found, _)| **found == name)?.1.to_str().ok();
-        let token = header(TOKEN).or(header(AUTHORIZATION)).unwrap_or_default();
-        let token = Token::from(if token.is_empty() { token } else { token.trim_start_matches("Bearer ") });
-        let credentials = Credentials { token, common_name: peer.common_name.clone() };
-        let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
-        let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
-        let requests =
-            Requests::new(body, method, is_json, self.max_request_bytes, &self.memory, self.metrics.clone())?;
-        let remote = peer.remote.clone();
-        let call = |responses| Call { method, credentials, remote, needs_leader, requests, responses };
-        let work = |responses| {
-            let work = self.service.clone().call(call(responses));
-            self.clone().execute(work, method, time_limit, peer.remote.clone()).boxed_local()
-        };
-        Ok((method, Running::start(peer.backlog.clone(), Meter::start(self.metrics.clone(), method), work)))
     }
 
     /// Runs a call until its time is over. A call that waits for other clients ends when the node stops.
@@ -381,5 +245,126 @@ impl EtcdPort {
             );
         }
         result
+    }
+}
+
+impl Connection {
+    async fn run(&self, mut reader: Reader, mut writer: Corked) {
+        let respond = |head, body| self.respond(head, body);
+        let is_http2 = reader.is_http2();
+        let io = tokio::io::join(&mut reader, writer.clone());
+        let mut connection = if is_http2 {
+            http2::serve(io, &respond, &self.port.stop).boxed_local()
+        } else {
+            http1::serve(io, &respond, &self.port.stop).boxed_local()
+        };
+        let mut stalled = pin!(self.backlog.stalled());
+        // All responses of a turn are sent together.
+        let ended = poll_fn(|cx| {
+            if let Poll::Ready(ended) = connection.as_mut().poll(cx) {
+                return Poll::Ready(ended);
+            }
+            match writer.poll_send(cx) {
+                Poll::Ready(Err(error)) => Poll::Ready(Err(Fault::Lost(error.to_string()))),
+                _ => stalled.as_mut().poll(cx).map(|()| Err(Fault::Stalled)),
+            }
+        })
+        .await;
+        drop(connection);
+        if let Err(fault) = &ended {
+            self.port.report(&self.remote, fault, "closed a connection to the etcd port");
+        }
+        let close = async {
+            // The last bytes may tell the client what it has done wrong.
+            let _ = writer.shutdown().await;
+            // A frame that arrived after the close would reset the connection, and could destroy the last responses.
+            if is_http2 && ended.is_ok() {
+                reader.discard().await;
+            }
+        };
+        let _ = Box::pin(timeout(LINGER, close)).await;
+    }
+
+    /// Each kind of response has a future of its own size, which need not be moved.
+    fn respond(&self, head: Parts, body: Incoming) -> LocalBoxFuture<'static, Response<Body>> {
+        let spec = &self.port.spec;
+        let ready = |response| std::future::ready(response).boxed_local();
+        let first_segment = || head.uri.path().split('/').nth(1).unwrap_or_default();
+        if self.entrance.is_for_monitoring
+            && !["livez", "readyz", "health", "metrics"].contains(&first_segment())
+        {
+            let text = "this address serves only /livez, /readyz, /health and /metrics";
+            return ready(json::refuse(&Status::fixed(Code::NotFound, text)));
+        }
+        if !spec.rules.allows_host(&head, self.entrance) {
+            let text =
+                "the host of this request is not allowed; use https, or add the host to --host-whitelist";
+            let mut refusal = json::refuse(&Status::fixed(Code::PermissionDenied, text));
+            *refusal.status_mut() = StatusCode::MISDIRECTED_REQUEST;
+            return ready(refusal);
+        }
+        if head.uri.path() == grpc_health::PATH && grpc::is_used(&head.headers) && !self.entrance.refuses_grpc
+        {
+            return grpc_health::respond(spec.service.clone(), body).boxed_local();
+        }
+        let start = |is_json| {
+            self.start(&head, body, is_json)
+                .inspect_err(|status| spec.metrics.refused(head.uri.path(), status))
+        };
+        if grpc::is_used(&head.headers) {
+            return match start(false) {
+                Ok((method, running)) => grpc::respond(method, running).boxed_local(),
+                Err(status) => ready(grpc::refuse(&status)),
+            };
+        }
+        if head.uri.path() == "/version" {
+            let version = spec.service.version();
+            let of_cluster = format!("{}.0", minor_version(version));
+            return ready(json::object(
+                200,
+                &[("etcdserver", json!(version)), ("etcdcluster", json!(of_cluster))],
+            ));
+        }
+        health::respond(&spec.service, &head).unwrap_or_else(|| match start(true) {
+            Ok((method, running)) => json::respond(method, running).boxed_local(),
+            Err(status) => ready(json::refuse(&status)),
+        })
+    }
+
+    fn start(&self, head: &Parts, body: Incoming, is_json: bool) -> Result<(Method, Running), Status> {
+        let spec = &self.port.spec;
+        if is_json && spec.rules.refuses_json {
+            let text = "calls in JSON are turned off by --enable-grpc-gateway=false; use gRPC";
+            return Err(Status::fixed(Code::NotFound, text));
+        }
+        if !is_json && self.entrance.refuses_grpc {
+            let text = "this address serves no gRPC; use one of --listen-client-urls";
+            return Err(Status::fixed(Code::Unimplemented, text));
+        }
+        let method =
+            if is_json { Method::of_json(head.uri.path())? } else { Method::of_grpc(head.uri.path())? };
+        if head.method != hyper::Method::POST {
+            return Err(Status::fixed(Code::Unimplemented, "this call needs the method POST"));
+        }
+        // Any web page can make the browser of a visitor post to a port on that machine.
+        if head.headers.contains_key(ORIGIN) {
+            return Err(Status::fixed(Code::PermissionDenied, "web pages may not use this port"));
+        }
+        // A call has so few headers that comparing their names is quicker than hashing one.
+        let header =
+            |name: HeaderName| head.headers.iter().find(|(found, _)| **found == name)?.1.to_str().ok();
+        let token = header(TOKEN).or(header(AUTHORIZATION)).unwrap_or_default();
+        let token = Token::from(if token.is_empty() { token } else { token.trim_start_matches("Bearer ") });
+        let credentials = Credentials { token, common_name: self.common_name.clone() };
+        let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
+        let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
+        let requests = Requests::new(body, method, is_json, spec)?;
+        let remote = self.remote.clone();
+        let call = |responses| Call { method, credentials, remote, needs_leader, requests, responses };
+        let work = |responses| {
+            let work = spec.service.clone().call(call(responses));
+            self.port.clone().execute(work, method, time_limit, self.remote.clone()).boxed_local()
+        };
+        Ok((method, Running::start(self.backlog.clone(), Meter::start(spec.metrics.clone(), method), work)))
     }
 }

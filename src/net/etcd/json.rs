@@ -30,7 +30,7 @@ impl Messages {
         loop {
             if let Some(text) = self.transcoder.pop()? {
                 self.share.set(self.transcoder.buffered());
-                return Ok(Some(self.running.backlog().charge(text.into())));
+                return Ok(Some(self.running.backlog.charge(text.into())));
             }
             match self.transcoder.buffered() {
                 // It is there as bytes, decoded, and as text.
@@ -44,7 +44,7 @@ impl Messages {
 }
 
 pub(super) async fn respond(method: Method, running: Running) -> Response<Body> {
-    let share = running.backlog().memory.responses.share();
+    let share = running.backlog.memory.responses.share();
     let mut messages = Messages { running, transcoder: Transcoder::new(method), share };
     let first = match messages.next().await {
         Ok(Some(first)) if method.is_stream() || messages.transcoder.is_within_message() => first,

@@ -69,16 +69,12 @@ impl EtcdMetrics {
         [Box::new(calls), Box::new(durations), Box::new(open), Box::new(watchers)]
     }
 
-    pub(crate) fn watchers(&self, port: &str) -> IntGauge {
-        self.watchers.with_label_values(&[port])
-    }
-
     pub(crate) fn of_port(&self, port: &str) -> Arc<PortMetrics> {
-        let open = self.open.with_label_values(&[port]);
         Arc::new(PortMetrics {
             all: self.clone(),
             port: port.to_owned(),
-            open,
+            open: self.open.with_label_values(&[port]),
+            watchers: self.watchers.with_label_values(&[port]),
             methods: Method::all().map(|_| MethodMetrics::default()).collect(),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
@@ -92,6 +88,7 @@ pub(crate) struct PortMetrics {
     all: EtcdMetrics,
     port: String,
     open: IntGauge,
+    pub(crate) watchers: IntGauge,
     pub(super) methods: Vec<MethodMetrics>,
     /// The rest is for the port's own page, which has etcd's metrics.
     pub(super) received_bytes: AtomicU64,

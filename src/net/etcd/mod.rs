@@ -29,7 +29,7 @@ mod stop;
 
 pub(crate) use self::call::{Call, Requests, Responses, Service};
 pub(crate) use self::client::{Answers, EtcdClient};
-pub(crate) use self::connection::{Entrance, EtcdPort};
+pub(crate) use self::connection::{Entrance, EtcdPort, PortSpec};
 pub(crate) use self::exposition::{Member, log_write_buckets};
 pub(crate) use self::health::{Check, Unhealthy};
 pub(crate) use self::metrics::{EtcdMetrics, PortMetrics};

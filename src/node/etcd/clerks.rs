@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::actors::clerk::{ClerkActor, ClerkSettings, Invoke};
-use crate::actors::etcd::Clerks;
+use crate::actors::etcd::{Clerks, Purpose};
 use crate::logic::access::{Need, Principal, Rights, Token};
 use crate::logic::clerk::ClerkOptions;
 use crate::messages::wire::Visitor;
@@ -24,12 +24,6 @@ pub(super) struct UserClerks {
     supervisor: TreeRef,
     own: ActorSlot<ClerkActor>,
     users: Mutex<Table>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Purpose {
-    Calls,
-    Renewals,
 }
 
 /// What a clerk is for.
@@ -125,8 +119,10 @@ impl UserClerks {
             ClerkActor::new(settings.clone()).within_node(router.clone()).relaying(router.clone(), visitor)
         })
     }
+}
 
-    fn clerk(&self, principal: &Principal, purpose: Purpose) -> Port<Invoke> {
+impl Clerks for UserClerks {
+    fn get(&self, principal: &Principal, purpose: Purpose) -> Port<Invoke> {
         if *principal == Principal::Node && purpose == Purpose::Calls {
             return self.own.port();
         }
@@ -148,16 +144,6 @@ impl UserClerks {
             self.supervisor.start_child(self.child(&clerk.name, &key).slot(&clerk.slot));
         }
         port
-    }
-}
-
-impl Clerks for UserClerks {
-    fn get(&self, principal: &Principal) -> Port<Invoke> {
-        self.clerk(principal, Purpose::Calls)
-    }
-
-    fn for_renewals(&self, principal: &Principal) -> Port<Invoke> {
-        self.clerk(principal, Purpose::Renewals)
     }
 
     fn retire(&self, after: Duration) -> bool {

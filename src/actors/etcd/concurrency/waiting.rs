@@ -17,14 +17,13 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::actors::clerk::Invoke;
-use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT};
+use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT, reply_of};
 use crate::logic::clerk::{Action, ClerkError, Outcome};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Relation, Revision, Target, Txn,
 };
-use crate::messages::client::Answer;
 use crate::net::wait::Piece;
 
 /// How long a write is repeated, even after its call has ended. If it still fails, the key ends with its lease.
@@ -115,11 +114,7 @@ impl Drop for Waiting<'_> {
 
 impl Attempt {
     fn of(outcome: Outcome) -> Result<Attempt, Status> {
-        let result = match outcome? {
-            Answer::Kv(reply) => reply.result,
-            Answer::Rejected(error) => return Err(error.into()),
-            _ => return Err(Status::UNEXPECTED),
-        };
+        let result = reply_of(outcome?)?.result;
         let OpResult::Txn { succeeded, mut results } = result else { return Err(Status::UNEXPECTED) };
         match results.pop() {
             Some(OpResult::Record(Some(record))) if succeeded => Ok(Attempt::Written(record)),

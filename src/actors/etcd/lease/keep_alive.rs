@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 
 use super::seconds;
-use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT, Renew};
+use crate::actors::etcd::{CallContext, Channel, Purpose, REQUEST_TIMEOUT, Renew};
 use crate::logic::clerk::renewals::Renewed;
 use crate::logic::etcd::proto::{Lease, LeaseResponse};
 use crate::logic::etcd::status::Status;
@@ -75,11 +75,8 @@ async fn read(mut requests: Requests, backlog: &Backlog, ids: UnboundedSender<i6
 }
 
 impl CallContext<'_> {
-    pub(in crate::actors::etcd) async fn keep_alive(
-        self,
-        requests: Requests,
-        responses: Responses,
-    ) -> Result<(), Status> {
+    pub(in crate::actors::etcd) async fn keep_alive(self, channel: Channel) -> Result<(), Status> {
+        let Channel { requests, responses } = channel;
         let backlog =
             Backlog { count: Cell::new(0), share: RefCell::new(requests.share()), shrunk: Notify::new() };
         let (ids, to_renew) = unbounded_channel();
@@ -119,7 +116,7 @@ impl CallContext<'_> {
         // If the renewer is restarting, the channel closes.
         let _ = self.gateway.spec.renewer.tell(Renew {
             user: self.clerk_name(),
-            clerk: self.gateway.spec.clerks.for_renewals(self.principal),
+            clerk: self.gateway.spec.clerks.get(self.principal, Purpose::Renewals),
             shard: self.keys.shard,
             leases: ids.iter().map(|id| self.keys.lease(*id)).collect(),
             timeout: Some(REQUEST_TIMEOUT),

@@ -43,13 +43,6 @@ impl Stream<'_> {
         self.responses.send_joined(head, events.parts).await
     }
 
-    async fn send_parts(&self, events: Parts) -> Result<(), Status> {
-        for part in events.parts {
-            self.responses.send_part(part).await?;
-        }
-        Ok(())
-    }
-
     fn watcher(&mut self, number: u64) -> &mut Watcher {
         self.watchers.get(number).expect("no request is handled while a revision is sent")
     }
@@ -87,7 +80,9 @@ impl Stream<'_> {
             if is_whole {
                 // A compaction can take the previous records away between the two reads.
                 left = left.checked_sub(open.length).ok_or(INTERRUPTED)?;
-                self.send_parts(std::mem::take(&mut open)).await?;
+                for part in std::mem::take(&mut open).parts {
+                    self.responses.send_part(part).await;
+                }
             }
         }
         if left > 0 {
