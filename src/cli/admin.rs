@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::cluster::{ClusterArgs, parse_node};
 use super::group::POLL_INTERVAL;
-use super::output::{self, Output};
+use super::output;
 use super::text::{age_text, aligned, counted, size_text};
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
@@ -240,7 +240,6 @@ impl TreeArgs {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let tree = |client: Client, node| async move { client.tree(node).await };
         let (_, asked) = ask_nodes(&self.cluster, self.node, tree)?;
-        let mut out = Output::new(self.cluster.json);
         for NodeResponse { node, answer, .. } in &asked {
             let (text, value) = match answer {
                 Ok(tree) => {
@@ -250,9 +249,8 @@ impl TreeArgs {
                     (format!("{node} does not answer: {error}"), json!({"node": node, "error": error}))
                 }
             };
-            out.either(text, &value)?;
+            output::print(self.cluster.json, text, &value)?;
         }
-        out.flush()?;
         Ok(if asked.iter().all(|asked| asked.answer.is_ok()) { exit::OK } else { exit::REFUSED })
     }
 }
@@ -275,7 +273,7 @@ fn branches(actor: &ActorStatus, indent: &str, lines: &mut Vec<String>) {
 fn actor_text(actor: &ActorStatus) -> String {
     let mut text = format!("{}  {}", actor.name, actor.state);
     if actor.restarts > 0 {
-        text.push_str(&format!(", {} restart{}", actor.restarts, if actor.restarts == 1 { "" } else { "s" }));
+        text.push_str(&format!(", {}", counted(actor.restarts, "restart")));
     }
     if let Some(cause) = &actor.last_cause {
         text.push_str(&format!(", last ended: {cause}"));

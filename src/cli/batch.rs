@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 
 use super::entries::Entries;
 use super::input;
-use super::kv::{ChangeCommand, KeyArgs, OnCluster, execute, execute_batch, without_position};
+use super::kv::{ChangeCommand, KeyArgs, OnCluster, execute, execute_batch};
 use super::output::{Output, warn};
 use super::text::parse_revision;
-use crate::client::{Client, key_at};
+use crate::client::{Client, key_at, without_position};
 use crate::compat::commands::Fields;
 use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk::ClerkError;
@@ -401,28 +401,20 @@ fn parse_command(command: &mut clap::Command, line: &str) -> Result<Step, Failur
     if matches.subcommand().is_some_and(reads_input) {
         return Err(Failure::usage("--stdin cannot be used in a batch; give a value or --file PATH"));
     }
-    let line = Line::from_arg_matches(&matches).map_err(first_paragraph)?;
-    let is_atomic = matches!(&line, Line::Change(command) if command.is_atomic());
-    let mut step = Step { is_atomic, ..Step::default() };
-    line.add_to(&mut step.txn)?;
-    Ok(step)
-}
-
-impl Line {
-    /// Adds the operation and its condition to the transaction.
-    fn add_to(self, txn: &mut Txn) -> Result<(), Failure> {
-        match self {
-            Line::Change(command) => {
-                let (op, version, ()) = command.read()?;
-                txn.compare.extend(version.map(|version| Compare::version(op.key().clone(), version)));
-                txn.then.push(op);
-            }
-            Line::Get { key, at: None } => txn.then.push(Op::Get { key: key.read()? }),
-            Line::Get { key, at: Some(at) } => txn.then.push(Op::Select(Box::new(key_at(key.read()?, at)))),
-            Line::Check { key, version } => txn.compare.push(Compare::version(key.read()?, version)),
+    let mut txn = Txn::default();
+    let mut is_atomic = false;
+    match Line::from_arg_matches(&matches).map_err(first_paragraph)? {
+        Line::Change(command) => {
+            is_atomic = command.is_atomic();
+            let (op, version, ()) = command.read()?;
+            txn.compare.extend(version.map(|version| Compare::version(op.key().clone(), version)));
+            txn.then.push(op);
         }
-        Ok(())
+        Line::Get { key, at: None } => txn.then.push(Op::Get { key: key.read()? }),
+        Line::Get { key, at: Some(at) } => txn.then.push(Op::Select(Box::new(key_at(key.read()?, at)))),
+        Line::Check { key, version } => txn.compare.push(Compare::version(key.read()?, version)),
     }
+    Ok(Step { txn, is_exported: false, is_atomic })
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! group: changes the replica groups, which share the shards; and `--wait` for replicas that move.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -150,8 +149,10 @@ impl ChangeArgs {
             Ok(map)
         })?;
         let moving = moved_by(&map);
-        let value =
-            json!({"map": map.number, "groups": groups_json(&map), "moves": moving, "done": self.wait});
+        let mut value = json!({"map": map.number, "groups": {}, "moves": moving, "done": self.wait});
+        for (id, group) in &map.groups {
+            value["groups"][group_name(*id)] = json!(group.nodes);
+        }
         // The change may not have moved anything.
         let rest = if self.wait || moving.is_empty() {
             ""
@@ -232,11 +233,6 @@ impl ChangeArgs {
             }
         }
     }
-}
-
-/// The nodes of each group.
-fn groups_json(map: &ClusterMap) -> BTreeMap<String, &BTreeSet<NodeId>> {
-    map.groups.iter().map(|(id, group)| (group_name(*id), &group.nodes)).collect()
 }
 
 /// Returns the shards whose replicas are moved by the last change of the map.

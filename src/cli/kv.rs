@@ -9,7 +9,7 @@ use super::cluster::ClusterArgs;
 use super::input;
 use super::output::Output;
 use super::text::{self, Keep, escape};
-use crate::client::{Client, Fence, unexpected_response};
+use crate::client::{Client, Fence, only, queue_of_lock};
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, OpResult, Range, Revision, Version};
@@ -179,12 +179,10 @@ async fn resolve(client: &Client, fence: &Fence) -> Result<Fence, ClerkError> {
     }
     let holder = client.lock_status(name.clone()).await?.holder.filter(|holder| holder.token == token);
     if let Some(lease) = holder.map(|holder| holder.lease.to_string()) {
-        // With several shards, the name may be in braces.
-        for (open, close) in [("", "//"), ("{", "}//")] {
-            let place = Bytes::from([open.as_bytes(), &name, close.as_bytes(), lease.as_bytes()].concat());
-            if client.get(place.clone()).await?.is_some() {
-                return Ok(Fence { place, token });
-            }
+        let queue = queue_of_lock(&name, client.sharding().await?);
+        let place = Bytes::from([&queue, lease.as_bytes()].concat());
+        if client.get(place.clone()).await?.is_some() {
+            return Ok(Fence { place, token });
         }
     }
     Err(ClerkError::LockLost { lock: name })
@@ -409,10 +407,7 @@ pub(super) async fn execute(client: &Client, op: Op) -> Result<OpResult, ClerkEr
         Op::DeleteRange { start, end } => {
             client.delete_range(Range { start, end, ..Range::default() }).await.map(OpResult::DeletedRange)
         }
-        Op::Incr { .. } => {
-            let mut results = execute_batch(client, Vec::new(), vec![op]).await.map_err(without_position)?;
-            results.pop().ok_or_else(unexpected_response)
-        }
+        Op::Incr { .. } => only(execute_batch(client, Vec::new(), vec![op]).await),
         op => client.execute(op).await,
     }
 }
@@ -436,14 +431,6 @@ pub(super) async fn execute_batch(
         *text += &format!("; its value is {}", quoted(&record.value));
     }
     result
-}
-
-/// Returns the error of the failed operation, for a transaction that has only one.
-pub(super) fn without_position(error: ClerkError) -> ClerkError {
-    match error {
-        ClerkError::Operation { error, .. } => *error,
-        error => error,
-    }
 }
 
 impl GetArgs {

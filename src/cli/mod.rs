@@ -192,19 +192,11 @@ pub fn main() -> ExitCode {
     let serves = cli.command.serves();
     let outcome = init::run_as_init().unwrap_or_else(|| cli.command.run());
     logging::flush();
-    match outcome {
-        Ok(code) => ExitCode::from(code),
-        Err(failure) => {
-            let code = failure.code;
-            let json = wants_json();
-            if serves {
-                report_with_timeout(failure, json)
-            } else {
-                report(&failure, json)
-            }
-            ExitCode::from(code)
-        }
-    }
+    ExitCode::from(match outcome {
+        Ok(code) => code,
+        Err(failure) if serves => report_with_timeout(failure, wants_json()),
+        Err(failure) => report(&failure, wants_json()),
+    })
 }
 
 /// Parses a command line of this release or an earlier one.
@@ -265,21 +257,16 @@ fn handle_parse_error(error: &clap::Error) -> u8 {
         if !wants_json() {
             let _ = error.print();
         }
-        report(&failure, wants_json());
-        return failure.code;
+        return report(&failure, wants_json());
     }
     if error.use_stderr() && wants_json() {
         let text = error.to_string();
         let failure = Failure::usage(text.strip_prefix("error: ").unwrap_or(&text).trim_end());
-        report(&failure, true);
-        return failure.code;
+        return report(&failure, true);
     }
     match error.print().map_err(output::failed) {
         // Help and version go to standard output. A failure to write to standard error cannot be reported.
-        Err(failure) if !error.use_stderr() => {
-            report(&failure, false);
-            failure.code
-        }
+        Err(failure) if !error.use_stderr() => report(&failure, false),
         _ => u8::try_from(error.exit_code()).unwrap_or(exit::USAGE),
     }
 }
@@ -355,9 +342,10 @@ impl Command {
     }
 }
 
-fn report(failure: &Failure, json: bool) {
+/// Prints a failure, and returns its exit code.
+fn report(failure: &Failure, json: bool) -> u8 {
     if failure.code == exit::STDOUT_CLOSED {
-        return;
+        return failure.code;
     }
     let mut error = json!({"error": {
         "kind": failure.kind(), "message": failure.message, "code": failure.code,
@@ -370,10 +358,12 @@ fn report(failure: &Failure, json: bool) {
         let _ =
             writeln!(std::io::stderr(), "quorate: {}", text::printable(&failure.message, text::Keep::Lines));
     }
+    failure.code
 }
 
 /// Reports a failure without blocking on a reader that has stalled.
-fn report_with_timeout(failure: Failure, json: bool) {
+fn report_with_timeout(failure: Failure, json: bool) -> u8 {
+    let code = failure.code;
     let (sender, done) = std::sync::mpsc::channel();
     let work = move || {
         report(&failure, json);
@@ -383,6 +373,7 @@ fn report_with_timeout(failure: Failure, json: bool) {
         // After a timeout there is no other stream to report to.
         let _ = done.recv_timeout(logging::FLUSH_TIMEOUT);
     }
+    code
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! range: lists keys in order, page by page.
 
-use clap::builder::RangedU64ValueParser;
+use clap::builder::{PossibleValuesParser, RangedU64ValueParser, TypedValueParser};
 use serde_json::{Value, json};
 
 use super::cluster::ClusterArgs;
 use super::kv::ReadArgs;
-use super::output::{Output, warn};
+use super::output::{Output, print, warn};
 use super::text::{self, Keep, escape};
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
@@ -62,8 +62,8 @@ pub(super) struct Args {
     #[arg(long, conflicts_with_all = ["limit", "keys_only", "sort", "reverse"])]
     count: bool,
     /// Sort by this field, and equal ones by key; for created and modified, the keys must be in one shard
-    #[arg(long, value_name = "FIELD", value_enum)]
-    sort: Option<Field>,
+    #[arg(long, value_name = "FIELD", value_parser = order_parser())]
+    sort: Option<Order>,
     /// List the highest first
     #[arg(long)]
     reverse: bool,
@@ -76,25 +76,16 @@ pub(super) struct Args {
     pub(super) cluster: ClusterArgs,
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Field {
-    Key,
-    Value,
-    Version,
-    Created,
-    Modified,
-}
-
-impl From<Field> for Order {
-    fn from(field: Field) -> Order {
-        match field {
-            Field::Key => Order::Key,
-            Field::Value => Order::Value,
-            Field::Version => Order::Version,
-            Field::Created => Order::Created,
-            Field::Modified => Order::Modified,
-        }
-    }
+fn order_parser() -> impl TypedValueParser<Value = Order> {
+    const FIELDS: [(&str, Order); 5] = [
+        ("key", Order::Key),
+        ("value", Order::Value),
+        ("version", Order::Version),
+        ("created", Order::Created),
+        ("modified", Order::Modified),
+    ];
+    let order_of = |name: String| FIELDS.iter().find(|(field, _)| *field == name).expect("it is listed").1;
+    PossibleValuesParser::new(FIELDS.map(|(field, _)| field)).map(order_of)
 }
 
 impl Args {
@@ -104,36 +95,35 @@ impl Args {
             Some(_) => Range::prefix(bytes(&self.prefix)?),
             None => Range { start: bytes(&self.start)?, end: bytes(&self.end)?, ..Range::default() },
         };
-        let mut out = Output::new(self.cluster.json);
         range.keys_only = self.keys_only;
         range.max_keys = u32::try_from(self.limit.unwrap_or(usize::MAX)).unwrap_or(u32::MAX);
         self.cluster.run(async |client| {
             let client = self.read.apply(&if self.atomic { client.atomic() } else { client.clone() })?;
             if !self.count {
-                return self.list(&client, range, &mut out).await;
+                return self.list(&client, range).await;
             }
             let count = client.count(range, self.at.unwrap_or(0)).await.map_err(ClerkError::from)?;
-            out.either(count, &json!({"count": count}))
-        })?;
-        out.finish()
+            print(self.cluster.json, count, &json!({"count": count}))
+        })
     }
 
-    async fn list(&self, client: &Client, range: Range, out: &mut Output) -> Result<(), Failure> {
+    async fn list(&self, client: &Client, range: Range) -> Result<u8, Failure> {
+        let mut out = Output::new(self.cluster.json);
         let mut remaining = self.limit.unwrap_or(usize::MAX);
         // Returns whether more records are wanted.
         let mut print_page = |page: Option<Vec<Record>>| -> Result<bool, Failure> {
             let Some(records) = page else { return Ok(false) };
-            records.iter().take(remaining).try_for_each(|record| self.print(record, out))?;
+            records.iter().take(remaining).try_for_each(|record| self.print(record, &mut out))?;
             remaining = remaining.saturating_sub(records.len());
             out.flush()?;
             Ok(remaining > 0)
         };
         let at = self.at.unwrap_or(0);
-        let order = self.sort.map_or(Order::Key, Order::from);
+        let order = self.sort.unwrap_or(Order::Key);
         if at != 0 || order != Order::Key || self.reverse {
             let mut selection = client.select(Select { at, order, reverse: self.reverse, ..range.into() });
             while print_page(selection.next().await.map_err(ClerkError::from)?)? {}
-            return Ok(());
+            return out.finish();
         }
         let mut pages = if range.start.starts_with(RESERVED_KEYS.as_bytes()) {
             client.pages(range)
@@ -146,7 +136,7 @@ impl Args {
                 "the history was compacted during the listing, so later keys show a newer state than earlier ones",
             );
         }
-        Ok(())
+        out.finish()
     }
 
     fn print(&self, record: &Record, out: &mut Output) -> Result<(), Failure> {

@@ -77,13 +77,19 @@ pub(super) fn age_text(ms: u64) -> String {
 
 /// Formats a table with aligned columns.
 pub(super) fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: [usize; N] = std::array::from_fn(width);
-    let line = |row: &[String; N]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}"));
+    aligned_cells(rows.as_flattened(), N)
+}
+
+/// The part of [`aligned`] that would otherwise be compiled for each number of columns.
+fn aligned_cells(cells: &[String], columns: usize) -> String {
+    let rows = cells.chunks(columns);
+    let width = |column: usize| rows.clone().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..columns).map(width).collect();
+    let line = |row: &[String]| {
+        let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    rows.map(line).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]

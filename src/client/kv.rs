@@ -290,11 +290,15 @@ fn outcome(reply: Reply) -> Result<(bool, Vec<OpResult>), ClerkError> {
 }
 
 /// Returns the result or the error of the only operation of a batch.
-pub(super) fn only(results: Result<Vec<OpResult>, ClerkError>) -> Result<OpResult, ClerkError> {
-    match results {
-        Ok(results) => results.into_iter().next().ok_or_else(unexpected_response),
-        Err(ClerkError::Operation { error, .. }) => Err(*error),
-        Err(error) => Err(error),
+pub(crate) fn only(results: Result<Vec<OpResult>, ClerkError>) -> Result<OpResult, ClerkError> {
+    results.map_err(without_position)?.into_iter().next().ok_or_else(unexpected_response)
+}
+
+/// Returns the error of the failed operation, for a transaction that has only one.
+pub(crate) fn without_position(error: ClerkError) -> ClerkError {
+    match error {
+        ClerkError::Operation { error, .. } => *error,
+        error => error,
     }
 }
 

@@ -38,6 +38,17 @@ impl Client {
         }
     }
 
+    /// Returns the state of the last load of each shard.
+    pub(crate) async fn load_statuses(&self) -> Result<Vec<LoadStatus>, ClerkError> {
+        try_join_all(self.sharding().await?.all().map(|shard| self.load_status(shard))).await
+    }
+
+    /// Stops or resumes all changes of keys and leases. After an error, some shards may have switched.
+    pub(crate) async fn set_read_only(&self, on: bool) -> Result<(), ClerkError> {
+        let switch = async |shard| self.with_shard(shard).write(Command::SetReadOnly { on }).await.map(drop);
+        join_all(self.sharding().await?.all().map(switch)).await.into_iter().collect()
+    }
+
     /// Closes a shard without keys, or replaces its unfinished load. `backup` is 0 for an import.
     pub(crate) async fn begin_load(&self, shard: ShardId, backup: u64) -> Result<Loader, ClerkError> {
         let client = self.with_shard(shard).with_deadline(self.deadline.map(|time| time.max(STEP_TIMEOUT)));
@@ -110,18 +121,5 @@ impl Loader {
     pub(crate) async fn open(mut self, after: Revision) -> Result<Revision, ClerkError> {
         self.flush().await?;
         Ok(self.step(LoadStep::Open { after }).await?.revision)
-    }
-}
-
-impl Client {
-    /// Returns the state of the last load of each shard.
-    pub(crate) async fn load_statuses(&self) -> Result<Vec<LoadStatus>, ClerkError> {
-        try_join_all(self.sharding().await?.all().map(|shard| self.load_status(shard))).await
-    }
-
-    /// Stops or resumes all changes of keys and leases. After an error, some shards may have switched.
-    pub(crate) async fn set_read_only(&self, on: bool) -> Result<(), ClerkError> {
-        let switch = async |shard| self.with_shard(shard).write(Command::SetReadOnly { on }).await.map(drop);
-        join_all(self.sharding().await?.all().map(switch)).await.into_iter().collect()
     }
 }

@@ -134,6 +134,7 @@ pub use self::errors::RequestError;
 pub(crate) use self::host::Guest;
 pub use self::into_bytes::IntoBytes;
 pub use self::kv::Lease;
+pub(crate) use self::kv::{only, without_position};
 pub(crate) use self::load::Loader;
 pub use self::lock::{
     Election, Fence, Leader, Leadership, Lock, LockGuard, LockHolder, LockStatus, Observer,
@@ -265,8 +266,7 @@ impl Client {
     /// [`Invalid`](ClerkError::Invalid) if there is no address; [`Unavailable`](ClerkError::Unavailable) if the
     /// thread cannot be started.
     pub async fn connect(options: ClientOptions) -> Result<Client, ClerkError> {
-        let runtime = ClerkRuntime::start(&options, true, None).await?;
-        Ok(Client::new(runtime, &options))
+        Ok(Client::new(ClerkRuntime::start(options, true, None).await?))
     }
 
     /// Creates a client that runs on the current thread, which saves a switch between threads. For programs that run
@@ -278,14 +278,12 @@ impl Client {
     /// # Panics
     /// If called outside a `LocalSet`.
     pub async fn local(options: ClientOptions) -> Result<Client, ClerkError> {
-        let runtime = ClerkRuntime::start(&options, false, None).await?;
-        Ok(Client::new(runtime, &options))
+        Ok(Client::new(ClerkRuntime::start(options, false, None).await?))
     }
 
     /// Like [`local`](Self::local), for a node that passes the answers on to its own clients.
     pub(crate) async fn relaying(options: ClientOptions, node: Arc<Router>) -> Result<Client, ClerkError> {
-        let runtime = ClerkRuntime::start(&options, false, Some(node)).await?;
-        Ok(Client::new(runtime, &options))
+        Ok(Client::new(ClerkRuntime::start(options, false, Some(node)).await?))
     }
 
     /// Returns a client like this one, which logs in with another token. This one must outlive it.
@@ -294,19 +292,19 @@ impl Client {
         Ok(Client { runtime, token, ..self.clone() })
     }
 
-    fn new(runtime: ClerkRuntime, options: &ClientOptions) -> Client {
+    fn new(runtime: ClerkRuntime) -> Client {
         Client {
-            runtime: Arc::new(runtime),
             shard: None,
-            deadline: options.deadline,
+            deadline: runtime.options.deadline,
             fail_fast: false,
             consistency: Consistency::Linearizable,
             fence: None,
             is_atomic: false,
             key_prefix: None,
             node: None,
-            transport: options.transport.clone(),
-            token: options.token.clone(),
+            transport: runtime.options.transport.clone(),
+            token: runtime.options.token.clone(),
+            runtime: Arc::new(runtime),
         }
     }
 

@@ -6,7 +6,9 @@
 
 use thiserror::Error;
 
+use super::runtime::QUERY_TIMEOUT;
 use super::{Client, kv, unexpected_response};
+use crate::actors::clerk::TakeUnsettled;
 use crate::logic::clerk::{Action, ClerkError, is_session_full};
 use crate::logic::kv::op::{Command, KvError, LeaseId, OpResult, Reply, Stamp, Txn};
 use crate::messages::client::Answer;
@@ -121,12 +123,9 @@ impl Client {
     /// Returns the receipts of the latest ordinary changes whose outcome is unknown. Their sessions stay open when this
     /// client is closed. A later change in the same shard may have dropped their replies.
     pub(crate) async fn take_receipts(&self) -> Vec<Receipt> {
-        self.runtime
-            .take_unsettled()
-            .await
-            .into_iter()
-            .map(|(session, seq)| Receipt { session, seq })
-            .collect()
+        // A restarting clerk has none.
+        let unsettled = self.runtime.clerk.port().ask(TakeUnsettled, QUERY_TIMEOUT).await.unwrap_or_default();
+        unsettled.into_iter().map(|(session, seq)| Receipt { session, seq }).collect()
     }
 
     async fn send_under(

@@ -2,8 +2,7 @@
 
 use futures_util::future::join_all;
 
-use super::kv::only;
-use super::{Client, RequestError, unexpected_response};
+use super::{Client, RequestError, only, unexpected_response};
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Revision};
 

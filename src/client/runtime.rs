@@ -12,14 +12,14 @@ use super::host::{Host, Simulated};
 use super::watch::Lanes;
 use super::{ClientOptions, Token};
 use crate::actors::clerk::renewer::{Renew, Renewer};
-use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions, TakeUnsettled};
+use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{Command, LeaseId};
+use crate::logic::kv::op::Command;
 use crate::net::router::Router;
 
 /// Timeout for queries to the clerk itself.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a dropped client tries to close its sessions.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -40,7 +40,7 @@ pub(super) struct ClerkRuntime {
     pub(super) waits: Semaphore,
     /// The connections on which watches wait.
     pub(super) lanes: Lanes,
-    options: ClientOptions,
+    pub(super) options: ClientOptions,
     /// Runs the copies of replicated machines.
     pub(super) host: OnceCell<Host>,
     pub(super) simulated: OnceLock<Simulated>,
@@ -85,15 +85,10 @@ impl ClerkRuntime {
         self.clerk.port().ask(KnownSharding, QUERY_TIMEOUT).await.ok().flatten()
     }
 
-    /// See [`TakeUnsettled`]. A restarting clerk has none.
-    pub(super) async fn take_unsettled(&self) -> Vec<(LeaseId, u64)> {
-        self.clerk.port().ask(TakeUnsettled, QUERY_TIMEOUT).await.unwrap_or_default()
-    }
-
     /// Starts a clerk, on a thread of its own or on the current one.
     /// `relay` is the node that passes its answers on, if any.
     pub(super) async fn start(
-        options: &ClientOptions,
+        options: ClientOptions,
         own_thread: bool,
         relay: Option<Arc<Router>>,
     ) -> Result<ClerkRuntime, ClerkError> {
@@ -140,7 +135,7 @@ impl ClerkRuntime {
             locks: watch::Sender::new(()),
             waits: Semaphore::new((max_in_flight / 2).max(1)),
             lanes: Lanes::new(max_in_flight),
-            options: options.clone(),
+            options,
             host: OnceCell::new(),
             simulated: OnceLock::new(),
             has_own_thread: own_thread,
@@ -155,7 +150,7 @@ impl ClerkRuntime {
         let known = self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT).await;
         options.endpoints.extend(known.unwrap_or_default());
         let (reply, started) = oneshot::channel();
-        let start = async move { drop(reply.send(ClerkRuntime::start(&options, false, None).await)) };
+        let start = async move { drop(reply.send(ClerkRuntime::start(options, false, None).await)) };
         // If the thread has ended, the reply is dropped.
         let _ = self.tasks.send(Box::pin(start));
         started.await.map_err(|_| unavailable("the client's thread has ended"))?

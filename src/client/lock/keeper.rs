@@ -100,7 +100,6 @@ impl Drop for Keeper {
 /// An entry in the queue, with its lease.
 struct Entry {
     lease: LeaseId,
-    key: Bytes,
     ttl: Duration,
     /// The lease lives at least until this time, according to the last confirmed renewal.
     until: Instant,
@@ -134,14 +133,7 @@ impl Keeper {
             match self.lock.client.grant_lease_for(&self.prefix, self.lock.ttl).await {
                 Ok(lease) => {
                     let ttl = lease.ttl.min(MAX_TTL);
-                    let key = [&self.prefix, lease.id.to_string().as_bytes()].concat().into();
-                    return Ok(Entry {
-                        lease: lease.id,
-                        key,
-                        ttl,
-                        until: valid_until(sent, ttl),
-                        fence: None,
-                    });
+                    return Ok(Entry { lease: lease.id, ttl, until: valid_until(sent, ttl), fence: None });
                 }
                 // If the request did grant a lease, it has no keys and expires.
                 Err(ClerkError::Maybe) => {}
@@ -153,7 +145,7 @@ impl Keeper {
     /// Maintains an entry until the lock is released or lost. Returns `None` if the entry was lost before the caller
     /// got the lock, so that a new one is needed.
     async fn keep(&self, mut entry: Entry, ended: &mut oneshot::Receiver<()>) -> Option<Outcome> {
-        let mut acquired = std::pin::pin!(self.acquire(entry.lease, entry.key.clone()));
+        let mut acquired = std::pin::pin!(self.acquire(entry.lease));
         loop {
             if let Some(fence) = &entry.fence {
                 if self.is_caller_waiting() && self.lock.clock.now() >= entry.until {
@@ -213,7 +205,8 @@ impl Keeper {
 
     /// Enters the queue and waits until the entry holds the lock. Returns `None` if the entry is gone, or if
     /// another client holds the lock and the caller does not want to wait.
-    async fn acquire(&self, lease: LeaseId, key: Bytes) -> Result<Option<Fence>, ClerkError> {
+    async fn acquire(&self, lease: LeaseId) -> Result<Option<Fence>, ClerkError> {
+        let key: Bytes = [&self.prefix, lease.to_string().as_bytes()].concat().into();
         let put =
             Op::Put { key: key.clone(), value: self.lock.owner.clone(), lifetime: Lifetime::Lease(lease) };
         let is_free = Compare::new(self.prefix.clone(), Target::Version(0)).every();

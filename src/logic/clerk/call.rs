@@ -143,14 +143,6 @@ impl Action {
         }
     }
 
-    /// Returns for how long the server may delay the response (long polling).
-    pub(super) fn server_wait(&self) -> Duration {
-        match self {
-            Action::Read { wait_ms, .. } => Duration::from_millis((*wait_ms).into()),
-            _ => Duration::ZERO,
-        }
-    }
-
     /// Whether the call is a read that the server answers as soon as it can.
     pub(super) fn is_prompt_read(&self) -> bool {
         matches!(self, Action::Read { wait_ms: 0, .. })

@@ -288,17 +288,18 @@ impl Clerk {
         pending.was_silent = false;
         self.endpoints.sent(to);
         pending.attempts = pending.attempts.saturating_add(1);
-        // All other calls wait for a probe, so the leader must not delay its response.
-        let is_probe = self.shards.get(&pending.shard).is_some_and(|shard| shard.route.is_probe(serial));
-        pending.server_wait = if is_probe { Duration::ZERO } else { pending.action.server_wait() };
+        let shard = self.shards.get(&pending.shard);
         let body = match &pending.action {
             Action::Write(command) => {
-                let session = self.shards.get(&pending.shard).and_then(|shard| shard.session.as_ref());
+                let session = shard.and_then(|shard| shard.session.as_ref());
                 let stamp = pending.stamp.zip(session).map(|((_, seq), session)| session.stamp(seq));
                 RequestBody::Write { stamp: stamp.or(pending.own_stamp), command: command.clone() }
             }
             Action::Read { op, consistency, wait_ms, .. } => {
+                // All other calls wait for a probe, so the leader must not delay its response.
+                let is_probe = shard.is_some_and(|shard| shard.route.is_probe(serial));
                 let wait_ms = if is_probe { 0 } else { *wait_ms };
+                pending.server_wait = Duration::from_millis(wait_ms.into());
                 RequestBody::Read { op: op.clone(), consistency: *consistency, wait_ms }
             }
             Action::Admin { request, .. } => RequestBody::Admin(request.clone()),
