@@ -57,3 +57,24 @@ fn health_checks_are_answered_while_all_connections_are_in_use() {
     assert!(pages.len() > 250, "{}", pages.len());
     assert_eq!(get("/health/live").1, 200);
 }
+
+#[test]
+fn the_connections_at_all_urls_of_an_etcd_port_are_summed() {
+    let etcd = Reserved::addresses(2);
+    let urls: Vec<String> = etcd.addresses.iter().map(|address| format!("http://{address}")).collect();
+    let (cluster, http) = start(&format!("[etcd]\nlisten_urls = {urls:?}\n"));
+    let began = Instant::now();
+    loop {
+        // The port may not listen yet, and it closes silent connections, so each attempt has its own.
+        let connections = [0, 0, 1].map(|url| TcpStream::connect(&etcd.addresses[url]));
+        let mut stream = TcpStream::connect(&http.addresses[0]).expect("the node listens");
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("the node reads");
+        let metrics = std::io::read_to_string(stream).expect("the node answers");
+        if metrics.lines().any(|line| line == r#"quorate_connections{port="etcd"} 3"#) {
+            return;
+        }
+        assert!(began.elapsed() < Duration::from_secs(60), "{metrics}\n{}", cluster.log());
+        drop(connections);
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}

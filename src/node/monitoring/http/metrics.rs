@@ -44,9 +44,10 @@ struct Metrics(Registry);
 type Value<T> = (Vec<String>, T);
 
 impl Metrics {
+    /// Adds a gauge. Values with the same labels are summed.
     fn gauge(&self, name: &str, help: &str, labels: &[&str], values: impl IntoIterator<Item = Value<f64>>) {
         let gauge = GaugeVec::new(Opts::new(name, help), labels).expect("a correct name");
-        values.into_iter().for_each(|(labels, value)| gauge.with_label_values(&labels).set(value));
+        values.into_iter().for_each(|(labels, value)| gauge.with_label_values(&labels).add(value));
         self.0.register(Box::new(gauge)).expect("each name is used once");
     }
 
@@ -170,7 +171,7 @@ fn actors(metrics: &Metrics, root: &ActorStatus) {
     let mut connections = Vec::new();
     for (path, actor) in with_paths(root) {
         if let Some(port) = path.strip_suffix("/connections") {
-            // Each etcd port has a supervisor with its name, and in it a server like that of the node.
+            // Each etcd port has a supervisor with its name, and in it a server for each of its addresses.
             let port = port.split('/').find(|name| name.starts_with("etcd")).or(port.rsplit('/').next());
             let port = port.unwrap_or_default();
             connections.push((vec![port.to_owned()], actor.children.len() as f64));
