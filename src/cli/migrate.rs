@@ -12,14 +12,11 @@ use super::node::load;
 use super::output;
 use super::progress::Progress;
 use super::text::{counted, parse_duration};
-use crate::compat::migration::{self, Migrated, Migration, Report};
 use crate::launcher::check_addresses;
 use crate::logic::ids::NodeId;
-use crate::net::transport::TcpTransport;
 use crate::node::config::{Config, check_listening};
-use crate::node::exit::{self, Failure};
-use crate::node::machine::identity::DataDir;
-use crate::node::security;
+use crate::node::exit::Failure;
+use crate::node::maintenance::migration::{self, Migrated, Migration, Report};
 
 /// Convert the data of a stopped cluster from an earlier format.
 ///
@@ -81,19 +78,14 @@ impl Args {
         }
         let steps = Steps::default();
         let migration =
-            Migration { without: self.without.into_iter().collect(), ..migration(&config, &steps) };
+            Migration { config: &config, without: self.without.into_iter().collect(), report: &steps };
         let migrated = match self.id {
             Some(node) if migration.without.contains(&node) => {
                 return Err(Failure::usage(format!(
                     "--without names {node} itself; name only the lost nodes"
                 )));
             }
-            Some(node) => {
-                let listen = config.listen_address(node).unwrap_or_else(|| migration.nodes[&node].0.clone());
-                security::check_exposure(&listen, &config.security)?;
-                let transport = security::node_transport(TcpTransport::shared(), &config.security)?;
-                migration.run_with_peers(node, &listen, transport, self.timeout)
-            }
+            Some(node) => migration.run_with_peers(node, self.timeout),
             None => {
                 // Otherwise the directory of a node on another machine would count as lost.
                 check_addresses(&config).map_err(|failure| {
@@ -106,58 +98,35 @@ impl Args {
         };
         drop(steps);
         let migrated = migrated?;
-        let Migrated { nodes, keys, notes } = &migrated;
+        if let Some(failure) = migrated.left_out {
+            return Err(failure);
+        }
+        let Migrated { nodes, keys, notes, .. } = &migrated;
         output::print(self.json, describe(&migrated), &json!({"nodes": nodes, "keys": keys, "notes": notes}))
     }
 }
 
 /// Migrates the directories of a cluster on this machine, if one of them needs it.
 pub(super) fn if_needed(config: &Config) -> Result<(), Failure> {
-    let steps = Steps::default();
-    let migration = migration(config, &steps);
-    if !migration.nodes.values().any(|(_, path)| migration::is_needed(path)) {
+    if !config.cluster.nodes.iter().any(|node| migration::is_needed(&config.data_dir(node.id))) {
         return Ok(());
     }
-    match migration.run_locally() {
-        Ok(migrated) if migrated.keys.is_none() => {}
-        Ok(migrated) => steps.step(&describe(&migrated)),
+    let steps = Steps::default();
+    let migration = Migration { config, without: Default::default(), report: &steps };
+    match migration.run_locally()? {
         // The other nodes may be a majority.
-        Err(migration::Error::LeftOut(text)) => steps.step(&text),
-        Err(error) => return Err(error.into()),
+        Migrated { left_out: Some(failure), .. } => steps.step(&failure.message),
+        Migrated { keys: None, .. } => {}
+        migrated => steps.step(&describe(&migrated)),
     }
     Ok(())
 }
 
-fn migration<'a>(config: &Config, report: &'a Steps) -> Migration<'a> {
-    let nodes =
-        config.cluster.nodes.iter().map(|node| (node.id, (node.address.clone(), config.data_dir(node.id))));
-    Migration {
-        cluster: config.cluster.id.clone(),
-        nodes: nodes.collect(),
-        shards: config.cluster.shards,
-        groups: config.founding_groups(),
-        without: Default::default(),
-        establish: |path, map, node| DataDir::establish(path, map, node).map_err(|failure| failure.message),
-        report,
-    }
-}
-
-fn describe(Migrated { nodes, keys, notes }: &Migrated) -> String {
+fn describe(Migrated { nodes, keys, notes, .. }: &Migrated) -> String {
     let Some(keys) = keys else { return "nothing to migrate".to_owned() };
     let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     let done = format!("migrated {} with {}", names.join(", "), counted(*keys, "key"));
     [done].iter().chain(notes).cloned().collect::<Vec<_>>().join("\n")
-}
-
-impl From<migration::Error> for Failure {
-    fn from(error: migration::Error) -> Failure {
-        let code = match error {
-            migration::Error::Usage(_) => exit::USAGE,
-            migration::Error::Unavailable(_) => exit::UNAVAILABLE,
-            migration::Error::Damaged(_) | migration::Error::LeftOut(_) => exit::DAMAGED,
-        };
-        Failure::new(code, error.to_string())
-    }
 }
 
 /// Prints each step to standard error, and shows its progress on a terminal.

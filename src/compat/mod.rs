@@ -1,10 +1,10 @@
-//! Everything that exists only for earlier releases: their data, their protocol, their commands and their settings.
+//! Translates the protocol, the commands and the settings of earlier releases.
 //!
 //! Each part translates at an edge of the program, so that no other module knows an old format:
 //!
-//! * The crate `quorate-legacy` decodes the commands and the data of the first release.
+//! * The crate `quorate-legacy` decodes the commands and the data of the first release. With it,
+//!   `node::maintenance::migration` converts the data directories of a cluster.
 //! * `change`: its batches as transactions.
-//! * [`migration`]: converts the data directories of a cluster.
 //! * [`protocol`]: translates the requests of its clients.
 //! * [`commands`]: translates its command lines and their input, and adds its fields to JSON output.
 //! * [`settings`]: translates its configuration files.
@@ -17,8 +17,6 @@
 mod change;
 #[cfg(feature = "server")]
 pub(crate) mod commands;
-#[cfg(feature = "server")]
-pub(crate) mod migration;
 #[cfg(feature = "server")]
 pub(crate) mod protocol;
 #[cfg(feature = "server")]

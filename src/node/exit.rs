@@ -46,6 +46,16 @@ impl Failure {
         Self::new(USAGE, message)
     }
 
+    /// A resource is temporarily unavailable.
+    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(UNAVAILABLE, message)
+    }
+
+    /// Data on disk is damaged or lost.
+    pub(crate) fn damaged(message: impl Into<String>) -> Self {
+        Self::new(DAMAGED, message)
+    }
+
     /// A failure of the machine or of Quorate itself.
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(INTERNAL, message)

@@ -20,10 +20,10 @@ use std::path::{Component, Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::environment::NodeFiles;
-use crate::compat::migration;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
-use crate::node::exit::{DAMAGED, Failure, OUTDATED, REMOVED, UNAVAILABLE};
+use crate::node::exit::{Failure, OUTDATED, REMOVED};
+use crate::node::maintenance::migration;
 use crate::storage::{create_durably, private_file, replace_file, temporary_name};
 
 pub use self::files::RealFiles;
@@ -33,8 +33,8 @@ pub(super) use self::modes::make_private;
 /// Version of the layout of a data directory.
 pub const FORMAT: u32 = 2;
 
-const IDENTITY_FILE: &str = "identity.toml";
-const LOCK_FILE: &str = "lock";
+pub(crate) const IDENTITY_FILE: &str = "identity.toml";
+pub(crate) const LOCK_FILE: &str = "lock";
 /// Exists once the node was removed from its cluster.
 const REMOVED_FILE: &str = "removed";
 /// Exists once the node has learned that its cluster was recovered without it. Holds the reason to reject it.
@@ -57,12 +57,11 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fail
 }
 
 fn damage(path: &Path, what: &str) -> Failure {
-    let text = format!(
+    Failure::damaged(format!(
         "{} is damaged ({what}); restore it from a copy. Do not delete it: a node that forgets its votes can cause \
          data loss",
         path.display()
-    );
-    Failure::new(DAMAGED, text)
+    ))
 }
 
 /// The data directory of a node. It is locked against other processes until this value is dropped.
@@ -271,12 +270,16 @@ impl DataDir {
 }
 
 /// Deletes a file or a directory if it exists.
-fn delete(path: &Path) -> Result<(), Failure> {
-    let deleted = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    match deleted {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("delete", path)(error)),
-        _ => Ok(()),
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
+}
+
+fn delete(path: &Path) -> Result<(), Failure> {
+    remove(path).map_err(io_error("delete", path))
 }
 
 pub(crate) fn lock(dir: &Path) -> Result<File, Failure> {
@@ -285,13 +288,10 @@ pub(crate) fn lock(dir: &Path) -> Result<File, Failure> {
     let file = file.map_err(io_error("open", &path))?;
     match crate::storage::lock(&file) {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(Failure::new(
-            UNAVAILABLE,
-            format!(
-                "data directory {} is in use by another process; stop that process, or use a different data directory",
-                dir.display()
-            ),
-        )),
+        Err(TryLockError::WouldBlock) => Err(Failure::unavailable(format!(
+            "data directory {} is in use by another process; stop that process, or use a different data directory",
+            dir.display()
+        ))),
         Err(TryLockError::Error(error)) => Err(io_error("lock", &path)(error)),
     }
 }

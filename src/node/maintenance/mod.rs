@@ -1,6 +1,6 @@
 //! The tools that keep the data of a cluster safe: backup and restore, the import and the takeover from etcd, the
 //! export for etcd, the check of a data directory, and recovery, also by etcd's `--force-new-cluster`. `load` has
-//! what restores and imports share.
+//! what restores and imports share. `migration` converts the data directories of the first release.
 
 pub mod backup;
 pub mod check;
@@ -8,5 +8,6 @@ pub(crate) mod export;
 pub(crate) mod force;
 pub mod import;
 pub(crate) mod load;
+pub(crate) mod migration;
 pub mod recover;
 pub(crate) mod takeover;

@@ -13,7 +13,7 @@ use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange, MemberChange}
 use crate::logic::features::REPLICAS;
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, ID_PLACEHOLDER};
-use crate::node::exit::{Failure, UNAVAILABLE};
+use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DataDir, RealFiles};
 use crate::node::security;
@@ -119,7 +119,7 @@ pub(crate) async fn enter(
 }
 
 fn unavailable(endpoints: &[String], error: &dyn std::fmt::Display) -> Failure {
-    Failure::new(UNAVAILABLE, format!("cannot join the cluster at {}: {error}", endpoints.join(", ")))
+    Failure::unavailable(format!("cannot join the cluster at {}: {error}", endpoints.join(", ")))
 }
 
 /// The local IP address that this machine uses to reach the cluster, with a free port.
@@ -135,8 +135,7 @@ async fn own_address(endpoints: &[String]) -> Result<String, Failure> {
                         return Ok(address.to_string());
                     }
                 }
-                return Err(Failure::new(
-                    UNAVAILABLE,
+                return Err(Failure::unavailable(
                     "ports 7101 to 7200 are all in use; choose another with --address HOST:PORT",
                 ));
             }

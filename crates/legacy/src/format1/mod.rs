@@ -19,7 +19,6 @@ mod reader;
 mod replay;
 mod store;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -48,7 +47,8 @@ const PEERS_FILE: &str = "peers.toml";
 const MAX_CHUNK: u32 = 64 << 20;
 
 /// A file that cannot be read, or is damaged.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{path}: {error}")]
 pub struct FileError {
     pub path: PathBuf,
     pub error: io::Error,
@@ -112,12 +112,13 @@ impl Directory {
                 return Ok(());
             }
         }
-        let mut files = BTreeMap::new();
+        // One file at a time: entries are mostly in the order of the segments, and a log can have thousands.
+        let mut open: Option<(u32, File)> = None;
         for place in log.tail().expect("it was checked when the log was read") {
             let mut read = || {
-                let file = match files.entry(place.segment) {
-                    Entry::Occupied(open) => open.into_mut(),
-                    Entry::Vacant(closed) => closed.insert(File::open(self.segment(place.segment))?),
+                let (_, file) = match &mut open {
+                    Some(same) if same.0 == place.segment => same,
+                    other => other.insert((place.segment, File::open(self.segment(place.segment))?)),
                 };
                 let mut data = vec![0; place.length as usize];
                 file.read_exact_at(&mut data, place.offset.into()).map(|()| Bytes::from(data))
@@ -126,8 +127,6 @@ impl Directory {
             if !each(Piece::Entry(command.map_err(|error| at(&self.segment(place.segment))(error))?)) {
                 break;
             }
-            // Entries are mostly in the order of the segments, and a log can have thousands.
-            files.retain(|segment, _| *segment == place.segment);
         }
         Ok(())
     }

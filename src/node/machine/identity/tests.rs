@@ -1,5 +1,5 @@
 use super::*;
-use crate::node::exit::USAGE;
+use crate::node::exit::{DAMAGED, UNAVAILABLE, USAGE};
 
 fn open(path: &Path) -> Result<DataDir, Failure> {
     DataDir::open(path, "local", NodeId(1))

@@ -3,6 +3,8 @@
 //! One node converts the most up-to-date data of a majority into a snapshot (`plan`), and each node replaces its data
 //! with that snapshot (`directory`). `local` does this for directories on one machine. `remote` does it for one
 //! directory, together with the same command on the other machines (`exchange`).
+//!
+//! A migration that fails loses no data, and can be repeated.
 
 mod directory;
 mod exchange;
@@ -10,20 +12,21 @@ mod local;
 mod plan;
 mod remote;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::Path;
 
 use bytes::Bytes;
 use quorate_legacy::format1::{self, FileError, Piece, Replay};
-use thiserror::Error;
 
 use self::directory::{Directory, OLD, SWITCHING, State, format_of};
 use self::plan::{Inputs, Plan, Sources, Summary, new_store};
-use crate::logic::cluster::{ClusterMap, Groups, Member};
+use crate::logic::cluster::{ClusterMap, Member};
 use crate::logic::features::NEWEST;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::raft::entry::SnapshotMeta;
 use crate::logic::raft::membership::Membership;
+use crate::node::config::Config;
+use crate::node::exit::Failure;
 use crate::storage::{SnapshotStore, StorageError, write_first_snapshot};
 
 /// Returns what to do with a data directory of this format, as the rest of a sentence about the directory; `None` if
@@ -45,68 +48,42 @@ pub(crate) fn is_needed(path: &Path) -> bool {
     matches!(format_of(path), Some(OLD | SWITCHING))
 }
 
-/// Why a migration has stopped. No data is lost, and it can be repeated.
-#[derive(Debug, Error)]
-pub(crate) enum Error {
-    /// The command or the configuration does not fit the data.
-    #[error("{0}")]
-    Usage(String),
-    /// A node, a directory or the disk is not available.
-    #[error("{0}")]
-    Unavailable(String),
-    /// Data is damaged or lost.
-    #[error("{0}")]
-    Damaged(String),
-    /// The cluster was migrated without a node.
-    #[error("{0}")]
-    LeftOut(String),
-}
-
-impl Error {
-    fn of_old(node: NodeId, error: &FileError) -> Error {
-        let path = error.path.display();
-        let reason = &error.error;
-        if error.is_damage() {
-            Error::damaged(node, &format!("{path}: {reason}"))
-        } else {
-            Error::Unavailable(format!("cannot read {path}: {reason}"))
-        }
-    }
-
-    fn damaged(node: NodeId, what: &str) -> Error {
-        Error::Damaged(format!(
-            "the data of {node} is damaged ({what}); move its data directory away and repeat the command. It then gets \
-             a copy from the other nodes, if these are a majority"
-        ))
-    }
-
-    fn foreign(path: &Path, cluster: &str, owner: NodeId, node: NodeId) -> Error {
-        Error::Usage(format!(
-            "data directory {} belongs to {owner} of cluster {cluster:?}, not to {node} of this cluster; check the \
-             configuration. If the nodes run on separate machines, run the command on each, with --id",
-            path.display()
-        ))
-    }
-
-    /// `why` is the rest of a sentence about the node.
-    fn left_out(node: NodeId, why: &str) -> Error {
-        Error::LeftOut(format!(
-            "{node} {why}; its data is unchanged. If a majority of the nodes is migrated, start them, and replace it: \
-             `quorate node --join HOST:PORT --data NEW_DIR --replace {}`. Otherwise repeat the command on the other \
-             nodes, and name the migrated ones with --without",
-            node.0
-        ))
+fn unreadable(node: NodeId, error: &FileError) -> Failure {
+    if error.is_damage() {
+        damaged(node, &error.to_string())
+    } else {
+        Failure::unavailable(format!("cannot read {error}"))
     }
 }
 
-impl From<StorageError> for Error {
-    fn from(error: StorageError) -> Error {
-        Error::Unavailable(format!("cannot migrate: {error}; correct this, and repeat the command"))
-    }
+fn damaged(node: NodeId, what: &str) -> Failure {
+    Failure::damaged(format!(
+        "the data of {node} is damaged ({what}); move its data directory away and repeat the command. It then gets \
+         a copy from the other nodes, if these are a majority"
+    ))
 }
 
-/// Writes the cluster map and the identity of a node into its data directory.
-pub(crate) type Establish = fn(&Path, &ClusterMap, NodeId) -> Result<(), String>;
+fn foreign(path: &Path, cluster: &str, owner: NodeId, node: NodeId) -> Failure {
+    Failure::usage(format!(
+        "data directory {} belongs to {owner} of cluster {cluster:?}, not to {node} of this cluster; check the \
+         configuration. If the nodes run on separate machines, run the command on each, with --id",
+        path.display()
+    ))
+}
+
+/// `why` is the rest of a sentence about the node.
+fn left_out(node: NodeId, why: &str) -> Failure {
+    Failure::damaged(format!(
+        "{node} {why}; its data is unchanged. If a majority of the nodes is migrated, start them, and replace it: \
+         `quorate node --join HOST:PORT --data NEW_DIR --replace {}`. Otherwise repeat the command on the other \
+         nodes, and name the migrated ones with --without",
+        node.0
+    ))
+}
+
+fn cannot_migrate(error: StorageError) -> Failure {
+    Failure::unavailable(format!("cannot migrate: {error}; correct this, and repeat the command"))
+}
 
 /// Tells the operator what happens.
 pub(crate) trait Report {
@@ -118,16 +95,9 @@ pub(crate) trait Report {
 
 /// A migration of one cluster.
 pub(crate) struct Migration<'a> {
-    /// The name of the cluster.
-    pub cluster: String,
-    /// The address and the data directory of each node.
-    pub nodes: BTreeMap<NodeId, (String, PathBuf)>,
-    /// The configured number of shards, and the replica groups.
-    pub shards: u32,
-    pub groups: Groups,
+    pub config: &'a Config,
     /// The nodes that do not take part. They must be replaced afterwards.
     pub without: BTreeSet<NodeId>,
-    pub establish: Establish,
     pub report: &'a dyn Report,
 }
 
@@ -140,6 +110,8 @@ pub(crate) struct Migrated {
     pub keys: Option<u64>,
     /// What the operator still has to do.
     pub notes: Vec<String>,
+    /// Why a directory on this machine could not join the migrated ones. These may still be a majority.
+    pub left_out: Option<Failure>,
 }
 
 impl Migrated {
@@ -158,53 +130,63 @@ impl Migrated {
                  `quorate mr cancel {job}`"
             )
         });
-        Migrated { nodes, keys: Some(plan.keys), notes: left_out.map(note).chain(jobs).collect() }
+        let notes = left_out.map(note).chain(jobs).collect();
+        Migrated { nodes, keys: Some(plan.keys), notes, left_out: None }
     }
 }
 
 /// Passes the data of a group, up to this position, from a node to a function, until that returns `false`.
 type ReadGroup<'a> =
-    dyn Fn(NodeId, u32, LogPosition, &mut dyn FnMut(Piece) -> bool) -> Result<(), Error> + 'a;
+    dyn Fn(NodeId, u32, LogPosition, &mut dyn FnMut(Piece) -> bool) -> Result<(), Failure> + 'a;
 
 impl Migration<'_> {
+    fn nodes(&self) -> BTreeSet<NodeId> {
+        self.config.cluster.nodes.iter().map(|node| node.id).collect()
+    }
+
+    fn address(&self, node: NodeId) -> &str {
+        &self.config.cluster_node(node).expect("only configured nodes take part").address
+    }
+
     /// Opens the directory of a node, and checks that it belongs to this configuration.
-    fn open(&self, node: NodeId) -> Result<Directory, Error> {
-        let path = &self.nodes[&node].1;
+    fn open(&self, node: NodeId) -> Result<Directory, Failure> {
+        let path = &self.config.data_dir(node);
         if is_needed(path) {
             self.report.step(&format!("reading {}", path.display()));
         }
-        let directory = Directory::open(node, path, self.establish)?;
+        let directory = Directory::open(node, path)?;
         let State::Old(old) = &directory.state else { return Ok(directory) };
-        if (old.node, &old.cluster) != (node, &self.cluster) {
-            return Err(Error::foreign(path, &old.cluster, old.node, node));
+        if (old.node, &old.cluster) != (node, &self.config.cluster.id) {
+            return Err(foreign(path, &old.cluster, old.node, node));
         }
         // Otherwise a minority of the real nodes could count as a majority.
-        if let Some(members) = old.members.as_ref().filter(|members| !members.iter().eq(self.nodes.keys())) {
-            return Err(Error::Usage(format!(
+        if let Some(members) = old.members.as_ref().filter(|members| **members != self.nodes()) {
+            return Err(Failure::usage(format!(
                 "the configuration has the nodes {}, but the cluster in {} has {}; migrate with these, and change \
                  them afterwards",
-                names(self.nodes.keys()),
+                names(&self.nodes()),
                 path.display(),
                 names(members)
             )));
         }
-        if self.shards != 1 || self.groups.len() != 1 {
+        if self.config.cluster.shards != 1 || self.config.founding_groups().len() != 1 {
             let text = "a migrated cluster has one shard and one replica group; remove cluster.shards and the \
                         groups of the nodes from the configuration. For more shards, restore a backup to a new \
                         cluster afterwards";
-            return Err(Error::Usage(text.to_owned()));
+            return Err(Failure::usage(text.to_owned()));
         }
         Ok(directory)
     }
 
-    fn choose(&self, inputs: &Inputs) -> Result<Sources, Error> {
-        Sources::choose(inputs, self.nodes.len()).map_err(|with_data| {
-            Error::Damaged(format!(
+    fn choose(&self, inputs: &Inputs) -> Result<Sources, Failure> {
+        let members = self.config.cluster.nodes.len();
+        Sources::choose(inputs, members).map_err(|with_data| {
+            Failure::damaged(format!(
                 "the migration needs the data of at least {} of the {} nodes, because fewer can lack acknowledged \
                  writes, but found that of {}; check the data directories. If the nodes run on separate machines, run \
                  the command on each, with --id",
-                self.nodes.len() / 2 + 1,
-                self.nodes.len(),
+                members / 2 + 1,
+                members,
                 if with_data.is_empty() { "none".to_owned() } else { names(&with_data) }
             ))
         })
@@ -217,7 +199,7 @@ impl Migration<'_> {
         sources: &Sources,
         read: &ReadGroup<'_>,
         staged: &SnapshotStore,
-    ) -> Result<Plan, Error> {
+    ) -> Result<Plan, Failure> {
         let mut stores = Vec::new();
         let mut jobs = Vec::new();
         for (&group, &(node, last)) in &sources.groups {
@@ -232,7 +214,7 @@ impl Migration<'_> {
                 added.is_ok()
             })?;
             let store = added.and_then(|()| replay.finish(last.index));
-            let mut store = store.map_err(|why| Error::damaged(node, &format!("group {group}, {why}")))?;
+            let mut store = store.map_err(|why| damaged(node, &format!("group {group}, {why}")))?;
             if group == 1 {
                 jobs = format1::forget_closed_jobs(&mut store);
             }
@@ -240,16 +222,20 @@ impl Migration<'_> {
         }
         let last = sources.position();
         let machine =
-            format1::convert(stores, last.index).map_err(|error| Error::Damaged(error.to_string()))?;
-        let membership = Membership::of_voters(self.nodes.keys().copied());
-        let writer = staged.create(SnapshotMeta { shard: ShardId(1), last, membership })?;
+            format1::convert(stores, last.index).map_err(|error| Failure::damaged(error.to_string()))?;
+        let membership = Membership::of_voters(self.nodes());
+        let writer =
+            staged.create(SnapshotMeta { shard: ShardId(1), last, membership }).map_err(cannot_migrate)?;
         self.report.step("writing the new snapshot");
-        let mark = write_first_snapshot(writer, &machine, &|bytes| self.report.progress(bytes))?;
-        let member = |(node, (address, _)): (&NodeId, &(String, PathBuf))| {
-            (*node, Member { address: address.clone(), store: new_store(&inputs, *node), removed: false })
+        let mark = write_first_snapshot(writer, &machine, &|bytes| self.report.progress(bytes))
+            .map_err(cannot_migrate)?;
+        let member = |node| {
+            let address = self.address(node).to_owned();
+            (node, Member { address, store: new_store(&inputs, node), removed: false })
         };
-        let founders = self.nodes.iter().map(member).collect();
-        let map = ClusterMap::initial(&self.cluster, 1, NEWEST, founders, self.groups.clone());
+        let founders = self.nodes().into_iter().map(member).collect();
+        let groups = self.config.founding_groups();
+        let map = ClusterMap::initial(&self.config.cluster.id, 1, NEWEST, founders, groups);
         Ok(Plan {
             inputs,
             map,
@@ -265,13 +251,12 @@ impl Migration<'_> {
         &self,
         directory: &mut Directory,
         plan: &Plan,
-        read: impl FnOnce(&mut dyn FnMut(Bytes) -> bool) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        let node = directory.node;
-        plan.admit(node, summary(directory).as_ref()).map_err(|why| Error::left_out(node, why))?;
+        read: impl FnOnce(&mut dyn FnMut(Bytes) -> bool) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        admit(directory, plan)?;
         self.report.step(&format!("copying the new snapshot to {}", directory.path.display()));
         let staged = directory.stage()?;
-        let mut writer = staged.receive(plan.mark().meta)?;
+        let mut writer = staged.receive(plan.mark().meta).map_err(cannot_migrate)?;
         let mut bytes = 0;
         let mut written = Ok(());
         read(&mut |chunk| {
@@ -280,9 +265,14 @@ impl Migration<'_> {
             written = writer.push_stored(&chunk);
             written.is_ok()
         })?;
-        written.and_then(|()| writer.finish())?;
-        directory.switch(staged, plan.clone(), self.establish)
+        written.and_then(|()| writer.finish()).map_err(cannot_migrate)?;
+        directory.switch(staged, plan.clone())
     }
+}
+
+/// Checks that the snapshot of the plan may replace the data of a directory.
+fn admit(directory: &Directory, plan: &Plan) -> Result<(), Failure> {
+    plan.admit(directory.node, summary(directory).as_ref()).map_err(|why| left_out(directory.node, why))
 }
 
 fn summary(directory: &Directory) -> Option<Summary> {

@@ -6,14 +6,15 @@ use quorate_legacy::format1::Piece;
 
 use super::directory::{Directory, State};
 use super::plan::{Inputs, Plan};
-use super::{Error, Migrated, Migration, read_chunks, summary};
+use super::{Migrated, Migration, admit, cannot_migrate, left_out, read_chunks, summary, unreadable};
 use crate::logic::ids::NodeId;
+use crate::node::exit::Failure;
 
 impl Migration<'_> {
     /// Migrates all directories. One that is missing is created, with a copy of the data.
-    pub(crate) fn run_locally(&self) -> Result<Migrated, Error> {
+    pub(crate) fn run_locally(&self) -> Result<Migrated, Failure> {
         let mut directories = BTreeMap::new();
-        for node in self.nodes.keys().filter(|node| !self.without.contains(node)) {
+        for node in self.nodes().difference(&self.without) {
             directories.insert(*node, self.open(*node)?);
         }
         let find = |is_it: fn(&State) -> bool| directories.values().find(|found| is_it(&found.state));
@@ -22,7 +23,8 @@ impl Migration<'_> {
             return Ok(Migrated::default());
         };
         if find(|state| matches!(state, State::Current)).is_some() {
-            return Err(Error::left_out(old.node, "was left out of the migration"));
+            let left_out = Some(left_out(old.node, "was left out of the migration"));
+            return Ok(Migrated { left_out, ..Migrated::default() });
         }
         let migrated = directories.values().find_map(|found| match &found.state {
             State::Migrated(plan) => Some((found.node, Plan::clone(plan))),
@@ -40,33 +42,35 @@ impl Migration<'_> {
         rest.sort_by_key(|found| matches!(found.state, State::Old(_)));
         let mut left_out = None;
         for directory in rest {
-            match self.adopt(directory, &plan, |each| Ok(read_chunks(&snapshots, &plan, each)?)) {
-                Ok(()) => nodes.push(directory.node),
-                // The others may still be a majority.
-                Err(error @ Error::LeftOut(_)) => left_out = Some(error),
-                Err(error) => return Err(error),
+            if let Err(failure) = admit(directory, &plan) {
+                left_out = Some(failure);
+                continue;
             }
+            self.adopt(directory, &plan, |each| {
+                read_chunks(&snapshots, &plan, each).map_err(cannot_migrate)
+            })?;
+            nodes.push(directory.node);
         }
         directories.values().try_for_each(Directory::finish)?;
         nodes.sort();
-        left_out.map_or_else(|| Ok(Migrated::of(&plan, nodes)), Err)
+        Ok(Migrated { left_out, ..Migrated::of(&plan, nodes) })
     }
 
     /// Converts the data, and migrates the first directory. Returns its node.
     fn convert_locally(
         &self,
         directories: &mut BTreeMap<NodeId, Directory>,
-    ) -> Result<(NodeId, Plan), Error> {
+    ) -> Result<(NodeId, Plan), Failure> {
         let inputs: Inputs = directories.iter().map(|(node, found)| (*node, summary(found))).collect();
         let sources = self.choose(&inputs)?;
         let staged = directories.get_mut(&sources.converter).expect("it is one of them").stage()?;
         let read = |node, group, _, each: &mut dyn FnMut(Piece) -> bool| {
             let State::Old(old) = &directories[&node].state else { unreachable!("a source has data") };
-            old.read(group, each).map_err(|error| Error::of_old(node, &error))
+            old.read(group, each).map_err(|error| unreadable(node, &error))
         };
         let plan = self.convert(inputs, &sources, &read, &staged)?;
         let converter = directories.get_mut(&sources.converter).expect("it is one of them");
-        converter.switch(staged, plan.clone(), self.establish)?;
+        converter.switch(staged, plan.clone())?;
         Ok((sources.converter, plan))
     }
 }

@@ -7,7 +7,6 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -16,9 +15,11 @@ use quorate_legacy::format1::Piece;
 use super::directory::{Directory, State};
 use super::exchange::{Exchange, Offer, Reply, Request, Served};
 use super::plan::{Inputs, Plan};
-use super::{Error, Migrated, Migration, names, summary};
+use super::{Migrated, Migration, names, summary, unreadable};
 use crate::logic::ids::NodeId;
-use crate::net::transport::Transport;
+use crate::net::transport::TcpTransport;
+use crate::node::exit::Failure;
+use crate::node::security::{check_exposure, node_transport};
 
 /// The pause between two rounds of requests to the other nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,15 +38,12 @@ struct Remote<'a> {
 }
 
 impl Migration<'_> {
-    /// Migrates the directory of `node`, and listens on `address` for the others. Fails if it has to wait for another
-    /// node for longer than `timeout`.
-    pub(crate) fn run_with_peers(
-        &self,
-        node: NodeId,
-        address: &str,
-        transport: Arc<dyn Transport>,
-        timeout: Duration,
-    ) -> Result<Migrated, Error> {
+    /// Migrates the directory of `node`, and listens for the others as that node would. Fails if it has to wait for
+    /// another node for longer than `timeout`.
+    pub(crate) fn run_with_peers(&self, node: NodeId, timeout: Duration) -> Result<Migrated, Failure> {
+        let address = self.config.listen_address(node).unwrap_or_else(|| self.address(node).to_owned());
+        check_exposure(&address, &self.config.security)?;
+        let transport = node_transport(TcpTransport::shared(), &self.config.security)?;
         let directory = self.open(node)?;
         let old = match &directory.state {
             State::Current => return Ok(Migrated::default()),
@@ -59,13 +57,13 @@ impl Migration<'_> {
                 None
             }
         };
-        let cluster = self.cluster.clone();
+        let cluster = self.config.cluster.id.clone();
         let without = self.without.clone();
         let offer = Offer { cluster, node, without, data: summary(&directory), plan: None };
         let mut served = Served { offer, old, snapshots: None, confirmed: [node].into() };
         publish(&directory, &mut served)?;
-        let exchange = Exchange::listen(transport, address, served)
-            .map_err(|error| Error::Unavailable(format!("{node} cannot listen on {address}: {error}")))?;
+        let exchange = Exchange::listen(transport, &address, served)
+            .map_err(|error| Failure::unavailable(format!("{node} cannot listen on {address}: {error}")))?;
         Remote {
             migration: self,
             exchange,
@@ -79,7 +77,7 @@ impl Migration<'_> {
 }
 
 /// Offers the new snapshot instead of the old data, if the directory is migrated.
-fn publish(directory: &Directory, served: &mut Served) -> Result<(), Error> {
+fn publish(directory: &Directory, served: &mut Served) -> Result<(), Failure> {
     if let State::Migrated(plan) = &directory.state {
         (served.old, served.snapshots) = (None, Some(directory.migrated()?));
         served.offer.plan = Some(Plan::clone(plan));
@@ -88,7 +86,7 @@ fn publish(directory: &Directory, served: &mut Served) -> Result<(), Error> {
 }
 
 impl Remote<'_> {
-    fn run(mut self) -> Result<Migrated, Error> {
+    fn run(mut self) -> Result<Migrated, Failure> {
         let plan = loop {
             if let State::Migrated(plan) = &self.directory.state {
                 break Plan::clone(plan);
@@ -98,7 +96,7 @@ impl Remote<'_> {
                 Some(reason) if self.wait(&reason) => {}
                 Some(reason) => {
                     let node = self.directory.node;
-                    return Err(Error::Unavailable(format!(
+                    return Err(Failure::unavailable(format!(
                         "timed out {reason}. The data of {node} is unchanged"
                     )));
                 }
@@ -116,13 +114,13 @@ impl Remote<'_> {
     }
 
     /// Migrates the directory if that is possible now. Otherwise returns what it waits for.
-    fn attempt(&mut self) -> Result<Option<String>, Error> {
+    fn attempt(&mut self) -> Result<Option<String>, Failure> {
         let migration = self.migration;
         let own = self.exchange.served().offer.clone();
         let mut inputs: Inputs = [(own.node, own.data)].into();
         let mut problems: Vec<String> = Vec::new();
         let mut plans = BTreeMap::new();
-        for node in migration.nodes.keys().filter(|node| **node != own.node && !own.without.contains(node)) {
+        for node in migration.nodes().difference(&own.without).filter(|node| **node != own.node) {
             match self.ask(*node) {
                 Ok(Offer { plan: Some(plan), .. }) => drop(plans.insert(*node, plan)),
                 // With different nodes to choose from, two of them could convert.
@@ -150,15 +148,15 @@ impl Remote<'_> {
         let lost = Cell::new(None);
         let read = |node, group, last, each: &mut dyn FnMut(Piece) -> bool| match &self.directory.state {
             State::Old(old) if node == own.node => {
-                old.read(group, each).map_err(|error| Error::of_old(node, &error))
+                old.read(group, each).map_err(|error| unreadable(node, &error))
             }
             _ => {
                 let each = |reply| if let Reply::Piece(piece) = reply { each(piece) } else { false };
                 let fetched =
-                    self.exchange.fetch(&migration.nodes[&node].0, &Request::Group(group, last), each);
+                    self.exchange.fetch(migration.address(node), &Request::Group(group, last), each);
                 fetched.map_err(|error| {
                     lost.set(Some(format!("waiting for group {group} from {node} ({error})")));
-                    Error::Unavailable(format!("cannot get group {group} from {node}: {error}"))
+                    Failure::unavailable(format!("cannot get group {group} from {node}: {error}"))
                 })
             }
         };
@@ -168,19 +166,19 @@ impl Remote<'_> {
             return Ok(Some(reason));
         }
         let plan = converted?;
-        self.directory.switch(staged, plan, migration.establish).map(|()| None)
+        self.directory.switch(staged, plan).map(|()| None)
     }
 
     /// Copies the snapshot from the first of these migrated nodes that can send it.
-    fn copy(&mut self, plans: &BTreeMap<NodeId, Plan>) -> Result<Option<String>, Error> {
+    fn copy(&mut self, plans: &BTreeMap<NodeId, Plan>) -> Result<Option<String>, Failure> {
         let mut problem = None;
         for (node, plan) in plans {
-            let address = &self.migration.nodes[node].0;
+            let address = self.migration.address(*node);
             let mut broken = None;
             let adopted = self.migration.adopt(&mut self.directory, plan, |each| {
                 let each = |reply| if let Reply::Chunk(chunk) = reply { each(chunk) } else { false };
                 let fetched = self.exchange.fetch(address, &Request::Snapshot, each);
-                fetched.map_err(|error| Error::Unavailable(broken.insert(error.to_string()).clone()))
+                fetched.map_err(|error| Failure::unavailable(broken.insert(error.to_string()).clone()))
             });
             match broken {
                 Some(error) => problem = Some(format!("waiting for a copy of the data from {node}: {error}")),
@@ -193,10 +191,10 @@ impl Remote<'_> {
     /// Waits until the other nodes are migrated. Returns their names if that takes too long.
     fn serve_others(&mut self, plan: &Plan) -> Option<String> {
         self.since = Instant::now();
-        let migration = self.migration;
+        let nodes = self.migration.nodes();
         let unconfirmed = |exchange: &Exchange| -> Vec<NodeId> {
             let confirmed = exchange.served().confirmed.clone();
-            let is_waiting = |node: &NodeId| !confirmed.contains(node) && migration.nodes.contains_key(node);
+            let is_waiting = |node: &NodeId| !confirmed.contains(node) && nodes.contains(node);
             plan.inputs.keys().copied().filter(is_waiting).collect()
         };
         loop {
@@ -220,9 +218,11 @@ impl Remote<'_> {
 
     /// Returns the offer of a node. The error names the node, and says what to do.
     fn ask(&self, node: NodeId) -> Result<Offer, String> {
-        let address = &self.migration.nodes[&node].0;
+        let address = self.migration.address(node);
         match self.exchange.offer(address) {
-            Ok(offer) if (offer.node, &offer.cluster) == (node, &self.migration.cluster) => Ok(offer),
+            Ok(offer) if (offer.node, &offer.cluster) == (node, &self.migration.config.cluster.id) => {
+                Ok(offer)
+            }
             Ok(offer) => {
                 Err(format!("{node}, but {address} is {} of cluster {:?}", offer.node, offer.cluster))
             }

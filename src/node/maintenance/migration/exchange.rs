@@ -148,8 +148,7 @@ async fn answer(incoming: Incoming, served: Arc<Mutex<Served>>) -> io::Result<()
         let reply = |reply| sender.blocking_send(reply).is_ok();
         let read = match (request, old, snapshots.zip(own.plan)) {
             (Request::Group(group, last), Some(old), _) if old.last().get(&group) == Some(&last) => {
-                let read = old.read(group, |piece| reply(Reply::Piece(piece)));
-                read.map_err(|error| format!("{}: {}", error.path.display(), error.error))
+                old.read(group, |piece| reply(Reply::Piece(piece))).map_err(|error| error.to_string())
             }
             (Request::Snapshot, _, Some((snapshots, plan))) => {
                 super::read_chunks(&snapshots, &plan, |chunk| reply(Reply::Chunk(chunk)))

@@ -18,9 +18,11 @@ use std::sync::Arc;
 use quorate_legacy::format1;
 
 use super::plan::Plan;
-use super::{Error, Establish};
+use super::{cannot_migrate, foreign, unreadable};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Restorer;
+use crate::node::exit::Failure;
+use crate::node::machine::identity::{DataDir, IDENTITY_FILE, LOCK_FILE, remove};
 use crate::storage::{
     RealDisk, SnapshotStore, create_durably, lock, private_file, replace_file, write_first_log,
 };
@@ -30,8 +32,6 @@ pub(super) const SWITCHING: i64 = 0;
 /// The format that is migrated.
 pub(super) const OLD: i64 = 1;
 
-const IDENTITY_FILE: &str = "identity.toml";
-const LOCK_FILE: &str = "lock";
 const PLAN_FILE: &str = "migration";
 const STAGING: &str = "snapshots/migration";
 
@@ -62,17 +62,17 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Opens a directory. Completes the switch, if it was interrupted after step 2.
-    pub fn open(node: NodeId, path: &Path, establish: Establish) -> Result<Directory, Error> {
+    pub fn open(node: NodeId, path: &Path) -> Result<Directory, Failure> {
         let mut directory = Directory { node, path: path.into(), state: State::Empty, lock: None };
         if !path.join(IDENTITY_FILE).exists() && !path.join("log").exists() {
             return Ok(directory);
         }
         directory.lock()?;
         match format_of(path) {
-            Some(SWITCHING) => directory.complete(directory.stored_plan()?, establish)?,
+            Some(SWITCHING) => directory.complete(directory.stored_plan()?)?,
             // Without a format, this reports the damage.
             Some(OLD) | None => {
-                let old = format1::Directory::open(path).map_err(|error| Error::of_old(node, &error))?;
+                let old = format1::Directory::open(path).map_err(|error| unreadable(node, &error))?;
                 directory.state = State::Old(Arc::new(old));
             }
             Some(_) if path.join(PLAN_FILE).exists() => {
@@ -86,7 +86,7 @@ impl Directory {
     }
 
     /// Returns an empty place for the new snapshot. Creates the directory if it is missing.
-    pub fn stage(&mut self) -> Result<SnapshotStore, Error> {
+    pub fn stage(&mut self) -> Result<SnapshotStore, Failure> {
         if self.lock.is_none() {
             create_durably(&self.path).map_err(self.failed())?;
             self.lock()?;
@@ -96,9 +96,9 @@ impl Directory {
     }
 
     /// Replaces the data with the snapshot of the plan, which must be in `staged`.
-    pub fn switch(&mut self, staged: SnapshotStore, plan: Plan, establish: Establish) -> Result<(), Error> {
+    pub fn switch(&mut self, staged: SnapshotStore, plan: Plan) -> Result<(), Failure> {
         verify(&staged, &plan).map_err(|why| {
-            Error::Unavailable(format!("the new snapshot in {} is invalid: {why}", self.path.display()))
+            Failure::unavailable(format!("the new snapshot in {} is invalid: {why}", self.path.display()))
         })?;
         drop(staged);
         let stored = serde_json::to_string(&(self.node, &plan)).expect("a plan is plain data");
@@ -107,21 +107,21 @@ impl Directory {
             "# `quorate migrate` was interrupted. Repeat it; do not edit or delete.\nformat = {SWITCHING}\n"
         );
         replace_file(&self.path, IDENTITY_FILE, &text).map_err(self.failed())?;
-        self.complete(plan, establish)
+        self.complete(plan)
     }
 
     /// Returns the snapshots of a migrated directory.
-    pub fn migrated(&self) -> Result<SnapshotStore, Error> {
+    pub fn migrated(&self) -> Result<SnapshotStore, Failure> {
         self.snapshots("snapshots")
     }
 
     /// Forgets the plan.
-    pub fn finish(&self) -> Result<(), Error> {
+    pub fn finish(&self) -> Result<(), Failure> {
         self.remove(PLAN_FILE)
     }
 
     /// Steps 3 and 4.
-    fn complete(&mut self, plan: Plan, establish: Establish) -> Result<(), Error> {
+    fn complete(&mut self, plan: Plan) -> Result<(), Failure> {
         let mark = plan.mark();
         let snapshots = self.path.join("snapshots");
         let staged = self.path.join(STAGING).join(&mark.name);
@@ -130,15 +130,16 @@ impl Directory {
         }
         File::open(snapshots).and_then(|directory| directory.sync_all()).map_err(self.failed())?;
         // Nothing is deleted unless the new snapshot is in its place.
-        self.migrated()?.read(&mark)?;
+        self.migrated()?.read(&mark).map_err(cannot_migrate)?;
         self.remove(STAGING)?;
         self.remove_files("snapshots", &["snap", "tmp", "part"], &mark.name)?;
         self.remove_files("log", &["wal", "free"], "")?;
         format1::OBSOLETE_FILES.iter().try_for_each(|name| self.remove(name))?;
 
-        write_first_log(&self.path.join("log"), self.node, Some(mark))?;
+        write_first_log(&self.path.join("log"), self.node, Some(mark)).map_err(cannot_migrate)?;
         self.restore_owner().map_err(self.failed())?;
-        establish(&self.path, &plan.map, self.node).map_err(Error::Unavailable)?;
+        DataDir::establish(&self.path, &plan.map, self.node)
+            .map_err(|failure| Failure::unavailable(failure.message))?;
         self.restore_owner().map_err(self.failed())?;
         self.state = State::Migrated(Box::new(plan));
         Ok(())
@@ -167,14 +168,14 @@ impl Directory {
         Ok(())
     }
 
-    fn stored_plan(&self) -> Result<Plan, Error> {
+    fn stored_plan(&self) -> Result<Plan, Failure> {
         let path = self.path.join(PLAN_FILE);
-        let damaged = |why: String| Error::Damaged(format!("{} is damaged ({why})", path.display()));
+        let damaged = |why: String| Failure::damaged(format!("{} is damaged ({why})", path.display()));
         let text = fs::read_to_string(&path).map_err(|error| damaged(error.to_string()))?;
         let (node, plan): (NodeId, Plan) =
             serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
         if node != self.node {
-            return Err(Error::foreign(&self.path, &plan.map.cluster, node, self.node));
+            return Err(foreign(&self.path, &plan.map.cluster, node, self.node));
         }
         if !plan.map.nodes.contains_key(&node) {
             return Err(damaged(format!("it does not list {node}")));
@@ -182,15 +183,16 @@ impl Directory {
         Ok(plan)
     }
 
-    fn snapshots(&self, name: &str) -> Result<SnapshotStore, Error> {
-        Ok(SnapshotStore::open(Arc::new(RealDisk::open(self.path.join(name))?), None)?)
+    fn snapshots(&self, name: &str) -> Result<SnapshotStore, Failure> {
+        let disk = RealDisk::open(self.path.join(name)).map_err(cannot_migrate)?;
+        SnapshotStore::open(Arc::new(disk), None).map_err(cannot_migrate)
     }
 
-    fn lock(&mut self) -> Result<(), Error> {
+    fn lock(&mut self) -> Result<(), Failure> {
         let file = private_file().create(true).truncate(false).open(self.path.join(LOCK_FILE));
         let file = file.map_err(self.failed())?;
         lock(&file).map_err(|error| match error {
-            TryLockError::WouldBlock => Error::Unavailable(format!(
+            TryLockError::WouldBlock => Failure::unavailable(format!(
                 "data directory {} is in use by another process; stop {} first",
                 self.path.display(),
                 self.node
@@ -202,16 +204,12 @@ impl Directory {
     }
 
     /// Deletes a file or a directory, if it exists.
-    fn remove(&self, name: &str) -> Result<(), Error> {
-        let path = self.path.join(name);
-        match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed()(error)),
-            _ => Ok(()),
-        }
+    fn remove(&self, name: &str) -> Result<(), Failure> {
+        remove(&self.path.join(name)).map_err(self.failed())
     }
 
     /// Deletes the files with these extensions from a subdirectory, except one.
-    fn remove_files(&self, dir: &str, extensions: &[&str], except: &str) -> Result<(), Error> {
+    fn remove_files(&self, dir: &str, extensions: &[&str], except: &str) -> Result<(), Failure> {
         let remove = || {
             let dir = self.path.join(dir);
             create_durably(&dir)?;
@@ -228,10 +226,10 @@ impl Directory {
         remove().map_err(self.failed())
     }
 
-    fn failed(&self) -> impl FnOnce(io::Error) -> Error + use<> {
+    fn failed(&self) -> impl FnOnce(io::Error) -> Failure + use<> {
         let path = self.path.display().to_string();
         move |error| {
-            Error::Unavailable(format!(
+            Failure::unavailable(format!(
                 "cannot write to {path}: {error}; correct this, and repeat the command"
             ))
         }
