@@ -1,12 +1,11 @@
 //! Replaces `~` at the start of paths by the home directory, as a shell does.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::problems::ConfigProblems;
+use super::text::Walk;
 use super::{Config, with_id};
 
-pub(super) fn expand(config: &mut Config, lines: &BTreeMap<String, usize>, problems: &mut ConfigProblems) {
+pub(super) fn expand(config: &mut Config, walk: &mut Walk<'_>) {
     let ids: Vec<_> = config.cluster.nodes.iter().map(|node| node.id).collect();
     let of_node = |path: &Path, id| PathBuf::from(with_id(&path.to_string_lossy(), id));
     let exists = |path: &Path| path.exists() || ids.iter().any(|id| of_node(path, *id).exists());
@@ -32,11 +31,7 @@ pub(super) fn expand(config: &mut Config, lines: &BTreeMap<String, usize>, probl
         } else if let Some(home) = std::env::var_os("HOME").filter(|home| !home.is_empty()) {
             *path = PathBuf::from(home).join(rest);
         } else {
-            problems.add(
-                &key,
-                lines.get(&key).copied(),
-                "begins with ~, but HOME is not set; write the whole path",
-            );
+            walk.report(&key, "begins with ~, but HOME is not set; write the whole path");
         }
     }
 }

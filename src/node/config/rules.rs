@@ -1,10 +1,8 @@
 //! Checks the values of a configuration beyond their types.
 
-use std::collections::BTreeMap;
-
 use toml::{Table, Value};
 
-use super::problems::ConfigProblems;
+use super::text::Walk;
 use super::{ClusterNode, Config, HOST_PLACEHOLDER, ID_PLACEHOLDER};
 use crate::actors::mapreduce::journal::MIN_STORE_LIMITS;
 use crate::logic::access::PASSWORD_COSTS;
@@ -80,13 +78,8 @@ pub(crate) fn range_of(path: &str) -> (i64, i64) {
 }
 
 /// Applies all rules. Keys that already have a problem are skipped. `values` are those of `config`, by name.
-pub(super) fn check(
-    config: &Config,
-    values: Table,
-    lines: &BTreeMap<String, usize>,
-    problems: &mut ConfigProblems,
-) {
-    let mut rules = Rules { config, values: Value::Table(values), lines, problems };
+pub(super) fn check(config: &Config, values: Table, walk: &mut Walk<'_>) {
+    let mut rules = Rules { config, values: Value::Table(values), walk };
     rules.ranges();
     rules.node_limits();
     rules.largest_change();
@@ -98,17 +91,16 @@ pub(super) fn check(
     rules.etcd();
 }
 
-struct Rules<'a> {
+struct Rules<'a, 't> {
     config: &'a Config,
     values: Value,
-    lines: &'a BTreeMap<String, usize>,
-    problems: &'a mut ConfigProblems,
+    walk: &'a mut Walk<'t>,
 }
 
-impl Rules<'_> {
+impl Rules<'_, '_> {
     fn report(&mut self, path: &str, message: impl Into<String>) {
-        if !self.problems.has(path) {
-            self.problems.add(path, self.lines.get(path).copied(), message);
+        if !self.walk.problems.has(path) {
+            self.walk.report(path, message);
         }
     }
 
@@ -151,15 +143,15 @@ impl Rules<'_> {
         let change = limits.max_key_bytes.saturating_add(limits.max_value_bytes);
         let txn = "limits.max_txn_bytes";
         let value = "limits.max_value_bytes";
-        if limits.max_txn_bytes < change && !self.problems.has(value) {
+        if limits.max_txn_bytes < change && !self.walk.problems.has(value) {
             let message = format!(
                 "{txn} = {} must be at least max_key_bytes + max_value_bytes = {change}: otherwise the largest key \
                  and value cannot be written",
                 limits.max_txn_bytes
             );
             // Blame the key that the user has set, not one with its default value.
-            let blamed =
-                if self.lines.contains_key(value) && !self.lines.contains_key(txn) { value } else { txn };
+            let is_set = |key: &str| self.walk.lines.contains_key(key);
+            let blamed = if is_set(value) && !is_set(txn) { value } else { txn };
             self.report(blamed, message);
         }
     }

@@ -68,8 +68,8 @@ pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> 
     }
     let mut config: Config = values.clone().try_into().expect("every value was checked alone");
     config.warnings.extend(translation.warning);
-    home::expand(&mut config, &walk.lines, &mut walk.problems);
-    rules::check(&config, values, &walk.lines, &mut walk.problems);
+    home::expand(&mut config, &mut walk);
+    rules::check(&config, values, &mut walk);
     if walk.problems.problems.is_empty() {
         return Ok(config);
     }
@@ -91,14 +91,20 @@ fn join(table: &str, key: &str) -> String {
     if table.is_empty() { key.to_owned() } else { format!("{table}.{key}") }
 }
 
-struct Walk<'t> {
+/// A text, with what is known about it so far.
+pub(super) struct Walk<'t> {
     text: &'t str,
-    problems: ConfigProblems,
+    pub problems: ConfigProblems,
     /// The line of every key, for the rules.
-    lines: BTreeMap<String, usize>,
+    pub lines: BTreeMap<String, usize>,
 }
 
 impl Walk<'_> {
+    /// Adds a problem of a key, with its line if the text has the key.
+    pub fn report(&mut self, path: &str, message: impl Into<String>) {
+        self.problems.add(path, self.lines.get(path).copied(), message);
+    }
+
     /// Returns the line and column, both counted from 1, of a byte offset.
     fn position(&self, offset: usize) -> (usize, usize) {
         let before = self.text.get(..offset.min(self.text.len())).unwrap_or(self.text);
@@ -121,7 +127,7 @@ impl Walk<'_> {
             let here = join(path, name);
             self.lines.insert(here.clone(), line);
             let Some(expected) = schema.get(name) else {
-                self.problems.add(&here, Some(line), unknown_key(name, schema, path));
+                self.report(&here, unknown_key(name, schema, path));
                 continue;
             };
             if let Some(value) = self.value(value, expected, &here) {

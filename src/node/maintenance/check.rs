@@ -12,7 +12,7 @@ use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Machine;
 use crate::logic::kv::op::LogCommand;
-use crate::logic::raft::entry::Payload;
+use crate::logic::raft::entry::{Entry, Payload};
 use crate::logic::raft::membership::Membership;
 use crate::node::exit::{DAMAGED, Failure, REFUSED};
 use crate::node::machine::disk::storage_failure;
@@ -107,15 +107,13 @@ impl NodeData {
         };
         let store = SnapshotStore::open(self.snapshots.clone(), None).map_err(storage_failure)?;
         let state = restore(shard, &store, found.snapshot.as_ref(), Membership::default())
-            .map_err(|error| Failure::new(DAMAGED, error.to_string()))?;
+            .map_err(|error| Failure::damaged(error.to_string()))?;
         let mut machine = state.machine;
         for entry in found.entries.iter().filter(|entry| entry.index > state.last.index) {
-            let Payload::Command(bytes) = &entry.payload else {
+            let Some(command) = command_of(entry)? else {
                 machine.skip(entry.index);
                 continue;
             };
-            let command = LogCommand::decode(bytes)
-                .map_err(|error| Failure::new(DAMAGED, unreadable_entry(entry.index, &error)))?;
             // A command that fails is a part of the history like any other.
             let _ = machine.apply(entry.index, command);
         }
@@ -134,7 +132,7 @@ pub(in crate::node) fn check_level(map: &ClusterMap, supported: Level, me: NodeI
         "the cluster uses feature level {used}, but this program (version {version}) supports only level {supported}; \
          start {me} with the version that the other nodes run"
     );
-    Err(Failure::new(DAMAGED, text))
+    Err(Failure::damaged(text))
 }
 
 /// Checks that the replicas in the log belong to the cluster of the map.
@@ -151,7 +149,7 @@ pub(in crate::node) fn check_replicas(
         }
         Some(_) => return Ok(()),
     };
-    Err(Failure::new(DAMAGED, text))
+    Err(Failure::damaged(text))
 }
 
 /// Checks a data directory. This changes nothing: the node can be started afterwards.
@@ -166,23 +164,25 @@ pub fn check(path: &Path) -> Result<Checked, Failure> {
     Ok(Checked { node: data.node, notes: data.recovered.notes, replicas })
 }
 
-fn unreadable_entry(index: u64, error: &dyn std::fmt::Display) -> String {
-    format!(
-        "the log entry {index} cannot be read by this version: {error}. Use the version that the other nodes run"
-    )
+/// Returns the command of an entry; `None` for an entry of Raft itself.
+fn command_of(entry: &Entry) -> Result<Option<LogCommand>, Failure> {
+    let Payload::Command(bytes) = &entry.payload else { return Ok(None) };
+    LogCommand::decode(bytes).map(Some).map_err(|error| {
+        Failure::damaged(format!(
+            "the log entry {} cannot be read by this version: {error}. Use the version that the other nodes run",
+            entry.index
+        ))
+    })
 }
 
 fn check_replica(shard: ShardId, found: &RecoveredShard, store: &SnapshotStore) -> CheckedReplica {
     let restored = restore(shard, store, found.snapshot.as_ref(), Membership::default());
-    let unreadable = found.entries.iter().find_map(|entry| match &entry.payload {
-        Payload::Command(bytes) => LogCommand::decode(bytes).err().map(|error| (entry.index, error)),
-        _ => None,
-    });
     let keys = restored.as_ref().map_or(0, |state| state.machine.stats().keys);
-    let problem = match (restored, unreadable) {
-        (Err(error), _) => Some(error.to_string()),
-        (Ok(_), Some((index, error))) => Some(unreadable_entry(index, &error)),
-        (Ok(_), None) => None,
+    let problem = match restored {
+        Err(error) => Some(error.to_string()),
+        Ok(_) => {
+            found.entries.iter().find_map(|entry| command_of(entry).err()).map(|failure| failure.message)
+        }
     };
     CheckedReplica { shard, keys, entries: found.entries.len(), problem }
 }
