@@ -12,9 +12,9 @@ use futures_util::stream::FuturesUnordered;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
-use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::net::transport::Stream;
 
@@ -28,24 +28,18 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection above the limit may stay open before it is closed, and how long that may take.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When a connection was last used. Handlers of long responses get it as an extension.
+/// Reports that a connection is in use. Handlers of long responses get it as an extension.
 #[derive(Clone, Debug)]
-pub(super) struct Activity(Arc<Mutex<Instant>>);
+pub(super) struct Activity(Arc<Notify>);
 
 impl Activity {
     /// Keeps the connection open for another [`IDLE_TIMEOUT`].
     pub(super) fn record(&self) {
-        *self.0.lock() = Instant::now();
+        self.0.notify_one();
     }
 
     async fn wait_until_idle(&self) {
-        loop {
-            let deadline = *self.0.lock() + IDLE_TIMEOUT;
-            if deadline <= Instant::now() {
-                return;
-            }
-            sleep_until(deadline).await;
-        }
+        while timeout(IDLE_TIMEOUT, self.0.notified()).await.is_ok() {}
     }
 }
 
@@ -62,7 +56,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
 
 /// Serves a connection until it ends. One that `is_brief` is closed after a moment, even if it is in use.
 pub(super) async fn serve(stream: Stream, routes: Router, is_brief: bool) {
-    let activity = Activity(Arc::new(Mutex::new(Instant::now())));
+    let activity = Activity(Arc::default());
     let record = map_request(async |Extension(activity): Extension<Activity>, request: Request| {
         activity.record();
         request
