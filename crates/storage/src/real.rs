@@ -72,7 +72,7 @@ impl RealDisk {
     /// Opens and locks a directory, creating it if necessary.
     ///
     /// # Errors
-    /// `Locked` if another process (or another `RealDisk` of this one) uses the directory, else `Io`.
+    /// `Locked` if another process (or another `RealDisk` of this one) uses the directory, else `Failed`.
     pub fn open(path: impl Into<PathBuf>) -> Result<RealDisk, StorageError> {
         let path = path.into();
         let shown = path.display().to_string();

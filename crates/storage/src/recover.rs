@@ -15,7 +15,7 @@ use super::error::{REPLACE_NODE, StorageError};
 use super::frame::{self, FRAME_HEADER, FrameHeader, SegmentHeader};
 use super::log::{Log, LogOptions, Reserve};
 use super::record::{Change, EntrySpan, Reader, Record};
-use super::segment::{FileKind, Spares, discard, file_kind, segment_name};
+use super::segment::{Spares, discard, segment_id, segment_name, spare_number};
 use super::shard::ShardLog;
 use quorate_logic::ids::ShardId;
 
@@ -97,24 +97,22 @@ fn inventory(disk: &dyn Disk, options: &LogOptions) -> Result<(Vec<u32>, Spares)
     let mut ids = Vec::new();
     let mut spares = Spares::default();
     for name in disk.list().map_err(|error| StorageError::failed("list", "the log directory", &error))? {
-        match file_kind(&name) {
-            FileKind::Segment(id) => ids.push(id),
-            FileKind::Spare(number) => {
-                let bytes = disk.size(&name).map_err(|error| StorageError::failed("stat", &name, &error))?;
-                // A shorter file was not completely written, or predates a larger segment size. It cannot serve as a
-                // reserve for a full disk, and its space may be needed before the first append.
-                if bytes < options.segment_bytes {
-                    discard(disk, &name)?;
-                } else {
-                    // Appends rely on the length of the file, which may not be durable yet. A sync would not be enough:
-                    // after one that failed in an earlier process, the kernel has nothing left to write.
-                    let end = vec![0; options.block as usize];
-                    disk.write_durable(&name, bytes - end.len() as u64, &end)
-                        .map_err(|error| StorageError::failed("write", &name, &error))?;
-                    spares.found(number, bytes);
-                }
+        if let Some(id) = segment_id(&name) {
+            ids.push(id);
+        } else if let Some(number) = spare_number(&name) {
+            let bytes = disk.size(&name).map_err(|error| StorageError::failed("stat", &name, &error))?;
+            // A shorter file was not completely written, or predates a larger segment size. It cannot serve as a
+            // reserve for a full disk, and its space may be needed before the first append.
+            if bytes < options.segment_bytes {
+                discard(disk, &name)?;
+            } else {
+                // Appends rely on the length of the file, which may not be durable yet. A sync would not be enough:
+                // after one that failed in an earlier process, the kernel has nothing left to write.
+                let end = vec![0; options.block as usize];
+                disk.write_durable(&name, bytes - end.len() as u64, &end)
+                    .map_err(|error| StorageError::failed("write", &name, &error))?;
+                spares.found(number, bytes);
             }
-            FileKind::Other => {}
         }
     }
     for pair in ids.windows(2) {

@@ -37,22 +37,16 @@ pub(super) fn salt(seed: u64, id: u32) -> u64 {
     fastrand::Rng::with_seed(seed ^ u64::from(id)).u64(..)
 }
 
-/// The kind of a file in the log directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FileKind {
-    Segment(u32),
-    Spare(u64),
-    Other,
+/// Returns the number of the segment with this file name, if it is one.
+pub(super) fn segment_id(name: &str) -> Option<u32> {
+    let id = u32::from_str_radix(name.strip_suffix(".wal")?, 16).ok()?;
+    (segment_name(id) == name).then_some(id)
 }
 
-/// Determines the kind of a file from its name.
-pub(super) fn file_kind(name: &str) -> FileKind {
-    let segment = name.strip_suffix(".wal").and_then(|id| u32::from_str_radix(id, 16).ok());
-    if let Some(id) = segment.filter(|id| segment_name(*id) == name) {
-        return FileKind::Segment(id);
-    }
-    let spare = name.strip_suffix(".free").and_then(|number| u64::from_str_radix(number, 16).ok());
-    spare.filter(|number| spare_name(*number) == name).map_or(FileKind::Other, FileKind::Spare)
+/// Returns the number of the spare with this file name, if it is one.
+pub(super) fn spare_number(name: &str) -> Option<u64> {
+    let number = u64::from_str_radix(name.strip_suffix(".free")?, 16).ok()?;
+    (spare_name(number) == name).then_some(number)
 }
 
 /// An empty file that is ready to become a segment.
