@@ -61,6 +61,8 @@ pub(super) struct Layout {
     /// The number of the last new ID. It is above all old ones, which might otherwise name the lease of another client.
     pub last_lease: u64,
     pub effects: Effects,
+    /// What the records of the current part have added so far.
+    placed: Placed,
 }
 
 fn tag_of(port: &str) -> Bytes {
@@ -84,6 +86,7 @@ impl Layout {
             leases: BTreeMap::new(),
             last_lease,
             effects: Effects::default(),
+            placed: Placed::default(),
         }
     }
 
@@ -120,20 +123,19 @@ impl Layout {
     }
 
     pub(super) fn place_records(&mut self, records: Vec<Record>) -> Result<Placed, BackupError> {
-        let mut placed = Placed::default();
         for record in records {
             match lock_of(&record) {
                 Some((name, lease)) if self.saved_sharding != self.sharding => {
-                    self.place_lock_entry(&name, lease, &record, &mut placed)?;
+                    self.place_lock_entry(&name, lease, &record)?;
                 }
-                Some(_) => placed.records.push(record),
-                None => self.place_record(record, &mut placed)?,
+                Some(_) => self.placed.records.push(record),
+                None => self.place_record(record)?,
             }
         }
-        Ok(placed)
+        Ok(std::mem::take(&mut self.placed))
     }
 
-    fn place_record(&mut self, mut record: Record, placed: &mut Placed) -> Result<(), BackupError> {
+    fn place_record(&mut self, mut record: Record) -> Result<(), BackupError> {
         if let Some(PortMove { name, prefixes }) = &self.port_move
             && prefixes.iter().any(|prefix| record.key.starts_with(prefix.as_bytes()))
         {
@@ -149,20 +151,14 @@ impl Layout {
         if let Lifetime::Lease(saved) = record.lifetime
             && self.saved_sharding != self.sharding
         {
-            record.lifetime = Lifetime::Lease(self.lease_for(saved, &record.key, is_of_port, placed)?);
+            record.lifetime = Lifetime::Lease(self.lease_for(saved, &record.key, is_of_port)?);
         }
-        placed.records.push(record);
+        self.placed.records.push(record);
         Ok(())
     }
 
     /// Puts an entry into the queue that clients of the new cluster use. It keeps its token, and the end of its key.
-    fn place_lock_entry(
-        &mut self,
-        name: &[u8],
-        saved: LeaseId,
-        entry: &Record,
-        placed: &mut Placed,
-    ) -> Result<(), BackupError> {
+    fn place_lock_entry(&mut self, name: &[u8], saved: LeaseId, entry: &Record) -> Result<(), BackupError> {
         let suffix = &entry.key[name.len() + SEPARATOR.len()..];
         // A client of a group of the first release puts its prefix before the name of the queue, and so before braces.
         let (group, name) = split_group_prefix(name);
@@ -179,20 +175,14 @@ impl Layout {
         }
         for queue in queues {
             let key = [group, &queue, suffix].concat().into();
-            let lease = self.lease_for(saved, &key, false, placed)?;
-            placed.records.push(Record { key, lifetime: Lifetime::Lease(lease), ..entry.clone() });
+            let lease = self.lease_for(saved, &key, false)?;
+            self.placed.records.push(Record { key, lifetime: Lifetime::Lease(lease), ..entry.clone() });
         }
         Ok(())
     }
 
     /// Returns the lease that stands for a saved one in the shard of a key, and adds it if it is new.
-    fn lease_for(
-        &mut self,
-        saved: LeaseId,
-        key: &Bytes,
-        is_of_port: bool,
-        placed: &mut Placed,
-    ) -> Result<LeaseId, BackupError> {
+    fn lease_for(&mut self, saved: LeaseId, key: &Bytes, is_of_port: bool) -> Result<LeaseId, BackupError> {
         let shard: ShardId = self.sharding.shard_of(key);
         let (loaded, ids) = self.leases.get_mut(&saved).ok_or_else(misplaced_part)?;
         // Clients of etcd know only the number of a lease, so they keep theirs if that stays.
@@ -213,7 +203,7 @@ impl Layout {
             }
         }
         ids.push(lease);
-        placed.leases.push(LoadedLease::new(lease, loaded.ttl_ms, loaded.owner.clone()));
+        self.placed.leases.push(LoadedLease::new(lease, loaded.ttl_ms, loaded.owner.clone()));
         Ok(lease)
     }
 }

@@ -4,7 +4,7 @@
 //! replica of each shard takes a copy, which keeps its history. If that replica fails, another one continues at the
 //! same key, provided that it still has the revision.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -32,11 +32,10 @@ pub(super) async fn save(
     let begin = out.position()?;
     for attempt in 1.. {
         let mut copies = Copies::choose(client).await?;
-        let mut written = false;
-        let saved = copies.save(out, &mut written, progress).await;
+        let saved = copies.save(out, progress).await;
         copies.release().await;
         match (saved, begin) {
-            (Err(BackupError::Cluster(_)), _) if !written && attempt < MAX_ATTEMPTS => {}
+            (Err(BackupError::Cluster(_)), _) if !copies.has_written && attempt < MAX_ATTEMPTS => {}
             (Err(BackupError::Cluster(_)), Some(begin)) if attempt < MAX_ATTEMPTS => out.truncate(begin)?,
             (saved, _) => return saved,
         }
@@ -51,10 +50,12 @@ struct Copies {
     number: u64,
     unsaved: BTreeMap<ShardId, Source>,
     /// The nodes that had copies when they were last asked, and the time of that.
-    holders: BTreeSet<NodeId>,
+    holders: Vec<NodeId>,
     held_at: Instant,
     /// An estimate of the number of keys.
     keys: u64,
+    /// Whether parts of this moment are in the backup.
+    has_written: bool,
 }
 
 /// Where to read a shard.
@@ -88,16 +89,11 @@ impl Copies {
             }
         }
         let number = fastrand::u64(1..);
-        let holders = BTreeSet::new();
-        Ok(Copies { client, number, unsaved, holders, held_at: Instant::now(), keys })
+        let holders = Vec::new();
+        Ok(Copies { client, number, unsaved, holders, held_at: Instant::now(), keys, has_written: false })
     }
 
-    async fn save(
-        &mut self,
-        out: &mut Target,
-        written: &mut bool,
-        progress: &dyn Fn(u64, u64),
-    ) -> Result<u64, BackupError> {
+    async fn save(&mut self, out: &mut Target, progress: &dyn Fn(u64, u64)) -> Result<u64, BackupError> {
         self.hold().await?;
         let shards = self.unsaved.len() as u32;
         let mut keys = 0;
@@ -105,7 +101,7 @@ impl Copies {
             let mut saver = ShardSaver::of_held_copy(shards, self.number);
             while let Some(request) = saver.request() {
                 let parts = saver.parts(self.read(shard, request).await?)?;
-                *written = true;
+                self.has_written = true;
                 parts.iter().try_for_each(|part| out.part(part))?;
                 progress(keys + saver.keys, self.keys.max(keys + saver.keys));
             }
@@ -136,17 +132,19 @@ impl Copies {
             let mut wanted: BTreeMap<NodeId, Vec<_>> =
                 self.holders.iter().map(|node| (*node, Vec::new())).collect();
             for (shard, source) in &self.unsaved {
-                wanted.entry(source.node(*shard)?).or_default().push((*shard, source.revision));
+                wanted.entry(source.node(*shard)?).or_default().push(*shard);
             }
             self.held_at = Instant::now();
-            let asked = wanted.into_iter().map(|(node, shards)| self.hold_at(node, shards));
-            let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-            let has_copies = |node: &NodeId| answers[node].as_ref().is_ok_and(|held| !held.is_empty());
-            self.holders = answers.keys().copied().filter(has_copies).collect();
+            let answers = join_all(wanted.iter().map(|(node, shards)| self.hold_at(*node, shards))).await;
+            self.holders.clear();
             let mut is_complete = true;
-            for (shard, source) in &mut self.unsaved {
-                let answer = &answers[&source.node(*shard)?];
-                if !answer.as_ref().is_ok_and(|held| held.contains(shard)) {
+            for ((node, shards), answer) in wanted.into_iter().zip(answers) {
+                let held = answer.as_deref().unwrap_or_default();
+                if !held.is_empty() {
+                    self.holders.push(node);
+                }
+                for shard in shards.iter().filter(|shard| !held.contains(shard)) {
+                    let source = self.unsaved.get_mut(shard).expect("only unsaved shards are wanted");
                     source.fail(answer.as_ref().err().cloned());
                     is_complete = false;
                 }
@@ -157,24 +155,18 @@ impl Copies {
         }
     }
 
-    /// Tells a node to have copies of exactly these shards. Returns the node with the shards that it has.
-    async fn hold_at(
-        &self,
-        node: NodeId,
-        shards: Vec<(ShardId, Revision)>,
-    ) -> (NodeId, Result<Vec<ShardId>, ClerkError>) {
-        let reply =
-            self.client.admin(Some(node), AdminRequest::HoldCopies { copy: self.number, shards }).await;
-        let held = reply.and_then(|reply| match reply {
+    /// Tells a node to have copies of exactly these shards. Returns the shards that it has.
+    async fn hold_at(&self, node: NodeId, shards: &[ShardId]) -> Result<Vec<ShardId>, ClerkError> {
+        let shards = shards.iter().map(|shard| (*shard, self.unsaved[shard].revision)).collect();
+        match self.client.admin(Some(node), AdminRequest::HoldCopies { copy: self.number, shards }).await? {
             AdminReply::Held(shards) => Ok(shards),
             _ => Err(unexpected_response()),
-        });
-        (node, held)
+        }
     }
 
     /// Frees the memory of the copies. A node that misses this drops them later.
-    async fn release(self) {
-        join_all(self.holders.iter().map(|node| self.hold_at(*node, Vec::new()))).await;
+    async fn release(&self) {
+        join_all(self.holders.iter().map(|node| self.hold_at(*node, &[]))).await;
     }
 }
 

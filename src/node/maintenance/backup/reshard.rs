@@ -63,10 +63,8 @@ struct Survey {
     /// The ID of its load.
     id: u64,
     summary: Summary,
-    /// What does not move as it is, and can be accepted.
-    losses: Vec<String>,
-    /// What prevents the copy.
-    obstacles: Vec<String>,
+    /// Why the copy cannot be made, if it cannot.
+    accepted: Result<(), BackupError>,
 }
 
 fn refused<T>(text: String) -> Result<T, BackupError> {
@@ -77,8 +75,8 @@ impl Reshard<'_> {
     /// Finds out what cannot move, and changes nothing.
     pub(crate) async fn check(&self) -> Result<Summary, BackupError> {
         let clusters = self.clusters().await?;
-        let mut survey = self.save(&clusters, Stage::Checking).await?;
-        self.accept(&mut survey)?;
+        let survey = self.save(&clusters, Stage::Checking).await?;
+        survey.accepted?;
         Ok(survey.summary)
     }
 
@@ -86,14 +84,14 @@ impl Reshard<'_> {
     pub(crate) async fn run(&self) -> Result<Summary, BackupError> {
         let clusters = self.clusters().await?;
         if clusters.read_only < clusters.old.shards as usize {
-            self.accept(&mut self.save(&clusters, Stage::Checking).await?)?;
+            self.save(&clusters, Stage::Checking).await?.accepted?;
         }
         // From here on no transaction commits, and the moment waits for the parts of those that have.
         if !mutant!(CopiesWhileWritable) {
             self.old.set_read_only(true).await?;
         }
         let mut survey = self.save(&clusters, Stage::Reading).await?;
-        if let Err(refusal) = self.accept(&mut survey) {
+        if let Err(refusal) = survey.accepted {
             // Clients have added the cause since the first check. No earlier attempt relies on the switch.
             if clusters.read_only == 0 {
                 self.old.set_read_only(false).await?;
@@ -192,7 +190,10 @@ impl Reshard<'_> {
         {
             obstacles.push(format!("the new cluster has no etcd port {name}; set etcd.name on its nodes"));
         }
-        Ok(Survey { id: id.digest().max(1), summary, losses, obstacles })
+        if self.accepts_losses {
+            summary.warnings.append(&mut losses);
+        }
+        Ok(Survey { id: id.digest().max(1), summary, accepted: accept(&obstacles, &losses) })
     }
 
     fn lost_ports(&self, old: &BTreeSet<String>, new: &BTreeSet<String>) -> Vec<String> {
@@ -208,22 +209,19 @@ impl Reshard<'_> {
         }
         losses
     }
+}
 
-    /// Fails unless all can move, or the operator accepts what cannot.
-    fn accept(&self, survey: &mut Survey) -> Result<(), BackupError> {
-        if self.accepts_losses {
-            survey.summary.warnings.append(&mut survey.losses);
-        }
-        let problems = [&survey.obstacles[..], &survey.losses[..]].concat();
-        if problems.is_empty() {
-            return Ok(());
-        }
-        let remedy = if survey.obstacles.is_empty() { "\nTo go on nevertheless, pass --force" } else { "" };
-        refused(format!(
-            "nothing was copied, because not everything can move:\n* {}{remedy}",
-            problems.join("\n* ")
-        ))
+/// Fails unless all can move. The operator can accept `losses`, but not `obstacles`.
+fn accept(obstacles: &[String], losses: &[String]) -> Result<(), BackupError> {
+    let problems = [obstacles, losses].concat();
+    if problems.is_empty() {
+        return Ok(());
     }
+    let remedy = if obstacles.is_empty() { "\nTo go on nevertheless, pass --force" } else { "" };
+    refused(format!(
+        "nothing was copied, because not everything can move:\n* {}{remedy}",
+        problems.join("\n* ")
+    ))
 }
 
 fn parted_leases(layout: &Layout) -> Option<String> {
