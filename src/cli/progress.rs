@@ -1,7 +1,7 @@
 //! Progress of long operations, shown only on a terminal.
 
 use std::borrow::Cow;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -51,16 +51,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
-    }
-}
-
 fn target() -> ProgressDrawTarget {
-    if std::io::stderr().is_terminal() && LOG.get().is_none() {
-        ProgressDrawTarget::stderr()
-    } else {
-        ProgressDrawTarget::hidden()
-    }
+    // indicatif draws only on a terminal, and clears a bar when it is dropped.
+    if LOG.get().is_none() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() }
 }
