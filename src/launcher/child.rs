@@ -170,17 +170,15 @@ fn pump<R: AsyncRead + Unpin + 'static + Send>(
     tokio::spawn(async move {
         let mut reader = BufReader::new(pipe);
         let mut last_stderr_line = None;
-        loop {
-            let mut text = Vec::new();
-            match (&mut reader).take(MAX_LINE_BYTES).read_until(b'\n', &mut text).await {
-                Ok(0) | Err(_) => return last_stderr_line,
-                Ok(_) => {}
-            }
-            let text = text.trim_ascii_end();
+        let mut line = Vec::new();
+        while let Ok(1..) = (&mut reader).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await {
+            let text = line.trim_ascii_end();
             if !text.is_empty() {
                 last_stderr_line = Some(String::from_utf8_lossy(text).into_owned());
             }
             console.write(Some(node), text);
+            line.clear();
         }
+        last_stderr_line
     })
 }

@@ -5,21 +5,31 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 
 use crate::logic::ids::NodeId;
+use crate::net::unix;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::Failure;
 
-/// Checks that every node can listen on its addresses.
+/// Checks that every node can listen on its addresses. Unix sockets only have to differ: each node checks its own,
+/// because it may first have to replace the file of a killed process.
 ///
 /// # Errors
 /// A usage error that lists all addresses that cannot be used, with the reasons.
 pub fn check(config: &Config) -> Result<(), Failure> {
     // All ports stay open until the end, so that two nodes with the same address are noticed.
-    let mut open: BTreeMap<String, (NodeId, TcpListener)> = BTreeMap::new();
+    let mut open: BTreeMap<String, (NodeId, Option<TcpListener>)> = BTreeMap::new();
     let mut problems = Vec::new();
     let nodes = config.cluster.nodes.iter().map(|node| node.id);
     let addresses = |id| config.addresses(id).chain(config.etcd_addresses(id));
     for (id, address) in nodes.flat_map(|id| addresses(id).map(move |address| (id, address))) {
-        let error = match TcpListener::bind(&address) {
+        let is_unix = address.starts_with(unix::PREFIX);
+        let bound = if !is_unix {
+            TcpListener::bind(&address).map(Some)
+        } else if open.contains_key(&address) {
+            Err(ErrorKind::AddrInUse.into())
+        } else {
+            Ok(None)
+        };
+        let error = match bound {
             Ok(listener) => {
                 open.insert(address, (id, listener));
                 continue;
@@ -29,7 +39,8 @@ pub fn check(config: &Config) -> Result<(), Failure> {
         problems.push(match error.kind() {
             ErrorKind::AddrInUse => match open.get(&address) {
                 Some((other, _)) => {
-                    format!("{other} and {id} have the same address: {address}; put {ID_PLACEHOLDER} into its port")
+                    let part = if is_unix { "path" } else { "port" };
+                    format!("{other} and {id} have the same address: {address}; put {ID_PLACEHOLDER} into its {part}")
                 }
                 None => format!(
                     "{address}, an address of {id}, is in use by another program (another `quorate up`?)"
@@ -92,6 +103,21 @@ mod tests {
         config.http.address = "127.71.0.1:7200".to_owned();
         let message = check(&config).expect_err("used twice").message;
         assert!(message.contains("n1 and n2 have the same address"), "{message}");
+    }
+
+    #[test]
+    fn unix_sockets_are_accepted_unless_nodes_share_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let node =
+            |id| ClusterNode { id: NodeId(id), address: "127.0.0.1:0".into(), ..ClusterNode::default() };
+        let mut config = config(vec![node(1), node(2)]);
+        config.etcd.listen_urls = vec![format!("unix://{}/{ID_PLACEHOLDER}.sock", dir.path().display())];
+        assert_eq!(check(&config), Ok(()));
+
+        config.etcd.listen_urls = vec![format!("unix://{}/etcd.sock", dir.path().display())];
+        let message = check(&config).expect_err("used twice").message;
+        assert!(message.contains("n1 and n2 have the same address"), "{message}");
+        assert!(message.contains("into its path"), "{message}");
     }
 
     #[test]

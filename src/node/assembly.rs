@@ -146,7 +146,7 @@ impl Node {
 
         let (fatal_errors, failures) = unbounded_channel();
         let timings = Timings::default();
-        let segment_bytes = sizing.least_segment_bytes();
+        let segment_bytes = sizing.plan.least_segment_bytes();
         let (storage, close_log, recovered) =
             Storage::open(&config, id, segment_bytes, environment, &*files, &timings, fatal_errors.clone())?;
         let registry = Registry::new(environment.random());

@@ -56,10 +56,6 @@ impl ConfigProblems {
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
         })
     }
-
-    pub(super) fn sort(&mut self) {
-        self.problems.sort_by_key(|problem| problem.line.unwrap_or(usize::MAX));
-    }
 }
 
 impl fmt::Display for ConfigProblem {

@@ -73,7 +73,7 @@ pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> 
     if walk.problems.problems.is_empty() {
         return Ok(config);
     }
-    walk.problems.sort();
+    walk.problems.problems.sort_by_key(|problem| problem.line.unwrap_or(usize::MAX));
     Err(walk.problems)
 }
 

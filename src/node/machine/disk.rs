@@ -47,7 +47,7 @@ impl Storage {
             let text = format!(
                 "cannot write the log: {error}; the node stops, because only a restart can tell what reached the disk"
             );
-            let _ = fatal_errors.send(Failure::new(INTERNAL, text));
+            let _ = fatal_errors.send(Failure::internal(text));
         };
         let log = environment.open_log(log, options, Box::new(fatal)).map_err(storage_failure)?;
         let OpenLog { close, wal, recovered } = log;

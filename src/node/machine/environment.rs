@@ -6,7 +6,7 @@ use std::any::Any;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use actix_supervision::{Registry, Watchdog};
 use tokio::sync::oneshot;
@@ -240,10 +240,7 @@ impl Environment for OperatingSystem {
     }
 
     fn wall_clock(&self) -> WallClock {
-        Arc::new(|| {
-            let since = SystemTime::now().duration_since(UNIX_EPOCH);
-            since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-        })
+        Arc::new(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
     }
 
     fn identify(&self, config: &Config, id: NodeId) -> Result<NodeIdentity, Failure> {

@@ -214,24 +214,17 @@ impl DataDir {
     ///
     /// # Errors
     /// If the directory cannot be written.
-    pub(crate) fn establish(path: &Path, map: &ClusterMap, node: NodeId) -> Result<(), Failure> {
-        let files = RealFiles(path.into());
-        files.write_map(map)?;
-        files.record_log()?;
-        write_identity(path, &map.cluster, node, map.nodes[&node].store).map(drop)
-    }
-
-    /// Like [`establish`](Self::establish), for a node whose directory is not in the map yet.
-    pub(crate) fn establish_with_catalog(
+    pub(crate) fn establish(
         path: &Path,
         map: &ClusterMap,
         catalog: &Catalog,
         node: NodeId,
+        store: u64,
     ) -> Result<(), Failure> {
         let files = RealFiles(path.into());
         files.write_map_and_catalog(map, catalog)?;
         files.record_log()?;
-        write_identity(path, &map.cluster, node, random_store()).map(drop)
+        write_identity(path, &map.cluster, node, store).map(drop)
     }
 
     /// Gives the files that this process has written to the user that runs the node. Root may have repaired the data,
@@ -339,7 +332,8 @@ fn parse_store(file: &Path, text: &str) -> Result<u64, Failure> {
     }
 }
 
-fn random_store() -> u64 {
+/// Returns a new store id.
+pub(crate) fn random_store() -> u64 {
     // The keys of `RandomState` come from the operating system's randomness.
     RandomState::new().hash_one(FORMAT).max(1)
 }
@@ -360,8 +354,7 @@ pub(crate) fn check_unused(dir: &Path) -> Result<(), Failure> {
         &temporary_name(IDENTITY_FILE),
         &temporary_name(JOINING_FILE),
         &temporary_name(MAP_FILE),
-    ]
-    .map(String::from);
+    ];
     let mut result = Ok(());
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let name = entry.map_err(io_error("list", dir))?.file_name().to_string_lossy().into_owned();
@@ -373,7 +366,7 @@ pub(crate) fn check_unused(dir: &Path) -> Result<(), Failure> {
             return Err(damage(&dir.join(IDENTITY_FILE), "missing"));
         }
         // File managers, version control and storage systems leave hidden files in empty directories.
-        if !harmless.contains(&name) && !name.starts_with('.') {
+        if !harmless.contains(&&*name) && !name.starts_with('.') {
             result = Err(Failure::usage(format!(
                 "{} is not a data directory: it contains {name:?} but no {IDENTITY_FILE}; use an empty or new \
                  directory",

@@ -1,7 +1,6 @@
 //! The resources of the machine: disk, memory and file descriptors. Nodes on the same machine share them.
 
 use std::io;
-use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use super::disk::bytes_below;
 use crate::logic::ids::NodeId;
 use crate::mapreduce::task::open_file_limit;
 use crate::node::config::{ClusterNode, Config};
+use crate::node::security::is_loopback;
 use crate::storage::free_bytes;
 
 /// The current space of a disk.
@@ -74,8 +74,7 @@ pub(super) fn memory_of_one(nodes: u64) -> u64 {
 pub(crate) fn neighbours(config: &Config, id: NodeId) -> impl Iterator<Item = &ClusterNode> {
     let host = |node: &ClusterNode| {
         let host = node.address.rsplit_once(':').map_or("", |(host, _)| host);
-        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        if host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback()) { "".into() } else { host.to_owned() }
+        if is_loopback(&node.address) { "".into() } else { host.to_owned() }
     };
     let own = config.cluster_node(id).map(host);
     config.cluster.nodes.iter().filter(move |node| node.id == id || Some(host(node)) == own)

@@ -14,7 +14,7 @@ use crate::logic::ids::NodeId;
 use crate::net::budget::Memory;
 use crate::net::listener::Slots;
 use crate::node::config::{ClusterNode, Config, settings};
-use crate::node::exit::{Failure, INTERNAL, REFUSED};
+use crate::node::exit::{Failure, REFUSED};
 
 /// A node that accepts fewer connections says so.
 const FEW_CONNECTIONS: u64 = 1024;
@@ -26,7 +26,7 @@ pub(crate) struct Sizing {
     pub(crate) notes: Vec<String>,
     /// The connections that all ports together may have.
     pub(crate) connections: Slots,
-    plan: CapacityPlan,
+    pub(crate) plan: CapacityPlan,
     most_disk: u64,
     most_memory: u64,
     /// The memory that the node may use now.
@@ -43,7 +43,7 @@ impl Sizing {
         let most_disk = most(config.node.max_disk_bytes);
         let most_memory = most(config.node.max_memory_bytes);
         let space = (resources.disk)().map_err(|error| {
-            Failure::new(INTERNAL, format!("cannot determine the free space for the data directory: {error}"))
+            Failure::internal(format!("cannot determine the free space for the data directory: {error}"))
         })?;
         let disk_bytes = node_share(space, u64::MAX).min(most_disk);
         let peers = config.cluster.nodes.len().saturating_sub(1);
@@ -104,11 +104,6 @@ impl Sizing {
              member more {resource}"
         );
         Err(Failure::new(REFUSED, text))
-    }
-
-    /// Returns the size of the smallest segments of the log.
-    pub(crate) fn least_segment_bytes(&self) -> u64 {
-        self.plan.least_segment_bytes()
     }
 
     /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.

@@ -236,11 +236,11 @@ async fn save_shard(
             let text = format!("no reachable node has a replica of {shard}");
             return Err(ClerkError::Unavailable(text).into());
         };
-        let mut written = false;
-        let saver = ShardSaver::new(shards, Range::default(), revision);
-        let saved = save_copy(client, node, saver, out, &mut written, &|now| progress(now, keys)).await;
+        let mut saver = ShardSaver::new(shards, Range::default(), revision);
+        let saved = save_copy(client, node, &mut saver, out, &|now| progress(now, keys)).await;
         match (saved, begin) {
-            (Err(BackupError::Cluster(_)), _) if !written && attempt < MAX_ATTEMPTS => {}
+            // Nothing is written before the first key.
+            (Err(BackupError::Cluster(_)), _) if saver.keys == 0 && attempt < MAX_ATTEMPTS => {}
             (Err(BackupError::Cluster(_)), Some(begin)) if attempt < MAX_ATTEMPTS => out.truncate(begin)?,
             (saved, _) => return saved,
         }
@@ -294,9 +294,8 @@ async fn replica(
 async fn save_copy(
     client: &Client,
     node: NodeId,
-    mut saver: ShardSaver,
+    saver: &mut ShardSaver,
     out: &mut Target,
-    written: &mut bool,
     progress: &dyn Fn(u64),
 ) -> Result<u64, BackupError> {
     // A stream can continue from another replica only if nothing of this one was written.
@@ -304,7 +303,6 @@ async fn save_copy(
     while let Some(request) = saver.request() {
         parts.extend(saver.parts(client.admin(Some(node), request).await?)?);
         if saver.keys > 0 || saver.request().is_none() {
-            *written = true;
             parts.drain(..).try_for_each(|part| out.part(&part))?;
         }
         progress(saver.keys);

@@ -110,12 +110,11 @@ impl NodeData {
             .map_err(|error| Failure::damaged(error.to_string()))?;
         let mut machine = state.machine;
         for entry in found.entries.iter().filter(|entry| entry.index > state.last.index) {
-            let Some(command) = command_of(entry)? else {
-                machine.skip(entry.index);
-                continue;
-            };
-            // A command that fails is a part of the history like any other.
-            let _ = machine.apply(entry.index, command);
+            match command_of(entry)? {
+                // A command that fails is a part of the history like any other.
+                Some(command) => drop(machine.apply(entry.index, command)),
+                None => machine.skip(entry.index),
+            }
         }
         Ok(machine)
     }

@@ -18,7 +18,7 @@ use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::kv::Machine;
 use crate::logic::kv::op::{Op, OpResult, Revision};
 use crate::logic::messagepack;
-use crate::node::exit::{Failure, REFUSED, UNAVAILABLE};
+use crate::node::exit::{Failure, REFUSED};
 use crate::storage::private_file;
 
 /// The memory for sorting the keys by their revisions. With less, sorting takes more passes.
@@ -60,7 +60,7 @@ pub(crate) fn export(dir: &Path, file: &Path) -> Result<Revision, Failure> {
     let partial = file.with_added_extension("part");
     let failed = |error| {
         let text = format!("cannot write {}: {error}; choose a place with enough space", partial.display());
-        Failure::new(UNAVAILABLE, text)
+        Failure::unavailable(text)
     };
     let output = private_file().create_new(true).open(&partial).map_err(failed)?;
     let written = write(database, output).and_then(|()| fs::rename(&partial, file));

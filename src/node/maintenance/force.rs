@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use super::recover::Recovery;
-use crate::node::exit::{Failure, UNAVAILABLE};
+use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::RealFiles;
 use crate::storage::{create_durably, replace_file};
@@ -27,7 +27,7 @@ const USED_TEXT: &str = "While this file exists, --force-new-cluster has no effe
 pub(crate) fn apply(is_set: bool, data_dir: &Path, dir: &Path) -> Result<(), Failure> {
     let used = data_dir.join(USED_FILE);
     let unwritable =
-        |error: io::Error| Failure::new(UNAVAILABLE, format!("cannot change {}: {error}", used.display()));
+        |error: io::Error| Failure::unavailable(format!("cannot change {}: {error}", used.display()));
     if !is_set {
         return if used.exists() { fs::remove_file(&used).map_err(unwritable) } else { Ok(()) };
     }

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
 /// The number of chunks that may be queued.
@@ -33,15 +33,26 @@ impl BackgroundWriter {
     /// If the thread cannot be started.
     pub fn start(
         name: &str,
-        out: impl Write + Send + 'static,
+        mut out: impl Write + Send + 'static,
         describe_dropped: impl Fn(u64) -> Vec<u8> + Send + 'static,
     ) -> io::Result<Self> {
         let (queue, inbox) = sync_channel(MAX_QUEUED);
         let dropped = Arc::new(AtomicU64::new(0));
         let count = dropped.clone();
-        std::thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(move || write(out, describe_dropped, &inbox, &count))?;
+        let write = move || {
+            for Message { bytes, flush } in inbox {
+                let missing = count.swap(0, Ordering::Relaxed);
+                let mut batch = if missing > 0 { describe_dropped(missing) } else { Vec::new() };
+                batch.extend_from_slice(&bytes);
+                // The stream may be closed; callers must not notice.
+                let _ = out.write_all(&batch).and_then(|()| out.flush());
+                if let Some(flush) = flush {
+                    // The flush may have timed out.
+                    let _ = flush.try_send(());
+                }
+            }
+        };
+        std::thread::Builder::new().name(name.to_owned()).spawn(write)?;
         Ok(Self { queue, dropped })
     }
 
@@ -68,28 +79,9 @@ impl BackgroundWriter {
     }
 }
 
-fn write(
-    mut out: impl Write,
-    describe_dropped: impl Fn(u64) -> Vec<u8>,
-    inbox: &Receiver<Message>,
-    dropped: &AtomicU64,
-) {
-    for Message { bytes, flush } in inbox {
-        let missing = dropped.swap(0, Ordering::Relaxed);
-        let mut batch = if missing > 0 { describe_dropped(missing) } else { Vec::new() };
-        batch.extend_from_slice(&bytes);
-        // The stream may be closed; callers must not notice.
-        let _ = out.write_all(&batch).and_then(|()| out.flush());
-        if let Some(flush) = flush {
-            // The flush may have timed out.
-            let _ = flush.try_send(());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::{Sender, channel};
+    use std::sync::mpsc::{Receiver, Sender, channel};
 
     use super::*;
 

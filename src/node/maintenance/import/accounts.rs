@@ -13,7 +13,7 @@ use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{AuthStatusResponse, Empty, RolesResponse, SnapshotResponse, UsersResponse};
 use crate::logic::etcd::status::Status;
 use crate::net::etcd::EtcdClient;
-use crate::node::exit::{self, Failure};
+use crate::node::exit::Failure;
 use crate::node::maintenance::backup::users;
 use crate::node::maintenance::load::{NO_LOGINS, Summary, temporary_file};
 
@@ -31,7 +31,7 @@ pub(super) struct Added {
 
 /// Adds the users and roles, with their permissions on the keys of a port.
 pub(super) async fn add(client: &Client, keys: &Keyspace, stored: &Stored) -> Result<Added, Failure> {
-    let saved = roster(stored, keys).map_err(|error| Failure::new(exit::DAMAGED, error.to_string()))?;
+    let saved = roster(stored, keys).map_err(|error| Failure::damaged(error.to_string()))?;
     let mut summary = Summary::default();
     users::merge(client, &saved, &mut summary).await?;
     Ok(Added { summary, has_logins: stored.is_enabled, revision: stored.revision })

@@ -11,20 +11,18 @@ use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::Revision;
 use crate::messages::backup::ANY_FORMAT;
-use crate::node::exit::{self, Failure};
+use crate::node::exit::Failure;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let text = match error {
-            Error::Io(error) => {
-                return Failure::new(exit::UNAVAILABLE, format!("cannot read the snapshot: {error}"));
-            }
+            Error::Io(error) => return Failure::unavailable(format!("cannot read the snapshot: {error}")),
             Error::Foreign => {
                 "it was not written by etcd; if it is compressed, decompress it first".to_owned()
             }
             Error::Damaged(text) => format!("{text}; take a new one with `etcdctl snapshot save`"),
         };
-        Failure::new(exit::DAMAGED, format!("invalid snapshot: {text}"))
+        Failure::damaged(format!("invalid snapshot: {text}"))
     }
 }
 

@@ -100,10 +100,8 @@ pub(crate) async fn from_running(
         }
     }
     let problem = problem.unwrap_or_default();
-    Err(unfinished(Failure::new(
-        exit::UNAVAILABLE,
-        format!("{MAX_ATTEMPTS} copies have failed: {problem}; import a snapshot"),
-    )))
+    let text = format!("{MAX_ATTEMPTS} copies have failed: {problem}; import a snapshot");
+    Err(unfinished(Failure::unavailable(text)))
 }
 
 async fn attempt(
@@ -291,11 +289,8 @@ impl Follower<'_> {
             return Err(Status::COMPACTED.into());
         }
         if response.canceled {
-            return Err(Status::new(
-                Code::Unknown,
-                format!("the watch was cancelled: {}", response.cancel_reason),
-            )
-            .into());
+            let text = format!("the watch was cancelled: {}", response.cancel_reason);
+            return Err(Status::new(Code::Unknown, text).into());
         }
         for Event { kind, kv, prev_kv } in response.events {
             let kv = kv.ok_or(Status::UNEXPECTED)?;

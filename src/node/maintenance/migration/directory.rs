@@ -19,6 +19,7 @@ use quorate_legacy::format1;
 
 use super::plan::Plan;
 use super::{cannot_migrate, foreign, unreadable};
+use crate::logic::cluster::Catalog;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Restorer;
 use crate::node::exit::Failure;
@@ -138,7 +139,8 @@ impl Directory {
 
         write_first_log(&self.path.join("log"), self.node, Some(mark)).map_err(cannot_migrate)?;
         self.restore_owner().map_err(self.failed())?;
-        DataDir::establish(&self.path, &plan.map, self.node)
+        let store = plan.map.nodes[&self.node].store;
+        DataDir::establish(&self.path, &plan.map, &Catalog::default(), self.node, store)
             .map_err(|failure| Failure::unavailable(failure.message))?;
         self.restore_owner().map_err(self.failed())?;
         self.state = State::Migrated(Box::new(plan));

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use super::files::Files;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
-use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
+use crate::node::exit::Failure;
 use crate::node::machine::disk::storage_failure;
-use crate::node::machine::identity::{DataDir, check_unused, checksum, lock};
+use crate::node::machine::identity::{DataDir, check_unused, checksum, lock, random_store};
 use crate::storage::{
     RealDisk, SnapshotStore, create_durably, replace_file, temporary_name, write_first_log,
 };
@@ -38,7 +38,7 @@ pub(super) struct State {
 }
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::new(UNAVAILABLE, format!("cannot write to {}: {error}", path.display()))
+    move |error| Failure::unavailable(format!("cannot write to {}: {error}", path.display()))
 }
 
 impl State {
@@ -48,15 +48,13 @@ impl State {
             return Ok(None);
         }
         let bytes = fs::read(&path)
-            .map_err(|error| Failure::new(UNAVAILABLE, format!("cannot read {}: {error}", path.display())))?;
+            .map_err(|error| Failure::unavailable(format!("cannot read {}: {error}", path.display())))?;
         let text = String::from_utf8_lossy(&bytes);
         let line = text.lines().last().and_then(|line| line.split_once(' '));
         let json = line.filter(|(crc, json)| *crc == checksum(json)).map(|(_, json)| json);
         match json.and_then(|json| serde_json::from_str(json).ok()) {
             Some(state) => Ok(Some(state)),
-            None => {
-                Err(Failure::new(DAMAGED, format!("{} is damaged; restore it from a copy", path.display())))
-            }
+            None => Err(Failure::damaged(format!("{} is damaged; restore it from a copy", path.display()))),
         }
     }
 
@@ -104,7 +102,7 @@ pub(super) fn still_to_take_over(dir: &Path, files: Option<Files>) -> Result<Opt
                 "{member} has changed or appeared since Quorate wrote {dir}: etcd has run again, or a snapshot was \
                  restored. {keep}To go on with the data of etcd, stop all members, and move {dir} away on each"
             );
-            Err(Failure::new(DAMAGED, text))
+            Err(Failure::damaged(text))
         }
         // If the identity is lost, the node reports that.
         Some(state) if state.is_done || has_owner => Ok(None),
@@ -141,7 +139,7 @@ impl Directory {
         let state = State { fingerprint: files.fingerprint(), ..state.unwrap_or_default() };
         if state.is_done || DataDir::owner(path)?.is_some() {
             let text = format!("another process has just filled {}; start again", path.display());
-            return Err(Failure::new(UNAVAILABLE, text));
+            return Err(Failure::unavailable(text));
         }
         state.write(path)?;
         let disk = RealDisk::open(path.join("snapshots")).map_err(storage_failure)?;
@@ -179,7 +177,7 @@ impl Directory {
         let is_founder = map.first_voters(SHARD).contains(&node);
         let snapshot = if is_founder { self.plan_of(map).map(Plan::mark) } else { None };
         write_first_log(&log_dir, node, snapshot).map_err(storage_failure)?;
-        DataDir::establish_with_catalog(&self.path, map, catalog, node)?;
+        DataDir::establish(&self.path, map, catalog, node, random_store())?;
         self.state.finish(&self.path)
     }
 }

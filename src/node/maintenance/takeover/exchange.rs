@@ -19,11 +19,11 @@ use crate::net::exchange::{
     self, DATA_TIMEOUT, MAX_REPLY, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, unexpected, within,
 };
 use crate::net::handshake::{MAX_HELLO, printable};
-use crate::net::transport::{Acceptor, Incoming, Security, Stream, Transport};
+use crate::net::transport::{Incoming, Security, Stream, Transport};
 use crate::storage::SnapshotStore;
 
 /// The maximum number of addresses at which a member looks for others, and of the connections that it serves.
-const MAX_PEERS: usize = 128;
+pub(super) const MAX_PEERS: usize = 128;
 /// The maximum length of an address or a name, in bytes.
 const MAX_TEXT: usize = 300;
 
@@ -127,12 +127,8 @@ impl Exchange {
         .await
     }
 
-    /// Answers the other members forever.
-    pub(super) async fn serve(self: Arc<Self>, acceptor: Box<dyn Acceptor>) {
-        exchange::serve(acceptor, MAX_PEERS, move |incoming| self.clone().answer(incoming)).await;
-    }
-
-    async fn answer(self: Arc<Self>, incoming: Incoming) -> io::Result<()> {
+    /// Answers one request of another member.
+    pub(super) async fn answer(self: Arc<Self>, incoming: Incoming) -> io::Result<()> {
         let (mut stream, request) = within(REQUEST_TIMEOUT, self.open(incoming)).await?;
         if let Request::Offer(peers) = request {
             self.served.lock().add_peers(peers);

@@ -12,7 +12,7 @@ use quorate_etcd::files::wal;
 use super::files::Files;
 use super::{Places, directory};
 use crate::logic::features::RIGHTS;
-use crate::node::exit::{Failure, REFUSED, UNAVAILABLE};
+use crate::node::exit::{Failure, REFUSED};
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DataDir, RealFiles};
 use crate::storage::{create_durably, replace_file};
@@ -98,7 +98,7 @@ pub(crate) fn clean_up(places: &Places) -> Result<bool, Failure> {
     };
     delete().map_err(|error| {
         let text = format!("cannot delete the files of etcd in {}: {error}", data_dir.display());
-        Failure::new(UNAVAILABLE, text)
+        Failure::unavailable(text)
     })?;
     Ok(had_files)
 }

@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Places;
 use crate::logic::etcd::proto::stored::Entry;
 use crate::logic::ids::LogPosition;
-use crate::node::exit::{DAMAGED, Failure, UNAVAILABLE};
+use crate::node::exit::Failure;
 use crate::node::maintenance::import::open_snapshot;
 
 const DATABASE: &str = "snap/db";
@@ -64,7 +64,7 @@ fn refusal(path: &Path) -> impl Fn(Error) -> Failure + use<> {
             Error::Io(error) => {
                 let text =
                     format!("cannot read {path}: {error}; run this program as the user that has run etcd");
-                return Failure::new(UNAVAILABLE, text);
+                return Failure::unavailable(text);
             }
             Error::Foreign => "it is not a database of etcd".to_owned(),
             Error::Damaged(problem) => problem,
@@ -73,7 +73,7 @@ fn refusal(path: &Path) -> impl Fn(Error) -> Failure + use<> {
             "cannot take over from etcd, because {path} is damaged: {problem}. Nothing was changed. If etcd still \
              starts, run it on all members, and stop it with SIGTERM; otherwise restore a snapshot. {DO_WITHOUT}"
         );
-        Failure::new(DAMAGED, text)
+        Failure::damaged(text)
     }
 }
 
@@ -140,7 +140,7 @@ impl Files {
             Ok(()) => Ok(file),
             Err(TryLockError::WouldBlock) => {
                 let text = format!("etcd still runs on {}; stop it first", self.member.display());
-                Err(Failure::new(UNAVAILABLE, text))
+                Err(Failure::unavailable(text))
             }
             Err(TryLockError::Error(error)) => Err(refusal(&path)(error.into())),
         }
@@ -174,7 +174,7 @@ impl Files {
                 "{member} has a database of etcd, but {wal} has no log; pass etcd's --wal-dir. If etcd has never \
                  served from this directory, move {member} away"
             );
-            return Err(Failure::new(DAMAGED, text));
+            return Err(Failure::damaged(text));
         }
         // An interrupted purge may have left older segments behind.
         let first = segments.windows(2).rposition(|pair| pair[1].0 - pair[0].0 > 1).map_or(0, |gap| gap + 1);
@@ -257,7 +257,7 @@ impl Files {
                      on all members, write any key, and stop it with SIGTERM. {DO_WITHOUT}",
                     entry.index
                 );
-                Failure::new(DAMAGED, text)
+                Failure::damaged(text)
             })?;
         }
         let replayed = wal.last.index - applied;
@@ -266,7 +266,7 @@ impl Files {
                 "cannot take over from etcd: {problem}. Nothing was changed. Start etcd again on all members, correct \
                  this, and stop it. {DO_WITHOUT}"
             );
-            Failure::new(DAMAGED, text)
+            Failure::damaged(text)
         })
     }
 }
@@ -287,5 +287,5 @@ pub(super) fn convert_saved(file: impl Read + Seek) -> Result<Data, Failure> {
         .by_id
         .insert(1, Member { peer_urls: vec!["http://localhost:2380".to_owned()], ..Member::default() });
     Data::convert(&Wal::default(), LogPosition::default(), 0, &members, store)
-        .map_err(|problem| Failure::new(DAMAGED, format!("cannot take over from etcd: {problem}")))
+        .map_err(|problem| Failure::damaged(format!("cannot take over from etcd: {problem}")))
 }

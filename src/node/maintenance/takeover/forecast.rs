@@ -43,9 +43,8 @@ impl Forecast {
         let Some(files) = directory::still_to_take_over(&places.own_dir, Files::find(places))? else {
             return Ok(None);
         };
-        let mut attempts = 0;
+        let mut attempts = 1;
         loop {
-            attempts += 1;
             match files.read() {
                 Ok(data) => return Ok(Some(Forecast::of(data))),
                 Err(failure) if !files.is_in_use() => return Err(failure),
@@ -56,7 +55,7 @@ impl Forecast {
                     );
                     return Err(Failure::new(code, text));
                 }
-                Err(_) => {}
+                Err(_) => attempts += 1,
             }
         }
     }

@@ -13,16 +13,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::blocking;
 use super::directory::Directory;
-use super::exchange::{Exchange, Heard, Peers, Reply, Served};
+use super::exchange::{Exchange, Heard, MAX_PEERS, Peers, Reply, Served};
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::LogPosition;
 use crate::logic::kv::Machine;
 use crate::logic::raft::entry::SnapshotMeta;
-use crate::net::exchange::unexpected;
+use crate::net::exchange::{serve, unexpected};
 use crate::net::handshake::printable;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
-use crate::node::exit::{DAMAGED, Failure, REMOVED, UNAVAILABLE};
+use crate::node::exit::{Failure, REMOVED};
 use crate::node::machine::disk::storage_failure;
 use crate::storage::write_first_snapshot;
 
@@ -94,9 +94,9 @@ pub(super) async fn run(
     let configured = Some(&config.listen.address).filter(|address| !address.is_empty());
     let address = configured.or(own_addresses.first()).cloned().unwrap_or_default();
     let acceptor = transport.bind(&address).await.map_err(|error| {
-        Failure::new(UNAVAILABLE, format!("cannot listen for the other members on {address}: {error}"))
+        Failure::unavailable(format!("cannot listen for the other members on {address}: {error}"))
     })?;
-    tokio::spawn(exchange.serve(acceptor));
+    tokio::spawn(serve(acceptor, MAX_PEERS, move |incoming| exchange.clone().answer(incoming)));
     participant.agree(&own_addresses).await
 }
 
@@ -168,7 +168,7 @@ impl Participant {
                         Heard::Running(cluster) => return self.finish(&cluster.0, &cluster.1),
                         Heard::Refused(reason) => {
                             let text = format!("the cluster at {address} refuses this member: {reason}");
-                            return Err(Failure::new(DAMAGED, text));
+                            return Err(Failure::damaged(text));
                         }
                         heard => drop(self.heard.insert(address, heard)),
                     }
@@ -259,7 +259,7 @@ impl Participant {
              start it with --initial-cluster-state=existing",
             self.committed, catalog.last_of_etcd
         );
-        Err(Failure::new(DAMAGED, text))
+        Err(Failure::damaged(text))
     }
 
     fn finish(&self, map: &ClusterMap, catalog: &Catalog) -> Result<(), Failure> {

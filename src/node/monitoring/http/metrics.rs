@@ -187,19 +187,14 @@ fn actors(metrics: &Metrics, root: &ActorStatus) {
 }
 
 fn tasks(metrics: &Metrics, jobs: &[JobSummary]) {
-    let running: Vec<_> = jobs.iter().filter(|job| matches!(job.status.state, JobState::Running)).collect();
-    let values = [("map", "running"), ("map", "waiting"), ("reduce", "running"), ("reduce", "waiting")];
-    let values = values.map(|(phase, state)| {
-        let count = running.iter().map(|job| {
-            let status = if phase == "map" { &job.status.map } else { &job.status.reduce };
-            let running = u64::from(status.running);
-            if state == "running" {
-                running
-            } else {
-                u64::from(status.tasks - status.done).saturating_sub(running)
-            }
-        });
-        (vec![phase.to_owned(), state.to_owned()], count.sum::<u64>() as f64)
+    let jobs = jobs.iter().filter(|job| matches!(job.status.state, JobState::Running));
+    let maps: Vec<_> = jobs.clone().map(|job| &job.status.map).collect();
+    let reduces: Vec<_> = jobs.map(|job| &job.status.reduce).collect();
+    let values = [("map", maps), ("reduce", reduces)].into_iter().flat_map(|(phase, statuses)| {
+        let running = statuses.iter().map(|it| u64::from(it.running));
+        let waiting = statuses.iter().map(|it| u64::from((it.tasks - it.done).saturating_sub(it.running)));
+        let value = |state: &str, count: u64| (vec![phase.to_owned(), state.to_owned()], count as f64);
+        [value("running", running.sum()), value("waiting", waiting.sum())]
     });
     let help = "Tasks of running MapReduce jobs, reported by the leader of the system shard.";
     metrics.gauge("quorate_mapreduce_tasks", help, &["phase", "state"], values);

@@ -78,11 +78,8 @@ impl Traffic {
             let both = || counters.iter().filter_map(|(node, new)| Some((before.get(node)?, new)));
             let reads = growth(both().map(|(old, new)| (&old.reads[..], &new.reads[..])));
             let writes = growth(both().map(|(old, new)| (&old.writes[..], &new.writes[..])));
-            self.samples.push_back((
-                now,
-                Summary::of(&reads, now - *start),
-                Summary::of(&writes, now - *start),
-            ));
+            let period = now - *start;
+            self.samples.push_back((now, Summary::of(&reads, period), Summary::of(&writes, period)));
         }
         self.samples.retain(|(end, ..)| now - *end <= SPAN);
         self.last = Some((now, counters));
