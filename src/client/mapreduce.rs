@@ -83,15 +83,12 @@ impl Client {
         let mut history = Vec::new();
         loop {
             let skip = history.len() as u64;
-            match self.mapreduce(MapReduceRequest::History { job, skip }).await? {
-                MapReduceReply::History { records, more } => {
-                    let more = more && !records.is_empty();
-                    history.extend(records);
-                    if !more {
-                        return Ok(history);
-                    }
-                }
-                _ => return Err(unexpected_response()),
+            let reply = self.mapreduce(MapReduceRequest::History { job, skip }).await?;
+            let MapReduceReply::History { records, more } = reply else { return Err(unexpected_response()) };
+            let more = more && !records.is_empty();
+            history.extend(records);
+            if !more {
+                return Ok(history);
             }
         }
     }

@@ -175,15 +175,12 @@ async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Selec
     loop {
         match seat.client.select_once(&select).await {
             // With stale reads, the next page may be read from a replica that has not reached the first one.
-            Err(error) if may_pass(&error) || matches!(error, RequestError::FutureRevision { .. }) => {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
+            Err(error) if may_pass(&error) || matches!(error, RequestError::FutureRevision { .. }) => {}
             // The other replicas could not continue from there, so the listing would begin again and again.
-            Ok(reply) if reply.revision < oldest && !mutant!(ListsBehindHistory) => {
-                tokio::time::sleep(RETRY_DELAY).await
-            }
+            Ok(reply) if reply.revision < oldest && !mutant!(ListsBehindHistory) => {}
             outcome => return outcome,
         }
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

@@ -82,12 +82,11 @@ impl Action {
     /// Returns the node that can answer the call.
     pub(super) fn destination(&self) -> Destination {
         match self {
-            Action::Write(_) => Destination::Leader,
             Action::Read { consistency: Consistency::Stale, node, .. } => {
                 node.map_or(Destination::Any, Destination::Node)
             }
             Action::Read { consistency: Consistency::Replica, node, .. } => Destination::Replica(*node),
-            Action::Read { .. } => Destination::Leader,
+            Action::Read { .. } | Action::Write(_) | Action::MapReduce(_) => Destination::Leader,
             Action::Admin { node: Some(node), .. } => Destination::Node(*node),
             Action::Admin { request, .. } => match request {
                 AdminRequest::TransferLeader { .. }
@@ -97,7 +96,6 @@ impl Action {
                 | AdminRequest::ChangeCatalog { .. } => Destination::Leader,
                 _ => Destination::Any,
             },
-            Action::MapReduce(_) => Destination::Leader,
         }
     }
 

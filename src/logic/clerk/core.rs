@@ -271,7 +271,12 @@ impl Clerk {
             && welcome.shards != 0
             && known != Sharding::new(welcome.shards)
         {
-            return self.refuse_other_sharding(endpoint, known, welcome.shards, out);
+            let reason = format!(
+                "the cluster was replaced: its number of shards has changed from {} to {}; start this client again",
+                known.all().count(),
+                welcome.shards
+            );
+            return self.refuse_other_sharding(endpoint, reason, out);
         }
         self.is_cluster_replaced = false;
         if self.endpoints.is_of_new_cluster(welcome) {
@@ -292,17 +297,7 @@ impl Clerk {
 
     /// Handles a node of a cluster with another number of shards. The callers of this clerk have split their ranges and
     /// named their locks by the old number, so they would take a part of the keys for all.
-    fn refuse_other_sharding(
-        &mut self,
-        endpoint: EndpointId,
-        known: Sharding,
-        shards: u32,
-        out: &mut Output,
-    ) {
-        let reason = format!(
-            "the cluster was replaced: its number of shards has changed from {} to {shards}; start this client again",
-            known.all().count()
-        );
+    fn refuse_other_sharding(&mut self, endpoint: EndpointId, reason: String, out: &mut Output) {
         out.close.push(endpoint);
         self.on_link_down(endpoint, reason.clone(), false, out);
         if self.endpoints.up().next().is_some() {
@@ -360,7 +355,7 @@ impl Clerk {
         let Some(pending) = self.pending.get(&serial) else { return };
         if pending.deadline.is_some_and(|deadline| deadline <= self.now) {
             let maybe = pending.may_take_effect();
-            let cause = self.cause(serial);
+            let cause = self.cause(pending);
             self.cancel(serial, out);
             return self.finish(serial, Err(ClerkError::Timeout { maybe, cause }), out);
         }
@@ -381,7 +376,8 @@ impl Clerk {
                     _ => shard.route.heard_since(to, at),
                 };
                 if !is_responsive {
-                    if shard.route.lost(to, serial, self.now, &mut self.rng) {
+                    if shard.route.is_relevant(to, serial) {
+                        shard.route.lost(to, serial, self.now, &mut self.rng);
                         shard.route.ignore(to, self.now + timeout);
                     }
                     self.stop_waiting_for(to, out);
@@ -415,20 +411,18 @@ impl Clerk {
     }
 
     /// Describes the problem that currently delays a call.
-    fn cause(&self, serial: u64) -> String {
-        let Some(pending) = self.pending.get(&serial) else { return String::new() };
+    fn cause(&self, pending: &Pending) -> String {
+        let mut of_shard = self.pending.values().filter(|other| other.shard == pending.shard);
         // A command that waits for a session is delayed by the request that opens the session.
-        let opens = |other: &Pending| other.owner == Owner::Open && other.shard == pending.shard;
         if pending.state == State::Unstamped
-            && let Some((opening, _)) = self.pending.iter().find(|(_, other)| opens(other))
+            && let Some(opening) = of_shard.find(|other| other.owner == Owner::Open)
         {
-            return self.cause(*opening);
+            return self.cause(opening);
         }
         if let State::Queued { .. } = pending.state
-            && let Some((running, _)) =
-                self.pending.iter().find(|(_, other)| other.has_turn && other.shard == pending.shard)
+            && let Some(running) = of_shard.find(|other| other.has_turn)
         {
-            return format!("it waited for other reads of ranges: {}", self.cause(*running));
+            return format!("it waited for other reads of ranges: {}", self.cause(running));
         }
         if self.endpoints.up().next().is_none() {
             return self.endpoints.unreachable_reason();

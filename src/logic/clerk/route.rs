@@ -94,14 +94,8 @@ impl Route {
     /// Records a response that only the leader can give.
     pub(super) fn confirm_leader(&mut self, from: EndpointId, now: Duration) {
         if *self.leader.get_or_insert(from) == from {
-            self.hops = 0;
-            self.failures = 0;
-            self.minimal_pauses = 0;
-            self.last_heard = now;
-            self.tried = Some(from);
-            self.hinted = None;
-            self.unresponsive = None;
-            self.resume_at = Duration::ZERO;
+            let Route { leader, probe, .. } = *self;
+            *self = Route { leader, probe, tried: leader, last_heard: now, ..Route::default() };
         }
     }
 
@@ -136,20 +130,12 @@ impl Route {
     }
 
     /// Records that `from` is disconnected, does not respond, or lost its leadership while the request `serial` was
-    /// in flight. Returns whether this matters for finding the leader.
-    pub(super) fn lost(
-        &mut self,
-        from: EndpointId,
-        serial: u64,
-        now: Duration,
-        rng: &mut fastrand::Rng,
-    ) -> bool {
-        let is_relevant = self.is_relevant(from, serial);
-        if is_relevant {
+    /// in flight.
+    pub(super) fn lost(&mut self, from: EndpointId, serial: u64, now: Duration, rng: &mut fastrand::Rng) {
+        if self.is_relevant(from, serial) {
             self.forget(from);
             self.pause(now, rng);
         }
-        is_relevant
     }
 
     /// Ignores hints that name `node` until this time, because it did not respond.
@@ -171,7 +157,7 @@ impl Route {
 
     /// Whether a response still matters. After a leader change, every request in flight gets the same response, and
     /// only the first one is news.
-    fn is_relevant(&self, from: EndpointId, serial: u64) -> bool {
+    pub(super) fn is_relevant(&self, from: EndpointId, serial: u64) -> bool {
         self.leader == Some(from) || self.is_probe(serial)
     }
 
