@@ -260,9 +260,7 @@ impl Disk for SimDisk {
         let stopping = state.enter()?;
         let failing = due(&mut state.planned.fail_write_in);
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        let used = state.used;
-        let capacity = state.capacity;
-        let free = usize::try_from(capacity.saturating_sub(used)).unwrap_or(usize::MAX);
+        let free = usize::try_from(state.capacity.saturating_sub(state.used)).unwrap_or(usize::MAX);
         let id = *state.names.get(name).ok_or(io::ErrorKind::NotFound)?;
         let file = state.files.get_mut(&id).expect("every name has its file");
         let before = file.cache.len();

@@ -237,10 +237,8 @@ impl Core {
 
     /// Stops all members in order, and then ends with `exit`. `immediate`: kills all members at once instead.
     pub fn close(&mut self, exit: Exit, immediate: bool) {
-        match &mut self.closing {
-            Some(closing) => closing.immediate |= immediate,
-            None => self.closing = Some(Closing { exit, immediate }),
-        }
+        let closing = self.closing.get_or_insert(Closing { exit, immediate });
+        closing.immediate |= immediate;
         let ids: Vec<_> = self.members.keys().copied().collect();
         for id in ids {
             self.change(id, |member| {

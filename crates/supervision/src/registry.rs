@@ -111,18 +111,11 @@ impl Registry {
     }
 
     /// Returns the record at a path, and creates it if necessary.
-    fn find_or_create(&self, path: Arc<str>) -> Arc<Record> {
+    pub(crate) fn find_or_create(&self, path: Arc<str>) -> Arc<Record> {
         self.records
             .entry(path.clone())
             .or_insert_with(|| Arc::new(Record { path, inner: Mutex::default() }))
             .clone()
-    }
-
-    /// Registers the root of a tree. Returns `None` if a root of this name is running.
-    pub(crate) fn enter_root(&self, name: &Arc<str>) -> Option<Arc<Record>> {
-        let record = self.find_or_create(name.clone());
-        let running = record.inner().signals.is_some();
-        (!running).then_some(record)
     }
 
     /// Registers a child. An existing record of the same name is kept.
@@ -208,19 +201,18 @@ impl Record {
     }
 
     fn status(&self) -> Status {
-        let (mut status, children) = {
-            let inner = self.inner();
-            let status = Status {
-                name: self.path.rsplit('/').next().unwrap_or_default().to_owned(),
-                state: inner.state,
-                generation: inner.generation,
-                restarts: inner.restarts,
-                last_exit: inner.last_exit.clone(),
-                mailbox: inner.mailbox.as_ref().map(|mailbox| mailbox.metrics()),
-                children: Vec::new(),
-            };
-            (status, inner.children.values().cloned().collect::<Vec<_>>())
+        let inner = self.inner();
+        let mut status = Status {
+            name: self.path.rsplit('/').next().unwrap_or_default().to_owned(),
+            state: inner.state,
+            generation: inner.generation,
+            restarts: inner.restarts,
+            last_exit: inner.last_exit.clone(),
+            mailbox: inner.mailbox.as_ref().map(|mailbox| mailbox.metrics()),
+            children: Vec::new(),
         };
+        let children: Vec<_> = inner.children.values().cloned().collect();
+        drop(inner);
         status.children = children.iter().map(|child| child.status()).collect();
         status
     }

@@ -52,9 +52,9 @@ pub(crate) enum Input {
 
 /// Starts the root of a tree.
 pub(crate) fn start_root(spec: Arc<TreeSpec>, options: &ChildOptions, registry: &Arc<Registry>) {
-    let record = registry.enter_root(&spec.name);
-    let record =
-        record.unwrap_or_else(|| panic!("the registry already has a running root named {}", spec.name));
+    let record = registry.find_or_create(spec.name.clone());
+    let is_running = record.inner().signals.is_some();
+    assert!(!is_running, "the registry already has a running root named {}", spec.name);
     let generation = record.inner().generation + 1;
     let timeouts = Timeouts::DEFAULT.overridden_by(options);
     let link = SupervisorLink::new(registry, &record, generation, Report::for_root(), timeouts);
@@ -129,11 +129,8 @@ impl Runner {
     pub fn new(spec: Arc<TreeSpec>, link: SupervisorLink) -> Self {
         let (sender, inbox) = mpsc::unbounded_channel();
         let core = Core::new(spec.strategy, &spec.policy, link.registry.seed_for(&link.actor.path));
-        {
-            let mut inner = link.record.inner();
-            inner.supervisor = true;
-            inner.state = State::Starting;
-        }
+        link.record.inner().supervisor = true;
+        link.record.set_state(State::Starting);
         spec.handle.attach(sender.clone());
         let mut runner = Self {
             spec: spec.clone(),
@@ -228,10 +225,8 @@ impl Runner {
 
     fn drain_inbox(&mut self) {
         for _ in 1..MAX_EVENTS_PER_TURN {
-            match self.inbox.try_recv() {
-                Ok(event) => self.handle_event(event),
-                Err(_) => return,
-            }
+            let Ok(event) = self.inbox.try_recv() else { return };
+            self.handle_event(event);
         }
     }
 
