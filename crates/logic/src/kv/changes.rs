@@ -57,7 +57,7 @@ impl Machine {
     /// Reads changes, like [`read`](Self::read).
     #[doc(hidden)]
     pub fn excerpt(&self, excerpt: &Excerpt) -> Outcome {
-        if self.last_load.is_closed() { Err(KvError::Loading) } else { self.source().excerpt(excerpt) }
+        if self.state.last_load.is_closed() { Err(KvError::Loading) } else { self.source().excerpt(excerpt) }
     }
 }
 

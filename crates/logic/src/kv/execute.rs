@@ -136,7 +136,7 @@ impl Machine {
 
     /// Leaves one change for each key that the current transaction has changed, at the place of its first change.
     fn merge_changes(&mut self) {
-        if self.changes.len() < 2 || !self.has_history {
+        if self.changes.len() < 2 || !self.state.has_history {
             return;
         }
         let mut merged = Vec::<Change>::new();
@@ -153,12 +153,12 @@ impl Machine {
     /// Whether a change of the key is part of a new revision. Clients of etcd count revisions, so the cluster must not
     /// take any for itself.
     fn takes_revision(&self, key: &[u8]) -> bool {
-        self.has_history && !(self.level >= features::RIGHTS && is_reserved(key))
+        self.state.has_history && !(self.state.level >= features::RIGHTS && is_reserved(key))
     }
 
     /// Returns the revision of a change that is being made to the key.
     fn now(&self, key: &[u8]) -> Revision {
-        self.revision + Revision::from(self.takes_revision(key))
+        self.state.revision + Revision::from(self.takes_revision(key))
     }
 
     /// Notes a change of the store, for [`commit`](Self::commit) or [`undo`](Self::undo).
@@ -169,10 +169,10 @@ impl Machine {
 
     /// Ends a revision: moves its changes, if there are any, to the history.
     pub(super) fn commit(&mut self) {
-        self.changes.retain(|change| change.revision > self.revision);
+        self.changes.retain(|change| change.revision > self.state.revision);
         if !self.changes.is_empty() {
-            self.revision += 1;
-            self.history.reach(self.revision);
+            self.state.revision += 1;
+            self.history.reach(self.state.revision);
             // A key that a transaction has created and deleted was never there.
             let changes =
                 self.changes.drain(..).filter(|change| change.old.head().or(change.new.head()).is_some());
@@ -230,10 +230,7 @@ impl Machine {
                 let expiry = self.expiry(key, *lifetime)?;
                 self.write(key, expiry, row.value())
             }
-            Op::Append { value, .. } => match self.rows.get(key).map(|row| row.value().len()) {
-                Some(length) => self.append(key, length, value, within),
-                None => self.write(key, Expiry::Never, value),
-            },
+            Op::Append { value, .. } => self.append(key, value, within),
             Op::Incr { by, .. } => {
                 let (number, expiry) = match self.rows.get(key) {
                     Some(row) => {
@@ -264,7 +261,7 @@ impl Machine {
                 self.unlimited_effort += count * RECORD_OVERHEAD;
                 Ok(OpResult::DeletedRange(count))
             }
-            Op::Moment { .. } => Ok(OpResult::Moment(vec![(self.shard, self.revision)])),
+            Op::Moment { .. } => Ok(OpResult::Moment(vec![(self.state.shard, self.state.revision)])),
             Op::Txn(_) => unreachable!("transactions are planned"),
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                 Err(KvError::Malformed("changes and leases can be read only by a read request".to_owned()))
@@ -275,7 +272,7 @@ impl Machine {
     /// Executes a selection within the effort that the entry has left.
     fn select(&mut self, select: &Select) -> Result<OpResult, KvError> {
         let most = caps::TXN_EFFORT.saturating_sub(self.effort) / RECORD_OVERHEAD;
-        let selected = if self.level >= features::REPLICAS {
+        let selected = if self.state.level >= features::REPLICAS {
             self.source().select(select, most)
         } else {
             self.source().select_by_scan(select, most)
@@ -317,14 +314,10 @@ impl Machine {
         Ok(OpResult::Version(meta.version))
     }
 
-    /// Appends to a value of `length` bytes.
-    fn append(
-        &mut self,
-        key: &[u8],
-        length: usize,
-        more: &[u8],
-        within: Within,
-    ) -> Result<OpResult, KvError> {
+    /// Appends to the value of a key, or creates the key.
+    fn append(&mut self, key: &[u8], more: &[u8], within: Within) -> Result<OpResult, KvError> {
+        let Some(old) = self.rows.get(key) else { return self.write(key, Expiry::Never, more) };
+        let length = old.value().len();
         let asked = (length + more.len()) as u64;
         if asked > self.max_value_bytes {
             let what = format!("appending to a value of {length} bytes: size");
@@ -350,10 +343,10 @@ impl Machine {
     fn expiry(&self, key: &[u8], lifetime: Lifetime) -> Result<Expiry, KvError> {
         match lifetime {
             Lifetime::Forever => Ok(Expiry::Never),
-            Lifetime::Ttl(ttl_ms) => Ok(Expiry::At(self.time_ms.saturating_add(ttl_ms))),
+            Lifetime::Ttl(ttl_ms) => Ok(Expiry::At(self.state.time_ms.saturating_add(ttl_ms))),
             Lifetime::Lease(lease) if self.leases.table().contains_key(&lease) => {
                 let expiry = Expiry::Lease(lease);
-                if self.has_history {
+                if self.state.has_history {
                     return Ok(expiry);
                 }
                 let is_new = self.rows.get(key).is_none_or(|row| row.expiry() != expiry);

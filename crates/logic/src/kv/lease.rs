@@ -37,13 +37,6 @@ impl Lease {
         Lease { owner: None, ttl_ms, renewed_ms: now_ms, window, acked_below: 1, replies, bytes: 0 }
     }
 
-    /// Stores the outcome of a command for retries.
-    fn remember(&mut self, seq: u64, outcome: Outcome) {
-        self.bytes += footprint(&outcome);
-        let before = self.replies.insert(seq, outcome);
-        self.bytes -= before.as_ref().map_or(0, footprint);
-    }
-
     /// Returns the log time at which the lease expires. It exists until it is removed.
     pub(super) fn deadline_ms(&self) -> u64 {
         self.renewed_ms.saturating_add(self.ttl_ms)
@@ -87,10 +80,13 @@ fn footprint(outcome: &Outcome) -> u64 {
     bytes as u64
 }
 
+/// Leases by their IDs. Cloning it is cheap.
+pub(super) type LeaseTable = OrdMap<LeaseId, Arc<Lease>>;
+
 /// All leases. `table` is the replicated state; the rest is derived from it.
 #[derive(Default)]
 pub(super) struct Leases {
-    table: OrdMap<LeaseId, Arc<Lease>>,
+    table: LeaseTable,
     by_deadline: BTreeSet<(u64, LeaseId)>,
     /// The size of all stored replies.
     bytes: u64,
@@ -98,7 +94,7 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub(super) fn table(&self) -> &OrdMap<LeaseId, Arc<Lease>> {
+    pub(super) fn table(&self) -> &LeaseTable {
         &self.table
     }
 
@@ -147,9 +143,11 @@ impl Leases {
     /// Keeps the outcome of a command of a session for its retries.
     pub(super) fn remember(&mut self, id: LeaseId, seq: u64, outcome: Outcome) {
         if let Some(session) = self.table.get_mut(&id) {
-            let before = session.bytes;
-            Arc::make_mut(session).remember(seq, outcome);
-            self.bytes = self.bytes - before + session.bytes;
+            let session = Arc::make_mut(session);
+            let added = footprint(&outcome);
+            let replaced = session.replies.insert(seq, outcome).as_ref().map_or(0, footprint);
+            session.bytes = session.bytes + added - replaced;
+            self.bytes = self.bytes + added - replaced;
         }
     }
 

@@ -174,16 +174,16 @@ impl Command {
 
 impl Machine {
     pub(super) fn load_status(&self) -> LoadStatus {
-        let LastLoad { attempt, backup, .. } = self.last_load;
+        let LastLoad { attempt, backup, .. } = self.state.last_load;
         let first = self.keys_of_users().next();
         let first_key = Bytes::copy_from_slice(first.unwrap_or_default());
         LoadStatus {
             attempt,
             backup,
-            closed: self.last_load.is_closed(),
+            closed: self.state.last_load.is_closed(),
             has_keys: first.is_some(),
             first_key,
-            read_only: self.is_read_only,
+            read_only: self.state.is_read_only,
         }
     }
 
@@ -195,12 +195,12 @@ impl Machine {
         if attempt == 0 {
             return Err(KvError::Malformed("the attempt of a load must not be 0".to_owned()));
         }
-        let is_current = attempt == self.last_load.attempt;
-        let next_write = self.last_load.next_write;
+        let is_current = attempt == self.state.last_load.attempt;
+        let next_write = self.state.last_load.next_write;
         match step {
             LoadStep::Begin { backup } if !is_current => self.begin_load(attempt, backup)?,
             _ if !is_current => return Err(KvError::LoadReplaced),
-            LoadStep::Read(range) => return Ok(read_range(self.rows.map(), self.time_ms, &range)),
+            LoadStep::Read(range) => return Ok(read_range(self.rows.map(), self.state.time_ms, &range)),
             LoadStep::Write { number, leases, records } if next_write > 0 && number >= next_write => {
                 if number > next_write {
                     return Err(KvError::Malformed(format!("write {next_write} of the load is missing")));
@@ -224,12 +224,12 @@ impl Machine {
 
     fn begin_load(&mut self, attempt: u64, backup: u64) -> Result<(), KvError> {
         if let Some(key) = self.keys_of_users().next()
-            && !self.last_load.is_closed()
+            && !self.state.last_load.is_closed()
         {
             return Err(KvError::NotEmpty { key: Bytes::copy_from_slice(key) });
         }
         // A client that has seen the empty store must not be able to continue a watch past the load.
-        self.revision += u64::from(!self.last_load.is_closed());
+        self.state.revision += u64::from(!self.state.last_load.is_closed());
         self.forget_history();
         for key in self.keys_of_users().map(Key::new).collect::<Vec<_>>() {
             self.rows.replace(key.as_slice(), None);
@@ -238,7 +238,7 @@ impl Machine {
         for lease in leases.filter(|id| self.rows.keys_of_lease(*id).next().is_none()).collect::<Vec<_>>() {
             self.leases.remove(lease);
         }
-        self.last_load = LastLoad { attempt, backup, next_write: 1 };
+        self.state.last_load = LastLoad { attempt, backup, next_write: 1 };
         Ok(())
     }
 
@@ -246,7 +246,8 @@ impl Machine {
         let count = (leases.len() + records.len()) as u64;
         at_most(Limit::TxnOps, "number of loaded records and leases", caps::TXN_OPS, count)?;
         self.leases.check_room_for(leases.len())?;
-        if let Some(LoadedLease { lease, .. }) = leases.iter().find(|loaded| loaded.lease.shard != self.shard)
+        if let Some(LoadedLease { lease, .. }) =
+            leases.iter().find(|loaded| loaded.lease.shard != self.state.shard)
         {
             return Err(KvError::Malformed(format!("the lease {lease} belongs to another shard")));
         }
@@ -268,19 +269,19 @@ impl Machine {
     }
 
     fn write_loaded(&mut self, leases: Vec<LoadedLease>, records: &[Record]) {
-        self.last_load.next_write += 1;
+        self.state.last_load.next_write += 1;
         for LoadedLease { lease: id, ttl_ms, owner } in leases {
-            let mut lease = Lease::new(ttl_ms, 0, self.time_ms);
+            let mut lease = Lease::new(ttl_ms, 0, self.state.time_ms);
             lease.owner = owner;
             self.leases.remove(id);
             self.leases.add(id, lease);
             self.unlimited_effort += RECORD_OVERHEAD;
         }
         for record in records {
-            let row = (record.version > 0).then(|| Row::of_record(record, self.time_ms));
+            let row = (record.version > 0).then(|| Row::of_record(record, self.state.time_ms));
             self.rows.replace(&record.key, row);
             // Reads of the past rely on no record being newer than the store.
-            self.revision = self.revision.max(record.modified);
+            self.state.revision = self.state.revision.max(record.modified);
             self.unlimited_effort += record.payload() as u64 + RECORD_OVERHEAD;
         }
         self.forget_history();
@@ -293,12 +294,12 @@ impl Machine {
         self.renew_all_leases();
         // The history begins before the first revision that is served, so a client that has seen all of the loaded
         // state can continue its watch.
-        self.revision = self.revision.max(after.min(caps::LOADED_REVISION));
+        self.state.revision = self.state.revision.max(after.min(caps::LOADED_REVISION));
         self.forget_history();
-        self.revision += 1;
-        self.history.reach(self.revision);
-        self.last_lease = self.last_lease.max(self.revision);
-        self.last_load.next_write = 0;
+        self.state.revision += 1;
+        self.history.reach(self.state.revision);
+        self.state.last_lease = self.state.last_lease.max(self.state.revision);
+        self.state.last_load.next_write = 0;
         Ok(())
     }
 }

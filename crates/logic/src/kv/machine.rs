@@ -31,25 +31,10 @@ const KEPT_PER_MS: u64 = 100;
 /// The replicated store of one shard. It is deterministic: the same commands at the same indices give the same state
 /// and the same outcomes.
 pub struct Machine {
-    pub(super) shard: ShardId,
-    pub(super) applied: Index,
-    pub(super) revision: Revision,
-    pub(super) time_ms: u64,
+    pub(super) state: ShardState,
     pub(super) rows: Rows,
     pub(super) leases: Leases,
-    /// Whether an entry of feature level [`HISTORY`](features::HISTORY) was applied. Earlier entries have no history,
-    /// each has its own revision, and that is also the number of the lease that it grants.
-    pub(super) has_history: bool,
     pub(super) history: History,
-    /// The feature level whose rules apply; 0 before the first [`Command::UseLevel`].
-    pub(super) level: features::Level,
-    /// The map of the last [`Command::RequireRights`]; 0 if there was none.
-    pub(super) rights: u64,
-    /// The highest number that the shard has chosen for a lease, once it has a history.
-    pub(super) last_lease: u64,
-    pub(super) last_load: LastLoad,
-    /// Whether the last [`Command::SetReadOnly`] has stopped all changes.
-    pub(super) is_read_only: bool,
     pub(super) transactions: Transactions,
     /// What the last entry has done to these transactions.
     pub(super) txn_events: Vec<TxnEvent>,
@@ -71,6 +56,27 @@ pub struct Machine {
     pub(super) unlimited_effort: u64,
     /// The puts that this value has executed, for a metric. It is not replicated.
     pub(super) puts: u64,
+}
+
+/// The part of the replicated state that has a fixed size. A frozen store has a copy of it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ShardState {
+    pub(super) shard: ShardId,
+    pub(super) applied: Index,
+    pub(super) revision: Revision,
+    pub(super) time_ms: u64,
+    /// Whether an entry of feature level [`HISTORY`](features::HISTORY) was applied. Earlier entries have no history,
+    /// each has its own revision, and that is also the number of the lease that it grants.
+    pub(super) has_history: bool,
+    /// The feature level whose rules apply; 0 before the first [`Command::UseLevel`].
+    pub(super) level: features::Level,
+    /// The map of the last [`Command::RequireRights`]; 0 if there was none.
+    pub(super) rights: u64,
+    /// The highest number that the shard has chosen for a lease, once it has a history.
+    pub(super) last_lease: u64,
+    pub(super) last_load: LastLoad,
+    /// Whether the last [`Command::SetReadOnly`] has stopped all changes.
+    pub(super) is_read_only: bool,
 }
 
 /// Statistics of a store, for limits, status and metrics.
@@ -128,19 +134,10 @@ impl Machine {
     /// Creates the empty store of a shard.
     pub fn new(shard: ShardId) -> Machine {
         Machine {
-            shard,
-            applied: 0,
-            revision: 0,
-            time_ms: 0,
+            state: ShardState { shard, ..ShardState::default() },
             rows: Rows::default(),
             leases: Leases::default(),
-            has_history: false,
             history: History::default(),
-            level: 0,
-            rights: 0,
-            last_lease: 0,
-            last_load: LastLoad::default(),
-            is_read_only: false,
             transactions: Transactions::default(),
             txn_events: Vec::new(),
             expiry_paused_until: 0,
@@ -160,15 +157,15 @@ impl Machine {
     /// # Panics
     /// If `index` does not follow [`applied`](Self::applied). No content of `command` causes a panic.
     pub fn apply(&mut self, index: Index, command: LogCommand) -> Outcome {
-        if !self.has_history && command.level() >= features::HISTORY {
+        if !self.state.has_history && command.level() >= features::HISTORY {
             self.start_history(command.level());
             self.close_at_start(&command.command);
         }
         self.skip(index);
-        self.time_ms = self.time_ms.max(command.time_ms);
+        self.state.time_ms = self.state.time_ms.max(command.time_ms);
         self.max_value_bytes = command.max_value_bytes.unwrap_or(u64::MAX).min(caps::VALUE_BYTES);
         // Before the session, which must not store this refusal: the client tries again.
-        if self.last_load.is_closed() && !command.command.passes_load() {
+        if self.state.last_load.is_closed() && !command.command.passes_load() {
             return Err(KvError::Loading);
         }
         self.user = command.user;
@@ -188,10 +185,10 @@ impl Machine {
     /// # Panics
     /// If `index` does not follow [`applied`](Self::applied).
     pub fn skip(&mut self, index: Index) {
-        assert_eq!(index, self.applied + 1, "entries must be applied one by one, in order");
-        self.applied = index;
-        if !self.has_history {
-            self.revision += 1;
+        assert_eq!(index, self.state.applied + 1, "entries must be applied one by one, in order");
+        self.state.applied = index;
+        if !self.state.has_history {
+            self.state.revision += 1;
             self.forget_history();
         }
         self.txn_events.clear();
@@ -203,21 +200,23 @@ impl Machine {
 
     fn start_history(&mut self, level: features::Level) {
         // Each election so far has taken a revision, but an unused store begins with revision 1, as in etcd.
-        let is_unused = self.time_ms == 0 && self.rows.map().is_empty() && self.leases.table().is_empty();
-        if level >= features::RIGHTS && is_unused && self.revision == self.applied {
-            self.revision = self.revision.min(1);
+        let is_unused =
+            self.state.time_ms == 0 && self.rows.map().is_empty() && self.leases.table().is_empty();
+        if level >= features::RIGHTS && is_unused && self.state.revision == self.state.applied {
+            self.state.revision = self.state.revision.min(1);
         }
-        let is_new = self.revision <= 1 && self.rows.map().is_empty();
-        self.has_history = true;
-        self.last_lease = self.revision;
+        let is_new = self.state.revision <= 1 && self.rows.map().is_empty();
+        self.state.has_history = true;
+        self.state.last_lease = self.state.revision;
         // In requests, revision 0 means the current one.
-        self.revision = self.revision.max(1);
-        self.history = History::new(if is_new { 0 } else { self.revision }, self.revision, self.revision);
+        self.state.revision = self.state.revision.max(1);
+        let floor = if is_new { 0 } else { self.state.revision };
+        self.history = History::new(floor, self.state.revision, self.state.revision);
     }
 
     /// Lets the history begin at the current revision.
     pub(super) fn forget_history(&mut self) {
-        self.history = History::new(self.revision, self.revision, self.revision);
+        self.history = History::new(self.state.revision, self.state.revision, self.state.revision);
     }
 
     /// Whether a command may remove so many keys or changes that it should be applied on a thread that may block.
@@ -237,7 +236,7 @@ impl Machine {
             Command::Step(step) => self.txn_of_step(step).is_some_and(|txn| deletes_many(&mut txn.ops())),
             Command::Revoke { lease } => is_many(self.rows.keys_of_lease(*lease)),
             Command::Advance => {
-                let due = self.leases.due(self.time_ms.max(*time_ms)).take(caps::EXPIRIES);
+                let due = self.leases.due(self.state.time_ms.max(*time_ms)).take(caps::EXPIRIES);
                 is_many(due.flat_map(|lease| self.rows.keys_of_lease(lease)))
             }
             Command::Compact { below } => self.history.journal().position_after(*below) > QUICK_REMOVALS,
@@ -258,7 +257,7 @@ impl Machine {
 
     /// Whether the history loses the keys of the cluster itself when the store moves to this level.
     fn ends_reserved_history(&self, level: features::Level) -> bool {
-        self.level < features::RIGHTS && level >= features::RIGHTS
+        self.state.level < features::RIGHTS && level >= features::RIGHTS
     }
 
     /// Returns the keys that have changed within the history. Cloning it is cheap.
@@ -268,7 +267,7 @@ impl Machine {
 
     /// Returns the last index that was applied or skipped; initially 0.
     pub fn applied(&self) -> Index {
-        self.applied
+        self.state.applied
     }
 
     /// Returns statistics, in constant time.
@@ -277,15 +276,15 @@ impl Machine {
             keys: self.rows.keys(),
             bytes: self.rows.bytes() + self.leases.bytes() + self.transactions.bytes(),
             leases: self.leases.table().len() as u64,
-            time_ms: self.time_ms,
-            revision: self.revision,
-            oldest_revision: if self.has_history { self.history.oldest() } else { 0 },
+            time_ms: self.state.time_ms,
+            revision: self.state.revision,
+            oldest_revision: if self.state.has_history { self.history.oldest() } else { 0 },
             history_bytes: self.history.bytes(),
-            is_closed: self.last_load.is_closed(),
-            level: self.level,
+            is_closed: self.state.last_load.is_closed(),
+            level: self.state.level,
             sessions: self.leases.sessions(),
-            rights: self.rights,
-            is_read_only: self.is_read_only,
+            rights: self.state.rights,
+            is_read_only: self.state.is_read_only,
         }
     }
 
@@ -304,7 +303,7 @@ impl Machine {
     /// Returns the log time at which the next key or lease expires, if any does. If it is not after
     /// [`Stats::time_ms`], something has expired and will be removed by an [`Advance`](Command::Advance).
     pub fn next_deadline(&self) -> Option<u64> {
-        if self.last_load.is_closed() || self.is_read_only {
+        if self.state.last_load.is_closed() || self.state.is_read_only {
             return None;
         }
         let key = self.rows.next_deadline();
@@ -329,7 +328,7 @@ impl Machine {
             let suffix = format!("//{lease}");
             let Some(name) = key.as_slice().strip_suffix(suffix.as_bytes()) else { continue };
             let Some(row) = self.rows.get(key.as_slice()) else { continue };
-            let Record { created, value, .. } = row.record(self.time_ms, false);
+            let Record { created, value, .. } = row.record(self.state.time_ms, false);
             let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned();
             let held = HeldLock { token: created, lease, owner: text(&value), waiting: 0 };
             let Some(known) = locks.get_mut(&text(name)) else {
@@ -349,7 +348,7 @@ impl Machine {
     fn remove_expired(&mut self) {
         let mut removed = 0;
         let mut kept = 0;
-        let now_ms = self.time_ms;
+        let now_ms = self.state.time_ms;
         let mut is_free = |is_kept: bool| {
             kept += u64::from(is_kept);
             !is_kept
@@ -410,20 +409,21 @@ impl Machine {
             return Renewal::Denied(error.to_string());
         }
         self.leases
-            .renew(lease, self.time_ms, 0)
+            .renew(lease, self.state.time_ms, 0)
             .map_or(Renewal::Expired, |found| Renewal::TtlMs(found.ttl_ms))
     }
 
     fn execute_once(&mut self, stamp: Stamp, command: Command) -> Outcome {
         let is_session = self.leases.table().get(&stamp.session).is_some_and(|lease| lease.window > 0);
         // Another user may have chosen the ID of an expired session for a lease.
-        if is_session || !self.has_history {
+        if is_session || !self.state.has_history {
             self.check_owner(stamp.session)?;
         }
         if !is_session {
             return Err(KvError::SessionExpired);
         }
-        let session = self.leases.renew(stamp.session, self.time_ms, stamp.acked_below).expect("it exists");
+        let session =
+            self.leases.renew(stamp.session, self.state.time_ms, stamp.acked_below).expect("it exists");
         // Renewing or revoking the session itself is idempotent, so it needs no sequence number and does not count for
         // the window: a client with a full window can still acknowledge replies.
         if matches!(command, Command::Renew { lease } | Command::Revoke { lease } if lease == stamp.session) {
@@ -459,7 +459,7 @@ impl Machine {
             Command::Txn(txn) => self.txn(&txn)?,
             Command::Grant { ttl_ms, window } => self.grant(None, ttl_ms, window)?,
             Command::GrantWithId { lease, ttl_ms } => self.grant(Some(lease), ttl_ms, 0)?,
-            Command::Renew { lease } => match self.leases.renew(lease, self.time_ms, 0) {
+            Command::Renew { lease } => match self.leases.renew(lease, self.state.time_ms, 0) {
                 Some(found) => OpResult::Lease { lease, ttl_ms: found.ttl_ms, window: found.window },
                 None => return Err(KvError::LeaseExpired),
             },
@@ -476,7 +476,7 @@ impl Machine {
                 self.effort += self.end_lease(lease) as u64 * RECORD_OVERHEAD;
                 OpResult::Done
             }
-            Command::Advance if self.is_read_only => OpResult::Done,
+            Command::Advance if self.state.is_read_only => OpResult::Done,
             Command::SetReadOnly { on } => {
                 self.set_read_only(on)?;
                 OpResult::Done
@@ -487,35 +487,35 @@ impl Machine {
             }
             Command::RaiseRevision { to } => {
                 let to = to.min(caps::RAISED_REVISION);
-                if self.has_history {
-                    self.last_lease = self.last_lease.max(to);
+                if self.state.has_history {
+                    self.state.last_lease = self.state.last_lease.max(to);
                 }
-                if self.level >= features::TRANSACTIONS {
+                if self.state.level >= features::TRANSACTIONS {
                     self.transactions.recover(to);
                 }
                 // The revisions in between may have had other changes in the cluster that was lost.
-                if to > self.revision {
-                    self.revision = to;
+                if to > self.state.revision {
+                    self.state.revision = to;
                     self.forget_history();
                 }
                 OpResult::Done
             }
             Command::Load { attempt, step } => self.load(attempt, *step)?,
-            Command::Compact { below } => OpResult::Compacted(self.history.compact(below, self.level)?),
+            Command::Compact { below } => OpResult::Compacted(self.history.compact(below, self.state.level)?),
             Command::UseLevel { .. } => {
                 if self.ends_reserved_history(command.level()) {
                     self.history.forget_reserved();
                 }
-                self.level = self.level.max(command.level());
+                self.state.level = self.state.level.max(command.level());
                 OpResult::Done
             }
-            Command::RequireRights { .. } if self.level < features::RIGHTS => {
+            Command::RequireRights { .. } if self.state.level < features::RIGHTS => {
                 return Err(KvError::Deferred(
                     "changes of rights before the shard has their level".to_owned(),
                 ));
             }
             Command::RequireRights { map } => {
-                self.rights = self.rights.max(map);
+                self.state.rights = self.state.rights.max(map);
                 OpResult::Done
             }
             Command::LimitHistory { bytes } => {
@@ -523,17 +523,17 @@ impl Machine {
                 OpResult::Done
             }
         };
-        Ok(Reply { revision: self.revision, result })
+        Ok(Reply { revision: self.state.revision, result })
     }
 
     /// Returns an ID that the shard has never chosen, and that no client has chosen for an existing lease.
     fn next_lease(&mut self) -> LeaseId {
-        if !self.has_history {
-            return LeaseId { shard: self.shard, revision: self.revision };
+        if !self.state.has_history {
+            return LeaseId { shard: self.state.shard, revision: self.state.revision };
         }
         loop {
-            self.last_lease += 1;
-            let lease = LeaseId { shard: self.shard, revision: self.last_lease };
+            self.state.last_lease += 1;
+            let lease = LeaseId { shard: self.state.shard, revision: self.state.last_lease };
             if !self.leases.table().contains_key(&lease) {
                 return lease;
             }
@@ -544,8 +544,9 @@ impl Machine {
     fn grant(&mut self, chosen: Option<LeaseId>, ttl_ms: u64, window: u32) -> Result<OpResult, KvError> {
         self.leases.check_room_for(1)?;
         let lease = match chosen {
-            Some(lease) if lease.shard != self.shard || lease.revision == 0 => {
-                let text = format!("{lease} is not a valid lease ID; use {}:N, with N above 0", self.shard.0);
+            Some(lease) if lease.shard != self.state.shard || lease.revision == 0 => {
+                let text =
+                    format!("{lease} is not a valid lease ID; use {}:N, with N above 0", self.state.shard.0);
                 return Err(KvError::Malformed(text));
             }
             Some(lease) if self.leases.table().contains_key(&lease) => {
@@ -555,7 +556,7 @@ impl Machine {
             None => self.next_lease(),
         };
         let window = window.min(caps::SESSION_WINDOW);
-        let mut granted = Lease::new(ttl_ms, window, self.time_ms);
+        let mut granted = Lease::new(ttl_ms, window, self.state.time_ms);
         granted.owner = if window > 0 || !self.restrictions.shares_leases { self.user.clone() } else { None };
         self.leases.add(lease, granted);
         Ok(OpResult::Lease { lease, ttl_ms, window })

@@ -3,15 +3,13 @@
 //! Replies are limited in bytes and records, and contain the key at which to continue.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use imbl::OrdMap;
 
 use super::changes::Found;
 use super::history::Past;
 use super::key::Key;
-use super::lease::Lease;
+use super::lease::{Lease, LeaseTable};
 use super::limits::caps;
 use super::machine::Machine;
 use super::op::{KvError, LeaseId, LeaseStatus, Op, OpResult, Outcome, Range, Record, Reply};
@@ -53,9 +51,9 @@ impl Machine {
 
     fn read_within(&self, op: &Op, steps: u64) -> Option<Outcome> {
         let result = match op {
-            _ if self.last_load.is_closed() && !op.passes_load() => Err(KvError::Loading),
+            _ if self.state.last_load.is_closed() && !op.passes_load() => Err(KvError::Loading),
             Op::Get { key } => Ok(self.get(key)),
-            Op::Range(range) => Ok(read_range(self.rows.map(), self.time_ms, range)),
+            Op::Range(range) => Ok(read_range(self.rows.map(), self.state.time_ms, range)),
             Op::Select(select) if steps == QUICK_STEPS && self.source().needs_sortings(select) => {
                 return None;
             }
@@ -66,20 +64,20 @@ impl Machine {
             },
             Op::Changes(changes) => self.source().changes(changes, Found::MANY),
             Op::Lease { lease, keys } => Ok(self.read_lease(*lease, keys.as_deref())),
-            Op::Leases { after } => Ok(list_leases(self.leases.table(), self.time_ms, *after)),
+            Op::Leases { after } => Ok(list_leases(self.leases.table(), self.state.time_ms, *after)),
             Op::LoadStatus => Ok(OpResult::LoadStatus(Box::new(self.load_status()))),
             Op::Moment { .. } => Err(KvError::Malformed("a moment must be part of a transaction".to_owned())),
             _ => Err(KvError::Malformed("the operation is not a read".to_owned())),
         };
-        Some(result.map(|result| Reply { revision: self.revision, result }))
+        Some(result.map(|result| Reply { revision: self.state.revision, result }))
     }
 
     pub(super) fn source(&self) -> Source<'_> {
-        Source { rows: self.rows.map(), history: &self.history, time_ms: self.time_ms }
+        Source { rows: self.rows.map(), history: &self.history, time_ms: self.state.time_ms }
     }
 
     fn read_lease(&self, id: LeaseId, keys: Option<&Range>) -> OpResult {
-        let status = self.leases.table().get(&id).map(|lease| lease_status(id, lease, self.time_ms));
+        let status = self.leases.table().get(&id).map(|lease| lease_status(id, lease, self.state.time_ms));
         let Some(range) = keys else {
             return OpResult::LeaseStatus { status, records: Vec::new(), next: Bytes::new() };
         };
@@ -87,7 +85,7 @@ impl Machine {
             *lease == id && (range.end.is_empty() || *key.as_slice() < *range.end)
         };
         let keys = self.rows.leased_from_key(id, &range.start).take_while(is_within);
-        let mut page = Page::new(&Range { keys_only: true, ..range.clone() }, self.time_ms);
+        let mut page = Page::new(&Range { keys_only: true, ..range.clone() }, self.state.time_ms);
         let next =
             keys.filter_map(|(_, key)| self.rows.get(key.as_slice())).find(|row| !page.add((*row).into()));
         let next = next.map_or_else(Bytes::new, |row| Bytes::copy_from_slice(row.key()));
@@ -95,7 +93,7 @@ impl Machine {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> OpResult {
-        let found = self.rows.get(key).map(|row| row.record(self.time_ms, false));
+        let found = self.rows.get(key).map(|row| row.record(self.state.time_ms, false));
         OpResult::Record(found.or_else(|| mutant!(HidesMissingKeys).then(Record::default)))
     }
 }
@@ -107,11 +105,7 @@ fn lease_status(id: LeaseId, lease: &Lease, time_ms: u64) -> LeaseStatus {
 }
 
 /// Returns the next page of the leases that are not sessions.
-pub(super) fn list_leases(
-    table: &OrdMap<LeaseId, Arc<Lease>>,
-    time_ms: u64,
-    after: Option<LeaseId>,
-) -> OpResult {
+pub(super) fn list_leases(table: &LeaseTable, time_ms: u64, after: Option<LeaseId>) -> OpResult {
     let all = table.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
     let mut all =
         all.filter(|(_, lease)| lease.window == 0).map(|(id, lease)| lease_status(*id, lease, time_ms));

@@ -31,7 +31,7 @@ impl Command {
 
 impl Machine {
     pub(super) fn check_writable(&self, command: &Command) -> Result<(), KvError> {
-        if !self.is_read_only || mutant!(WritesWhileReadOnly) {
+        if !self.state.is_read_only || mutant!(WritesWhileReadOnly) {
             return Ok(());
         }
         let is_session = |id| self.leases.table().get(&id).is_some_and(|lease| lease.window > 0);
@@ -44,20 +44,20 @@ impl Machine {
 
     pub(super) fn set_read_only(&mut self, on: bool) -> Result<(), KvError> {
         // Snapshots keep the switch beside the level.
-        if self.level < crate::features::PROGRESS {
+        if self.state.level < crate::features::PROGRESS {
             return Err(KvError::Deferred("requests before the shard has their level".to_owned()));
         }
-        if self.is_read_only && !on {
+        if self.state.is_read_only && !on {
             self.renew_all_leases();
         }
-        self.is_read_only = on;
+        self.state.is_read_only = on;
         Ok(())
     }
 
     /// Gives all leases their full time, after a time in which no client could renew them.
     pub(super) fn renew_all_leases(&mut self) {
         for lease in self.leases.table().keys().copied().collect::<Vec<_>>() {
-            self.leases.renew(lease, self.time_ms, 0);
+            self.leases.renew(lease, self.state.time_ms, 0);
         }
     }
 }

@@ -98,7 +98,8 @@ impl Machine {
     /// Checks that a client's command was judged by the last change of rights before it in the log. A transaction over
     /// several shards is judged once, where it begins.
     pub(super) fn check_judged(&self, command: &Command) -> Result<(), KvError> {
-        if self.restrictions.judged_by >= self.rights || self.user.is_none() || mutant!(IgnoresRightsNumber) {
+        let is_current = self.restrictions.judged_by >= self.state.rights;
+        if is_current || self.user.is_none() || mutant!(IgnoresRightsNumber) {
             return Ok(());
         }
         match command.step() {
@@ -111,7 +112,7 @@ impl Machine {
 
     /// Whether the key is the entry of a lease in the queue of a lock that the user may take.
     fn may_leave_queue(&self, key: &[u8], lease: LeaseId, prefixes: &BTreeSet<String>) -> bool {
-        if self.level < features::RIGHTS {
+        if self.state.level < features::RIGHTS {
             return begins_with_any(key, prefixes);
         }
         let entry = format!("//{lease}");

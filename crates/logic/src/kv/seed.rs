@@ -1,7 +1,7 @@
 //! Builds a store from records and leases that no log of this shard has written.
 
 use super::lease::Lease;
-use super::machine::Machine;
+use super::machine::{Machine, ShardState};
 use super::op::{LeaseId, Outcome, Record, Revision};
 use super::row::Row;
 use crate::ids::{Index, ShardId};
@@ -23,17 +23,15 @@ impl Seed {
     /// Starts an empty store with this applied index, revision and log time.
     pub fn new(shard: ShardId, applied: Index, revision: Revision, time_ms: u64) -> Seed {
         let mut machine = Machine::new(shard);
-        machine.applied = applied;
-        machine.revision = revision;
-        machine.time_ms = time_ms;
+        machine.state = ShardState { applied, revision, time_ms, ..machine.state };
         machine.forget_history();
         Seed(machine)
     }
 
     /// Lets the history begin at the revision of the store, which then counts changes instead of entries.
     pub fn with_history(mut self) -> Seed {
-        self.0.has_history = true;
-        self.0.last_lease = self.0.revision;
+        self.0.state.has_history = true;
+        self.0.state.last_lease = self.0.state.revision;
         self
     }
 
@@ -43,10 +41,10 @@ impl Seed {
     /// If the lease exists, or the shard could grant it again.
     pub fn add_lease(&mut self, id: LeaseId, ttl_ms: u64, left_ms: u64, session: Option<SeedSession>) {
         assert!(
-            self.0.has_history || id.revision <= self.0.revision,
+            self.0.state.has_history || id.revision <= self.0.state.revision,
             "the lease {id} must be older than the store"
         );
-        let renewed_ms = self.0.time_ms.saturating_add(left_ms).saturating_sub(ttl_ms);
+        let renewed_ms = self.0.state.time_ms.saturating_add(left_ms).saturating_sub(ttl_ms);
         let session = session.unwrap_or(SeedSession { window: 0, acked_below: 1, replies: Vec::new() });
         let mut lease = Lease::new(ttl_ms, session.window, renewed_ms);
         lease.acked_below = session.acked_below;
@@ -61,7 +59,7 @@ impl Seed {
         if self.0.rows.get(&record.key).is_some() {
             return false;
         }
-        self.0.rows.replace(&record.key, Some(Row::of_record(record, self.0.time_ms)));
+        self.0.rows.replace(&record.key, Some(Row::of_record(record, self.0.state.time_ms)));
         true
     }
 

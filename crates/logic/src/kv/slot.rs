@@ -145,7 +145,10 @@ impl Sharding {
 
     /// Returns the shard of a condition, or `None` if it concerns all shards.
     pub(super) fn shard_of_compare(self, compare: &Compare) -> Option<ShardId> {
-        self.shard_of_slot(|| compare.slot())
+        if compare.range_end.is_empty() {
+            return Some(self.shard_of(&compare.key));
+        }
+        self.shard_of_slot(|| slot_between(&compare.key, &compare.range_end))
     }
 
     fn shard_of_slot(self, slot: impl FnOnce() -> Option<u16>) -> Option<ShardId> {
@@ -179,17 +182,6 @@ impl Op {
         match self.bounds() {
             Some((start, end)) => slot_between(start, end),
             None => Some(slot_of(self.key())),
-        }
-    }
-}
-
-impl Compare {
-    /// The slot of its keys; `None` when they may have several.
-    fn slot(&self) -> Option<u16> {
-        if self.range_end.is_empty() {
-            Some(slot_of(&self.key))
-        } else {
-            slot_between(&self.key, &self.range_end)
         }
     }
 }

@@ -3,20 +3,18 @@
 use std::iter;
 use std::sync::Arc;
 
-use imbl::OrdMap;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::{
     ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, LEVEL, MAGIC, PREFIX,
     RECORD, REPLY, TXN, WHOLE,
 };
-use crate::features::Level;
-use crate::ids::{Index, ShardId};
+use crate::ids::Index;
 use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
-use crate::kv::lease::Lease;
+use crate::kv::lease::{Lease, LeaseTable};
 use crate::kv::load::LastLoad;
-use crate::kv::machine::Machine;
+use crate::kv::machine::{Machine, ShardState};
 use crate::kv::op::{KvError, LeaseId, Outcome, Range, Reply, Revision, Select};
 use crate::kv::read::{list_leases, read_range};
 use crate::kv::row::Row;
@@ -30,20 +28,11 @@ use crate::kv::two_phase::Transactions;
 /// it. Dropping the last copy of a large state takes a while, so drop it on the thread that writes it.
 #[derive(Clone)]
 pub struct Frozen {
-    shard: ShardId,
-    applied: Index,
-    revision: Revision,
-    time_ms: u64,
+    state: ShardState,
     rows: Tree,
     rows_digest: u128,
-    leases: OrdMap<LeaseId, Arc<Lease>>,
-    has_history: bool,
+    leases: LeaseTable,
     history: History,
-    level: Level,
-    rights: u64,
-    is_read_only: bool,
-    last_lease: u64,
-    last_load: LastLoad,
     transactions: Transactions,
     puts: u64,
 }
@@ -53,20 +42,11 @@ impl Machine {
     /// microsecond, whatever the size; afterwards, the first change to each shared node of the map copies that node.
     pub fn freeze(&self) -> Frozen {
         Frozen {
-            shard: self.shard,
-            applied: self.applied,
-            revision: self.revision,
-            time_ms: self.time_ms,
+            state: self.state,
             rows: self.rows.map().clone(),
             rows_digest: self.rows.digest(),
             leases: self.leases.table().clone(),
-            has_history: self.has_history,
             history: self.history.clone(),
-            level: self.level,
-            rights: self.rights,
-            is_read_only: self.is_read_only,
-            last_lease: self.last_lease,
-            last_load: self.last_load,
             transactions: self.transactions.clone(),
             puts: self.puts,
         }
@@ -77,7 +57,7 @@ impl Frozen {
     /// The index of the last applied entry.
     #[doc(hidden)]
     pub fn applied(&self) -> Index {
-        self.applied
+        self.state.applied
     }
 
     /// The number of puts that the machine has executed since it was created or restored.
@@ -88,7 +68,7 @@ impl Frozen {
 
     /// Returns the revision of the copy.
     pub fn revision(&self) -> Revision {
-        self.revision
+        self.state.revision
     }
 
     /// Returns the number of keys, and that of leases and sessions.
@@ -99,7 +79,7 @@ impl Frozen {
 
     /// Reads a range from the copy, like [`Machine::read`].
     pub fn range(&self, range: &Range) -> Reply {
-        Reply { revision: self.revision, result: read_range(&self.rows, self.time_ms, range) }
+        Reply { revision: self.state.revision, result: read_range(&self.rows, self.state.time_ms, range) }
     }
 
     /// Lists the leases of the copy, like [`Machine::read`].
@@ -107,10 +87,11 @@ impl Frozen {
     /// # Errors
     /// [`KvError::Loading`] if the store was closed.
     pub fn leases_after(&self, after: Option<LeaseId>) -> Outcome {
-        if self.last_load.is_closed() {
+        if self.state.last_load.is_closed() {
             return Err(KvError::Loading);
         }
-        Ok(Reply { revision: self.revision, result: list_leases(&self.leases, self.time_ms, after) })
+        let result = list_leases(&self.leases, self.state.time_ms, after);
+        Ok(Reply { revision: self.state.revision, result })
     }
 
     /// Executes a selection on the copy, like [`Machine::read`].
@@ -126,14 +107,14 @@ impl Frozen {
     #[doc(hidden)]
     pub fn select_with(&self, select: &Select, sortings: &mut Sortings) -> Outcome {
         match sortings.select(self.source(), select) {
-            Ok(result) => Ok(Reply { revision: self.revision, result }),
+            Ok(result) => Ok(Reply { revision: self.state.revision, result }),
             Err(Stop::Rejected(error)) => Err(error),
             Err(Stop::TooLong) => unreachable!("no read takes that long"),
         }
     }
 
     pub(in crate::kv) fn source(&self) -> Source<'_> {
-        Source { rows: &self.rows, history: &self.history, time_ms: self.time_ms }
+        Source { rows: &self.rows, history: &self.history, time_ms: self.state.time_ms }
     }
 
     /// Returns the hash of the state, which is that of [`Machine::hash`] when the copy was taken.
@@ -141,11 +122,11 @@ impl Frozen {
         let mut hasher = Xxh3::new();
         let mut item = Vec::new();
         put_header(&mut item, self);
-        if self.has_history {
+        if self.state.has_history {
             put_history(&mut item, self);
             item.extend_from_slice(&self.history.digest().to_le_bytes());
         }
-        if self.level > 0 {
+        if self.state.level > 0 {
             put_level(&mut item, self);
         }
         hasher.update(&item);
@@ -180,8 +161,8 @@ impl Frozen {
             Item::Encoded(tag, body)
         };
         iter::once(encoded(HEADER, put_header))
-            .chain(self.has_history.then(|| encoded(HISTORY, put_history)))
-            .chain((self.level > 0).then(|| encoded(LEVEL, put_level)))
+            .chain(self.state.has_history.then(|| encoded(HISTORY, put_history)))
+            .chain((self.state.level > 0).then(|| encoded(LEVEL, put_level)))
             .chain(self.transactions.items().map(|body| Item::Encoded(TXN, body)))
             .chain(leases)
             .chain(self.rows.values().map(Item::Record))
@@ -263,30 +244,30 @@ impl Item<'_> {
 fn put_header(out: &mut Vec<u8>, frozen: &Frozen) {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&FORMAT.to_le_bytes());
-    out.extend_from_slice(&frozen.shard.0.to_le_bytes());
-    out.extend_from_slice(&frozen.applied.to_le_bytes());
-    out.extend_from_slice(&frozen.time_ms.to_le_bytes());
+    out.extend_from_slice(&frozen.state.shard.0.to_le_bytes());
+    out.extend_from_slice(&frozen.state.applied.to_le_bytes());
+    out.extend_from_slice(&frozen.state.time_ms.to_le_bytes());
     // Programs that do not know `RaiseRevision` expect no revision here.
-    if frozen.revision != frozen.applied {
-        out.extend_from_slice(&frozen.revision.to_le_bytes());
+    if frozen.state.revision != frozen.state.applied {
+        out.extend_from_slice(&frozen.state.revision.to_le_bytes());
     }
 }
 
 fn put_level(out: &mut Vec<u8>, frozen: &Frozen) {
-    out.extend_from_slice(&frozen.level.to_le_bytes());
-    if frozen.rights > 0 || frozen.is_read_only {
-        out.extend_from_slice(&frozen.rights.to_le_bytes());
+    out.extend_from_slice(&frozen.state.level.to_le_bytes());
+    if frozen.state.rights > 0 || frozen.state.is_read_only {
+        out.extend_from_slice(&frozen.state.rights.to_le_bytes());
     }
-    if frozen.is_read_only {
+    if frozen.state.is_read_only {
         out.extend_from_slice(&1_u32.to_le_bytes());
     }
 }
 
 fn put_history(out: &mut Vec<u8>, frozen: &Frozen) {
-    for number in [frozen.last_lease, frozen.history.journal().floor(), frozen.history.oldest()] {
+    for number in [frozen.state.last_lease, frozen.history.journal().floor(), frozen.history.oldest()] {
         out.extend_from_slice(&number.to_le_bytes());
     }
-    let LastLoad { attempt, backup, next_write } = frozen.last_load;
+    let LastLoad { attempt, backup, next_write } = frozen.state.last_load;
     if attempt != 0 {
         out.extend_from_slice([attempt, backup, next_write].map(u64::to_le_bytes).as_flattened());
     }

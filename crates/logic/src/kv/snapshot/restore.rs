@@ -121,7 +121,9 @@ impl Restorer {
             return Err(format!("it has the number {found}"));
         }
         while !reader.0.is_empty() {
-            let (tag, body) = reader.item()?;
+            let [tag] = reader.array()?;
+            let length = reader.u32()? as usize;
+            let body = reader.0.split_off(..length).ok_or("a truncated item")?;
             self.item(tag, Reader(body))?;
         }
         Ok(())
@@ -139,12 +141,12 @@ impl Restorer {
                     return Err("an unsupported format version".to_owned());
                 }
                 let shard = ShardId(body.u32()?);
-                if shard != machine.shard {
-                    return Err(format!("it belongs to shard {shard}, not to {}", machine.shard));
+                if shard != machine.state.shard {
+                    return Err(format!("it belongs to shard {shard}, not to {}", machine.state.shard));
                 }
-                machine.applied = body.u64()?;
-                machine.time_ms = body.u64()?;
-                machine.revision = if body.0.is_empty() { machine.applied } else { body.u64()? };
+                machine.state.applied = body.u64()?;
+                machine.state.time_ms = body.u64()?;
+                machine.state.revision = if body.0.is_empty() { machine.state.applied } else { body.u64()? };
                 machine.forget_history();
                 Previous::Header
             }
@@ -153,28 +155,28 @@ impl Restorer {
                 let last_lease = body.u64()?;
                 let floor = body.u64()?;
                 let oldest = body.u64()?;
-                if floor > oldest || oldest == 0 || oldest > machine.revision {
+                if floor > oldest || oldest == 0 || oldest > machine.state.revision {
                     return Err("a history outside the revisions".to_owned());
                 }
-                machine.has_history = true;
-                machine.last_lease = last_lease;
-                machine.history = History::new(floor, oldest, machine.revision);
+                machine.state.has_history = true;
+                machine.state.last_lease = last_lease;
+                machine.history = History::new(floor, oldest, machine.state.revision);
                 if !body.0.is_empty() {
-                    machine.last_load =
+                    machine.state.last_load =
                         LastLoad { attempt: body.u64()?, backup: body.u64()?, next_write: body.u64()? };
                 }
                 Previous::History
             }
-            (LEVEL, Previous::History) if machine.level == 0 => {
-                machine.level = body.u32()?;
-                if !(REPLICAS..=NEWEST).contains(&machine.level) {
-                    return Err(format!("it has the unsupported feature level {}", machine.level));
+            (LEVEL, Previous::History) if machine.state.level == 0 => {
+                machine.state.level = body.u32()?;
+                if !(REPLICAS..=NEWEST).contains(&machine.state.level) {
+                    return Err(format!("it has the unsupported feature level {}", machine.state.level));
                 }
                 if !body.0.is_empty() {
-                    machine.rights = body.u64()?;
+                    machine.state.rights = body.u64()?;
                 }
                 if !body.0.is_empty() {
-                    machine.is_read_only = body.u32()? != 0;
+                    machine.state.is_read_only = body.u32()? != 0;
                 }
                 Previous::History
             }
@@ -182,11 +184,11 @@ impl Restorer {
                 machine.transactions.restore(std::mem::take(&mut body.0)).ok_or("an invalid transaction")?;
                 Previous::History
             }
-            (CHANGE, _) if machine.has_history => {
+            (CHANGE, _) if machine.state.has_history => {
                 let revision = body.u64()?;
                 let first = machine.history.journal().floor().saturating_add(1);
                 let lowest = self.changes.last().map_or(first, |last| last.revision);
-                if revision < lowest || revision > machine.revision {
+                if revision < lowest || revision > machine.state.revision {
                     return Err("the changes are out of order".to_owned());
                 }
                 let (key, old) = body.state()?;
@@ -198,7 +200,8 @@ impl Restorer {
             (LEASE, previous @ (Previous::Header | Previous::History | Previous::Lease(..))) => {
                 let id = LeaseId { shard: ShardId(body.u32()?), revision: body.u64()? };
                 // Without a history, the IDs of this shard contain its revision, so none can exceed the current one.
-                if !machine.has_history && id.shard == machine.shard && id.revision > machine.revision {
+                let is_ahead = id.shard == machine.state.shard && id.revision > machine.state.revision;
+                if is_ahead && !machine.state.has_history {
                     return Err("a lease ID above the revision".to_owned());
                 }
                 if matches!(previous, Previous::Lease(before, _) if *before >= id) {
@@ -243,7 +246,7 @@ impl Restorer {
 
 struct Reader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl Reader<'_> {
     fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
         let (array, rest) = self.0.split_first_chunk::<N>().ok_or("a truncated item")?;
         self.0 = rest;
@@ -269,12 +272,5 @@ impl<'a> Reader<'a> {
         let row = Row::from_body(std::mem::take(&mut self.0)).ok_or("an invalid record")?;
         let key = Key::new(row.key());
         Ok((key, if let Some(length) = length { State::Prefix(row, length) } else { State::Whole(row) }))
-    }
-
-    fn item(&mut self) -> Result<(u8, &'a [u8]), &'static str> {
-        let [tag] = self.array()?;
-        let length = self.u32()? as usize;
-        let body = self.0.split_off(..length).ok_or("a truncated item")?;
-        Ok((tag, body))
     }
 }

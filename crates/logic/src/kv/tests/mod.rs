@@ -95,7 +95,7 @@ impl Rig {
 }
 
 pub(super) fn restored(machine: &Machine, chunk_bytes: usize) -> Machine {
-    let mut restorer = Restorer::new(machine.shard);
+    let mut restorer = Restorer::new(machine.state.shard);
     for chunk in machine.freeze().chunks(chunk_bytes) {
         restorer = restorer.chunk(&chunk).expect("the chunk is valid");
     }

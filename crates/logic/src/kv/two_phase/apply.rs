@@ -58,7 +58,7 @@ impl Machine {
     /// Returns the operations that a step may execute.
     pub(in crate::kv) fn txn_of_step<'a>(&'a self, step: &'a Step) -> Option<&'a Txn> {
         let id = match step {
-            Step::Decide { number, .. } => TxnId { home: self.shard, number: *number },
+            Step::Decide { number, .. } => TxnId { home: self.state.shard, number: *number },
             Step::Finish { id, .. } => *id,
             step => return step.txn(),
         };
@@ -84,7 +84,7 @@ impl Machine {
                 if self.needs_keys(attempt.id) {
                     self.check_free(self.transactions.blocker(&claims), |_| claims.clone())?;
                 }
-                let held = Held { attempt, since_ms: self.time_ms, part, lapse_ms };
+                let held = Held { attempt, since_ms: self.state.time_ms, part, lapse_ms };
                 return Ok(OpResult::Vote(Box::new(self.prepare(held, &claims)?)));
             }
             Step::Release { id } => return Ok(OpResult::Vote(Box::new(self.release_early(id)))),
@@ -92,7 +92,7 @@ impl Machine {
                 self.transactions.observe(clock);
                 self.decide(number, decision);
             }
-            Step::Finish { id, branch, over_below } if id.home != self.shard => {
+            Step::Finish { id, branch, over_below } if id.home != self.state.shard => {
                 self.transactions.observe(id.number);
                 self.finish(id, branch);
                 // The home has finished all its commits below that number here, so what is left there was aborted.
@@ -109,12 +109,13 @@ impl Machine {
 
     fn set_open(&mut self, number: u64, open: Open) {
         self.transactions.add_open(number, open);
-        self.txn_events.push(TxnEvent::Changed(TxnId { home: self.shard, number }));
+        self.txn_events.push(TxnEvent::Changed(TxnId { home: self.state.shard, number }));
     }
 
     /// Opens an attempt whose number is also its age. Without a request, the attempt is aborted.
     fn open_first_attempt(&mut self, number: u64, others: Vec<ShardId>, request: Option<Request>) {
-        let open = Open { age: number, since_ms: self.time_ms, others, request, branch: Resolution::Abort };
+        let open =
+            Open { age: number, since_ms: self.state.time_ms, others, request, branch: Resolution::Abort };
         self.set_open(number, open);
     }
 
@@ -124,7 +125,7 @@ impl Machine {
     }
 
     fn begin(&mut self, mut request: Request, reserve: bool) -> Result<(), KvError> {
-        let home = self.shard;
+        let home = self.state.shard;
         check_size(&request.txn)?;
         request.split(home).check()?;
         let known = &self.transactions;
@@ -143,7 +144,7 @@ impl Machine {
         let claims = Claim::of_txn(&part);
         let mut vote = None;
         if reserve && self.needs_no_wait(attempt.id, &claims) {
-            let held = Held { attempt, since_ms: self.time_ms, part, lapse_ms: request.lapse_ms };
+            let held = Held { attempt, since_ms: self.state.time_ms, part, lapse_ms: request.lapse_ms };
             vote = self.reserve(held, &claims).ok();
         }
         if vote.is_none() {
@@ -166,7 +167,7 @@ impl Machine {
     /// Whether an attempt is neither prepared nor over.
     fn needs_keys(&self, id: TxnId) -> bool {
         !self.transactions.held.contains_key(&id)
-            && (!self.transactions.is_over(id, self.shard) || mutant!(LatePrepareReserves))
+            && (!self.transactions.is_over(id, self.state.shard) || mutant!(LatePrepareReserves))
     }
 
     /// Prepares a part that no reservation blocks, or votes again.
@@ -189,13 +190,13 @@ impl Machine {
         if known.has_parts()
             && exceeds_limits(known.held_bytes + footprint(&new.part), known.claims.ranges(), claims)
         {
-            return Err(KvError::Deferred(format!("reserved keys of shard {}", self.shard.0)));
+            return Err(KvError::Deferred(format!("reserved keys of shard {}", self.state.shard.0)));
         }
         self.check_not_overdue(&new.part, claims)?;
-        let revision = self.revision;
+        let revision = self.state.revision;
         let vote = self.vote(&new.part);
         assert!(
-            self.revision == revision || mutant!(TxnByHalves) || mutant!(UndoneTxnEmits),
+            self.state.revision == revision || mutant!(TxnByHalves) || mutant!(UndoneTxnEmits),
             "a trial changes nothing"
         );
         if matches!(vote, Vote::Prepared { .. }) {
@@ -212,7 +213,7 @@ impl Machine {
         self.finish(id, Resolution::Abort);
         // If a late `Prepare` reserved the keys again, the home would not notice that they were free in between.
         self.transactions.finished.insert(id);
-        Vote::Released { revision: self.revision }
+        Vote::Released { revision: self.state.revision }
     }
 
     fn vote(&mut self, part: &Txn) -> Vote {
@@ -229,7 +230,7 @@ impl Machine {
         let truths = part.compare.iter().map(|compare| self.holds(compare)).collect::<Result<_, _>>()?;
         let mut try_branch = |ops: &[Op]| {
             let mut results = self.try_ops(ops)?;
-            results.iter_mut().for_each(|result| hide_revision(result, self.revision + 1));
+            results.iter_mut().for_each(|result| hide_revision(result, self.state.revision + 1));
             check_reply(&results, u64::MAX).map(|()| results)
         };
         Ok(Trial { truths, then: try_branch(&part.then), or_else: try_branch(&part.or_else) })
@@ -240,12 +241,12 @@ impl Machine {
         // Only the first decision counts. Others come from an earlier leader, or are copies.
         let Some(open) = self.transactions.open.get(&number).cloned() else { return };
         let Some(request) = &open.request else { return };
-        let id = TxnId { home: self.shard, number };
+        let id = TxnId { home: self.state.shard, number };
 
         // The coordinator has chosen by the votes. The entries since then may overrule it.
         let wanted = self.check_wanted(request);
         let is_wanted = wanted.is_ok();
-        let may_commit = !self.is_read_only || request.txn.only_reads();
+        let may_commit = !self.state.is_read_only || request.txn.only_reads();
         let decision = match (wanted, decision) {
             (Ok(()), commit @ Decision::Commit(_)) if may_commit => commit,
             _ if request.is_in_doubt => Decision::Fail(KvError::Duplicate),
@@ -265,7 +266,7 @@ impl Machine {
         self.finish(id, branch);
 
         let outcome = match decision {
-            Decision::Commit(result) => Ok(Reply { revision: self.revision, result }),
+            Decision::Commit(result) => Ok(Reply { revision: self.state.revision, result }),
             Decision::Read { result, revision } => Ok(Reply { revision, result }),
             Decision::Fail(error) => Err(error),
             Decision::GiveUp(reason) => Err(KvError::Deferred(reason)),
@@ -312,7 +313,7 @@ impl Machine {
         // The trial has succeeded with the same keys and leases, so a failure is a bug or damage. Earlier releases went
         // on without the part, and the logs that they wrote must still lead to the same state.
         if let Err(error) = self.txn(&Txn { then: writes_of(ops), ..Txn::default() })
-            && self.level >= features::PROGRESS
+            && self.state.level >= features::PROGRESS
         {
             self.txn_events.push(TxnEvent::Unappliable { id, error });
         }
@@ -321,13 +322,13 @@ impl Machine {
     fn forget(&mut self, number: u64) {
         if self.transactions.open.get(&number).is_some_and(|open| open.request.is_none()) {
             self.transactions.remove_open(number);
-            self.txn_events.push(TxnEvent::Changed(TxnId { home: self.shard, number }));
+            self.txn_events.push(TxnEvent::Changed(TxnId { home: self.state.shard, number }));
         }
     }
 
     /// An attempt that is not open was either finished everywhere, so that another `Finish` does nothing, or lost.
     fn answer_inquiry(&mut self, number: u64, participant: ShardId) {
-        if participant != self.shard && !self.transactions.open.contains_key(&number) {
+        if participant != self.state.shard && !self.transactions.open.contains_key(&number) {
             self.transactions.observe(number);
             self.open_first_attempt(number, vec![participant], None);
         }

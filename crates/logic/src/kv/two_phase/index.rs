@@ -13,19 +13,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::claims::Claim;
 
 /// Claims with their owners, of which the oldest sorts first. A clone is cheap.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Claims<T> {
     /// Readers never conflict with each other, so they have a tree of their own.
     reads: Tree<T>,
     writes: Tree<T>,
     ranges: usize,
     insertions: u64,
-}
-
-impl<T> Default for Claims<T> {
-    fn default() -> Self {
-        Claims { reads: Tree(None), writes: Tree(None), ranges: 0, insertions: 0 }
-    }
 }
 
 impl<T: Copy + Ord> Claims<T> {
@@ -86,7 +80,7 @@ impl<T: Copy + Ord> Claims<T> {
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Tree<T>(Option<Arc<Node<T>>>);
 
 #[derive(Clone)]

@@ -101,10 +101,10 @@ impl Machine {
     /// Checks that a part would not keep a key or lease that should have expired.
     pub(super) fn check_not_overdue(&self, part: &Txn, claims: &[Claim]) -> Result<(), KvError> {
         // Nothing expires in a read-only store, so the part would wait forever.
-        if self.is_read_only {
+        if self.state.is_read_only {
             return Ok(());
         }
-        let Some(then_ms) = self.time_ms.checked_sub(OVERDUE_MS) else { return Ok(()) };
+        let Some(then_ms) = self.state.time_ms.checked_sub(OVERDUE_MS) else { return Ok(()) };
         let keeps_key = |key: &Key| claims.iter().any(|claim| claim.covers(key.as_slice()));
         let keeps_lease = |lease| {
             leases_of(part).any(|(used, _)| used == lease)
@@ -115,7 +115,7 @@ impl Machine {
         {
             return Err(KvError::Deferred(format!(
                 "expired keys that shard {} has not removed yet",
-                self.shard.0
+                self.state.shard.0
             )));
         }
         Ok(())

@@ -8,14 +8,14 @@ use crate::is_default;
 use crate::kv::op::{KvError, OpResult, Revision, Txn};
 
 /// Identifies an attempt of a transaction in the whole cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TxnId {
     pub home: ShardId,
     pub number: u64,
 }
 
 /// An attempt with the age of its transaction. The oldest sorts first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Attempt {
     /// The number of the first attempt.
     pub age: u64,
