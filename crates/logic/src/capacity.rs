@@ -332,12 +332,8 @@ pub fn common_limit(
 /// Formats a size with a binary unit.
 pub fn size_text(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut unit = 0;
-    let mut size = bytes as f64;
-    while size >= 1024.0 && unit + 1 < UNITS.len() {
-        size /= 1024.0;
-        unit += 1;
-    }
+    let unit = (bytes.max(1).ilog(KIB) as usize).min(UNITS.len() - 1);
+    let size = bytes as f64 / KIB.pow(unit as u32) as f64;
     if unit == 0 { format!("{bytes} B") } else { format!("{size:.1} {}", UNITS[unit]) }
 }
 

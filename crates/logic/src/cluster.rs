@@ -436,10 +436,7 @@ impl ClusterMap {
     }
 
     fn group(&self, group: GroupId) -> Result<&ReplicaGroup, CatalogError> {
-        let known = || {
-            let groups = self.groups.keys().filter(|group| is_data_group(group));
-            groups.map(|group| group.0.to_string()).collect::<Vec<_>>().join(", ")
-        };
+        let known = || self.data_groups().map(|group| group.0.to_string()).collect::<Vec<_>>().join(", ");
         match (self.groups.get(&group), group) {
             (Some(found), _) => Ok(found),
             (None, GroupId::SYSTEM) => Err(invalid(
@@ -452,6 +449,10 @@ impl ClusterMap {
     /// Returns the number of the next map. Maps are numbered consecutively.
     fn next_number(&self) -> u64 {
         self.number + 1
+    }
+
+    fn data_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.groups.keys().copied().filter(is_data_group)
     }
 
     fn admit(&mut self, store: u64, address: &str, replace: Option<NodeId>) -> Result<(), CatalogError> {
@@ -515,7 +516,7 @@ impl ClusterMap {
             }
             for node in nodes {
                 self.member(*node)?;
-                self.check_free(*node)?;
+                self.check_free(*node, *id)?;
             }
             let since = self.next_number();
             self.groups.insert(*id, ReplicaGroup { nodes: nodes.clone(), since });
@@ -540,11 +541,7 @@ impl ClusterMap {
         for node in leaving {
             if self.groups.get(&GroupId::SYSTEM).is_some_and(|system| system.nodes.contains(&node)) {
                 let system = &self.groups[&GroupId::SYSTEM].nodes;
-                let others = self
-                    .groups
-                    .iter()
-                    .filter(|(id, _)| is_data_group(id))
-                    .flat_map(|(_, group)| &group.nodes);
+                let others = self.data_groups().flat_map(|group| &self.groups[&group].nodes);
                 let others = others.copied().filter(|other| !system.contains(other));
                 let with = others.min_by_key(|other| (down.contains(other), *other));
                 self.replace_member(GroupId::SYSTEM, Some(node), with);
@@ -557,7 +554,7 @@ impl ClusterMap {
     /// Assigns the data shards to the current groups. `before`: the groups before the change.
     fn rebalance(&mut self, before: &BTreeMap<GroupId, ReplicaGroup>) {
         let mut owners: Vec<GroupId> = self.owners.iter().map(|owner| owner.group).collect();
-        rebalance(&mut owners, self.groups.keys().copied().filter(is_data_group));
+        rebalance(&mut owners, self.data_groups());
         let since = self.next_number();
         for (owner, group) in self.owners.iter_mut().zip(owners) {
             if owner.group != group {
@@ -604,9 +601,7 @@ impl ClusterMap {
                 return Err(invalid(format!("{node} does not belong to {group}; see `quorate node list`")));
             }
         }
-        if is_data_group(&group) {
-            self.check_free(with)?;
-        }
+        self.check_free(with, group)?;
         self.replace_member(group, Some(node), Some(with));
         let system = self.groups.get(&GroupId::SYSTEM).map(|system| &system.nodes);
         if is_data_group(&group)
@@ -617,13 +612,13 @@ impl ClusterMap {
         Ok(())
     }
 
-    /// Checks that a node has no data shards yet.
-    fn check_free(&self, node: NodeId) -> Result<(), CatalogError> {
+    /// Checks that a node has no data shards yet, unless it joins the system group.
+    fn check_free(&self, node: NodeId, joining: GroupId) -> Result<(), CatalogError> {
         match self.groups_of(node).find(is_data_group) {
-            Some(other) => {
+            Some(other) if is_data_group(&joining) => {
                 Err(invalid(format!("{node} already belongs to {other}; choose a node without replicas")))
             }
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 
@@ -636,9 +631,7 @@ impl ClusterMap {
         if nodes.len() >= MAX_REPLICAS {
             return Err(invalid(format!("a replica group has at most {MAX_REPLICAS} nodes")));
         }
-        if is_data_group(&group) {
-            self.check_free(node)?;
-        }
+        self.check_free(node, group)?;
         self.replace_member(group, None, Some(node));
         Ok(())
     }

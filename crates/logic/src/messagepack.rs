@@ -70,26 +70,18 @@ enum Token<'de> {
 
 impl<'de> Token<'de> {
     fn text(self) -> Result<&'de str, DecodeError> {
-        match self {
-            Token::Text(bytes) | Token::Bytes(bytes) => {
-                std::str::from_utf8(bytes).map_err(|_| DecodeError::new("the text is not valid UTF-8"))
-            }
-            other => Err(other.mismatch("text")),
-        }
-    }
-
-    fn mismatch(&self, wanted: &str) -> DecodeError {
         let found = match self {
+            Token::Text(bytes) | Token::Bytes(bytes) => {
+                return str::from_utf8(bytes).map_err(|_| DecodeError::new("the text is not valid UTF-8"));
+            }
             Token::Nil => "nil",
             Token::Bool(_) => "a boolean",
             Token::Unsigned(_) | Token::Signed(_) => "an integer",
             Token::Float(_) => "a float",
-            Token::Text(_) => "text",
-            Token::Bytes(_) => "bytes",
             Token::Array(_) => "an array",
             Token::Map(_) => "a map",
         };
-        DecodeError::new(&format!("found {found}, expected {wanted}"))
+        Err(DecodeError::new(&format!("found {found}, expected text")))
     }
 
     /// Returns the error that a visitor would return for this token.

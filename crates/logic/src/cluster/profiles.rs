@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, CatalogError, Configuration, invalid};
-use super::{ClusterChange, ClusterMap, MAX_REPLICAS, is_data_group};
+use super::{ClusterChange, ClusterMap, MAX_REPLICAS};
 use crate::ids::{GroupId, NodeId};
 use crate::notation::parse_endpoint;
 
@@ -257,7 +257,7 @@ impl Configuration {
         if id == 0 || self.find(id).is_ok() {
             return Err(MemberError::IdExists.into());
         }
-        if self.map.groups.keys().filter(|group| is_data_group(group)).count() > 1 {
+        if self.map.data_groups().count() > 1 {
             let text = "the cluster has several replica groups; add the node with `quorate node --join`, and choose \
                         its group with `quorate group add`";
             return Err(invalid(text));

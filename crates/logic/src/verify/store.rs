@@ -117,16 +117,11 @@ impl StoreModel {
         past.insert(*revision, records.clone());
     }
 
-    /// Deletes the records with this lifetime.
-    fn delete_all(&mut self, lifetime: Lifetime) -> Vec<Bytes> {
-        let ended = self.model.records.extract_if(.., |_, record| record.lifetime == lifetime);
-        ended.map(|(key, _)| key).collect()
-    }
-
     fn end_lease(&mut self, lease: LeaseId) {
         self.leases.remove(&lease);
         self.model.leases.remove(&lease);
-        let keys = self.delete_all(Lifetime::Lease(lease));
+        let ended = self.model.records.extract_if(.., |_, record| record.lifetime == Lifetime::Lease(lease));
+        let keys = ended.map(|(key, _)| key).collect();
         self.commit(keys);
     }
 
