@@ -42,17 +42,15 @@ pub(crate) struct Memory {
     pub(crate) pages: Arc<Budget>,
     /// For watchers, and for the calls that stay open, such as streams.
     pub(crate) watchers: Arc<Budget>,
-    work: Work,
-    /// Notified when a budget becomes short, or is no longer overdrawn.
-    changed: Arc<Notify>,
 }
 
 /// A number of bytes, and the error when they are used up.
 pub(crate) struct Budget {
     work: Work,
     least: usize,
-    refusal: Exhausted,
+    pub(super) refusal: Exhausted,
     state: Mutex<State>,
+    /// Shared by the budgets of a node. Notified when one becomes short, or is no longer overdrawn.
     changed: Arc<Notify>,
 }
 
@@ -90,15 +88,13 @@ impl Memory {
             responses: budget(Exhausted::Responses),
             pages: budget(Exhausted::Responses),
             watchers: budget(Exhausted::Watchers),
-            work,
-            changed,
         })
     }
 
     /// Returns how far behind a compaction watchers may be, in bytes of changes. Snapshots keep the same old records,
     /// and the plan has memory for those.
     pub(crate) fn for_copies(&self) -> u64 {
-        (self.work)() as u64 / 2
+        (self.watchers.work)() as u64 / 2
     }
 
     /// Whether work is held up by memory that clients would free by reading.
@@ -107,7 +103,7 @@ impl Memory {
     }
 
     pub(crate) async fn wait_until_short(&self) {
-        wait_until(&self.changed, || self.is_short().then_some(())).await;
+        wait_until(&self.responses.changed, || self.is_short().then_some(())).await;
     }
 }
 
@@ -116,10 +112,6 @@ impl Budget {
         let work = (self.work)();
         let more = if self.refusal == Exhausted::Watchers { work.saturating_sub(AMPLE_BYTES) } else { 0 };
         (work / 4).saturating_add(more.saturating_mul(2)).max(self.least)
-    }
-
-    pub(crate) fn refusal(&self) -> Exhausted {
-        self.refusal
     }
 
     pub(crate) fn is_overdrawn(&self) -> bool {
@@ -157,21 +149,18 @@ impl Budget {
     /// Waits for a share, behind those that have asked earlier. A very large one waits until others hold little.
     pub(crate) async fn reserve(self: &Arc<Self>, bytes: usize) -> Share {
         let (sender, granted) = oneshot::channel();
-        self.update(|state| {
-            state.waiting.push_back((bytes, sender));
-            true
-        });
+        self.update(|state| state.waiting.push_back((bytes, sender)));
         granted.await.expect("the budget keeps the sender until it grants the share")
     }
 
-    /// Makes a change, which returns whether it has succeeded, and serves those that wait.
-    fn update(self: &Arc<Self>, change: impl FnOnce(&mut State) -> bool) -> bool {
+    /// Makes a change, and serves those that wait.
+    fn update(self: &Arc<Self>, change: impl FnOnce(&mut State)) {
         let limit = self.limit();
         let mut granted = Vec::new();
         let mut state = self.state.lock();
         let condition = |state: &State| (state.is_overdrawn, state.waiting.is_empty());
         let before = condition(&state);
-        let has_succeeded = change(&mut state);
+        change(&mut state);
         while let Some((bytes, sender)) = state.waiting.front() {
             let bytes = if sender.is_closed() { 0 } else { *bytes };
             if bytes > 0 && state.used > limit / 8 && state.used + bytes > limit / 4 * 3 {
@@ -190,13 +179,6 @@ impl Budget {
         if has_changed {
             self.changed.notify_waiters();
         }
-        has_succeeded
-    }
-}
-
-impl std::fmt::Debug for Budget {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Budget({:?})", self.refusal)
     }
 }
 
@@ -216,7 +198,7 @@ impl Share {
             0..=SMALL_BYTES => limit,
             _ => limit / 4 * 3,
         };
-        if self.change(bytes, most) { Ok(()) } else { Err(self.budget.refusal()) }
+        if self.change(bytes, most) { Ok(()) } else { Err(self.budget.refusal) }
     }
 
     /// Grows only if the budget has memory to spare. Returns whether it has.
@@ -236,18 +218,16 @@ impl Share {
     }
 
     fn change(&mut self, bytes: usize, most: usize) -> bool {
-        let before = self.bytes;
-        let has_changed = bytes == before
-            || self.budget.update(|state| {
-                let used = state.used - before + bytes;
-                let fits = bytes < before || used <= most;
-                state.used = if fits { used } else { state.used };
-                fits
+        if bytes != self.bytes {
+            self.budget.update(|state| {
+                let used = state.used - self.bytes + bytes;
+                if bytes < self.bytes || used <= most {
+                    state.used = used;
+                    self.bytes = bytes;
+                }
             });
-        if has_changed {
-            self.bytes = bytes;
         }
-        has_changed
+        self.bytes == bytes
     }
 
     /// Returns an empty share of the same budget.

@@ -42,7 +42,6 @@ const LONG_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_BATCH: usize = 1024;
 
 /// An open connection that has completed its handshake.
-#[derive(Debug)]
 pub struct Connection {
     peer: Peer,
     stream: Stream,
@@ -60,6 +59,12 @@ pub struct Connection {
     pub(super) translator: Option<Box<dyn Translator>>,
     /// Where to count the traffic with a node.
     pub(super) traffic: Option<Arc<Traffic>>,
+}
+
+impl std::fmt::Debug for Connection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Connection").field("peer", &self.peer).finish_non_exhaustive()
+    }
 }
 
 /// Why a connection ended.

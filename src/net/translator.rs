@@ -14,9 +14,3 @@ pub(crate) trait Translator: Send {
     /// Appends the frame for `packet` to `out`, or drops the packet. Returns `false` if it needs no translation.
     fn encode(&self, packet: &Packet, out: &mut BytesMut) -> bool;
 }
-
-impl std::fmt::Debug for dyn Translator {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Translator")
-    }
-}

@@ -330,9 +330,9 @@ impl Responses {
 
 async fn reserve(budget: &Arc<Budget>, bytes: usize) -> Result<Share, Status> {
     if bytes / 2 > budget.limit() {
-        return Err(budget.refusal().into());
+        return Err(budget.refusal.into());
     }
-    timeout(MEMORY_TIMEOUT, budget.reserve(bytes)).await.map_err(|_| budget.refusal().into())
+    timeout(MEMORY_TIMEOUT, budget.reserve(bytes)).await.map_err(|_| budget.refusal.into())
 }
 
 /// A running call, as the stream of its responses in the framing of gRPC. It advances only while it is polled.
