@@ -263,9 +263,7 @@ pub fn authenticate(
 /// The reason to refuse the connection.
 pub fn check_hello(me: &Identity, hello: &Hello) -> Result<Peer, HandshakeError> {
     share_version(hello.version, hello.oldest)?;
-    if hello.node.is_some() || !hello.cluster.is_empty() {
-        same_cluster(&me.cluster, &hello.cluster)?;
-    }
+    same_cluster(hello, &me.cluster, &hello.cluster)?;
     match hello.node {
         None => Ok(Peer::Client),
         Some(node) if node == me.node => Err(HandshakeError::SameNode { node }),
@@ -284,15 +282,12 @@ pub fn check_welcome(
     welcome: &Welcome,
 ) -> Result<Peer, HandshakeError> {
     share_version(welcome.version, welcome.oldest)?;
-    if hello.node.is_some() || !hello.cluster.is_empty() {
-        same_cluster(&hello.cluster, &welcome.cluster)?;
-    }
+    same_cluster(hello, &hello.cluster, &welcome.cluster)?;
     let actual = welcome.node;
     match expected {
-        Some(expected) if expected != actual => return Err(HandshakeError::WrongNode { expected, actual }),
-        _ => {}
+        Some(expected) if expected != actual => Err(HandshakeError::WrongNode { expected, actual }),
+        _ => Ok(Peer::Node { node: actual, store: welcome.store, level: welcome.level }),
     }
-    Ok(Peer::Node { node: actual, store: welcome.store, level: welcome.level })
 }
 
 /// Checks that the cluster was not recovered without one of the two nodes. Such a node must stop: together with others
@@ -325,8 +320,9 @@ fn share_version(newest: u32, oldest: u32) -> Result<(), HandshakeError> {
     Err(HandshakeError::Version { theirs: newest, ours: PROTOCOL_VERSION })
 }
 
-fn same_cluster(ours: &str, theirs: &str) -> Result<(), HandshakeError> {
-    if ours == theirs {
+fn same_cluster(hello: &Hello, ours: &str, theirs: &str) -> Result<(), HandshakeError> {
+    let accepts_any = hello.node.is_none() && hello.cluster.is_empty();
+    if accepts_any || ours == theirs {
         return Ok(());
     }
     Err(HandshakeError::Cluster { theirs: printable(theirs), ours: ours.to_owned() })

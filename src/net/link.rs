@@ -136,7 +136,8 @@ impl Link {
                         unreachable!("only nodes send a welcome");
                     };
                     let reason = {
-                        let _connected = Connected::new(&self.outbound);
+                        self.outbound.set_connected(true);
+                        let _connected = Connected(&self.outbound);
                         tracing::info!(peer = %self.to, %address, "link up");
                         on(LinkEvent::Up { store });
                         let sink = |packets| {
@@ -216,15 +217,8 @@ fn is_reset(error: &OpenError) -> bool {
         if matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof))
 }
 
-/// Marks the queue as connected until it is dropped, which also happens when the link's future is dropped.
+/// Marks the queue as disconnected on drop, which also happens when the link's future is dropped.
 struct Connected<'a>(&'a Outbound);
-
-impl<'a> Connected<'a> {
-    fn new(outbound: &'a Outbound) -> Self {
-        outbound.set_connected(true);
-        Connected(outbound)
-    }
-}
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {

@@ -379,17 +379,15 @@ async fn send(stream: &mut Stream, packet: &Packet) -> Result<(), OpenError> {
 
 /// Sends the other side the reason if this side refused the connection. Errors are ignored.
 async fn send_refusal(stream: &mut Stream, error: &OpenError) {
-    use OpenError::{Codec, MustStop, Refused, TimedOut};
-    if let OpenError::Broken(busy) = error
-        && busy.kind() == io::ErrorKind::ResourceBusy
-    {
-        return goodbye(&mut stream.writer, busy.to_string(), false).await;
-    }
-    let is_denied = matches!(error, OpenError::Tls(error) if error.kind() == io::ErrorKind::PermissionDenied);
-    if is_denied || matches!(error, Refused(_) | MustStop { .. } | Codec(_) | TimedOut { .. }) {
-        let fatal = is_denied || matches!(error, Refused(reason) if reason.is_fatal());
-        goodbye(&mut stream.writer, error.to_string(), fatal).await;
-    }
+    use OpenError::{Broken, Codec, MustStop, Refused, TimedOut, Tls};
+    let (reason, fatal) = match error {
+        Broken(busy) if busy.kind() == io::ErrorKind::ResourceBusy => (busy.to_string(), false),
+        Tls(denied) if denied.kind() == io::ErrorKind::PermissionDenied => (error.to_string(), true),
+        Refused(refusal) => (error.to_string(), refusal.is_fatal()),
+        MustStop { .. } | Codec(_) | TimedOut { .. } => (error.to_string(), false),
+        _ => return,
+    };
+    goodbye(&mut stream.writer, reason, fatal).await;
 }
 
 /// Sends a [goodbye](Packet::Goodbye), and closes the stream. Errors are ignored.

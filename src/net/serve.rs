@@ -3,14 +3,14 @@
 use std::future::pending;
 use std::mem::discriminant;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::authentication::Authentication;
-use super::connection::{Connection, Disconnect};
+use super::connection::Disconnect;
 use super::faults::LinkFaults;
 use super::gate::Gate;
 use super::handshake::Peer;
@@ -77,7 +77,13 @@ pub(crate) async fn serve_with(
     let _closing = Closing(&outbound);
     let mut gate = Gate::new(router.clone(), peer, None, outbound.clone(), settings.max_in_flight, log)
         .identified(login, connection.authentication);
-    let end = run(connection, &mut gate, &outbound, &router, announcements).await;
+    let faults = LinkFaults::default();
+    let end = tokio::select! {
+        biased;
+        () = lapse(&router, connection.authentication, gate.has_asked_for_change.clone()) => Disconnect::Stopped,
+        end = connection.run(&outbound, &faults, |packets| gate.receive(packets)) => end,
+        end = announce(&router, announcements, peer, &outbound) => end,
+    };
     drop(permit);
     if let Peer::Node { node, .. } = peer {
         // Find out at once whether its process has ended. All that it has sent is delivered by now.
@@ -111,45 +117,30 @@ fn remedy(fault: &Disconnect) -> &'static str {
     }
 }
 
-/// Runs the connection, and sends cluster announcements to the other side.
-async fn run(
-    connection: Connection,
-    gate: &mut Gate<'_>,
-    outbound: &Outbound,
+/// Returns when the connection must end, because logins were turned on.
+async fn lapse(router: &Router, authentication: Authentication, has_asked_for_change: Arc<AtomicBool>) {
+    let Authentication::Unproven(_) = authentication else { return pending().await };
+    router.wait_until(|| authentication.has_lapsed(router).then_some(())).await;
+    if has_asked_for_change.load(Ordering::Relaxed) {
+        sleep(LAST_ANSWER_TIME).await;
+    }
+}
+
+/// Sends cluster announcements to the other side. Never returns.
+async fn announce(
     router: &Router,
     mut announcements: watch::Receiver<Announcement>,
+    peer: Peer,
+    outbound: &Outbound,
 ) -> Disconnect {
-    let peer = connection.peer();
-    let authentication = connection.authentication;
-    let has_asked_for_change = gate.has_asked_for_change.clone();
-    let lapse = async {
-        match authentication {
-            Authentication::Unproven(_) => {
-                router.wait_until(|| authentication.has_lapsed(router).then_some(())).await
-            }
-            Authentication::Known | Authentication::Joining => pending().await,
+    loop {
+        router.announced(&announcements).await;
+        let announcement = announcements.borrow_and_update().clone();
+        let mut packets = router.packets_for(&announcement, peer).into_iter();
+        if packets.any(|packet| outbound.try_send(packet) == Err(SendError::Full)) {
+            // There may be no further change for a long time, so the peer must get this one.
+            announcements.mark_changed();
+            sleep(RETRY_DELAY).await;
         }
-        if has_asked_for_change.load(Ordering::Relaxed) {
-            sleep(LAST_ANSWER_TIME).await;
-        }
-    };
-    let announce = async {
-        loop {
-            router.announced(&announcements).await;
-            let announcement = announcements.borrow_and_update().clone();
-            let mut packets = router.packets_for(&announcement, peer).into_iter();
-            if packets.any(|packet| outbound.try_send(packet) == Err(SendError::Full)) {
-                // There may be no further change for a long time, so the peer must get this one.
-                announcements.mark_changed();
-                sleep(RETRY_DELAY).await;
-            }
-        }
-    };
-    let faults = LinkFaults::default();
-    tokio::select! {
-        biased;
-        () = lapse => Disconnect::Stopped,
-        end = connection.run(outbound, &faults, |packets| gate.receive(packets)) => end,
-        end = announce => end,
     }
 }
