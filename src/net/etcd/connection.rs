@@ -305,7 +305,7 @@ impl Connection {
         }
         if head.uri.path() == grpc_health::PATH && grpc::is_used(&head.headers) && !self.entrance.refuses_grpc
         {
-            return grpc_health::respond(spec.service.clone(), body).boxed_local();
+            return grpc_health::answer(spec.service.clone(), body).map(grpc::reply).boxed_local();
         }
         let start = |is_json| {
             self.start(&head, body, is_json)

@@ -95,8 +95,8 @@ impl Member<'_> {
             page.counter("etcd_mvcc_put_total", "Puts that the store of this member has executed.")
                 .one(store.puts());
         }
-        page.family("etcd_disk_wal_fsync_duration_seconds", "histogram", "Time to make a log frame durable.")
-            .histogram("", self.log_writes, &log_write_buckets());
+        page.histogram("etcd_disk_wal_fsync_duration_seconds", "Time to make a log frame durable.")
+            .observations("", self.log_writes, &log_write_buckets());
         if self.memory_bytes > 0 {
             page.gauge("process_resident_memory_bytes", "Resident memory of the process.")
                 .one(self.memory_bytes);
@@ -128,11 +128,7 @@ impl Member<'_> {
             let stats = self.router.outbound(*node).map(|link| link.stats()).unwrap_or_default();
             page.sample(&label("To", id), stats.refused_full + stats.dropped_disconnected);
         }
-        page.family(
-            "etcd_network_peer_round_trip_time_seconds",
-            "histogram",
-            "Time until a member answers a ping.",
-        );
+        page.histogram("etcd_network_peer_round_trip_time_seconds", "Time until a member answers a ping.");
         for (_, id, traffic) in &peers {
             page.round_trips(&label("To", id), traffic);
         }
@@ -156,14 +152,10 @@ impl Member<'_> {
                 page.sample(&format!("grpc_code=\"{code}\",{labels}"), load(count));
             }
         }
-        page.family(
-            "grpc_server_handling_seconds",
-            "histogram",
-            "Duration of the calls that have a time limit.",
-        );
+        page.histogram("grpc_server_handling_seconds", "Duration of the calls that have a time limit.");
         for (labels, method) in &methods {
             if let Some(durations) = method.durations.get() {
-                page.histogram(labels, durations, prometheus::DEFAULT_BUCKETS);
+                page.observations(labels, durations, prometheus::DEFAULT_BUCKETS);
             }
         }
     }
@@ -206,6 +198,10 @@ impl Page {
         self.family(name, "counter", help)
     }
 
+    fn histogram(&mut self, name: &'static str, help: &str) -> &mut Page {
+        self.family(name, "histogram", help)
+    }
+
     fn line(&mut self, suffix: &str, labels: &str, value: &dyn Display) {
         let (open, close) = if labels.is_empty() { ("", "") } else { ("{", "}") };
         writeln!(self.text, "{}{suffix}{open}{labels}{close} {value}", self.name).expect("a string grows");
@@ -231,7 +227,7 @@ impl Page {
     }
 
     /// Adds the buckets of a histogram that have these bounds.
-    fn histogram(&mut self, labels: &str, histogram: &Histogram, bounds: &[f64]) {
+    fn observations(&mut self, labels: &str, histogram: &Histogram, bounds: &[f64]) {
         let metric = histogram.metric();
         let histogram = metric.get_histogram();
         let buckets =

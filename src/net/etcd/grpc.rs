@@ -40,9 +40,12 @@ pub(super) async fn respond(method: Method, mut running: Running) -> Response<Bo
     response(HeaderMap::new(), Body::of(frames))
 }
 
-/// Returns the successful response with this framed message.
-pub(super) fn reply(framed: Bytes) -> Response<Body> {
-    response(HeaderMap::new(), Body::of(stream::iter([Frame::data(framed), Frame::trailers(trailers(None))])))
+/// Returns the response with this framed message, or with this error.
+pub(super) fn reply(result: Result<Bytes, Status>) -> Response<Body> {
+    match result.map(|framed| [Frame::data(framed), Frame::trailers(trailers(None))]) {
+        Ok(frames) => response(HeaderMap::new(), Body::of(stream::iter(frames))),
+        Err(status) => refuse(&status),
+    }
 }
 
 /// Returns the response that has only a status.

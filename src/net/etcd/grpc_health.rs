@@ -4,13 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::Response;
 use prost::Message;
 use tokio::time::timeout;
 
-use super::body::Body;
 use super::call::Service;
-use super::grpc;
 use super::health::Check;
 use super::incoming::Incoming;
 use crate::logic::etcd::framing::{self, Deframer};
@@ -22,7 +19,7 @@ pub(super) const PATH: &str = "/grpc.health.v1.Health/Check";
 const MAX_REQUEST_BYTES: usize = 256;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The values of [`CheckResponse::status`].
+/// The responses. prost encodes a number as a message that has it in field 1, which is the status here.
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 
@@ -32,20 +29,8 @@ struct CheckRequest {
     service: String,
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct CheckResponse {
-    #[prost(int32, tag = 1)]
-    status: i32,
-}
-
-pub(super) async fn respond(service: Arc<dyn Service>, body: Incoming) -> Response<Body> {
-    match answer(service, body).await {
-        Ok(framed) => grpc::reply(framed),
-        Err(status) => grpc::refuse(&status),
-    }
-}
-
-async fn answer(service: Arc<dyn Service>, body: Incoming) -> Result<Bytes, Status> {
+/// Returns the framed response.
+pub(super) async fn answer(service: Arc<dyn Service>, body: Incoming) -> Result<Bytes, Status> {
     let late = Status::fixed(Code::DeadlineExceeded, "the request did not arrive in time");
     let request = timeout(REQUEST_TIMEOUT, read(body)).await.map_err(|_| late)??;
     let checks = match request.service.as_str() {
@@ -54,14 +39,12 @@ async fn answer(service: Arc<dyn Service>, body: Incoming) -> Result<Bytes, Stat
         "readyz" => &[Check::Voter, Check::Copy],
         _ => return Err(Status::fixed(Code::NotFound, "unknown service; use livez or readyz")),
     };
-    let mut status = SERVING;
     for check in checks {
         if service.clone().probe(*check).await.is_err() {
-            status = NOT_SERVING;
-            break;
+            return framing::frame(&NOT_SERVING.encode_to_vec());
         }
     }
-    framing::frame(&CheckResponse { status }.encode_to_vec())
+    framing::frame(&SERVING.encode_to_vec())
 }
 
 async fn read(mut body: Incoming) -> Result<CheckRequest, Status> {

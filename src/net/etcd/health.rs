@@ -1,6 +1,5 @@
 //! Answers the probes `/health`, `/livez` and `/readyz` like etcd 3.6, and the request for `/metrics`.
 
-use std::fmt::Write;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -116,17 +115,16 @@ async fn run(
             Some(check) => service.clone().probe(check).await,
             None => Ok(()),
         };
-        let written = match result {
-            Ok(()) => writeln!(report, "[+]{name} ok"),
+        report += &match result {
+            Ok(()) => format!("[+]{name} ok\n"),
             Err(reason) => {
                 failure.get_or_insert(match reason {
                     Unhealthy::NoLeader => "RAFT NO LEADER".to_owned(),
                     _ => reason.to_string(),
                 });
-                writeln!(report, "[-]{name} failed: {reason}")
+                format!("[-]{name} failed: {reason}\n")
             }
         };
-        written.expect("a string grows");
     }
     if is_json {
         return health(failure.as_deref());

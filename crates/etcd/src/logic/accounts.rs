@@ -91,11 +91,8 @@ pub fn permission_at(keys: &Keyspace, granted: &Permission) -> Option<proto::Per
     };
     let all = keys.all();
     if all.end.is_empty() {
-        return Some(proto::Permission {
-            kind,
-            key: granted.key.clone(),
-            range_end: granted.range_end.clone(),
-        });
+        let Permission { key, range_end, .. } = granted.clone();
+        return Some(proto::Permission { kind, key, range_end });
     }
     let range = granted.range()?;
     let key = keys.strip(&range.0.max(all.start))?;

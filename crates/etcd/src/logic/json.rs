@@ -109,17 +109,13 @@ fn number<T: std::str::FromStr>(value: &Value) -> Result<T, JsonError> {
     parsed.ok_or(JsonError::Expected("a whole number in the range of the field"))
 }
 
-impl Json for i64 {
-    fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
-        number(value)
-    }
+/// A number of 64 bits, which is written as a string.
+trait WideNumber: Default + PartialEq + std::str::FromStr + std::fmt::Display {}
 
-    fn write(&self, _: &[&str]) -> String {
-        format!("\"{self}\"")
-    }
-}
+impl WideNumber for i64 {}
+impl WideNumber for u64 {}
 
-impl Json for u64 {
+impl<T: WideNumber> Json for T {
     fn read(value: &Value, _: &[&str]) -> Result<Self, JsonError> {
         number(value)
     }

@@ -216,7 +216,6 @@ fn add_delete(keys: &Keyspace, delete: &DeleteRangeRequest, ops: &mut Vec<Op>) -
 }
 
 /// The keys that a list of operations may put and delete.
-#[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a Bytes>,
     deletes: Vec<&'a DeleteRangeRequest>,

@@ -73,11 +73,6 @@ impl<'a> EventMessage<'a> {
     }
 }
 
-/// Returns the length of an event in a response.
-fn encoded_len(keys: &Keyspace, event: &Event) -> usize {
-    pair::field_len(EventMessage::new(keys, event).length())
-}
-
 impl EncodedEvents {
     pub fn new(keys: &Keyspace, events: &[Event]) -> EncodedEvents {
         let mut bytes = Vec::with_capacity(events.iter().map(|event| event.payload() + 64).sum());
@@ -150,7 +145,7 @@ impl Watcher {
     /// Returns the length of its events up to a revision, in a response.
     pub fn measure(&self, keys: &Keyspace, events: &[Event], upto: Revision) -> usize {
         let wanted = events.iter().filter(|event| self.wants(event.revision(), event.is_deletion(), upto));
-        wanted.map(|event| encoded_len(keys, event)).sum()
+        wanted.map(|event| pair::field_len(EventMessage::new(keys, event).length())).sum()
     }
 
     /// Adds its events up to a revision to a response. Returns the fragments that were full before that.
