@@ -120,13 +120,12 @@ impl Cluster {
     fn start_with(options: ClusterOptions, observer: fn(&Watch, NodeId) -> ObserverHandle) -> Cluster {
         let ClusterOptions { seed, nodes, groups, spares, mut config, timeline } = options;
         let mut random = fastrand::Rng::with_seed(seed);
-        let ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
         config.cluster.id = "sim".to_owned();
-        let node = |id: &NodeId| {
+        let node = |id: NodeId| {
             let group = groups.get(id.0 as usize - 1).copied().unwrap_or(GroupId(1));
-            ClusterNode { id: *id, address: address(*id), group, ..ClusterNode::default() }
+            ClusterNode { id, address: address(id), group, ..ClusterNode::default() }
         };
-        config.cluster.nodes = ids.iter().map(node).collect();
+        config.cluster.nodes = (1..=nodes).map(NodeId).map(node).collect();
         let network = MemoryNetwork::new(random.u64(..));
         let watch = Watch::new(timeline);
         let server = |id: NodeId| {
@@ -141,7 +140,7 @@ impl Cluster {
         let joining = Cell::new(false);
         let shared = Shared { config, network, watch, servers, random, ended, joining };
         let cluster = Cluster { shared: Rc::new(shared) };
-        ids.iter().for_each(|id| cluster.start_node(*id));
+        cluster.nodes().into_iter().for_each(|id| cluster.start_node(id));
         cluster
     }
 
@@ -328,8 +327,7 @@ impl Cluster {
 
     /// Kills the process of a node. Its machine stays on, so written data still reaches the disk.
     pub fn crash(&self, node: NodeId) {
-        self.end_process(node);
-        self.server(node).machine.process_ended();
+        self.kill(node, false);
     }
 
     /// Kills the processes of all nodes.
@@ -339,8 +337,7 @@ impl Cluster {
 
     /// Cuts the power of a machine. Data that was not synced is lost entirely, partly or not at all.
     pub fn lose_power(&self, node: NodeId) {
-        self.end_process(node);
-        self.server(node).machine.power_failed();
+        self.kill(node, true);
     }
 
     /// Shuts the process down gracefully, as Ctrl-C does.
@@ -355,13 +352,15 @@ impl Cluster {
         self.crash(node);
     }
 
-    fn end_process(&self, node: NodeId) {
+    /// Ends the process of `node` at once, by a crash or by a power failure.
+    pub(super) fn kill(&self, node: NodeId, loses_power: bool) {
         let process = self.server(node).process.borrow_mut().take();
         if let Some(process) = process {
             process.tasks.kill();
             self.shared.watch.note(Who::Node(node), Kind::End, "is down".to_owned());
         }
         self.shared.watch.down(node);
+        if loses_power { self.machine(node).power_failed() } else { self.machine(node).process_ended() }
     }
 
     /// Pauses or resumes the process.

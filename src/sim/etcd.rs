@@ -17,6 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
@@ -105,9 +106,7 @@ impl EtcdClients {
         }
         let keys = keys::run(caller(), think);
         let locks = Locker::new(caller()).run(caller());
-        async move {
-            futures_util::future::join(keys, locks).await;
-        }
+        futures_util::future::join(keys, locks).map(drop)
     }
 
     /// Checks that the leases end, which no client renews any more, and that the watchers get all events.

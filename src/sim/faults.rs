@@ -101,11 +101,6 @@ impl FromStr for Faults {
 
     /// Parses `all`, `none`, or a comma-separated list of names.
     fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "all" => return Ok(Faults::All),
-            "none" => return Ok(Faults::Only(BTreeSet::new())),
-            _ => {}
-        }
         let kind = |name: &str| {
             Fault::from_str(name.trim(), false).map_err(|_| {
                 let names = Fault::value_variants().iter().map(|fault| fault.name());
@@ -115,7 +110,11 @@ impl FromStr for Faults {
                 )
             })
         };
-        text.split(',').map(kind).collect::<Result<_, _>>().map(Faults::Only)
+        match text {
+            "all" => Ok(Faults::All),
+            "none" => Ok(Faults::Only(BTreeSet::new())),
+            _ => text.split(',').map(kind).collect::<Result<_, _>>().map(Faults::Only),
+        }
     }
 }
 

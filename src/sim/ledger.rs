@@ -40,11 +40,7 @@ pub(super) fn label(key: Bytes, number: u64) -> Compare {
 }
 
 /// Returns the number of a transaction with a [`label`].
-pub(super) fn number_of(command: &Command) -> Option<u64> {
-    number_of_txn(command.txn()?)
-}
-
-fn number_of_txn(txn: &Txn) -> Option<u64> {
+pub(super) fn number_of(txn: &Txn) -> Option<u64> {
     match txn.compare.first()? {
         Compare { target: Target::Version(number), result: Relation::NotEqual, .. } => Some(*number),
         _ => None,
@@ -96,7 +92,7 @@ impl Ledger {
         if !decided.can_lapse {
             self.owed.extend(decided.participants.iter().map(|shard| ((decided.id, *shard), *succeeded)));
         }
-        let Some(number) = number_of_txn(&decided.txn) else { return Ok(()) };
+        let Some(number) = number_of(&decided.txn) else { return Ok(()) };
         let results = self.results.entry(number).or_default();
         results.push(result.clone());
         match results.iter().filter(|result| has_effect(&decided.txn, result)).count() {
@@ -107,7 +103,7 @@ impl Ledger {
 
     /// Checks a result that a client has just received.
     pub(super) fn check_answer(&self, command: &Command, result: &OpResult) -> Result<(), Broken> {
-        let Some(number) = number_of(command) else { return Ok(()) };
+        let Some(number) = command.txn().and_then(number_of) else { return Ok(()) };
         match self.results.get(&number) {
             Some(committed) if committed.contains(result) => Ok(()),
             committed => {
@@ -124,9 +120,8 @@ impl Ledger {
         }
         let mut settled = Vec::new();
         for call in calls {
-            let (Some(number), Some(txn), Err(error)) =
-                (number_of(&call.command), call.command.txn(), &call.reply)
-            else {
+            let txn = call.command.txn();
+            let (Some(number), Some(txn), Err(error)) = (txn.and_then(number_of), txn, &call.reply) else {
                 settled.push(call);
                 continue;
             };

@@ -109,11 +109,7 @@ impl Operator {
             self.cluster.watch().fault(Who::World, format!("{node} {when} {room}"));
             self.set_room(node, room);
             if restarts {
-                if loses_power {
-                    self.cluster.lose_power(node)
-                } else {
-                    self.cluster.crash(node)
-                }
+                self.cluster.kill(node, loses_power);
                 self.cluster.start_node_with(node, &|config| config.node.max_disk_bytes = room.quota);
             }
         }

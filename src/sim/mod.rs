@@ -83,8 +83,6 @@ pub mod watch;
 mod watchers;
 pub mod workload;
 
-use std::future::Future;
-
 use tokio::task::LocalSet;
 
 pub use cluster::{Cluster, ClusterOptions};

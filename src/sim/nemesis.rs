@@ -80,7 +80,7 @@ impl Nemesis {
             spawn_local(self.clone().watch_nodes());
         }
         let end = self.cluster().watch().now() + time;
-        if self.0.kinds.contains(&Fault::ClockRate) {
+        if self.injects(Fault::ClockRate) {
             self.spread_clock_rates();
         }
         loop {
@@ -182,8 +182,7 @@ impl Nemesis {
     fn spread_clock_rates(&self) {
         let cluster = self.cluster();
         // If clocks jump, clients use no leases, so larger differences are allowed.
-        let leaps = self.0.kinds.contains(&Fault::ClockLeap);
-        let spread = if leaps { 0.2 } else { FASTEST_CLOCK - 1.01 };
+        let spread = if self.injects(Fault::ClockLeap) { 0.2 } else { FASTEST_CLOCK - 1.01 };
         for node in cluster.nodes() {
             let rate = 1.0 + spread * (2.0 * self.0.random.borrow_mut().f64() - 1.0);
             *cluster.machine(node).clock_rate.borrow_mut() = rate;

@@ -1,7 +1,7 @@
 //! The tasks of a simulated process, which can be frozen or killed.
 
 use std::cell::RefCell;
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -45,14 +45,8 @@ impl ProcessTasks {
     ///
     /// # Panics
     /// After [`ProcessTasks::kill`], or if called by a task of this process.
-    pub fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
-    where
-        F: Future + 'static,
-        F::Output: 'static,
-    {
-        let inner = self.0.borrow();
-        let handle = inner.tasks.as_ref().expect("the process is running").spawn_local(task);
-        drop(inner);
+    pub fn spawn<F: Future + 'static>(&self, task: F) -> JoinHandle<F::Output> {
+        let handle = self.0.borrow().tasks.as_ref().expect("the process is running").spawn_local(task);
         self.wake();
         handle
     }

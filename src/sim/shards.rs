@@ -77,10 +77,6 @@ fn batch(then: Vec<Op>) -> Command {
     Command::Txn(Txn { then, ..Txn::default() })
 }
 
-fn moment() -> Op {
-    Op::Moment { start: "".into(), end: "".into() }
-}
-
 impl Run {
     async fn execute(&mut self, nemesis: &Nemesis, faulty_time: Duration) -> Result<(), Broken> {
         let stopped = Rc::new(Cell::new(false));
@@ -231,7 +227,8 @@ impl Run {
         }
         let take_moment = |home: &ShardId| {
             let client = self.client.with_shard(*home);
-            spawn_local(async move { client.write(batch(vec![moment()])).await })
+            let moment = Op::Moment { start: "".into(), end: "".into() };
+            spawn_local(async move { client.write(batch(vec![moment])).await })
         };
         let mut calls: Vec<_> = lost.iter().map(take_moment).collect();
         let payer = self.client.clone();

@@ -114,7 +114,7 @@ impl Transactor {
             _ => self.any_txn(),
         };
         // The ledger knows what has become of these without an answer. Too many others would stall the checker.
-        let is_in_ledger = ledger::number_of(&command).is_some();
+        let is_in_ledger = command.txn().and_then(ledger::number_of).is_some();
         let client = match self.random.u8(0..8) {
             0 if is_in_ledger => self.client.with_deadline(Duration::from_millis(self.random.u64(1..20))),
             // A delayed copy can succeed again after a deletion, but accounts are never deleted.

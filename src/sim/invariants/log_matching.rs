@@ -35,15 +35,13 @@ impl Invariant for LogMatching {
                     step.node, mark.term
                 ));
             }
-            match (known.term_before, term_before) {
-                (Some(there), Some(here)) if there != here => {
-                    return Err(format!(
-                        "{} has {index}@{} after term {here}, but another replica has it after term {there}",
-                        step.node, mark.term
-                    ));
-                }
-                (None, Some(here)) => known.term_before = Some(here),
-                _ => {}
+            let Some(here) = term_before else { continue };
+            let there = *known.term_before.get_or_insert(here);
+            if there != here {
+                return Err(format!(
+                    "{} has {index}@{} after term {here}, but another replica has it after term {there}",
+                    step.node, mark.term
+                ));
             }
         }
         Ok(())

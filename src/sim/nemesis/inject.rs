@@ -103,13 +103,10 @@ impl Nemesis {
             sleep(self.random_time(Duration::from_millis(80))).await;
         }
         for node in &nodes {
-            if power {
-                self.note(Kind::Fault, format!("{node} loses power"));
-                self.cluster().lose_power(*node);
-            } else {
-                self.note(Kind::Fault, format!("process of {node} is killed"));
-                self.cluster().crash(*node);
-            }
+            let text =
+                if power { format!("{node} loses power") } else { format!("process of {node} is killed") };
+            self.note(Kind::Fault, text);
+            self.cluster().kill(*node, power);
         }
         for node in nodes {
             self.start_later(node).await;

@@ -120,13 +120,10 @@ impl Caller {
         (port, node): (Port, NodeId),
         reuses_login: bool,
     ) -> Caller {
-        let token = credential.map_or_else(Token::default, |credential| {
-            let login = shared.tokens.borrow().get(&credential).cloned();
-            match login {
-                Some(token) if reuses_login => token,
-                _ => token_of(credential),
-            }
-        });
+        let token = match credential {
+            Some(it) if reuses_login && let Some(login) = shared.tokens.borrow().get(&it) => login.clone(),
+            _ => credential.map_or_else(Token::default, token_of),
+        };
         Caller { shared: shared.clone(), number, credential, port, node, token, native: None, etcd: None }
     }
 
