@@ -227,10 +227,8 @@ impl<M: StateMachine> Queries<M> {
 
     /// Runs the queries that need no more than these entries.
     pub fn run(&mut self, machine: &M, entries: u64) {
-        while let Some(first) = self.waiting.first_entry()
-            && *first.key() <= entries
-        {
-            first.remove().into_iter().for_each(|query| (query.look)(Ok(machine)));
+        for (_, queries) in self.waiting.extract_if(..=entries, |_, _| true) {
+            queries.into_iter().for_each(|query| (query.look)(Ok(machine)));
         }
     }
 

@@ -164,9 +164,7 @@ impl<M: StateMachine> Copy<M> {
         }
         // The watch brings again what the reply to a write has brought.
         let applied = self.entries();
-        while self.arrived.first_key_value().is_some_and(|(&index, _)| index <= applied) {
-            self.arrived.pop_first();
-        }
+        self.arrived.extract_if(..=applied, |_, _| true).for_each(drop);
         Ok(())
     }
 

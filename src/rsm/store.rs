@@ -173,10 +173,8 @@ impl Store {
         while written < snapshot.len() {
             let chunk = snapshot.slice(written..snapshot.len().min(written + chunk_bytes));
             let key = self.keys.chunk(claim.segment, written as u64);
-            match self
-                .write_if_claimed(claim, vec![put(key, chunk.clone()), self.renew_claim(claim.patience)])
-                .await
-            {
+            let ops = vec![put(key, chunk.clone()), self.renew_claim(claim.patience)];
+            match self.write_if_claimed(claim, ops).await {
                 Ok(true) => written += chunk.len(),
                 Ok(false) => return Ok(()),
                 Err(error) if is_too_large(&error) && chunk.len() > 1 => chunk_bytes = chunk.len() / 2,
@@ -225,6 +223,7 @@ fn unless_outdated<T>(outcome: Result<T, RequestError>) -> Result<Option<T>, Cle
     }
 }
 
+/// Like [`Op::put`], but does not copy a shared value.
 fn put(key: Bytes, value: Bytes) -> Op {
     Op::Put { key, value, lifetime: Lifetime::Forever }
 }

@@ -65,24 +65,21 @@ impl<M: StateMachine> Copy<M> {
         self.snapshots.step = Step::Claiming;
         let store = self.store.clone();
         let marks = self.marks;
-        ctx.spawn(async move { store.claim(marks, patience).await }.into_actor(self).map(
-            |claim, copy, ctx| {
-                match claim {
-                    Ok(claim) => copy.snapshots.step = claim.map_or(Step::Idle, Step::Claimed),
-                    Err(Failure::Store(ClerkError::PermissionDenied(_))) => {
-                        copy.snapshots.step = Step::Denied
-                    }
-                    Err(failure) => {
-                        copy.report(&failure);
-                        ctx.run_later(RETRY_DELAY, |copy, ctx| {
-                            copy.snapshots = Snapshots::default();
-                            copy.advance(ctx);
-                        });
-                    }
+        let claim = async move { store.claim(marks, patience).await };
+        ctx.spawn(claim.into_actor(self).map(|claim, copy, ctx| {
+            match claim {
+                Ok(claim) => copy.snapshots.step = claim.map_or(Step::Idle, Step::Claimed),
+                Err(Failure::Store(ClerkError::PermissionDenied(_))) => copy.snapshots.step = Step::Denied,
+                Err(failure) => {
+                    copy.report(&failure);
+                    ctx.run_later(RETRY_DELAY, |copy, ctx| {
+                        copy.snapshots = Snapshots::default();
+                        copy.advance(ctx);
+                    });
                 }
-                copy.advance(ctx);
-            },
-        ));
+            }
+            copy.advance(ctx);
+        }));
     }
 
     /// After a failure, the claim expires, and any copy tries again.
