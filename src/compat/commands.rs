@@ -129,7 +129,7 @@ impl Translation {
     fn ignore(&mut self, option: &str, default: u64, instead: &str) {
         let mut matters = false;
         self.rewrite(option, |value| {
-            matters |= number(value)? != default;
+            matters |= value.parse::<u64>().ok()? != default;
             Some(Vec::new())
         });
         if matters {
@@ -149,7 +149,7 @@ impl Translation {
             if found.0 <= 1 {
                 return None;
             }
-            let index = number(text.strip_prefix(&format!("{}:", found.0))?)?;
+            let index = text.strip_prefix(&format!("{}:", found.0))?.parse().ok()?;
             Some(LeaseId::from(Id { group: found.0, index }))
         };
         self.rewrite("--lease", |value| Some(vec![format!("--lease={}", migrated(value)?)]));
@@ -178,10 +178,6 @@ impl Translation {
             "a record at which a task keeps failing fails the job; let the mapper leave such records out";
         self.ignore("--skip-bad-records", 0, instead);
     }
-}
-
-fn number(text: &str) -> Option<u64> {
-    text.parse().ok()
 }
 
 fn group(text: &str) -> Option<Group> {

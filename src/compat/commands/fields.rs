@@ -35,28 +35,20 @@ impl Fields {
     /// Adds the fields to a line of JSON. A line that needs none is returned as it is.
     pub(crate) fn add_to(self, line: String) -> String {
         // A listing can have millions of lines, which are not parsed again.
-        let is_complete = match self {
-            Fields::None => true,
-            Fields::Records => !line.contains("{\"hex\":"),
-            Fields::Results => !line.contains("{\"deleted\":"),
-            _ => false,
+        let add: fn(&mut Value) = match self {
+            Fields::Results if line.contains("{\"deleted\":") => results,
+            Fields::Records if line.contains("{\"hex\":") => |value| {
+                HEX_FIELDS.iter().for_each(|(new, old)| copy(value, &format!("/{new}/hex"), old));
+            },
+            Fields::None | Fields::Results | Fields::Records => return line,
+            Fields::Status => status,
+            Fields::Config => |value| copy(value, "/shards", "groups"),
+            Fields::Bench => |value| value["threads"] = 1.into(),
+            Fields::Report => report,
+            Fields::Jobs => jobs,
         };
-        if is_complete {
-            return line;
-        }
         let mut value: Value = serde_json::from_str(&line).expect("the program wrote this JSON");
-        match self {
-            Fields::None => {}
-            Fields::Results => results(&mut value),
-            Fields::Records => {
-                HEX_FIELDS.iter().for_each(|(new, old)| copy(&mut value, &format!("/{new}/hex"), old));
-            }
-            Fields::Status => status(&mut value),
-            Fields::Config => copy(&mut value, "/shards", "groups"),
-            Fields::Bench => value["threads"] = 1.into(),
-            Fields::Report => report(&mut value),
-            Fields::Jobs => jobs(&mut value),
-        }
+        add(&mut value);
         value.to_string()
     }
 

@@ -33,10 +33,13 @@ impl Expected {
             client::Answer::Kv(reply) => {
                 self.outcome(&reply.result).transpose().map_err(ServerError::Refused)?.map(Answer::Kv)
             }
-            client::Answer::Admin(reply) => admin_reply(reply).map(Answer::Admin),
-            client::Answer::MapReduce(_) | client::Answer::Rejected(_) | client::Answer::ReadIndex { .. } => {
-                None
-            }
+            client::Answer::Admin(reply) => match &**reply {
+                admin::AdminReply::Status(status) => Some(Answer::Admin(AdminReply::Status(status.clone()))),
+                admin::AdminReply::Tree(tree) => Some(Answer::Admin(AdminReply::Tree(tree.clone()))),
+                admin::AdminReply::Done => Some(Answer::Admin(AdminReply::Done)),
+                _ => None,
+            },
+            _ => None,
         };
         let text = "the reply belongs to another request; use each ID and each sequence number only once";
         answer.ok_or_else(|| ServerError::Invalid(text.to_owned()))
@@ -115,13 +118,4 @@ fn page(group: Group, records: &[Record], cursor: Option<&Bytes>) -> Reply {
     // The keys of the other groups lie among those of the first, so its cursor may be one of them.
     let cursor = cursor.map(|key| group.own_key(key).unwrap_or_else(|| key.clone()));
     Reply::Pairs { pairs: records.iter().filter_map(pair).collect(), cursor }
-}
-
-fn admin_reply(reply: &admin::AdminReply) -> Option<AdminReply> {
-    match reply {
-        admin::AdminReply::Status(status) => Some(AdminReply::Status(status.clone())),
-        admin::AdminReply::Tree(tree) => Some(AdminReply::Tree(tree.clone())),
-        admin::AdminReply::Done => Some(AdminReply::Done),
-        _ => None,
-    }
 }
