@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::paths::{FileSystem, LOCAL};
+use super::paths::FileSystem;
 use super::setup;
 use crate::Error;
 
@@ -39,10 +39,7 @@ impl Site {
 
     /// Returns the file system before any property is applied.
     pub fn file_system(&self) -> Result<FileSystem, Error> {
-        let mut file_system = FileSystem::from_environment()?;
-        if self.is_standalone {
-            LOCAL.clone_into(&mut file_system.default);
-        }
-        Ok(file_system)
+        let file_system = FileSystem::from_environment()?;
+        Ok(if self.is_standalone { file_system.local() } else { file_system })
     }
 }

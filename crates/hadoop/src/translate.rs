@@ -466,11 +466,8 @@ impl Translator<'_> {
         }
         for (name, is_archive) in CACHES {
             let url = |shipped: &Shipped| {
-                let path = if shipped.is_local {
-                    file_system.local().path(&shipped.path)
-                } else {
-                    file_system.path(&shipped.path)
-                };
+                let source = if shipped.is_local { &file_system.local() } else { file_system };
+                let path = source.path(&shipped.path);
                 let name = shipped.name.as_ref().map(|name| format!("#{name}")).unwrap_or_default();
                 Some(self.rules.url(path.ok()?.to_str()?) + &name)
             };

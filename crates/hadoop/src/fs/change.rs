@@ -41,9 +41,6 @@ pub(super) fn touch(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
         (false, true) => FileTimes::new().set_modified(time),
         _ => FileTimes::new().set_accessed(time).set_modified(time),
     };
-    let set = |entry: &Entry| {
-        File::open(&entry.path).and_then(|file| file.set_times(times)).map_err(at(&entry.shown))
-    };
     for text in paths {
         if shell.has("-c") && shell.file_system.glob(text).is_ok_and(|found| found.is_empty()) {
             continue;
@@ -52,7 +49,7 @@ pub(super) fn touch(shell: &mut Shell<'_>, paths: &[&str]) -> Outcome {
             if !entry.path.exists() {
                 write_with(&entry.path, &mut |_| Ok(())).map_err(at(text))?;
             }
-            set(entry)
+            File::open(&entry.path).and_then(|file| file.set_times(times)).map_err(at(&entry.shown))
         })?;
     }
     Ok(())

@@ -126,12 +126,9 @@ fn check_new(shell: &Shell<'_>, target: &Entry) -> Outcome {
 fn check_outside(source: &Entry, target: &Entry) -> Outcome {
     // A pipe has no such path.
     let Ok(from) = fs::canonicalize(&source.path) else { return Ok(()) };
-    let what = match target
-        .path
-        .ancestors()
-        .enumerate()
-        .find_map(|(up, path)| Some((up, fs::canonicalize(path).ok()?)))
-    {
+    let mut ancestors = target.path.ancestors().enumerate();
+    let nearest = ancestors.find_map(|(up, path)| Some((up, fs::canonicalize(path).ok()?)));
+    let what = match nearest {
         Some((0, to)) if to == from => "are identical",
         Some((_, to)) if to.starts_with(&from) => "is a subdirectory of itself",
         _ => return Ok(()),
