@@ -93,7 +93,7 @@ fn ask_nodes<T, F: Future<Output = Result<T, ClerkError>>>(
         let no_answer = |addresses: Vec<&str>, reason: &str| {
             let addresses = addresses.join(", ");
             let remedy = "Is the cluster running? `quorate up` starts one on this machine";
-            Failure::new(exit::UNAVAILABLE, format!("no node answers at {addresses} ({reason}). {remedy}"))
+            Failure::unavailable(format!("no node answers at {addresses} ({reason}). {remedy}"))
         };
         let found = match &target.nodes[..] {
             [] => client.cluster().await,
@@ -308,7 +308,7 @@ impl LeaderArgs {
             if began.elapsed() >= self.cluster.timeout {
                 let text =
                     format!("{node} has not become the leader of shard {}; see `quorate status`", shard.0);
-                return Err(Failure::new(exit::UNAVAILABLE, text));
+                return Err(Failure::unavailable(text));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -257,8 +257,8 @@ impl From<BackupError> for Failure {
         match error {
             BackupError::Cluster(error) => error.into(),
             BackupError::Io(_, error) if error.kind() == io::ErrorKind::BrokenPipe => output::failed(error),
-            BackupError::Io(..) => Failure::new(exit::UNAVAILABLE, error.to_string()),
-            BackupError::Damaged(_) => Failure::new(exit::DAMAGED, error.to_string()),
+            BackupError::Io(..) => Failure::unavailable(error.to_string()),
+            BackupError::Damaged(_) => Failure::damaged(error.to_string()),
             BackupError::Refused(_) => Failure::new(exit::REFUSED, error.to_string()),
         }
     }

@@ -144,16 +144,15 @@ fn authority(dir: &Path) -> Result<(String, Issuer<'static, KeyPair>), Failure> 
     if certificate_path.exists() {
         let certificate = read(&certificate_path)?;
         let key = read_key(&key_path)?;
-        let der = CertificateDer::from_pem_slice(certificate.as_bytes())
-            .map_err(|error| unusable(&certificate_path, &error))?;
-        let (_, parsed) =
-            parse_x509_certificate(&der).map_err(|error| unusable(&certificate_path, &error))?;
+        let invalid = |error: &dyn std::fmt::Display| unusable(&certificate_path, error);
+        let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|error| invalid(&error))?;
+        let (_, parsed) = parse_x509_certificate(&der).map_err(|error| invalid(&error))?;
         if *parsed.public_key().subject_public_key.data != *key.public_key_raw() {
             let text = format!("it is not the private key of {}", certificate_path.display());
             return Err(unusable(&key_path, &text));
         }
         let issuer = Issuer::from_ca_cert_der(&der, key);
-        return Ok((certificate, issuer.map_err(|error| unusable(&certificate_path, &error))?));
+        return Ok((certificate, issuer.map_err(|error| invalid(&error))?));
     }
     let key = KeyPair::generate().map_err(failed)?;
     let mut params = CertificateParams::default();

@@ -15,10 +15,8 @@ pub(super) fn open(file: Option<&Path>) -> Result<(String, Box<dyn Read + Send>)
         return Ok(("standard input".to_owned(), Box::new(io::stdin())));
     };
     let name = path.display().to_string();
-    match File::open(path) {
-        Ok(file) => Ok((name, Box::new(file))),
-        Err(error) => Err(unreadable(&name, &error)),
-    }
+    let file = File::open(path).map_err(|error| unreadable(&name, &error))?;
+    Ok((name, Box::new(file)))
 }
 
 /// Reads a whole file, or standard input if there is none.

@@ -145,7 +145,7 @@ impl Args {
     async fn timed_out(&self, client: &Client) -> Failure {
         let unknown = |why: &str| {
             let text = format!("cannot find out whether the lock {} is held: {why}", self.name_text());
-            Failure::new(exit::UNAVAILABLE, text)
+            Failure::unavailable(text)
         };
         if !leave_queue(client).await {
             return unknown("the cluster did not answer in time. Is it running? See `quorate status`");
@@ -154,7 +154,7 @@ impl Args {
             Ok(LockStatus { holder: Some(_), .. }) => self.held(),
             Ok(LockStatus { holder: None, .. }) => {
                 let text = format!("timed out waiting for the lock {}, which is free now", self.name_text());
-                Failure::new(exit::UNAVAILABLE, format!("{text}; try again"))
+                Failure::unavailable(format!("{text}; try again"))
             }
             Err(error) => unknown(&Failure::from(error).message),
         }
@@ -280,11 +280,10 @@ impl Args {
     }
 
     fn lost(&self, when: &str) -> Failure {
-        let text = format!(
+        Failure::unavailable(format!(
             "the lock {} was lost {when}; check `quorate status`, or choose a longer --ttl",
             self.name_text()
-        );
-        Failure::new(exit::UNAVAILABLE, text)
+        ))
     }
 
     fn name_text(&self) -> String {

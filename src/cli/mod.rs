@@ -365,10 +365,7 @@ fn report(failure: &Failure, json: bool) -> u8 {
 fn report_with_timeout(failure: Failure, json: bool) -> u8 {
     let code = failure.code;
     let (sender, done) = std::sync::mpsc::channel();
-    let work = move || {
-        report(&failure, json);
-        let _ = sender.send(());
-    };
+    let work = move || sender.send(report(&failure, json));
     if std::thread::Builder::new().name("report".to_owned()).spawn(work).is_ok() {
         // After a timeout there is no other stream to report to.
         let _ = done.recv_timeout(logging::FLUSH_TIMEOUT);

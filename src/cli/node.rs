@@ -77,10 +77,7 @@ enum Action {
     /// A node that is leaving belongs to no replica group, but its replicas have not moved yet. Keep it running.
     #[command(after_help = "Examples:
   quorate node list")]
-    List {
-        #[command(flatten)]
-        cluster: ClusterArgs,
-    },
+    List(ClusterArgs),
     /// Move all replicas away from a node, so that it can be shut down.
     ///
     /// The replicas move to a node that has none and answers. With --wait, the node can be shut down afterwards. The
@@ -120,7 +117,7 @@ impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         match self.action {
             None => self.serve(),
-            Some(Action::List { cluster }) => list(&cluster),
+            Some(Action::List(cluster)) => list(&cluster),
             Some(Action::Drain { node, shrink, change }) => change
                 .run(ClusterChange::Drain { node, shrink }, &|_| {
                     format!("no replicas are assigned to {node}")

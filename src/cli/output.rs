@@ -108,7 +108,7 @@ pub(super) fn warn(text: impl std::fmt::Display) {
 
 /// The failure to write a file or directory.
 pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(exit::UNAVAILABLE, format!("cannot write {}: {error}", path.display()))
+    Failure::unavailable(format!("cannot write {}: {error}", path.display()))
 }
 
 /// Converts an error of standard output. A closed pipe (`| head`) gets its own exit code, which is not reported.

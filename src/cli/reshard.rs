@@ -185,10 +185,9 @@ impl ReadOnlyArgs {
                     if code == exit::REFUSED {
                         return Failure::new(code, message);
                     }
-                    Failure::new(
-                        exit::UNAVAILABLE,
-                        format!("{error}; some shards may have switched, so repeat the command"),
-                    )
+                    Failure::unavailable(format!(
+                        "{error}; some shards may have switched, so repeat the command"
+                    ))
                 })?;
             }
             Ok(client.load_statuses().await?)

@@ -225,7 +225,7 @@ impl Up {
                     "the cluster is not ready after {} s: {}; see the logs of the nodes above",
                     self.config.launcher.ready_timeout_s, failure.message
                 );
-                self.failure = Some(Failure::new(exit::UNAVAILABLE, message));
+                self.failure = Some(Failure::unavailable(message));
                 self.order(Order::Stop);
             }
         }

@@ -21,7 +21,7 @@ use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
 use crate::net::opening::dial;
 use crate::net::{NetSettings, Outbound};
-use crate::node::exit::{self, Failure};
+use crate::node::exit::Failure;
 use crate::node::monitoring::cluster_status::{self, addresses, ask_statuses};
 
 /// The interval at which shards without a leader are checked.
@@ -84,7 +84,7 @@ pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
             |shard| map.preferred_leader(shard).is_some_and(|node| node != found[&shard].0 && is_up(node));
         match sharding.all().find(|shard| !found.contains_key(shard)) {
             Some(shard) if last_led.elapsed() >= load.args.cluster.timeout => {
-                return Err(Failure::new(exit::UNAVAILABLE, format!("{shard} has no leader; try again")));
+                return Err(Failure::unavailable(format!("{shard} has no leader; try again")));
             }
             Some(_) => {}
             None if started.elapsed() < REBALANCE_TIME && sharding.all().any(will_move) => {
@@ -113,9 +113,8 @@ async fn connect(load: &Load, address: &str) -> Result<Connection, Failure> {
     let transport = load.target.transport()?;
     let settings = NetSettings::default();
     let opened = dial(&*transport, address, &hello, None, &settings).await;
-    opened
-        .map(|(connection, _)| connection)
-        .map_err(|error| Failure::new(exit::UNAVAILABLE, format!("{address}: {error}")))
+    let (connection, _) = opened.map_err(|error| Failure::unavailable(format!("{address}: {error}")))?;
+    Ok(connection)
 }
 
 /// A connection and the clients that share it. The ID of a request is the index of its client.

@@ -99,13 +99,7 @@ impl Load {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pause {
     pub(super) from: Duration,
-    pub(super) to: Duration,
-}
-
-impl Pause {
-    pub(super) fn length(&self) -> Duration {
-        self.to.saturating_sub(self.from)
-    }
+    pub(super) length: Duration,
 }
 
 /// The successful reads, or the successful writes.
@@ -121,8 +115,8 @@ pub(super) struct Successes {
 impl Successes {
     /// Notes that the current pause ends, because of a success or at the end of the measurement.
     fn end_pause(&mut self, at: Duration) {
-        let pause = Pause { from: self.latest, to: at };
-        if pause.length() > self.longest_pause.length() {
+        let pause = Pause { from: self.latest, length: at.saturating_sub(self.latest) };
+        if pause.length > self.longest_pause.length {
             self.longest_pause = pause;
         }
         self.latest = at;
@@ -316,9 +310,9 @@ mod tests {
     fn a_pause_is_the_time_between_two_successes() {
         let (mut reads, ms) = (Measured::new().reads, Duration::from_millis);
         [5, 8, 20, 25].into_iter().for_each(|at| reads.end_pause(ms(at)));
-        assert_eq!(reads.longest_pause, Pause { from: ms(8), to: ms(20) });
+        assert_eq!(reads.longest_pause, Pause { from: ms(8), length: ms(12) });
         reads.end_pause(ms(40));
-        assert_eq!(reads.longest_pause, Pause { from: ms(25), to: ms(40) }, "until the end");
+        assert_eq!(reads.longest_pause, Pause { from: ms(25), length: ms(15) }, "until the end");
     }
 
     #[test]

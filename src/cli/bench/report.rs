@@ -55,7 +55,7 @@ impl Report {
             for (name, micros) in percentiles(latencies) {
                 let _ = write!(text, "  {name} {:.2}", micros as f64 / 1000.0);
             }
-            let length = pause.length().as_secs_f64() * 1000.0;
+            let length = pause.length.as_secs_f64() * 1000.0;
             let from = pause.from.as_secs_f64();
             let _ = writeln!(text, "  longest pause {length:.2} (after {from:.1} s)");
         }
@@ -86,7 +86,7 @@ impl Report {
         for (kind, Successes { latencies, longest_pause: pause, .. }) in self.kinds() {
             report[kind] = json!({
                 "operations": latencies.len(), "operations_per_s": self.rate(latencies.len()),
-                "latency_us": latency(latencies), "longest_pause_us": pause.length().as_micros() as u64,
+                "latency_us": latency(latencies), "longest_pause_us": pause.length.as_micros() as u64,
                 "longest_pause_after_s": pause.from.as_secs_f64(),
             });
         }
@@ -153,7 +153,7 @@ mod tests {
         let args = Args::from_arg_matches(&matches).expect("valid arguments");
         let load = Rc::new(Load::new(Target::default(), args));
         measured.writes.longest_pause =
-            Pause { from: Duration::from_millis(500), to: Duration::from_millis(750) };
+            Pause { from: Duration::from_millis(500), length: Duration::from_millis(250) };
         Report { load, measured }
     }
 

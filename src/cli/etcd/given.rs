@@ -93,13 +93,8 @@ impl Given {
         // Images and scripts set it to the version that they install.
         variables.remove("ETCD_VERSION");
         let of_environment = variables.remove("ETCD_CONFIG_FILE");
-        if let Some(file) = self
-            .values
-            .remove("config-file")
-            .map(|value| value.text)
-            .filter(|file| !file.is_empty())
-            .or(of_environment)
-        {
+        let of_command_line = self.values.remove("config-file").map(|value| value.text);
+        if let Some(file) = of_command_line.filter(|file| !file.is_empty()).or(of_environment) {
             let of_flags = std::mem::take(&mut self.values).into_values().map(|value| value.origin);
             let known = flags::all().map(|(name, _)| variable_of(&name));
             let unused: Vec<String> =

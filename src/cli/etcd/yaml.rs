@@ -104,8 +104,7 @@ impl File<'_> {
             Some(format!("write {inner} below {}", SECTIONS[flags.iter().position(|flag| *flag == key)?]))
         };
         if IGNORED.contains(&key) {
-            let origin = self.origin(entry);
-            self.given.ignored.push(origin);
+            self.given.ignored.push(self.origin(entry));
         } else if let Some(remedy) = SECURITY.iter().find_map(nested) {
             self.unknown(entry, Some(remedy));
         } else if flags::find(key).is_some() {

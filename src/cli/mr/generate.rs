@@ -53,34 +53,32 @@ impl Args {
         if self.answer.is_some() && self.kind != Kind::Text {
             return Err(Failure::usage("--answer is supported only for text"));
         }
-        let mut answer = None;
-        let written = write_file(&self.to, |file| match self.kind {
+        let written = match self.kind {
             Kind::Records => {
                 let count = self.size.div_ceil(RECORD_BYTES);
-                records(self.seed, count, file).map(|()| count * RECORD_BYTES)
+                write_file(&self.to, |file| records(self.seed, count, file))?;
+                count * RECORD_BYTES
             }
             Kind::Text => {
                 let mut text = Text::new(self.seed);
-                let written = text.write(self.size, file)?;
-                answer = Some(text.counts());
-                Ok(written)
+                let written = write_file(&self.to, |file| text.write(self.size, file))?;
+                if let Some(path) = &self.answer {
+                    write_file(path, |file| {
+                        text.counts().iter().try_for_each(|(word, count)| writeln!(file, "{word}\t{count}"))
+                    })?;
+                }
+                written
             }
-        })?;
-        if let (Some(path), Some(counts)) = (&self.answer, answer) {
-            write_file(path, |file| {
-                counts.iter().try_for_each(|(word, count)| writeln!(file, "{word}\t{count}"))?;
-                Ok(0)
-            })?;
-        }
+        };
         let to = self.to.display().to_string();
         print(self.json, format!("{to}: {}", size_text(written)), &json!({"file": to, "bytes": written}))
     }
 }
 
-fn write_file(
+fn write_file<T>(
     path: &Path,
-    write: impl FnOnce(&mut BufWriter<File>) -> io::Result<u64>,
-) -> Result<u64, Failure> {
+    write: impl FnOnce(&mut BufWriter<File>) -> io::Result<T>,
+) -> Result<T, Failure> {
     let write = |file| {
         let mut file = BufWriter::with_capacity(1 << 20, file);
         let written = write(&mut file)?;

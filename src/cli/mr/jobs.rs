@@ -114,9 +114,7 @@ impl Command {
                 let job = cluster.run(async |client| Ok(client.job(job).await?))?;
                 print(cluster.json, show::full(&job), &show::value(&job))
             }
-            Self::Logs { job: AnyJob::Number(job), cluster, failures } => {
-                logs(&JobArgs { job, cluster }, failures)
-            }
+            Self::Logs { job: AnyJob::Number(job), cluster, failures } => logs(job, &cluster, failures),
             Self::Logs { job: AnyJob::OfHadoop(_), failures: true, .. } => Err(Failure::usage(
                 "--failures needs the number of a job on a cluster; see `quorate mr list`",
             )),
@@ -129,10 +127,8 @@ impl Command {
                 let mut values = Vec::new();
                 for worker in workers {
                     let name = worker.worker.to_string();
-                    let address = worker.address;
-                    let slots = worker.slots;
-                    values.push(json!({"worker": name, "address": address, "slots": slots}));
-                    rows.push([name, show::field(&address), slots.to_string()]);
+                    values.push(json!({"worker": name, "address": worker.address, "slots": worker.slots}));
+                    rows.push([name, show::field(&worker.address), worker.slots.to_string()]);
                 }
                 print(cluster.json, aligned(&rows), &Value::Array(values))
             }
@@ -140,8 +136,8 @@ impl Command {
     }
 }
 
-fn logs(JobArgs { job, cluster }: &JobArgs, failures: bool) -> Result<u8, Failure> {
-    let history = cluster.run(async |client| Ok(client.job_history(*job).await?))?;
+fn logs(job: JobId, cluster: &ClusterArgs, failures: bool) -> Result<u8, Failure> {
+    let history = cluster.run(async |client| Ok(client.job_history(job).await?))?;
     let mut out = Output::new(cluster.json);
     let first = history.first().map_or(0, |(at, _)| *at);
     for (at, record) in &history {
@@ -256,7 +252,7 @@ pub(super) async fn collect_output(
     let Collected { files, notify_error } = collected.map_err(|error| match error {
         CollectError::Cluster(error) => error.into(),
         CollectError::NoOutput(text) => Failure::new(exit::REFUSED, text),
-        CollectError::Failed(text) => Failure::new(exit::UNAVAILABLE, text),
+        CollectError::Failed(text) => Failure::unavailable(text),
     })?;
     if let Some(error) = notify_error {
         warn(format_args!(

@@ -107,12 +107,11 @@ async fn run_with_shared_output(
 }
 
 /// Explains that a job continues if the cluster became unavailable.
-fn add_hint(job: JobId, failure: Failure) -> Failure {
-    if failure.code != exit::UNAVAILABLE {
-        return failure;
+fn add_hint(job: JobId, mut failure: Failure) -> Failure {
+    if failure.code == exit::UNAVAILABLE {
+        failure.message += &format!("; job {job} continues when the cluster is available again");
     }
-    let text = format!("{}; job {job} continues when the cluster is available again", failure.message);
-    Failure::new(failure.code, text)
+    failure
 }
 
 /// Plans a job for the available slots, ships its files, and submits it.
@@ -164,7 +163,7 @@ async fn wait_for_slots(client: &Client, job: &Job) -> Result<u32, Failure> {
                 "no worker is running; wait longer with --timeout, start a worker with `quorate mr worker`, or run the \
                  job on this machine without --cluster"
             };
-            return Err(Failure::new(exit::UNAVAILABLE, text));
+            return Err(Failure::unavailable(text));
         }
         tokio::time::sleep(WORKER_INTERVAL).await;
     }

@@ -234,20 +234,16 @@ fn kill(Known { record, registered, on_cluster }: &Known) -> Result<Option<State
 }
 
 /// Runs `yarn logs`.
-pub(super) fn logs(mut words: &[&str]) -> Result<u8, Failure> {
+pub(super) fn logs(words: &[&str]) -> Result<u8, Failure> {
     let usage =
         || Failure::new(UNKNOWN, "write `yarn logs -applicationId ID`; the only log of an attempt is stderr");
     let mut id = None;
-    while let [option, value, rest @ ..] = words {
-        match *option {
-            "-applicationId" => id = Some(*value),
-            "-appOwner" | "-log_files" | "-logFiles" => {}
+    for option in words.chunks(2) {
+        match option {
+            ["-applicationId", value] => id = Some(*value),
+            ["-appOwner" | "-log_files" | "-logFiles", _] => {}
             _ => return Err(usage()),
         }
-        words = rest;
-    }
-    if !words.is_empty() {
-        return Err(usage());
     }
     let mut out = Output::new(false);
     attempt_logs(id.ok_or_else(usage)?, &mut |attempt, text| {
