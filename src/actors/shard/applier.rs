@@ -164,16 +164,15 @@ impl Applier {
         if let Some((position, command, encoded)) = slow {
             self.apply_slowly(position, command, encoded, ctx);
         } else if !self.queue.is_empty() && !self.is_stuck {
-            self.continue_later(ctx);
+            self.applying = true;
+            self.continue_later(Self::apply_slice, ctx);
         }
     }
 
-    fn continue_later(&mut self, ctx: &mut Context<Self>) {
-        if !self.applying {
-            self.applying = true;
-            let turn = tokio::task::yield_now().into_actor(self);
-            ctx.spawn(turn.map(|(), applier, ctx| applier.apply_slice(ctx)));
-        }
+    /// Runs the next slice of work after the thread's other actors.
+    fn continue_later(&self, slice: fn(&mut Self, &mut Context<Self>), ctx: &mut Context<Self>) {
+        let turn = tokio::task::yield_now().into_actor(self);
+        ctx.spawn(turn.map(move |(), applier, ctx| slice(applier, ctx)));
     }
 
     /// Applies an entry without a command.
@@ -291,8 +290,7 @@ impl Applier {
         }
         if !self.due.is_empty() {
             self.answering = true;
-            let turn = tokio::task::yield_now().into_actor(self);
-            ctx.spawn(turn.map(|(), applier, ctx| applier.answer_slice(ctx)));
+            self.continue_later(Self::answer_slice, ctx);
         }
     }
 

@@ -540,14 +540,6 @@ impl KvServer {
         self.flush_reads();
     }
 
-    fn complete(&mut self, outcomes: Vec<(LogPosition, Outcome)>) {
-        for (position, outcome) in outcomes {
-            if let Some(caller) = self.take_caller(position) {
-                self.answer_write(caller, outcome);
-            }
-        }
-    }
-
     /// Returns the caller of an applied entry, so that nothing else answers it. A caller whose entry was overwritten is
     /// redirected instead.
     fn take_caller(&mut self, position: LogPosition) -> Option<Caller> {
@@ -651,7 +643,11 @@ impl KvServer {
 
     fn note_applied(&mut self, applied: Applied, ctx: &mut Context<Self>) {
         self.note_progress();
-        self.complete(applied.outcomes);
+        for (position, outcome) in applied.outcomes {
+            if let Some(caller) = self.take_caller(position) {
+                self.answer_write(caller, outcome);
+            }
+        }
         for caller in self.pending.skip_to(applied.upto.index) {
             caller.answer(Err(ServerError::Unknown));
         }
@@ -693,7 +689,7 @@ impl KvServer {
     /// Schedules a check for waiting requests and expired data. Servers of idle shards have no timer.
     fn schedule_check(&mut self, ctx: &mut Context<Self>) {
         let now = self.replica.clock.now();
-        let waits = !(self.pending.is_empty() && self.waits.is_empty() && self.redirects.is_empty());
+        let waits = !(self.pending.is_empty() && self.waits.is_empty() && self.redirects.waiting.is_empty());
         let pause = if waits || self.reads.unanswered > 0 || self.has_transactions() {
             EXPIRY_TICK
         } else if self.leadership.leads

@@ -265,7 +265,8 @@ impl RaftPeer {
             self.spec.snapshots.read(self.generation, wanted, self.snapshot_at(wanted.snapshot));
         }
         if let Some(position) = compact {
-            self.compact(position);
+            let batch = Batch { compact_to: Some(position), ..Batch::new(self.replica.shard) };
+            self.replica.wal.submit(batch, Box::new(|_| {}));
         }
         if garbage.len() > QUICK_GARBAGE {
             self.replica.background.run(move || drop(garbage));
@@ -352,12 +353,6 @@ impl RaftPeer {
             }
         };
         self.replica.wal.read(shard, first, max_bytes, Box::new(done));
-    }
-
-    /// Deletes the stored log up to `position`.
-    fn compact(&mut self, position: LogPosition) {
-        let batch = Batch { compact_to: Some(position), ..Batch::new(self.replica.shard) };
-        self.replica.wal.submit(batch, Box::new(|_| {}));
     }
 
     fn report_results(

@@ -175,9 +175,8 @@ impl WatchServer {
         if now >= self.last_sweep + SWEEP {
             self.last_sweep = now;
             self.expected[1] = std::mem::take(&mut self.expected[0]);
-            ended.extend(self.end_clients_if(|_, Watcher { caller, .. }| {
-                caller.is_disconnected() || caller.is_outdated()
-            }));
+            let is_void = |Watcher { caller, .. }: &Watcher| caller.is_disconnected() || caller.is_outdated();
+            ended.extend(self.end_clients_if(is_void));
         }
         self.end(ended);
         let mut copies = std::mem::take(&mut self.copies);
@@ -214,9 +213,8 @@ impl WatchServer {
         self.free(journal.map(|journal| (journal, copies)).into_iter().collect());
     }
 
-    fn end_clients_if(&mut self, condition: impl Fn(&Changes, &Watcher) -> bool) -> Vec<Ended<Reader>> {
-        self.watchers
-            .end_if(|changes, reader| matches!(reader, Reader::Client(it, _) if condition(changes, it)))
+    fn end_clients_if(&mut self, condition: impl Fn(&Watcher) -> bool) -> Vec<Ended<Reader>> {
+        self.watchers.end_if(|_, reader| matches!(reader, Reader::Client(it, _) if condition(it)))
     }
 
     /// Answers polls without events.
@@ -306,7 +304,7 @@ impl Handler<WatchMessage> for WatchServer {
             WatchMessage::Poll(changes, wait, watcher) => self.add(changes, wait, watcher, ctx),
             WatchMessage::Deposed => {
                 // Their clients learn the newest cursor from this answer, and the next leader from the one after it.
-                let ended = self.end_clients_if(|_, watcher| watcher.needs_leader);
+                let ended = self.end_clients_if(|watcher| watcher.needs_leader);
                 self.end(ended);
             }
             WatchMessage::Subscriber(id, request) => self.serve_subscriber(id, request, ctx),

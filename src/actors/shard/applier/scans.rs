@@ -124,8 +124,7 @@ impl Applier {
         }
         self.scan_slowly(ctx);
         // Also if the queues are empty, or each new scan would be executed at once.
-        let turn = tokio::task::yield_now().into_actor(self);
-        ctx.spawn(turn.map(|(), applier, ctx| applier.scan_slice(ctx)));
+        self.continue_later(Self::scan_slice, ctx);
     }
 
     /// Executes the first slow scan on a copy of the store. Only one runs at a time, because each keeps a copy, and

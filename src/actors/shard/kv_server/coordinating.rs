@@ -8,6 +8,7 @@ use actix::prelude::*;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::{Caller, KvServer, quota};
+use crate::actors::shard::replica::Replica;
 use crate::actors::shard::transactions::{TxnMessage, TxnReport};
 use crate::logic::admission::Refusal;
 use crate::logic::features::{PROGRESS, TRANSACTIONS};
@@ -18,7 +19,6 @@ use crate::logic::kv::two_phase::{
     TxnEvent, TxnId,
 };
 use crate::messages::client::{Answer, RequestBody, Response, ServerError};
-use crate::net::router::Router;
 
 /// The time after which the answer to a step is no longer expected.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,15 +62,10 @@ struct FirstStep {
 struct StepAnswers(Vec<Response>);
 
 /// The nodes, as the leader of a home sees them.
-struct Nodes<'a> {
-    router: &'a Router,
-    home: ShardId,
-}
-
-impl Network for Nodes<'_> {
+impl Network for Replica {
     fn candidates(&self, shard: ShardId) -> Vec<NodeId> {
         let map = match self.router.map() {
-            Some(map) if shard != self.home => map,
+            Some(map) if shard != self.shard => map,
             _ => return vec![self.router.me().node],
         };
         // While moves follow each other, the map may name none of the nodes that have the shard.
@@ -296,8 +291,7 @@ impl KvServer {
     fn send_steps(&mut self) {
         let Some(coordinator) = &mut self.coordinating.coordinator else { return };
         let now = self.replica.clock.now();
-        let router = self.replica.router.clone();
-        for (ticket, step) in coordinator.flush(now, &Nodes { router: &router, home: self.replica.shard }) {
+        for (ticket, step) in coordinator.flush(now, &self.replica) {
             if mutant!(AnswersBeforeDecision)
                 && let Step::Decide { number, decision: Decision::Commit(result), .. } = &step
                 && let Some(age) = self.transactions.age_of(*number)
@@ -311,7 +305,7 @@ impl KvServer {
             };
             let body = RequestBody::Write { stamp: None, command: Command::Step(Box::new(step)) };
             let Route { node, via } = ticket.route;
-            match router.ask(node, via, ticket.shard, body, answers) {
+            match self.replica.router.ask(node, via, ticket.shard, body, answers) {
                 Some(id) => drop(sent.insert(id, ticket)),
                 None => coordinator.deliver(ticket, Delivery::Busy(format!("requests to {node}")), now),
             }
@@ -331,13 +325,12 @@ impl KvServer {
         }
         let now = self.replica.clock.now();
         let time_ms = self.time_of_reads();
-        let router = &self.replica.router;
         let Coordinating { coordinator, sent, .. } = &mut self.coordinating;
         while let Some(first) = sent.first_entry().filter(|first| now >= first.get().at + ANSWER_TIMEOUT) {
-            router.forget(first.remove_entry().0);
+            self.replica.router.forget(first.remove_entry().0);
         }
         if let Some(coordinator) = coordinator {
-            coordinator.tick(&self.transactions, time_ms, now, &Nodes { router, home: self.replica.shard });
+            coordinator.tick(&self.transactions, time_ms, now, &self.replica);
         }
         self.send_steps();
         self.parked.tick(now);

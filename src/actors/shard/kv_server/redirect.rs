@@ -18,15 +18,9 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(super) struct Redirects {
     /// The requests, with the time of their timeout.
-    waiting: VecDeque<(Duration, Caller)>,
+    pub(super) waiting: VecDeque<(Duration, Caller)>,
     /// The time since which this node has known no leader.
     leaderless_since: Option<Duration>,
-}
-
-impl Redirects {
-    pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
 }
 
 impl KvServer {

@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use super::subscribers::PAGE_BYTES;
 use super::{Reader, WatchServer};
-use crate::actors::shard::watching::{Delivery, Page, Watcher};
+use crate::actors::common::caller::Caller;
+use crate::actors::shard::watching::{Delivery, Page};
 use crate::logic::kv::op::{OpResult, Outcome, Reply};
 use crate::logic::kv::{Excerpt, Journal};
 use crate::logic::watch::{Step, WatchId};
@@ -81,7 +82,9 @@ impl WatchServer {
                 && let Some(reader) = pending.readers.pop()
             {
                 bytes += match reader {
-                    Reader::Client(watcher, first_copy) => self.answer_client(*watcher, first_copy, &pending),
+                    Reader::Client(watcher, first_copy) => {
+                        self.answer_client(watcher.caller, first_copy, &pending)
+                    }
                     Reader::Subscription(id) => self.answer_subscription(id, &mut pending),
                     Reader::Part(_, reply) => {
                         let _ = reply.send(Outcome::clone(&pending.outcome));
@@ -96,12 +99,7 @@ impl WatchServer {
     }
 
     /// Returns what the answer counts for in a slice.
-    fn answer_client(
-        &mut self,
-        Watcher { caller, .. }: Watcher,
-        first_copy: u64,
-        pending: &Pending,
-    ) -> usize {
+    fn answer_client(&mut self, caller: Caller, first_copy: u64, pending: &Pending) -> usize {
         let changes = &pending.read.changes;
         // The permission was checked when the poll arrived, which may be seconds ago.
         let checked = if caller.is_outdated() { Err(ServerError::rights_have_changed()) } else { Ok(()) };
