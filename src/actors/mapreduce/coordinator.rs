@@ -145,7 +145,8 @@ impl CoordinatorActor {
         let Some(active) = &mut self.active else { return };
         let Some(writes) = active.process_requests(now, wall) else { return };
         let token = active.token();
-        ctx.spawn(writes.perform().into_actor(self).map(move |written, coordinator, ctx| {
+        let written = writes.perform(active.journal.clone());
+        ctx.spawn(written.into_actor(self).map(move |written, coordinator, ctx| {
             // Ignores writes from before the coordinator stopped and started again: it has read their results.
             let Some(active) = coordinator.active.as_mut().filter(|active| active.token() == token) else {
                 return;

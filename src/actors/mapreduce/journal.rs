@@ -301,10 +301,7 @@ pub fn pieces(plan: &Plan) -> Result<Vec<Bytes>, String> {
             "the plan of the job has {size} MiB, the limit is {most}; use larger splits or fewer inputs"
         ));
     }
-    Ok((0..bytes.len())
-        .step_by(PIECE_BYTES)
-        .map(|at| bytes.slice(at..bytes.len().min(at + PIECE_BYTES)))
-        .collect())
+    Ok(bytes.chunks(PIECE_BYTES).map(|piece| bytes.slice_ref(piece)).collect())
 }
 
 /// Encodes records as values that the store accepts.

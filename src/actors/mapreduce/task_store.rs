@@ -68,11 +68,9 @@ impl TaskStore {
     /// Returns the jobs that have data in the directory.
     pub fn jobs(&self) -> Vec<JobId> {
         let Ok(entries) = fs::read_dir(&self.dir) else { return Vec::new() };
-        let number = |name: String| name.strip_prefix("job-")?.parse().ok().map(JobId);
-        let mut jobs: Vec<JobId> = entries
-            .flatten()
-            .filter_map(|entry| number(entry.file_name().to_string_lossy().into_owned()))
-            .collect();
+        let number = |name: &str| name.strip_prefix("job-")?.parse().ok().map(JobId);
+        let mut jobs: Vec<JobId> =
+            entries.flatten().filter_map(|entry| number(entry.file_name().to_str()?)).collect();
         jobs.sort_unstable();
         jobs
     }

@@ -162,7 +162,6 @@ impl<E: Executor> WorkerActor<E> {
         };
         let reply = (self.spec.call)(MapReduceRequest::Report(Box::new(report.with_level(NEWEST))));
         let handle = ctx.spawn(reply.into_actor(self).map(move |reply, worker, ctx| {
-            worker.next = None;
             match reply {
                 Ok(MapReduceReply::Orders(orders)) if orders.token < worker.token.max(1) => {
                     // Either the coordinator was replaced, or a later report overtook this one.

@@ -70,9 +70,8 @@ impl JobEntry {
 /// A report that is answered when there are orders for its worker.
 struct PendingReport {
     caller: Caller,
-    since: Duration,
-    /// Whether it contains results, which are acknowledged without delay.
-    has_results: bool,
+    /// When it is answered even if there are no orders. Results are acknowledged without delay.
+    due: Duration,
     /// Jobs whose setup the worker has; see [`Report::knows`].
     knows: Vec<JobId>,
 }
@@ -89,7 +88,6 @@ struct NewJob {
 
 /// Changes to persist before more requests are processed.
 pub(super) struct Writes {
-    journal: Journal,
     jobs: Vec<NewJob>,
     records: BTreeMap<JobId, (u64, Vec<(u64, JobEvent)>)>,
     /// Jobs to delete.
@@ -109,20 +107,20 @@ pub(super) type Sources = BTreeMap<JobId, Option<Vec<WorkerOutputs>>>;
 
 impl Writes {
     /// Persists all changes.
-    pub(super) async fn perform(mut self) -> Result<Written, StoreError> {
+    pub(super) async fn perform(mut self, journal: Journal) -> Result<Written, StoreError> {
         for job in self.removals {
-            self.journal.remove(job).await?;
+            journal.remove(job).await?;
         }
         for NewJob { job, head, pieces, .. } in &mut self.jobs {
-            self.journal.create(*job, head, std::mem::take(pieces)).await?;
+            journal.create(*job, head, std::mem::take(pieces)).await?;
         }
         let mut records = Vec::new();
         for (job, (next, new)) in self.records {
-            records.push((job, self.journal.append(job, next, new).await?));
+            records.push((job, journal.append(job, next, new).await?));
         }
         // After the record that ends the job, because the job needs its files until then.
         for upload in self.uploads {
-            self.journal.remove_upload(upload).await?;
+            journal.remove_upload(upload).await?;
         }
         Ok(Written { jobs: self.jobs, records })
     }
@@ -207,13 +205,7 @@ impl ActiveCoordinator {
             return None;
         }
         self.writing = true;
-        Some(Writes {
-            journal: self.journal.clone(),
-            jobs,
-            records: self.group_by_job(records, wall),
-            removals,
-            uploads,
-        })
+        Some(Writes { jobs, records: self.group_by_job(records, wall), removals, uploads })
     }
 
     fn group_by_job(&self, records: Records, wall: u64) -> BTreeMap<JobId, (u64, Vec<(u64, JobEvent)>)> {
@@ -245,10 +237,10 @@ impl ActiveCoordinator {
 
     fn handle_report(&mut self, now: Duration, caller: Caller, report: Report, records: &mut Records) {
         let worker = report.incarnation.worker;
-        let has_results = !report.ended.is_empty();
+        let due = if report.ended.is_empty() { now + MAX_REPORT_DELAY } else { now };
         let knows = report.knows.clone();
         self.core.receive(now, Input::Report(report), records);
-        let pending = PendingReport { caller, since: now, has_results, knows };
+        let pending = PendingReport { caller, due, knows };
         if let Some(earlier) = self.reports.insert(worker, pending) {
             answer(earlier.caller, MapReduceReply::Orders(Box::default()));
         }
@@ -332,9 +324,7 @@ impl ActiveCoordinator {
             caller.answer(reply.map(Answer::MapReduce));
         }
         let changed = self.core.take_changed();
-        let waited = |pending: &PendingReport| {
-            pending.has_results || now.saturating_sub(pending.since) >= MAX_REPORT_DELAY
-        };
+        let waited = |pending: &PendingReport| now >= pending.due;
         let due = self.reports.iter().filter(|(worker, pending)| waited(pending) || changed.contains(worker));
         let due: Vec<WorkerId> = due.map(|(worker, _)| *worker).collect();
         let mut sources = Sources::new();
