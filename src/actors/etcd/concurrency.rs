@@ -32,17 +32,13 @@ impl CallContext<'_> {
         self.keys.range(&[name, b"/"].concat().into(), &[name, b"0"].concat().into())
     }
 
-    /// Returns the first or the last key of a queue that was created up to a revision, and the current revision.
-    async fn end_of(
-        self,
-        name: &[u8],
-        reverse: bool,
-        max: Revision,
-    ) -> Result<(Vec<Record>, Revision), Status> {
+    /// Returns the first key of a queue, or the last one that was created `upto` a revision, and the current revision.
+    async fn end_of(self, name: &[u8], upto: Option<Revision>) -> Result<(Vec<Record>, Revision), Status> {
+        let reverse = upto.is_some();
         // The last key comes with the one before it.
         let range = Range { max_keys: if reverse { 2 } else { 1 }, keys_only: reverse, ..self.queue(name) };
-        let select =
-            Select { order: Order::Created, reverse, created: Revisions { min: 0, max }, ..range.into() };
+        let created = Revisions { min: 0, max: upto.unwrap_or(0) };
+        let select = Select { order: Order::Created, reverse, created, ..range.into() };
         let Reply { revision, result } = self.read(Op::Select(Box::new(select))).await?;
         Ok((Page::try_from(result)?.records, revision))
     }
@@ -67,7 +63,7 @@ impl CallContext<'_> {
         let mut waiting = Waiting::new(self, self.queue(&name)).await?;
         let created = waiting.enter(&own, value, self.keys.lease(lease)).await?;
         loop {
-            let (last, revision) = self.end_of(&name, true, created).await?;
+            let (last, revision) = self.end_of(&name, Some(created)).await?;
             match &last[..] {
                 [first] if first.key == own => {
                     waiting.stay();
@@ -92,12 +88,8 @@ impl CallContext<'_> {
         Ok(Done { header: self.delete(DeleteRangeRequest { key, ..Default::default() }).await?.header })
     }
 
-    /// Executes an operation on the key of a candidate, if it still has its place. Returns whether it has.
-    async fn if_queued(
-        self,
-        leader: &LeaderKey,
-        op: impl FnOnce(Bytes) -> Op,
-    ) -> Result<(bool, Done), Status> {
+    /// Executes an operation on the key of a candidate, if it still has its place. Otherwise the transaction fails.
+    async fn if_queued(self, leader: &LeaderKey, op: impl FnOnce(Bytes) -> Op) -> Result<Reply, Status> {
         if leader.key.is_empty() {
             return Err(Status::EMPTY_KEY);
         }
@@ -105,10 +97,7 @@ impl CallContext<'_> {
         let created = Revision::try_from(leader.rev).ok().filter(|rev| *rev > 0).unwrap_or(Revision::MAX);
         let key = self.keys.key(&leader.key);
         let compare = vec![Compare::new(key.clone(), Target::Created(created))];
-        let reply =
-            self.write(Command::Txn(Txn { compare, then: vec![op(key)], or_else: Vec::new() })).await?;
-        let is_queued = matches!(reply.result, OpResult::Txn { succeeded: true, .. });
-        Ok((is_queued, Done { header: self.header(reply.revision) }))
+        self.write(Command::Txn(Txn { compare, then: vec![op(key)], or_else: Vec::new() })).await
     }
 
     pub(super) async fn proclaim(
@@ -116,20 +105,22 @@ impl CallContext<'_> {
         ProclaimRequest { leader, value }: ProclaimRequest,
     ) -> Result<Done, Status> {
         let leader = leader.ok_or(NO_LEADER_KEY)?;
-        let (is_queued, done) = self.if_queued(&leader, |key| Op::SetValue { key, value }).await?;
-        if is_queued { Ok(done) } else { Err(NOT_LEADER) }
+        let reply = self.if_queued(&leader, |key| Op::SetValue { key, value }).await?;
+        let is_queued = matches!(reply.result, OpResult::Txn { succeeded: true, .. });
+        if is_queued { Ok(Done { header: self.header(reply.revision) }) } else { Err(NOT_LEADER) }
     }
 
     pub(super) async fn resign(self, request: ProclaimRequest) -> Result<Done, Status> {
         let leader = request.leader.ok_or(NO_LEADER_KEY)?;
-        Ok(self.if_queued(&leader, |key| Op::Delete { key }).await?.1)
+        let reply = self.if_queued(&leader, |key| Op::Delete { key }).await?;
+        Ok(Done { header: self.header(reply.revision) })
     }
 
     pub(super) async fn leader(
         self,
         LeaderRequest { name }: LeaderRequest,
     ) -> Result<LeaderResponse, Status> {
-        let (mut first, revision) = self.end_of(&name, false, 0).await?;
+        let (mut first, revision) = self.end_of(&name, None).await?;
         Ok(self.leader_response(first.pop().ok_or(NO_LEADER)?, revision))
     }
 
@@ -141,7 +132,7 @@ impl CallContext<'_> {
     pub(super) async fn observe(self, mut channel: Channel) -> Result<(), Status> {
         let LeaderRequest { name } = channel.requests.only().await?;
         'leaders: loop {
-            let (mut first, revision) = self.end_of(&name, false, 0).await?;
+            let (mut first, revision) = self.end_of(&name, None).await?;
             let Some(leader) = first.pop() else {
                 self.wait_for_change(&self.queue(&name), revision).await;
                 continue;

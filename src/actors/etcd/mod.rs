@@ -37,7 +37,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use actix_supervision::Port;
-use futures_util::future::{BoxFuture, LocalBoxFuture};
+use futures_util::future::LocalBoxFuture;
 use prometheus::Histogram;
 use prost::Message;
 use tokio::sync::{Semaphore, oneshot};
@@ -202,12 +202,6 @@ impl Gateway {
             id => mixed(id),
         };
         *self.ids.get_or_init(|| (cluster_id, catalog.member_id(me)))
-    }
-
-    /// Lets work finish although its call has ended.
-    fn detach(&self, work: BoxFuture<'static, ()>) {
-        // While the monitor restarts, the work is dropped.
-        let _ = self.spec.monitor.tell(Detach(work));
     }
 
     fn header(&self, revision: Revision) -> ResponseHeader {

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::actors::clerk::Invoke;
-use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT, reply_of};
+use crate::actors::etcd::{CallContext, Detach, REQUEST_TIMEOUT, reply_of};
 use crate::logic::clerk::{Action, ClerkError, Outcome};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::ShardId;
@@ -107,7 +107,9 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if let Some(claim) = self.claim.take() {
             let gateway = self.client.gateway;
-            gateway.detach(Box::pin(self.queue.clone().leave(claim, gateway.clean_ups.begin())));
+            let leave = self.queue.clone().leave(claim, gateway.clean_ups.begin());
+            // While the monitor restarts, the work is dropped.
+            let _ = gateway.spec.monitor.tell(Detach(Box::pin(leave)));
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use futures_util::FutureExt;
 use futures_util::future::try_join3;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
@@ -83,23 +84,19 @@ impl CallContext<'_> {
         let (batches, to_answer) = unbounded_channel();
         // The requests before an invalid one are still answered.
         let reading = async { Ok(read(requests, &backlog, ids).await) };
-        let renewing = self.renew_all(to_renew, batches);
+        let renewing = self.renew_all(to_renew, batches).map(Ok);
         let (end_of_requests, (), ()) =
             try_join3(reading, renewing, self.answer_renewals(to_answer, &backlog, responses)).await?;
         end_of_requests
     }
 
     /// Renews all leases that were read while the previous batch was in flight.
-    async fn renew_all(
-        self,
-        mut ids: UnboundedReceiver<i64>,
-        batches: UnboundedSender<Batch>,
-    ) -> Result<(), Status> {
+    async fn renew_all(self, mut ids: UnboundedReceiver<i64>, batches: UnboundedSender<Batch>) {
         loop {
             let most = if self.gateway.spec.router.level() >= REPLICAS { JOINT_BATCH } else { SINGLE_BATCH };
             let mut batch = Vec::new();
             if ids.recv_many(&mut batch, most).await == 0 {
-                return Ok(());
+                return;
             }
             let renewed = self.renew(&batch).await;
             let _ = batches.send(renewed.map(|renewed| (batch, renewed)));
