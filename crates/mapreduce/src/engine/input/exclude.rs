@@ -1,6 +1,6 @@
 //! Patterns for files that are left out.
 
-use glob::{MatchOptions, Pattern};
+use glob::{MatchOptions, Pattern, PatternError};
 
 use crate::logic::failure::TaskFailure;
 
@@ -11,6 +11,11 @@ pub(super) const OPTIONS: MatchOptions = MatchOptions {
     require_literal_leading_dot: false,
 };
 
+/// Returns the error message for a pattern. `what` says where the user wrote it.
+pub(super) fn invalid_pattern(what: &str, pattern: &str, error: &PatternError) -> String {
+    format!("{what} {pattern:?} is invalid at character {}: {}", error.pos, error.msg)
+}
+
 /// The patterns of a job.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exclusions(Vec<Pattern>);
@@ -18,12 +23,8 @@ pub(super) struct Exclusions(Vec<Pattern>);
 impl Exclusions {
     pub(super) fn new(patterns: &[String]) -> Result<Self, TaskFailure> {
         let parse = |pattern: &String| {
-            Pattern::new(pattern.trim_end_matches('/')).map_err(|error| {
-                TaskFailure::permanent(format!(
-                    "--exclude {pattern:?} is invalid at character {}: {}",
-                    error.pos, error.msg
-                ))
-            })
+            Pattern::new(pattern.trim_end_matches('/'))
+                .map_err(|error| TaskFailure::permanent(invalid_pattern("--exclude", pattern, &error)))
         };
         patterns.iter().map(parse).collect::<Result<_, _>>().map(Self)
     }

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 
 use glob::Pattern;
 
-use super::exclude::Exclusions;
+use super::exclude::{Exclusions, invalid_pattern};
 use super::new_formats::is_new;
 use super::{Found, HIDDEN, OpenInput, UNSUPPORTED_FORMAT, WILDCARDS};
 use crate::logic::failure::TaskFailure;
@@ -80,12 +80,9 @@ impl Search<'_> {
         let escaped = Pattern::escape(base);
         let pattern = format!("{escaped}{rest}");
         let (prefix, recursive) = without_trailing_stars(&pattern);
-        let matches = glob::glob(prefix).map_err(|error| {
-            let position = error.pos.saturating_sub(escaped.len() - base.len());
-            TaskFailure::permanent(format!(
-                "the input pattern {input:?} is invalid at character {position}: {}",
-                error.msg
-            ))
+        let matches = glob::glob(prefix).map_err(|mut error| {
+            error.pos = error.pos.saturating_sub(escaped.len() - base.len());
+            TaskFailure::permanent(invalid_pattern("the input pattern", &input, &error))
         })?;
         self.seen = Some(HashSet::new());
         let mut has_matches = self.skip_matches_that_are_not_utf8(prefix, base);

@@ -105,13 +105,11 @@ fn heads(
     let wanted: Vec<usize> = (first..files.len()).filter(|at| is_wanted(&files[*at])).collect();
     let mut heads = Vec::new();
     for positions in wanted.chunks(REQUESTS) {
-        let responses: Vec<_> = std::thread::scope(|threads| {
+        let responses: Result<Vec<_>, _> = std::thread::scope(|threads| {
             let requests: Vec<_> = positions.iter().map(|at| threads.spawn(|| read(*at))).collect();
             requests.into_iter().map(|request| request.join().expect("a request does not panic")).collect()
         });
-        for response in responses {
-            heads.push(response?);
-        }
+        heads.extend(responses?);
     }
     Ok(heads)
 }

@@ -1,6 +1,5 @@
 //! Runs requests on a background thread, and waits for their results.
 
-use std::future::Future;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;

@@ -75,18 +75,12 @@ impl StoreError {
                 variables(url),
                 summary(error)
             ),
-            Self::Store(error) => {
-                let summary = summary(error);
-                let hint = if summary.contains(METADATA_SERVICE) {
-                    format!(
-                        "; found no credentials in the environment ({}) and no machine identity",
-                        variables(url)
-                    )
-                } else {
-                    String::new()
-                };
-                format!("{cannot}: {summary}{hint}")
-            }
+            Self::Store(error) if summary(error).contains(METADATA_SERVICE) => format!(
+                "{cannot}: {}; found no credentials in the environment ({}) and no machine identity",
+                summary(error),
+                variables(url)
+            ),
+            Self::Store(error) => format!("{cannot}: {}", summary(error)),
             Self::Timeout => format!("{cannot}: the store did not respond within {} s", TIMEOUT.as_secs()),
             Self::Truncated => format!("{cannot}: the store sent less data than announced"),
             Self::NoMatch => format!("no object matches {url}"),
@@ -115,11 +109,8 @@ pub(super) fn summary(error: &Error) -> String {
         short.truncate(end);
         short.push_str("...");
     }
-    let mut cause = error.source();
-    while let Some(inner) = cause.and_then(|cause| cause.source()) {
-        cause = Some(inner);
-    }
-    match cause.map(ToString::to_string) {
+    let root_cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
+    match root_cause.map(ToString::to_string) {
         // HTTP clients do not include causes such as a refused connection in their message.
         Some(cause) if cause.len() <= MAX_CHARS && !text.contains(&cause) => format!("{short}: {cause}"),
         _ => short,

@@ -80,11 +80,7 @@ fn add(found: &mut Found, object: InputFile) -> Result<(), TaskFailure> {
 
 /// Opens an object one byte before a range, or at its beginning.
 pub(super) fn open<'a>(range: &FileRange, control: &'a Control) -> io::Result<OpenInput<'a>> {
-    let url = ObjectUrl::parse(&range.file).map_err(io::Error::other)?;
-    let store = stores::find(&url).map_err(io::Error::other)?;
-    let path = url.path().map_err(io::Error::other)?;
-    let reader = Reader::new(store, path, range, control);
-    Ok(OpenInput { reader: Box::new(reader), changes: None })
+    Ok(OpenInput { reader: Box::new(Reader::new(range, control)?), changes: None })
 }
 
 /// Returns the version of an object. Stores write the same tag in different ways when they list objects and when they

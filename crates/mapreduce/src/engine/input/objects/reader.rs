@@ -13,9 +13,10 @@ use object_store::{GetOptions, ObjectStore};
 
 use super::background::{self, Pending, with_timeout};
 use super::error::StoreError;
-use super::version;
+use super::url::ObjectUrl;
+use super::{stores, version};
 use crate::engine::task::Control;
-use crate::logic::split::{Compression, FileRange, FileVersion};
+use crate::logic::split::{Compression, FileRange};
 
 /// The size of a chunk in bytes.
 const CHUNK_BYTES: u64 = 2 << 20;
@@ -29,8 +30,8 @@ pub(in crate::engine::input) const MEMORY: usize = 2 * CHUNK_BYTES as usize;
 pub(super) struct Reader<'a> {
     store: Arc<dyn ObjectStore>,
     path: Path,
-    /// The URL as the user wrote it.
-    file: String,
+    /// With the URL as the user wrote it, and the version when the job was planned.
+    range: FileRange,
     control: &'a Control,
     /// The unread part of the current chunk.
     chunk: Bytes,
@@ -40,8 +41,6 @@ pub(super) struct Reader<'a> {
     next_offset: u64,
     /// The end of the range that the caller will probably read.
     end: u64,
-    /// The version when the job was planned.
-    planned: FileVersion,
     /// The version of the object at the first request.
     version: Option<Version>,
 }
@@ -59,37 +58,32 @@ struct Version {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(
-        store: Arc<dyn ObjectStore>,
-        path: Path,
-        range: &FileRange,
-        control: &'a Control,
-    ) -> Self {
+    /// Creates a reader that begins one byte before a range, or at the start of the object.
+    pub(super) fn new(range: &FileRange, control: &'a Control) -> io::Result<Self> {
+        let url = ObjectUrl::parse(&range.file).map_err(io::Error::other)?;
         let end = match range.compression {
             Compression::Plain => range.offset.saturating_add(range.length),
             _ => u64::MAX,
         };
-        Self {
-            store,
-            path,
-            file: range.file.clone(),
+        Ok(Self {
+            store: stores::find(&url).map_err(io::Error::other)?,
+            path: url.path().map_err(io::Error::other)?,
+            range: range.clone(),
             control,
             chunk: Bytes::new(),
             prefetched: None,
             next_offset: range.offset.saturating_sub(1),
             end,
-            planned: range.version,
             version: None,
-        }
+        })
     }
 
     /// Returns the next chunk, which is empty at the end of the object.
     fn advance(&mut self) -> io::Result<Bytes> {
-        let Some((offset, pending)) =
-            self.prefetched.take().map(Ok).or_else(|| self.request_next().transpose()).transpose()?
-        else {
-            return Ok(Bytes::new());
-        };
+        if self.prefetched.is_none() {
+            self.prefetched = self.request_next()?;
+        }
+        let Some((offset, pending)) = self.prefetched.take() else { return Ok(Bytes::new()) };
         let chunk = pending.wait(self.control).map_err(|error| self.read_error(offset, &error))?;
         let is_expected = match &self.version {
             Some(version) => *version == chunk.version,
@@ -108,12 +102,10 @@ impl<'a> Reader<'a> {
 
     /// Returns whether this can be the version with which the job was planned.
     fn is_planned(&self, found: &Version) -> bool {
-        let planned = self.planned;
+        let planned = self.range.version;
         let found = version(found.tag.as_deref(), found.size);
-        planned.size == found.size
-            && (planned.fingerprint == 0
-                || found.fingerprint == 0
-                || planned.fingerprint == found.fingerprint)
+        let lacks_tag = planned.fingerprint == 0 || found.fingerprint == 0;
+        if lacks_tag { planned.size == found.size } else { planned == found }
     }
 
     /// Requests the next chunk. Returns `None` at the end of the object.
@@ -135,7 +127,8 @@ impl<'a> Reader<'a> {
     }
 
     fn read_error(&self, offset: u64, error: &StoreError) -> io::Error {
-        io::Error::other(error.failure(&self.file, &format!("read {} at byte {offset}", self.file)))
+        let url = &self.range.file;
+        io::Error::other(error.failure(url, &format!("read {url} at byte {offset}")))
     }
 }
 

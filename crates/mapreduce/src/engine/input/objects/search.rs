@@ -12,7 +12,7 @@ use super::error::StoreError;
 use super::listing::unreadable;
 use super::url::ObjectUrl;
 use super::version;
-use crate::engine::input::exclude::{Exclusions, OPTIONS};
+use crate::engine::input::exclude::{Exclusions, OPTIONS, invalid_pattern};
 use crate::engine::input::{HIDDEN, WILDCARDS};
 use crate::logic::split::{Compression, InputFile};
 
@@ -43,16 +43,12 @@ pub(super) async fn find_objects(
     let mut listing = store.list(Some(&filter.prefix));
     let mut found = Vec::new();
     let mut has_matches = false;
-    loop {
-        let object = match with_timeout(listing.try_next()).await {
-            Ok(Some(object)) => object,
-            Ok(None) => break,
-            // Few web servers support listing. The previous request has shown that the object itself does not exist.
-            Err(StoreError::Store(_)) if url.is_http() && filter.pattern.is_none() => {
-                return Err(StoreError::NoMatch);
-            }
-            Err(error) => return Err(error),
-        };
+    let explain = |error: StoreError| match error {
+        // Few web servers support listing. The previous request has shown that the object itself does not exist.
+        StoreError::Store(_) if url.is_http() && filter.pattern.is_none() => StoreError::NoMatch,
+        error => error,
+    };
+    while let Some(object) = with_timeout(listing.try_next()).await.map_err(explain)? {
         let key = object.location.as_ref();
         if filter.matches(key) {
             has_matches = true;
@@ -91,12 +87,8 @@ impl Filter {
         let Some(wildcard) = key.find(WILDCARDS) else {
             return Ok(Self { prefix: path.clone(), pattern: None });
         };
-        let pattern = Pattern::new(key).map_err(|error| {
-            StoreError::InvalidKey(format!(
-                "the input pattern {key:?} is invalid at character {}: {}",
-                error.pos, error.msg
-            ))
-        })?;
+        let pattern = Pattern::new(key)
+            .map_err(|error| StoreError::InvalidKey(invalid_pattern("the input pattern", key, &error)))?;
         let literal = key[..wildcard].rsplit_once('/').map_or("", |(literal, _)| literal);
         let prefix = Path::parse(literal)
             .map_err(|error| StoreError::InvalidKey(format!("the input pattern {key:?}: {error}")))?;

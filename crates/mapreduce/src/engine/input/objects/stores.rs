@@ -48,8 +48,7 @@ pub fn register(url: &str, store: Arc<dyn ObjectStore>) -> Result<(), String> {
     if !store_url.key.is_empty() {
         return Err(format!("{url} is not the URL of a store, because it contains a key"));
     }
-    let mut stores = STORES.lock();
-    stores.insert(store_url.root(), store);
+    STORES.lock().insert(store_url.root(), store);
     Ok(())
 }
 

@@ -52,12 +52,8 @@ impl ObjectUrl {
 
     /// Returns the URL of an object in this store.
     pub(super) fn url(&self, path: &Path) -> String {
-        let root = self.root();
-        if self.is_http() {
-            format!("{root}/{}", path.as_ref().replace('%', "%25"))
-        } else {
-            format!("{root}/{path}")
-        }
+        let key = if self.is_http() { path.as_ref().replace('%', "%25") } else { path.to_string() };
+        format!("{}/{key}", self.root())
     }
 
     /// Returns the key in the format of the store.
