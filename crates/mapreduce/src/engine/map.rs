@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 
 use super::collector::Collector;
@@ -12,7 +11,7 @@ use super::line_reader::{LineReader, LineRules};
 use super::part_writer::PartWriter;
 use super::sink::{Emitter, Sink};
 use super::stream::Command;
-use super::task::{Control, Env, RunningTask, Task, TaskOutput, panic_text};
+use super::task::{Control, Env, RunningTask, Task, TaskOutput, catch};
 use crate::logic::counters::{Counters, MAP_INPUT_BYTES, MAP_INPUT_RECORDS, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Function, Role};
@@ -208,7 +207,7 @@ fn run_function(
         TaskFailure::function(format!("the mapper {function} failed: {error}\n  input: {input}"))
     };
     // After a panic, the mapper is dropped and not called again.
-    let result = catch_unwind(AssertUnwindSafe(|| {
+    let result = catch(|| {
         let context = TaskContext { setup: &task.setup, attempt: task.attempt, range: Some(range) };
         mapper.begin(&context).map_err(|error| mapper_failure(None, &error))?;
         while let Some((offset, line)) = records.next()? {
@@ -222,6 +221,6 @@ fn run_function(
         at = None;
         mapper.finish(&mut out).map_err(|error| mapper_failure(at, &error))?;
         out.check()
-    }));
-    result.unwrap_or_else(|panic| Err(mapper_failure(at, &format!("panicked: {}", panic_text(&*panic)))))
+    });
+    result.map_err(|panic| mapper_failure(at, &panic))?
 }

@@ -1,7 +1,6 @@
 //! Runs reduce tasks, and combiners.
 
 use std::fmt::Display;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::encoder::ENCODER_MEMORY;
 use super::function::TaskContext;
@@ -11,7 +10,7 @@ use super::part_writer::{OUTPUT_BUFFER, PartWriter};
 use super::run_file::Source;
 use super::sink::{Emitter, Sink};
 use super::stream::Command;
-use super::task::{Control, Env, RunningTask, Task, TaskOutput, panic_text};
+use super::task::{Control, Env, RunningTask, Task, TaskOutput, catch};
 use crate::logic::counters::{REDUCE_INPUT_KEYS, REDUCE_INPUT_RECORDS, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Function, Role};
@@ -92,7 +91,7 @@ pub(super) fn run_function<P: Pairs + Send>(
         TaskFailure::function(format!("the {role} {function} failed: {error}\n  {task}, key {key}"))
     };
     // After a panic, the reducer is dropped and not called again.
-    let result = catch_unwind(AssertUnwindSafe(|| {
+    let result = catch(|| {
         let context = TaskContext { setup: &task.setup, attempt: task.attempt, range: None };
         reducer.begin(&context).map_err(|error| function_failure(&key, &error))?;
         while let Some((next, _)) = pairs.peek() {
@@ -110,11 +109,8 @@ pub(super) fn run_function<P: Pairs + Send>(
         }
         reducer.finish(&mut emitter).map_err(|error| function_failure(&key, &error))?;
         emitter.check()
-    }));
-    match result {
-        Ok(result) => result?,
-        Err(panic) => return Err(function_failure(&key, &format!("panicked: {}", panic_text(&*panic)))),
-    }
+    });
+    result.map_err(|panic| function_failure(&key, &panic))??;
     if role == Role::Reducer {
         out.counter(TASK, REDUCE_INPUT_KEYS, keys);
     }

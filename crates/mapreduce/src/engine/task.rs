@@ -1,6 +1,5 @@
 //! The environment and the result of a task, and its control.
 
-use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -284,15 +283,21 @@ impl Drop for CancelOnDrop {
 /// # Errors
 /// Those of `attempt`, and panics.
 pub fn catch_panics<T, E: From<TaskFailure>>(attempt: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-    catch_unwind(AssertUnwindSafe(attempt)).unwrap_or_else(|panic| {
-        let text = format!("the function panicked: {}", panic_text(&*panic));
-        Err(TaskFailure::function(text).into())
-    })
+    catch(attempt).map_err(|panic| TaskFailure::function(format!("the function {panic}")))?
 }
 
-pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
+/// A panic with its message.
+#[derive(Debug, thiserror::Error)]
+#[error("panicked: {0}")]
+pub(super) struct Panic(String);
+
+/// Runs `work`, and returns its panic as an error.
+pub(super) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
+        let text = panic.downcast_ref::<&str>().copied();
+        let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+        Panic(text.unwrap_or("no message").to_owned())
+    })
 }
 
 /// Kills all processes of a group, if any are left.
