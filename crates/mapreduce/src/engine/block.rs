@@ -9,6 +9,7 @@
 //! the raw bytes. A block contains whole pairs. Its raw length is about 64 KiB, or more if it has only one pair.
 
 use std::io::{self, Read};
+use std::ops::Range;
 
 use crate::logic::job::Limits;
 use crate::logic::split::encoding::push_varint;
@@ -145,10 +146,7 @@ pub(super) fn push_pair(bytes: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 
 /// Returns the positions of the key and the value of the pair that begins at `at`.
 #[inline]
-pub(super) fn pair(
-    raw: &[u8],
-    mut at: usize,
-) -> io::Result<(std::ops::Range<usize>, std::ops::Range<usize>)> {
+pub(super) fn pair(raw: &[u8], mut at: usize) -> io::Result<(Range<usize>, Range<usize>)> {
     let key = varint(raw, &mut at)?;
     let value = varint(raw, &mut at)?;
     let middle = at + key;

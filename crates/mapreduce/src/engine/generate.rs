@@ -1,6 +1,6 @@
 //! Generates input for tests and benchmarks from a seed: text with known word counts, and records to sort.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use fastrand::Rng;
@@ -56,7 +56,6 @@ impl Text {
                 self.counts[word][usize::from(first)] += 1;
                 let text = if first { &self.capitalized[word] } else { &self.words[word] };
                 line.extend_from_slice(text.as_bytes());
-                first = false;
                 let punctuation: &[u8] = match self.random.u8(..) {
                     0..=11 => b", ",
                     12..=29 => b". ",
@@ -64,7 +63,7 @@ impl Text {
                     33 => b" - ",
                     _ => b" ",
                 };
-                first |= matches!(punctuation[0], b'.' | b'!');
+                first = matches!(punctuation[0], b'.' | b'!');
                 line.extend_from_slice(punctuation);
             }
             line.pop();
@@ -90,9 +89,8 @@ impl Text {
 }
 
 fn vocabulary(random: &mut Rng) -> Vec<String> {
-    let mut known: std::collections::BTreeSet<String> =
-        FREQUENT_WORDS.iter().map(ToString::to_string).collect();
     let mut words: Vec<String> = FREQUENT_WORDS.iter().map(ToString::to_string).collect();
+    let mut known: BTreeSet<String> = words.iter().cloned().collect();
     while words.len() < VOCABULARY {
         // Frequent words should be short.
         let syllables = 1 + random.usize(0..2 + words.len() / 10_000) + usize::from(words.len() > 200);

@@ -129,9 +129,7 @@ pub fn run(
             None => {}
         }
     };
-    let paths = &plan.setup.job.files;
-    let files =
-        (!paths.is_empty()).then(|| JobFiles::find(paths)).transpose().map_err(JobFailure::Refused)?;
+    let files = JobFiles::find(&plan.setup.job.files).map_err(JobFailure::Refused)?;
     let directory = plan.setup.job.output.directory.clone();
     let skipped = plan.skipped.clone();
     let output = OutputDirectory::create(directory.as_ref()).map_err(JobFailure::Refused)?;
@@ -148,7 +146,7 @@ pub fn run(
 
 fn run_plan(
     plan: Plan,
-    files: Option<JobFiles>,
+    files: JobFiles,
     options: &LocalOptions,
     slots: u32,
     output: &OutputDirectory,
@@ -174,14 +172,14 @@ fn run_plan(
 /// Unpacks the archives of a job, and returns where its commands run.
 fn directories(
     job: &Job,
-    mut files: Option<JobFiles>,
+    mut files: JobFiles,
     scratch: &Path,
     cancel: &AtomicBool,
 ) -> Result<Directories, JobFailure> {
     let options = job.options().map_err(JobFailure::Refused)?;
     if !options.archives.is_empty() {
         let step = || if cancel.load(Ordering::Relaxed) { Err(TaskFailure::cancelled()) } else { Ok(()) };
-        let unpacked = files.get_or_insert_default().unpack(&options.archives, scratch, &step);
+        let unpacked = files.unpack(&options.archives, scratch, &step);
         unpacked.map_err(|failure| match failure.cause {
             Cause::Cancelled => JobFailure::Cancelled,
             Cause::Machine => JobFailure::Machine(failure.message),

@@ -184,22 +184,20 @@ fn cut_by_lines(
             )));
         }
         let file = FileRange::from(file.clone());
-        let add = |splits: &mut Vec<Split>, offset: u64, end: u64| {
-            splits.push(Split::new(&[FileRange { offset, length: end - offset, ..file.clone() }]));
-        };
+        let part = |offset, end| Split::new(&[FileRange { offset, length: end - offset, ..file.clone() }]);
         let mut records = LineReader::open(&file, LineRules::new(options, max_line), control)?;
         let mut start = 0;
         let mut count = 0;
         while let Some((offset, _)) = records.next()? {
             if count == lines {
-                add(&mut splits, start, offset);
+                splits.push(part(start, offset));
                 start = offset;
                 count = 0;
             }
             count += u64::from(offset > 0 || !options.header);
         }
         records.finish()?;
-        add(&mut splits, start, file.length);
+        splits.push(part(start, file.length));
     }
     Ok(splits)
 }
@@ -233,9 +231,7 @@ fn sample_with_files(
     let attempt = Attempt { task: TaskId::map(0), number: 1 };
     let task = Task { setup: Arc::new(setup.clone()), attempt, worker: None };
     let task = RunningTask::new(&task, functions, control)?;
-    let paths = &setup.job.files;
-    let files =
-        (!paths.is_empty()).then(|| JobFiles::find(paths).map_err(TaskFailure::permanent)).transpose()?;
+    let files = JobFiles::find(&setup.job.files).map_err(TaskFailure::permanent)?;
     let directory = std::env::temp_dir().join(format!("quorate-sample-{:016x}", fastrand::u64(..)));
     let directories = Directories::local(&setup.job, files, task.options.isolated, &directory);
     let keys = directories.run(&directory, control, || sample(task, splits));
@@ -296,10 +292,8 @@ fn collect_samples(task: &mut RunningTask<'_>, splits: &[Split]) -> Result<KeySa
                 // The time is up, or there are enough keys from this split.
                 Err(failure) if failure.cause == Cause::Cancelled => break,
                 Err(failure) if failure.cause != Cause::Permanent && number < max_attempts => {}
-                result => {
-                    result?;
-                    break;
-                }
+                Err(failure) => return Err(failure),
+                Ok(_) => break,
             }
         }
         if task.control.is_cancelled() {

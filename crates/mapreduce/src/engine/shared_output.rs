@@ -175,9 +175,8 @@ impl SharedOutput {
     /// Makes changes by other machines visible. An NFS client may remember for a minute that a name does not exist, but
     /// asks the server again when the directory above is opened.
     fn refresh(&self) {
-        let mut directories: Vec<&Path> = self.attempts.ancestors().skip(1).collect();
-        directories.reverse();
-        directories.into_iter().for_each(|directory| drop(File::open(directory)));
+        let directories: Vec<&Path> = self.attempts.ancestors().skip(1).collect();
+        directories.into_iter().rev().for_each(|directory| drop(File::open(directory)));
     }
 }
 

@@ -108,10 +108,8 @@ impl<'a> TaskPool<'a> {
             if cancel.load(Ordering::Relaxed) {
                 return Err(JobFailure::Cancelled);
             }
-            let done = self
-                .coordinator
-                .table(JOB)
-                .is_some_and(|table| table.succeeded() || table.outcome().is_some());
+            let table = self.coordinator.table(JOB).expect("the coordinator knows the job");
+            let done = table.succeeded() || table.outcome().is_some();
             if done || last_update.elapsed() >= POLL_INTERVAL {
                 last_update = Instant::now();
                 let status = self.coordinator.status(JOB).expect("the coordinator knows the job");
@@ -131,8 +129,7 @@ impl<'a> TaskPool<'a> {
 
     /// Reports the current state to the coordinator, and follows its orders.
     fn report(&mut self, ended: Option<EndedAttempt>) {
-        let ended: Vec<(Work, Ending)> =
-            ended.and_then(|ended| self.finish_attempt(ended)).into_iter().collect();
+        let ended = ended.and_then(|ended| self.finish_attempt(ended)).into_iter().collect();
         let running = self.running.iter().map(|(attempt, control)| (work(*attempt), control.progress()));
         let report = Report {
             incarnation: WORKER,

@@ -229,11 +229,12 @@ pub enum Directories {
 impl Directories {
     /// Returns the directories of a job on the machine of the user. Its workspaces will be in `parent`, which the
     /// caller must remove.
-    pub(crate) fn local(job: &Job, files: Option<JobFiles>, is_isolated: bool, parent: &Path) -> Self {
+    pub(crate) fn local(job: &Job, files: JobFiles, is_isolated: bool, parent: &Path) -> Self {
+        let has_files = !files.files.is_empty() || !files.directories.is_empty();
         if !is_isolated {
-            return files.map_or(Self::Current, |files| Self::Linked(Arc::new(files)));
+            return if has_files { Self::Linked(Arc::new(files)) } else { Self::Current };
         }
-        let layout = files.map_or_else(|| Layout::of_caller(job), |files| Layout::of_files(&files));
+        let layout = if has_files { Layout::of_files(&files) } else { Layout::of_caller(job) };
         Self::Isolated(Arc::new(Workspaces::new(layout, parent)))
     }
 

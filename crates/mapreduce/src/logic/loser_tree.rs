@@ -18,10 +18,8 @@ impl LoserTree {
     /// If there are no sources.
     pub fn new(sources: usize, mut first: impl FnMut(usize, usize) -> bool) -> Self {
         assert!(sources > 0, "the number of sources must not be zero");
-        let mut winners = vec![0; 2 * sources];
-        for (source, winner) in winners[sources..].iter_mut().enumerate() {
-            *winner = source;
-        }
+        // The inner nodes, and then a leaf for each source.
+        let mut winners: Vec<usize> = std::iter::repeat_n(0, sources).chain(0..sources).collect();
         let mut losers = vec![0; sources];
         for node in (1..sources).rev() {
             let left = winners[2 * node];
@@ -30,7 +28,7 @@ impl LoserTree {
             winners[node] = winner;
             losers[node] = loser;
         }
-        losers[0] = if sources == 1 { 0 } else { winners[1] };
+        losers[0] = winners[1];
         Self { losers }
     }
 

@@ -139,10 +139,9 @@ impl Command<'_> {
 
     /// Runs the command. `feed` writes its input. Each output line is a pair, or a line of the job's output.
     pub(crate) fn run(&self, feed: Feed<'_>, out: &mut impl Sink) -> Result<(), TaskFailure> {
-        let setup = &self.task.setup;
+        let RunningTask { setup, options, .. } = self.task;
         let is_output = self.role == Role::Reducer || setup.is_map_only();
-        let cut = self.task.options.streaming.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
-        let options = &self.task.options;
+        let cut = options.streaming.as_ref().map(|rules| hadoop::output_cut(rules, self.role));
         let is_hadoop_combiner = options.hadoop_combiner && self.role == Role::Combiner;
         let mut is_first = true;
         let mut add_line = |line: &[u8]| {

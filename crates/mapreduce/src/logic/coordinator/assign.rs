@@ -161,13 +161,12 @@ impl Coordinator {
 
     /// Returns whether a task has a single attempt, and it neither runs nor has failed on this worker.
     fn may_back_up(&self, job: JobId, task: TaskId, worker: Option<WorkerId>) -> bool {
-        self.jobs.get(&job).is_some_and(|entry| {
-            let has_failed = |worker| entry.table.task(task).is_some_and(|task| task.has_failed_on(worker));
-            let mut runners = entry.table.running_of(task).map(|(_, incarnation)| incarnation.worker);
-            runners.next().is_some_and(|runner| Some(runner) != worker)
-                && runners.next().is_none()
-                && !worker.is_some_and(has_failed)
-        })
+        let Some(table) = self.table(job) else { return false };
+        let has_failed = |worker| table.task(task).is_some_and(|task| task.has_failed_on(worker));
+        let mut runners = table.running_of(task).map(|(_, incarnation)| incarnation.worker);
+        runners.next().is_some_and(|runner| Some(runner) != worker)
+            && runners.next().is_none()
+            && !worker.is_some_and(has_failed)
     }
 }
 

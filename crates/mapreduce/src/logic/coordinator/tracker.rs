@@ -19,7 +19,7 @@ const STRAGGLER_FACTOR: u32 = 3;
 pub(super) struct ProgressTracker {
     running: BTreeMap<Attempt, TrackedAttempt>,
     /// How long the last finished tasks of each phase took.
-    finished: BTreeMap<Phase, VecDeque<Duration>>,
+    finished: [VecDeque<Duration>; Phase::ALL.len()],
 }
 
 /// The progress of an attempt.
@@ -50,7 +50,7 @@ impl ProgressTracker {
 
     pub(super) fn finish(&mut self, attempt: Attempt, now: Duration) {
         if let Some(tracked) = self.running.remove(&attempt) {
-            let durations = self.finished.entry(attempt.task.phase).or_default();
+            let durations = &mut self.finished[attempt.task.phase as usize];
             if durations.len() == MAX_DURATIONS {
                 durations.pop_front();
             }
@@ -98,7 +98,7 @@ impl ProgressTracker {
             (attempt.task.phase == phase && runtime >= min_runtime).then_some((runtime, *attempt))
         };
         let mut slow: Vec<(Duration, Attempt)> = self.running.iter().filter_map(running_long).collect();
-        let Some(durations) = self.finished.get(&phase) else { return Vec::new() };
+        let durations = &self.finished[phase as usize];
         if durations.len() < MIN_DURATIONS || slow.is_empty() {
             return Vec::new();
         }
