@@ -2,8 +2,9 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::common::wait::{block_until, with_details};
 use crate::common::{Cluster, Reserved};
 
 /// Sends a request, and returns the connection with the status code of the response.
@@ -21,11 +22,8 @@ fn get(address: &str, path: &str, host: &str) -> (TcpStream, u16) {
 fn start(extra: &str) -> (Cluster, Reserved) {
     let reserved = Reserved::addresses(1);
     let cluster = Cluster::start(1, &format!("[http]\naddress = {:?}\n{extra}", reserved.addresses[0]));
-    let began = Instant::now();
-    while TcpStream::connect(&reserved.addresses[0]).is_err() {
-        assert!(began.elapsed() < Duration::from_secs(60), "{}", cluster.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let listens = || TcpStream::connect(&reserved.addresses[0]).is_ok();
+    block_until(with_details("the HTTP port", || cluster.log()), listens);
     (cluster, reserved)
 }
 
@@ -63,18 +61,12 @@ fn the_connections_at_all_urls_of_an_etcd_port_are_summed() {
     let etcd = Reserved::addresses(2);
     let urls: Vec<String> = etcd.addresses.iter().map(|address| format!("http://{address}")).collect();
     let (cluster, http) = start(&format!("[etcd]\nlisten_urls = {urls:?}\n"));
-    let began = Instant::now();
-    loop {
+    block_until(with_details("three connections in the metrics", || cluster.log()), || {
         // The port may not listen yet, and it closes silent connections, so each attempt has its own.
-        let connections = [0, 0, 1].map(|url| TcpStream::connect(&etcd.addresses[url]));
+        let _connections = [0, 0, 1].map(|url| TcpStream::connect(&etcd.addresses[url]));
         let mut stream = TcpStream::connect(&http.addresses[0]).expect("the node listens");
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("the node reads");
         let metrics = std::io::read_to_string(stream).expect("the node answers");
-        if metrics.lines().any(|line| line == r#"quorate_connections{port="etcd"} 3"#) {
-            return;
-        }
-        assert!(began.elapsed() < Duration::from_secs(60), "{metrics}\n{}", cluster.log());
-        drop(connections);
-        std::thread::sleep(Duration::from_millis(200));
-    }
+        metrics.lines().any(|line| line == r#"quorate_connections{port="etcd"} 3"#)
+    });
 }
