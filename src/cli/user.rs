@@ -1,6 +1,6 @@
 //! user: manages the users of a cluster, their permissions, and whether clients must log in.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
@@ -10,7 +10,7 @@ use super::password;
 use super::role::shown;
 use super::text::aligned;
 use crate::client::Client;
-use crate::logic::access::{Access, AccountChange, ROOT, Roster, Secret, Token, User};
+use crate::logic::access::{Access, AccountChange, PasswordHash, ROOT, Roster, Secret, Token, User};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::REPLICAS;
@@ -130,7 +130,8 @@ impl Args {
             }
             Action::Passwd { name } => {
                 let password = password::read_new()?;
-                change_user(&self.cluster, &name, AccountChange::SetPassword { user: name.clone(), password })
+                self.cluster.run(async |client| set_password(client, &name, password).await)?;
+                print_changed(json, &name)
             }
             Action::Grant { name, role } => {
                 change_user(&self.cluster, &name, AccountChange::GrantRole { user: name.clone(), role })
@@ -185,17 +186,21 @@ impl Args {
 }
 
 fn change_user(cluster: &ClusterArgs, name: &str, change: AccountChange) -> Result<u8, Failure> {
-    cluster.run(async |client| {
-        // The cluster accepts this change without an effect, as etcd does.
-        if matches!(change, AccountChange::SetPassword { .. })
-            && *client.roster(false).await?.accounts.secret_of(name) == Secret::NoPassword
-        {
-            let text = "the user was added without a password; remove it, and add it with --password";
-            return Err(Failure::new(exit::REFUSED, text));
-        }
-        Ok(client.change_accounts(change).await?)
-    })?;
-    print(cluster.json, format_args!("changed user {}", shown(name)), &json!({"changed": name}))
+    cluster.run(async |client| Ok(client.change_accounts(change).await?))?;
+    print_changed(cluster.json, name)
+}
+
+fn print_changed(json: bool, name: &str) -> Result<u8, Failure> {
+    print(json, format_args!("changed user {}", shown(name)), &json!({"changed": name}))
+}
+
+async fn set_password(client: &Client, name: &str, password: PasswordHash) -> Result<(), Failure> {
+    // The cluster accepts the change without an effect, as etcd does.
+    if *client.roster(false).await?.accounts.secret_of(name) == Secret::NoPassword {
+        let text = "the user was added without a password; remove it, and add it with --password";
+        return Err(Failure::new(exit::REFUSED, text));
+    }
+    Ok(client.change_accounts(AccountChange::SetPassword { user: name.to_owned(), password }).await?)
 }
 
 /// Any node answers. Only an administrator sees the roles.
@@ -217,16 +222,17 @@ fn has_ranges(access: &Access) -> bool {
 
 fn list(json: bool, Roster { users, accounts }: &Roster) -> Result<u8, Failure> {
     let mut rows = vec![["USER", "PERMISSIONS"].map(str::to_owned)];
-    let mut values = json!({});
+    let mut values = BTreeMap::new();
     for (name, User { access, .. }) in users {
         let roles = accounts.users.get(name).map(|account| account.roles.clone()).unwrap_or_default();
         rows.push([shown(name), permissions_text(access, &roles)]);
-        values[name] = json!(access);
+        let mut value = json!(access);
         if !roles.is_empty() {
-            values[name]["roles"] = json!(roles);
+            value["roles"] = json!(roles);
         }
+        values.insert(name, value);
     }
-    print(json, aligned(&rows), &values)
+    print(json, aligned(&rows), &json!(values))
 }
 
 fn permissions_text(access: &Access, roles: &BTreeSet<String>) -> String {
