@@ -5,8 +5,7 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 
 use crate::logic::ids::NodeId;
-use crate::net::unix;
-use crate::node::config::{Config, ID_PLACEHOLDER};
+use crate::node::config::{Config, ID_PLACEHOLDER, is_unix_socket};
 use crate::node::exit::Failure;
 
 /// Checks that every node can listen on its addresses. Unix sockets only have to differ: each node checks its own,
@@ -21,7 +20,7 @@ pub fn check(config: &Config) -> Result<(), Failure> {
     let nodes = config.cluster.nodes.iter().map(|node| node.id);
     let addresses = |id| config.addresses(id).chain(config.etcd_addresses(id));
     for (id, address) in nodes.flat_map(|id| addresses(id).map(move |address| (id, address))) {
-        let is_unix = address.starts_with(unix::PREFIX);
+        let is_unix = is_unix_socket(&address);
         let bound = if !is_unix {
             TcpListener::bind(&address).map(Some)
         } else if open.contains_key(&address) {

@@ -560,5 +560,10 @@ fn listen_address(url: &str) -> String {
     }
 }
 
+/// Whether a listener at this address uses a Unix socket.
+pub(crate) fn is_unix_socket(address: &str) -> bool {
+    address.starts_with(crate::net::unix::PREFIX)
+}
+
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::config::{Config, SecurityConfig};
+use super::config::{Config, SecurityConfig, is_unix_socket};
 use super::etcd::open_tls;
 use super::exit::Failure;
 use crate::actors::cluster::controller::FirstToken;
@@ -15,7 +15,6 @@ use crate::logic::access::{Token, Users, user_of};
 use crate::net::peer_urls::OtherScheme;
 use crate::net::tls::{CA_FILE, KEY_FILE, PeerFiles, TlsTransport, random_secret};
 use crate::net::transport::Transport;
-use crate::net::unix;
 use crate::storage::private_file;
 
 /// The file in the data directory that holds the token of the first administrator.
@@ -126,9 +125,7 @@ pub fn check_exposure(address: &str, security: &SecurityConfig) -> Result<(), Fa
 
 pub(crate) fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    address.starts_with(unix::PREFIX)
-        || host == "localhost"
-        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    is_unix_socket(address) || host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// The file with the token of the first administrator. Only the user that runs the node can read it.

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use super::StateMachine;
 use super::error::Error;
@@ -17,36 +16,41 @@ const ENTRY_BYTES: usize = 256 << 10;
 /// What a command adds to an entry besides its bytes, at most.
 const COMMAND_OVERHEAD_BYTES: usize = 5;
 
-/// Takes the outcome of a call. Sending fails only if the caller has given up.
-pub(super) type ReplyTo<R> = oneshot::Sender<Result<R, Error>>;
+/// Takes the outcome of a call.
+pub(super) trait Caller {
+    type Reply;
+
+    fn has_gone(&self) -> bool;
+    fn answer(self, outcome: Result<Self::Reply, Error>);
+}
 
 /// A command, or an upgrade if it has no bytes.
-pub(super) struct Submission<R> {
+pub(super) struct Submission<C> {
     pub command: Option<Bytes>,
     pub deadline: Duration,
     /// `None` once it has an answer.
-    pub caller: Option<ReplyTo<R>>,
+    pub caller: Option<C>,
 }
 
-impl<R> Submission<R> {
+impl<C: Caller> Submission<C> {
     fn fail(&mut self, error: &Error) {
         if let Some(caller) = self.caller.take() {
-            let _ = caller.send(Err(error.clone()));
+            caller.answer(Err(error.clone()));
         }
     }
 }
 
 /// An entry of this copy that it has not applied yet.
-struct Written<R> {
-    submissions: VecDeque<Submission<R>>,
+struct Written<C> {
+    submissions: VecDeque<Submission<C>>,
     /// Its index in the log, once the store has acknowledged it.
     index: Option<u64>,
 }
 
-/// The commands of a copy, from their submission to their reply of type `R`.
-pub(super) struct Commands<R> {
-    queued: VecDeque<Submission<R>>,
-    written: BTreeMap<EntryId, Written<R>>,
+/// The commands of a copy, from their submission to their reply.
+pub(super) struct Commands<C> {
+    queued: VecDeque<Submission<C>>,
+    written: BTreeMap<EntryId, Written<C>>,
     last_id: EntryId,
     /// Shrinks if the store has a lower limit.
     entry_bytes: usize,
@@ -60,8 +64,8 @@ pub(super) struct Batch {
     pub deadline: Duration,
 }
 
-impl<R> Commands<R> {
-    pub fn new(writer: u64) -> Commands<R> {
+impl<C: Caller> Commands<C> {
+    pub fn new(writer: u64) -> Commands<C> {
         let last_id = EntryId { writer, number: 0 };
         Commands { queued: VecDeque::new(), written: BTreeMap::new(), last_id, entry_bytes: ENTRY_BYTES }
     }
@@ -70,7 +74,7 @@ impl<R> Commands<R> {
         self.queued.is_empty() && self.written.is_empty()
     }
 
-    pub fn push(&mut self, submission: Submission<R>) {
+    pub fn push(&mut self, submission: Submission<C>) {
         self.queued.push_back(submission);
     }
 
@@ -79,7 +83,7 @@ impl<R> Commands<R> {
         let mut submissions = VecDeque::new();
         let mut bytes = 0;
         while let Some(next) = self.queued.pop_front() {
-            if next.caller.as_ref().is_none_or(oneshot::Sender::is_closed) {
+            if next.caller.as_ref().is_none_or(C::has_gone) {
                 continue;
             }
             bytes += next.command.as_ref().map_or(0, Bytes::len) + COMMAND_OVERHEAD_BYTES;
@@ -134,14 +138,14 @@ impl<R> Commands<R> {
     }
 
     /// Passes on the reply to the next command of an entry, if this copy has written it.
-    pub fn applied(&mut self, id: EntryId, reply: R) {
+    pub fn applied(&mut self, id: EntryId, reply: C::Reply) {
         let Some(written) = self.written.get_mut(&id) else { return };
         let submission = written.submissions.pop_front().expect("an entry has a submission for each command");
         if written.submissions.is_empty() {
             self.written.remove(&id);
         }
         if let Some(caller) = submission.caller {
-            let _ = caller.send(Ok(reply));
+            caller.answer(Ok(reply));
         }
     }
 
@@ -155,14 +159,14 @@ impl<R> Commands<R> {
 
     /// Fails the commands whose deadline is at most `until`. `error` learns whether the command may be in the log.
     pub fn expire(&mut self, until: Duration, error: impl Fn(bool) -> Error) {
-        let expire = |submission: &mut Submission<R>, maybe| {
+        let expire = |submission: &mut Submission<C>, maybe| {
             if submission.deadline <= until {
                 submission.fail(&error(maybe));
             }
         };
         self.queued.retain_mut(|submission| {
             expire(submission, false);
-            submission.caller.as_ref().is_some_and(|caller| !caller.is_closed())
+            submission.caller.as_ref().is_some_and(|caller| !caller.has_gone())
         });
         self.written.retain(|_, written| {
             written.submissions.iter_mut().for_each(|submission| expire(submission, true));

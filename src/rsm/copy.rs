@@ -10,13 +10,13 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use self::following::Phase;
 use self::snapshots::Snapshots;
 use super::StateMachine;
-use super::calls::{Batch, Commands, Look, Queries, ReplyTo, Submission};
+use super::calls::{Batch, Caller, Commands, Look, Queries, Submission};
 use super::error::{Error, Reason};
 use super::format::{self, Entry, EntryId, Marks};
 use super::state::State;
@@ -30,12 +30,25 @@ const MAX_WRITES: usize = 8;
 /// How often calls are compared with their deadlines.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The reply to a command, or `None` for an upgrade.
-type Reply<M> = Option<<M as StateMachine>::Reply>;
+/// Gets the reply to a command, or `None` for an upgrade.
+pub(super) type ReplyTo<M> = oneshot::Sender<Result<Option<<M as StateMachine>::Reply>, Error>>;
+
+impl<T> Caller for oneshot::Sender<Result<T, Error>> {
+    type Reply = T;
+
+    fn has_gone(&self) -> bool {
+        self.is_closed()
+    }
+
+    fn answer(self, outcome: Result<T, Error>) {
+        // The caller may have given up.
+        let _ = self.send(outcome);
+    }
+}
 
 /// A call of the handle, with its timeout.
 pub(super) enum Call<M: StateMachine> {
-    Submit(Option<Bytes>, ReplyTo<Reply<M>>, Option<Duration>),
+    Submit(Option<Bytes>, ReplyTo<M>, Option<Duration>),
     Query(Look<M>, Option<Duration>),
     StaleQuery(Look<M>, Option<Duration>),
 }
@@ -77,9 +90,9 @@ pub(super) struct Copy<M: StateMachine> {
     arrived: BTreeMap<u64, Bytes>,
     /// The segment that the last write has found, which may be newer than that of the marks.
     segment: u64,
-    commands: Commands<Reply<M>>,
+    commands: Commands<ReplyTo<M>>,
     /// The replies to applied commands of this copy, until their position is published.
-    replies: Vec<(EntryId, Reply<M>)>,
+    replies: Vec<(EntryId, Option<M::Reply>)>,
     queries: Queries<M>,
     snapshots: Snapshots,
     writes: usize,

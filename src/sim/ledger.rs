@@ -120,17 +120,19 @@ impl Ledger {
         }
         let mut settled = Vec::new();
         for call in calls {
-            let txn = call.command.txn();
-            let (Some(number), Some(txn), Err(error)) = (txn.and_then(number_of), txn, &call.reply) else {
+            if let Err(error) = &call.reply
+                && let Some(txn) = call.command.txn()
+                && let Some(number) = number_of(txn)
+            {
+                let mut results = self.results.get(&number).into_iter().flatten();
+                let Some(result) = results.find(|result| has_effect(txn, result)).cloned() else { continue };
+                if !error.is_maybe() {
+                    return Err((RULE, format!("{txn:?} has committed, but its client was told: {error}")));
+                }
+                settled.push(Call { after: u64::MAX, reply: Ok(Reply { revision: 0, result }), ..call });
+            } else {
                 settled.push(call);
-                continue;
-            };
-            let mut results = self.results.get(&number).into_iter().flatten();
-            let Some(result) = results.find(|result| has_effect(txn, result)).cloned() else { continue };
-            if !error.is_maybe() {
-                return Err((RULE, format!("{txn:?} has committed, but its client was told: {error}")));
             }
-            settled.push(Call { after: u64::MAX, reply: Ok(Reply { revision: 0, result }), ..call });
         }
         Ok(settled)
     }
